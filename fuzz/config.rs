@@ -2,7 +2,7 @@
 
 use bolero::check;
 use waystation::config::table::SETTINGS;
-use waystation::config::{Config, Kind};
+use waystation::config::{Config, Kind, PostgresUrl};
 
 use super::ITERATIONS;
 
@@ -29,6 +29,26 @@ fn setting_value() {
             if is_bare && !is_filter {
                 assert!(Config::from_pairs([(setting.name, value)]).is_err(), "{} = {value:?}", setting.name);
             }
+        }
+    });
+}
+
+#[test]
+fn postgres_url() {
+    const PASSWORD: &str = "Zq7xWv9kJm";
+    check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
+        let text = String::from_utf8_lossy(input);
+        if text.contains(PASSWORD) {
+            return;
+        }
+        // Whatever follows the password, it is not printed.
+        let before = ["", "postgres://user:{}@", "postgres://db/app?password={}&", "password={} "];
+        for start in before.map(|start| start.replace("{}", PASSWORD)) {
+            let printed = match format!("{start}{text}").parse::<PostgresUrl>() {
+                Ok(url) => format!("{url} {url:?}"),
+                Err(error) => error.to_string(),
+            };
+            assert!(!printed.contains(PASSWORD) && !printed.contains(['\r', '\n']), "{start}{text}: {printed}");
         }
     });
 }

@@ -37,7 +37,7 @@ fn frame() {
 fn envelope() {
     check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
         let Some(unchecked) = Unchecked::parse(input) else { return };
-        let request_id = unchecked.request_id().map(str::to_owned);
+        let request_id = unchecked.request_id();
         match unchecked.check(NOW) {
             Ok(envelope) => {
                 assert!((1..=MAX_ID_BYTES).contains(&envelope.vault_id.len()));

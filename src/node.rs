@@ -1,21 +1,29 @@
 //! Builds, starts and stops a node: everything that runs in one process. No other module knows every part. Parts are
 //! stopped in the reverse order of their start.
 
+mod backup_space;
+mod data_dir;
+mod database;
 mod drain;
 mod error;
+mod evacuation;
 mod federation;
 mod identity;
 mod load;
+mod move_in;
 mod noise_key;
 mod open_files;
+mod problems;
 mod process;
 mod record_sweep;
 mod reload;
+mod replaced_relays;
 mod settings;
 mod sighup;
 mod startup_warnings;
 mod stores;
 mod turn;
+mod used_noise_keys;
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -45,7 +53,11 @@ use crate::security::proxies::TrustedProxies;
 use crate::security::tls::ClusterTls;
 use crate::turn::TurnServer;
 use crate::vault::VaultService;
+use evacuation::Evacuation;
 use load::LoadReport;
+use move_in::MoveIn;
+use problems::ProblemReport;
+use problems::store::StoreCheck;
 use stores::Stores;
 
 pub use error::StartError;
@@ -93,11 +105,14 @@ pub struct Node {
     /// How long to look for other nodes before this one serves alone; `None` without seeds.
     join_timeout: Option<Duration>,
     drain_timeout: Duration,
+    /// What the data directory has for the database.
+    move_in: Option<Arc<MoveIn>>,
 }
 
 impl Node {
     /// Starts a node; its ports are open when this returns. A node with seeds first waits until it has met other nodes
-    /// or `RELAY_JOIN_TIMEOUT_SECS` has passed. Until then clients can connect, and their requests wait.
+    /// or `RELAY_JOIN_TIMEOUT_SECS` has passed. One with a database then moves the content of its data directory
+    /// there. Until then clients can connect, and their requests wait.
     ///
     /// # Errors
     /// [`StartError`].
@@ -122,10 +137,13 @@ impl Node {
         opened
     }
 
-    /// Waits for the other nodes of the cluster if there are seeds, then serves clients and other clusters.
+    /// Waits for the other nodes of the cluster if there are seeds, moves in, then serves clients and other clusters.
     async fn join(&self) {
         if let Some(timeout) = self.join_timeout {
             self.membership.wait_for_nodes(timeout).await;
+        }
+        if let Some(move_in) = &self.move_in {
+            move_in.run().await;
         }
         self.federation.iter().for_each(Federation::open);
         self.joined.cancel();
@@ -140,6 +158,7 @@ impl Node {
         let metrics = Metrics::new();
         metrics.refusals.set_values(config);
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
+        data_dir::check(config)?;
         let node = identity::node_id(config)?;
         let me = NodeRun { node, generation: identity::generation(config)? };
         let public_listener = listen("RELAY_LISTEN_ADDR", config.listen).await?;
@@ -171,7 +190,10 @@ impl Node {
         }
         let accepting = accept::run(edge.clone(), public_listener, public_routes.router(), closing.clone());
         supervisor.spawn("public port", accepting);
-        let Stores { records, mailboxes, durable } = Stores::open(config, &metrics.store).await?;
+        data_dir::prepare(config, &me.node).await?;
+        replaced_relays::log_unread_files(config);
+        let stores = Stores::open(config, &metrics).await?;
+        let Stores { records, mailboxes, .. } = stores.clone();
 
         let secret = settings::cluster_secret(config)?;
         let noise = noise_key::responder(config, &secret)?;
@@ -182,6 +204,7 @@ impl Node {
             cluster: config.cluster.clone(),
             me: me.clone(),
             grpc: node_listener.local_addr()?,
+            shared_store: stores.shared_id()?,
             resolver: Resolver::default(),
         };
         let membership = Membership::start(joining, &secret, cut.clone(), metrics.clone(), &supervisor).await?;
@@ -195,6 +218,7 @@ impl Node {
         };
         let cluster = Cluster::start(settings, membership.watch(), records.clone(), &metrics, &supervisor);
         started.get_or_init(|| cluster.clone());
+        metrics.node.set_store(cluster.store.to_string(), stores.backend());
         if let Some(turn) = &turn {
             turn::join(config, turn, &cluster, &membership, &supervisor);
         }
@@ -214,10 +238,15 @@ impl Node {
         };
         let mailbox = MailboxService::new(config, parts);
         mailbox.start().await;
+        if let Some(database) = stores.database.clone() {
+            let following = database::follow_recoveries(database, cluster.clone(), mailbox.clone());
+            supervisor.spawn_until_stopped("database recoveries", following);
+        }
+        let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, &metrics).await?;
         let p2p = if config.p2p.enabled {
             let parts = HostParts {
                 turn_credentials,
-                records: records.clone(),
+                records: stores.own_records.clone(),
                 cluster: cluster.clone(),
                 membership: membership.clone(),
                 metrics: metrics.clone(),
@@ -231,20 +260,25 @@ impl Node {
         let load = LoadReport {
             membership: membership.clone(),
             mailboxes,
-            durable: durable.clone(),
+            disk: stores.disk.clone(),
+            is_store_shared: cluster.is_store_shared(),
             metrics: metrics.clone(),
             storage_max: config.mailbox.total_bytes,
+            closing: closing.clone(),
         };
         supervisor.spawn_until_stopped("load report", load.run());
         let federation = match federation_port {
-            Some(port) => {
-                let records = records.clone();
-                Some(federation::start(config, &cluster, &membership, records, port, &metrics, &supervisor)?)
-            }
+            Some(port) => Some(federation::start(config, &cluster, &membership, records, port, &metrics, &supervisor)?),
             None => None,
         };
+        let store_check = StoreCheck { stores: stores.clone(), metrics: metrics.clone() };
+        let report = ProblemReport::new(config, store_check.clone(), membership.clone(), federation.clone());
+        supervisor.spawn_until_stopped("problem report", report.run());
         supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
-        supervisor.spawn(record_sweep::TASK, record_sweep::run(records, durable.clone(), supervisor.clone()));
+        if let Ok(store) = stores.blobs_on_disk() {
+            supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));
+        }
+        supervisor.spawn(record_sweep::TASK, record_sweep::run(stores.clone(), supervisor.clone()));
 
         let drain = DrainState::default();
         let readiness = Readiness::new(joined.clone(), drain.clone());
@@ -261,6 +295,7 @@ impl Node {
         public_routes.set(routes::public(services, config.cors_origins.clone()));
         let task = drain::DrainTask {
             drain: drain.clone(),
+            delay: config.drain_delay,
             edge,
             membership: membership.clone(),
             vault: vault.clone(),
@@ -268,7 +303,9 @@ impl Node {
             p2p: p2p.clone(),
             turn: turn.clone(),
             federation: federation.clone(),
-            links: cluster.links.clone(),
+            cluster: cluster.clone(),
+            evacuation: Evacuation::start(&cluster, &mailbox, &stores, &drain),
+            move_in: move_in.clone(),
             metrics: metrics.clone(),
             closing: closing.clone(),
         };
@@ -288,7 +325,9 @@ impl Node {
             readiness,
             metrics: metrics.clone(),
             supervisor: supervisor.clone(),
-            store: durable,
+            store: stores.blobs_on_disk(),
+            check_store: Arc::new(move || _ = store_check.check()),
+            store_status: database::status(stores, &cluster, move_in.clone()),
             identity_files: settings::identity_files(config),
         };
         supervisor.spawn("operators' port", admin::serve(parts, admin_listener));
@@ -312,6 +351,7 @@ impl Node {
             joined,
             join_timeout: (!config.cluster.seeds.is_empty()).then_some(config.cluster.join_timeout),
             drain_timeout: config.drain_timeout,
+            move_in,
         })
     }
 

@@ -41,11 +41,15 @@ struct Session {
 
 impl Client {
     pub fn allocate(server: SocketAddr) -> anyhow::Result<Self> {
+        Self::allocate_as(server, "bench")
+    }
+
+    pub fn allocate_as(server: SocketAddr, user: &str) -> anyhow::Result<Self> {
         let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         socket.connect(server)?;
         socket.set_read_timeout(Some(ANSWER_TIMEOUT))?;
         let expiry = SystemTime::UNIX_EPOCH.elapsed()?.as_secs() + 3600;
-        let mut session = Session { username: format!("{expiry}:bench"), challenge: None };
+        let mut session = Session { username: format!("{expiry}:{user}"), challenge: None };
         let transport = RequestedTransport::new(RequestedTransport::UDP);
         let answer = session.request(&socket, ALLOCATE, |message| message.add_attribute(&transport))?;
         let answer = Message::from_bytes(&answer)?;

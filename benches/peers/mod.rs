@@ -1,11 +1,14 @@
 //! Stock libp2p peers, and the stock relay, for comparison.
 
+#![allow(dead_code, reason = "each benchmark uses its part")]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
+use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
 use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, SwarmBuilder, identify, noise, ping, relay, tcp, yamux};
@@ -46,6 +49,8 @@ enum Command {
 pub struct Peer {
     /// Its id.
     pub id: PeerId,
+    /// Its key.
+    pub key: Keypair,
     /// Bytes that it has discarded.
     pub sunk: Arc<AtomicU64>,
     commands: mpsc::UnboundedSender<Command>,
@@ -56,7 +61,8 @@ pub struct Peer {
 impl Peer {
     /// Starts a peer without connections.
     pub fn start() -> anyhow::Result<Self> {
-        let swarm = SwarmBuilder::with_new_identity()
+        let key = Keypair::generate_ed25519();
+        let swarm = SwarmBuilder::with_existing_identity(key.clone())
             .with_tokio()
             .with_tcp(tcp::Config::default().nodelay(true), noise::Config::new, yamux::Config::default)?
             .with_relay_client(noise::Config::new, yamux::Config::default)?
@@ -86,7 +92,7 @@ impl Peer {
                 });
             }
         });
-        Ok(Self { id, sunk, commands, streams, _tasks: tasks })
+        Ok(Self { id, key, sunk, commands, streams, _tasks: tasks })
     }
 
     /// Connects to the peer at `address`, which must have the id `expect` if that is given.
@@ -117,6 +123,15 @@ impl Peer {
         }
         stream.close().await?;
         Ok(())
+    }
+
+    /// Sends a request to a connected peer on a new stream, and returns everything that comes back.
+    pub async fn request(&self, to: PeerId, protocol: StreamProtocol, request: &[u8]) -> anyhow::Result<Vec<u8>> {
+        let (mut stream, mut response) = (self.streams.clone().open_stream(to, protocol).await?, Vec::new());
+        stream.write_all(request).await?;
+        stream.close().await?;
+        stream.read_to_end(&mut response).await?;
+        Ok(response)
     }
 
     async fn command<T>(&self, command: impl FnOnce(Reply<T>) -> Command) -> anyhow::Result<T> {

@@ -4,6 +4,7 @@
 
 use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -14,6 +15,14 @@ use waystation::bench::target::RelayUrl;
 
 /// Longest wait for a program to accept connections, and for two nodes to find each other.
 pub const START_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The settings that lift the limits of mailboxes.
+pub const UNLIMITED_MAILBOXES: [(&str, &str); 4] = [
+    ("RELAY_RATE_LIMIT", "10000000"),
+    ("RELAY_MAX_BLOBS_PER_USER", "0"),
+    ("RELAY_MAX_STORAGE_PER_USER", "0"),
+    ("RELAY_MAX_STORAGE_BYTES", "1099511627776"),
+];
 
 /// A program under test. It is killed when this is dropped.
 pub struct Server {
@@ -52,7 +61,8 @@ impl Server {
         Self::run(name, program, port)
     }
 
-    fn run(name: &'static str, mut program: Command, port: u16) -> anyhow::Result<Self> {
+    /// Starts any program in a directory of its own, and waits until it accepts connections on `port`.
+    pub fn run(name: &'static str, mut program: Command, port: u16) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
         let child = program
             .env("RELAY_DATA_DIR", directory.path())
@@ -137,16 +147,31 @@ impl Server {
 
     /// A relay that stores blobs on disk without limits.
     pub fn relay_on_disk(name: &'static str) -> anyhow::Result<Self> {
-        let settings = [
-            ("RELAY_RATE_LIMIT", "10000000"),
-            ("RELAY_MAX_BLOBS_PER_USER", "0"),
-            ("RELAY_MAX_STORAGE_PER_USER", "0"),
-            ("RELAY_MAX_STORAGE_BYTES", "1099511627776"),
+        Self::serve(name, free_port()?, &UNLIMITED_MAILBOXES)
+    }
+
+    /// The same with its blobs in a schema of PostgreSQL.
+    pub fn relay_on_postgres(name: &'static str, url: &str, schema: &str) -> anyhow::Result<Self> {
+        let database = [
+            ("RELAY_STORAGE_BACKEND", "postgres"),
+            ("RELAY_POSTGRES_URL", url),
+            ("RELAY_POSTGRES_SCHEMA", schema),
+            ("RELAY_LOG_LEVEL", "error"),
         ];
-        Self::serve(name, free_port()?, &settings)
+        Self::serve(name, free_port()?, &[&UNLIMITED_MAILBOXES[..], &database].concat())
     }
 
     fn serve(name: &'static str, gossip: u16, further: &[(&str, &str)]) -> anyhow::Result<Self> {
+        Self::serve_with(Path::new(env!("CARGO_BIN_EXE_waystation")), name, gossip, further)
+    }
+
+    /// A relay of this binary without rate limits, with further settings.
+    pub fn serve_with(
+        binary: &Path,
+        name: &'static str,
+        gossip: u16,
+        further: &[(&str, &str)],
+    ) -> anyhow::Result<Self> {
         let port = free_port()?;
         let settings = [
             ("RELAY_LISTEN_ADDR", local(port)),
@@ -158,8 +183,9 @@ impl Server {
             ("RELAY_ADDRESS_RATE_LIMIT", "100000000".into()),
             ("RELAY_CONNECTION_RATE_LIMIT", "100000000".into()),
         ];
-        let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
-        Self::start(name, &["serve"], &[&settings, further].concat(), port)
+        let mut program = Command::new(binary);
+        program.arg("serve").envs(settings).envs(further.iter().copied());
+        Self::run(name, program, port)
     }
 }
 

@@ -62,14 +62,40 @@ pub(super) enum Command {
         /// Check whether it is ready for clients instead: it is not while it starts, joins its cluster or drains.
         #[arg(long)]
         ready: bool,
-        /// The node: `http://host:port`, or the whole URL of its /health. By default the node on this machine, on
-        /// RELAY_METRICS_ADDR if that is set: clients cannot use up the connections of that port.
-        url: Option<String>,
+        /// Repeat a check that fails, for so many seconds at most.
+        #[arg(long, value_name = "SECONDS", default_value_t = 0)]
+        wait: u32,
+        /// The nodes: `http://host:port`, or the whole URL of /health or /problems. By default the node on this machine,
+        /// on RELAY_METRICS_ADDR if that is set: clients cannot use up the connections of that port.
+        #[arg(value_name = "URL")]
+        urls: Vec<String>,
         #[command(flatten)]
         flags: SettingFlags,
     },
     /// Inspect and control a node through its admin port.
     Admin(crate::cli::admin::AdminArgs),
+    /// Check a backup without a running node: exit code 1 if it is damaged.
+    Verify {
+        #[command(flatten)]
+        backup: crate::cli::backup::BackupArgs,
+        /// Print JSON, one object a line
+        #[arg(long)]
+        json: bool,
+    },
+    /// Check a backup, and put it into the data directory of a stopped node. The former data is moved aside.
+    Restore(crate::cli::backup::BackupArgs),
+    /// Print the SQL that creates or upgrades the tables in PostgreSQL. Nodes run it themselves if their role may.
+    PostgresSchema {
+        /// The schema [default: RELAY_POSTGRES_SCHEMA]
+        #[arg(long, value_name = "NAME")]
+        schema: Option<String>,
+        /// Also grant this role the rights that a node needs
+        #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        role: Option<String>,
+        /// Read RELAY_POSTGRES_SCHEMA from this TOML file [env: RELAY_CONFIG]
+        #[arg(long, value_name = "FILE")]
+        config: Option<PathBuf>,
+    },
     /// Load-test this relay, or another one, from outside.
     Bench(crate::bench::args::BenchArgs),
     /// Print the table of settings in Markdown.

@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use futures::future::join_all;
 use http::Uri;
 use http_body_util::{BodyExt, Limited};
 use rustls::RootCertStore;
@@ -16,6 +17,9 @@ use crate::security::outbound;
 
 /// Time-out for the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Pause before a check that has failed is repeated.
+const RETRY: Duration = Duration::from_secs(1);
 
 /// Longest response body that is read, in bytes.
 const MAX_BODY_BYTES: usize = 64 * 1024;
@@ -32,6 +36,8 @@ pub(super) enum Probe {
     Health,
     /// Readiness for clients.
     Ready,
+    /// Readiness, and an empty list of problems.
+    Problems,
 }
 
 impl Probe {
@@ -39,23 +45,47 @@ impl Probe {
         match self {
             Self::Health => "/health",
             Self::Ready => "/ready",
+            Self::Problems => "/problems",
         }
     }
 
     /// Printed for a response of 200 without a status.
     fn default_status(self) -> &'static str {
         match self {
-            Self::Health => "200 OK",
+            Self::Health | Self::Problems => "200 OK",
             Self::Ready => "ready",
         }
     }
+}
+
+/// Checks all nodes at once, each until it passes or `wait` seconds are over, and returns their statuses.
+///
+/// # Errors
+/// The last reason of each node that has not passed.
+pub(super) async fn check_all(urls: &[String], probe: Probe, wait: u32) -> anyhow::Result<Vec<String>> {
+    let deadline = Instant::now() + Duration::from_secs(wait.into());
+    let until_passed = async |url: &String| {
+        let probe =
+            if url.trim().trim_end_matches('/').ends_with(Probe::Problems.path()) { Probe::Problems } else { probe };
+        probe_uri(url, probe)?;
+        loop {
+            match check(url, probe).await {
+                Err(_) if Instant::now() < deadline => tokio::time::sleep(RETRY).await,
+                result => return result,
+            }
+        }
+    };
+    let results = join_all(urls.iter().map(until_passed)).await;
+    let reasons: Vec<_> = results.iter().filter_map(|result| Some(format!("{:#}", result.as_ref().err()?))).collect();
+    ensure!(reasons.is_empty(), "{}", reasons.join("\n"));
+    results.into_iter().collect()
 }
 
 /// Asks the node at `url`, its base URL or the URL of a probe, and returns the status that it reports.
 ///
 /// # Errors
 /// Anything but a response of 200 within five seconds.
-pub(super) async fn check(url: &str, probe: Probe) -> anyhow::Result<String> {
+async fn check(url: &str, probe: Probe) -> anyhow::Result<String> {
     let uri = probe_uri(url, probe)?;
     tokio::time::timeout(TIMEOUT, request_status(uri.clone()))
         .await
@@ -64,6 +94,7 @@ pub(super) async fn check(url: &str, probe: Probe) -> anyhow::Result<String> {
         .with_context(|| match probe {
             Probe::Health => format!("{uri} is not healthy"),
             Probe::Ready => format!("{uri} takes no clients"),
+            Probe::Problems => format!("{uri} reports a problem"),
         })
 }
 
@@ -82,10 +113,10 @@ async fn request_status(uri: Uri) -> anyhow::Result<Option<String>> {
     Ok(status)
 }
 
-/// Returns the `status` of a health report, if `body` is one.
+/// Returns the `status` of a health report, if `body` is one. That in the answer of `/ready` is not about readiness.
 fn status_in(body: &[u8]) -> Option<String> {
     let report: serde_json::Value = serde_json::from_slice(body).ok()?;
-    report.get("status")?.as_str().map(str::to_owned)
+    report.get("status").filter(|_| report.get("ready").is_none())?.as_str().map(str::to_owned)
 }
 
 fn probe_uri(url: &str, probe: Probe) -> anyhow::Result<Uri> {
@@ -98,7 +129,7 @@ fn probe_uri(url: &str, probe: Probe) -> anyhow::Result<Uri> {
     // Credentials are not sent, and would stand in messages.
     let address = authority.as_str().rsplit('@').next().unwrap_or_default();
     let path = uri.path().trim_end_matches('/');
-    let given = [Probe::Health, Probe::Ready].iter().find_map(|probe| path.strip_suffix(probe.path()));
+    let given = [Probe::Health, Probe::Ready, Probe::Problems].iter().find_map(|probe| path.strip_suffix(probe.path()));
     let base = given.unwrap_or(path);
     format!("http://{address}{base}{}", probe.path()).parse().with_context(|| format!("{shown:?} is no URL"))
 }

@@ -7,6 +7,7 @@ macro_rules! say {
 
 mod admin;
 mod args;
+mod backup;
 mod demo;
 mod health;
 mod url;
@@ -24,6 +25,7 @@ use crate::config::{Config, ConfigErrors, Sources, table};
 use crate::domain::causes::with_causes;
 use crate::node;
 use crate::observe::logs;
+use crate::store::schema_sql;
 use args::{Arguments, Command};
 use health::Probe;
 
@@ -105,12 +107,21 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
             }
             say!("OK");
         }
-        Command::Health { ready, url, flags } => {
-            let url = url.map_or_else(|| local_url(&flags.sources(environment)), Ok)?;
+        Command::Health { ready, wait, mut urls, flags } => {
+            if urls.is_empty() {
+                urls.push(local_url(&flags.sources(environment))?);
+            }
             let probe = if ready { Probe::Ready } else { Probe::Health };
-            say!("{}", block_on(health::check(&url, probe))?);
+            say!("{}", block_on(health::check_all(&urls, probe, wait))?.join("\n"));
         }
         Command::Admin(arguments) => block_on(admin::run(arguments))?,
+        Command::Verify { backup, json } => backup.verify(json, environment)?,
+        Command::Restore(backup) => backup.restore(environment)?,
+        Command::PostgresSchema { schema, role, config } => {
+            let mut sources = Sources::new(config, environment, BTreeMap::new());
+            sources.environment.extend(schema.map(|name| ("RELAY_POSTGRES_SCHEMA".to_owned(), name.into())));
+            say!("{}", schema_sql(&Config::postgres_schema(&sources)?, role.as_deref()).trim_end());
+        }
         Command::Bench(bench) => block_on(async { bench.run().await.map_err(anyhow::Error::from) })?,
         Command::Settings => say!("{}", table::markdown().trim_end()),
     }
@@ -149,6 +160,7 @@ mod tests {
         assert_eq!(exit(&["check-config", "--port", "many"]), EXIT_USAGE.into());
         assert_eq!(exit(&["--port", "many"]), EXIT_USAGE.into());
         assert_eq!(exit(&["--no-such-flag"]), EXIT_USAGE.into());
+        assert_eq!(exit(&["postgres-schema", "--schema", "a-b"]), EXIT_USAGE.into());
         assert_eq!(exit(&["--help"]), ExitCode::SUCCESS);
         assert_eq!(exit(&["health", "ftp://relay.example"]), ExitCode::FAILURE);
     }

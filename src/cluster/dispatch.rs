@@ -1,6 +1,6 @@
-//! Handles the frames of other nodes about presence, claims and replicated records.
+//! Handles the frames of other nodes about presence, the index, claims and replicated records.
 
-use crate::cluster::proto::{Outranked, frame::Body, reply};
+use crate::cluster::proto::{Done, Outranked, frame::Body, reply};
 use crate::domain::clock::Epoch;
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
@@ -63,6 +63,9 @@ impl FrameHandler for Cluster {
                 let principal = convert::principal_from(holds.principal.as_ref());
                 links.reply(from, ask, principal.map_or_else(unknown, |p| presence.answer_holds(&p)));
             }
+            Body::IndexUpdate(_) if ask != 0 => links.reply(from, ask, reply::Body::Done(Done::default())),
+            Body::IndexUpdate(update) => self.index.handle_update(from, &update),
+            Body::IndexReply(reply) => self.index.handle_reply(from, reply),
             Body::Claim(claim) => {
                 let claims = claims.clone();
                 self.spawn_reply(from, ask, async move { reply::Body::Claim(claims.decide(&claim).await) });
@@ -71,6 +74,10 @@ impl FrameHandler for Cluster {
             Body::BindingQuery(query) => self.spawn_reply(from, ask, claims.clone().answer_query(query)),
             Body::StoreShared(store) => self.spawn_reply(from, ask, records.clone().answer_store(store)),
             Body::FetchShared(fetch) => self.spawn_reply(from, ask, records.clone().answer_fetch(fetch)),
+            Body::MoveRows(moved) => match self.services.rows.get() {
+                Some(handler) => self.spawn_reply(from, ask, handler.store_rows(moved)),
+                None => links.reply(from, ask, pending_requests::busy()),
+            },
             // Other frames have other handlers.
             _ => {}
         }
@@ -80,7 +87,12 @@ impl FrameHandler for Cluster {
         self.presence.stream_opened(node);
     }
 
+    fn stream_closed(&self, node: &NodeRun) {
+        self.index.stream_closed(node);
+    }
+
     fn link_up(&self, node: &NodeRun) {
+        self.index.link_up(node);
         self.presence.link_up(node);
     }
 }

@@ -21,7 +21,7 @@ use super::proto::{
     CircuitOpen, Locate, MailMoved, MailMoving, OwnersQuery, PullPage, PullRequest, frame::Body, reply,
 };
 use super::quota::Tenant;
-use crate::domain::ids::NodeId;
+use crate::domain::ids::StoreId;
 use crate::domain::offload::StorageCapacity;
 use crate::domain::principal::{Liveness, Principal};
 use crate::runtime::slot::Slot;
@@ -80,27 +80,27 @@ pub trait FederationClient: Send + Sync {
     /// such a link may be up in a moment.
     fn serving_clusters(&self) -> Vec<ClusterName>;
 
-    /// Sends a message to a cluster: to one node of it, or to the cluster as a whole.
+    /// Sends a message to a cluster: to one store of it, or to the cluster as a whole.
     ///
     /// # Errors
     /// [`LinkRefused`], at once.
-    fn send(&self, cluster: &ClusterName, node: Option<&NodeId>, body: Body) -> Result<(), LinkRefused>;
+    fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused>;
 
-    /// Sends a request to a cluster: to one node of it, or to the cluster as a whole. Fails with [`AskError`] after
+    /// Sends a request to a cluster: to one store of it, or to the cluster as a whole. Fails with [`AskError`] after
     /// `timeout` at the latest.
     fn ask(
         &self,
         cluster: &ClusterName,
-        node: Option<&NodeId>,
+        store: Option<&StoreId>,
         body: Body,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>>;
 
-    /// Fetches a part of a mailbox from a node of a cluster. Fails with [`AskError`] after `timeout` at the latest.
+    /// Fetches a part of a mailbox from a store of a cluster. Fails with [`AskError`] after `timeout` at the latest.
     fn pull(
         &self,
         cluster: &ClusterName,
-        node: &NodeId,
+        store: &StoreId,
         what: PullRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PullPage, AskError>>;
@@ -127,11 +127,11 @@ pub trait FederationClient: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Result<RemoteHalf, i32>, AskError>>;
 
-    /// Notifies a caller about a node of this cluster to which it has subscribed.
+    /// Notifies a caller about a mailbox to which it has subscribed, in a store of this cluster.
     ///
     /// # Errors
     /// [`LinkRefused`], at once.
-    fn notify(&self, caller: Caller, about: &NodeId, body: Body) -> Result<(), LinkRefused>;
+    fn notify(&self, caller: Caller, about: &StoreId, body: Body) -> Result<(), LinkRefused>;
 
     /// Replies to a caller's request.
     fn reply(&self, caller: Caller, ask: u64, body: reply::Body);
@@ -142,17 +142,17 @@ pub trait FederationClient: Send + Sync {
 
 /// A service that exchanges messages with federated clusters. Called in the order of arrival; must not block.
 ///
-/// Messages about mailboxes may name a node, those about vaults never do.
+/// Messages about mailboxes may name a store, those about vaults never do.
 pub trait FederationHandler: Send + Sync {
-    /// Handles a message from a caller, for one node of this cluster or for all of it. The caller expects a reply if
+    /// Handles a message from a caller, for one store of this cluster or for all of it. The caller expects a reply if
     /// `ask` is not zero.
-    fn caller_frame(&self, caller: Caller, ask: u64, node: Option<NodeId>, body: Body);
+    fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body);
 
     /// A caller has disconnected.
     fn caller_gone(&self, caller: Caller);
 
-    /// Handles a message from a federated cluster, about one of its nodes or about all of it.
-    fn cluster_frame(&self, cluster: &ClusterName, about: Option<NodeId>, body: Body);
+    /// Handles a message from a federated cluster, about one of its stores or about all of it.
+    fn cluster_frame(&self, cluster: &ClusterName, about: Option<StoreId>, body: Body);
 
     /// A link to a federated cluster was opened. Messages on an older one may be lost.
     fn cluster_up(&self, cluster: &ClusterName);
@@ -265,13 +265,17 @@ async fn ask_until(
     body: &Body,
     until: Instant,
 ) -> Result<reply::Body, AskError> {
+    let mut was_busy = false;
     loop {
         let left = until.saturating_duration_since(Instant::now());
         let answer = match client.ask(cluster, None, body.clone(), left).await {
             // The cluster was not asked, so its silence says nothing.
             Err(AskError::Refused(LinkRefused::Full)) => Err(AskError::Busy),
+            // A repeat has had only the rest of the time.
+            Err(AskError::TimedOut) if was_busy => Err(AskError::Busy),
             answer => answer,
         };
+        was_busy = matches!(answer, Err(AskError::Busy));
         let pause = match &answer {
             Err(AskError::Busy) => BUSY_PAUSE,
             Err(AskError::Broken | AskError::Refused(LinkRefused::Gone)) => RECONNECT_PAUSE,

@@ -60,7 +60,9 @@ impl<'a> Handover<'a> {
     /// Begins at the first row that a node may lack. `before` are the views that were replaced since the last pass.
     pub fn new(before: &'a [Arc<View>], now: &'a View, mut lagging: LaggingNodes) -> Self {
         lagging.retain(|node, _| now.is_live(node));
-        let has_new_owners = before.iter().any(|view| !view.has_same_owners(now));
+        // Nodes of the same store lack nothing, so without another store there is no reason to read any row.
+        let has_new_owners =
+            now.other_stores().next().is_some() && before.iter().any(|view| !view.has_same_owners(now));
         let end = if has_new_owners { None } else { lagging.values().min().cloned().flatten() };
         Self { before, now, has_new_owners, lagging, silent: LaggingNodes::new(), start: None, end }
     }
@@ -80,11 +82,11 @@ impl<'a> Handover<'a> {
         self.start = self.end.replace(last.clone());
     }
 
-    /// The other nodes to which a row of the current page is sent.
+    /// The nodes of other stores to which a row of the current page is sent.
     pub fn receivers(&self, key: KeyHash) -> impl Iterator<Item = &'a NodeRun> {
         let is_lagging = move |node: &NodeRun| self.lagging.get(node).is_some_and(|row| *row < self.end);
-        let owners = self.now.new_owners(key, self.before, is_lagging).map(|owner| &owner.run);
-        owners.filter(move |node| **node != self.now.me && !self.silent.contains_key(*node))
+        let owners = self.now.new_owners(key, self.before, is_lagging).filter(|owner| !self.now.shares_store(owner));
+        owners.map(|owner| &owner.run).filter(move |node| !self.silent.contains_key(*node))
     }
 
     /// Records that a node did not answer. This pass sends it nothing more, and the next one begins with this page.

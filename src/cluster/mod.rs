@@ -1,5 +1,5 @@
-//! The nodes of one cluster: membership, presence (which node serves which client), name claims (which key owns which
-//! name), replicated records, and the links between nodes.
+//! The nodes of one cluster: membership, presence (which node serves which client), the index (which nodes have something
+//! of a key), name claims (which key owns which name), replicated records, and the links between nodes.
 
 pub mod claims;
 pub mod convert;
@@ -7,6 +7,7 @@ mod dispatch;
 pub mod federation_api;
 pub mod gossip;
 mod handover;
+pub mod index;
 pub mod links;
 pub mod membership;
 pub mod negative_cache;
@@ -24,25 +25,28 @@ pub mod view;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::StreamExt;
+use futures::future::{JoinAll, join_all};
+use futures::{FutureExt, StreamExt};
 use tokio::sync::{Semaphore, watch};
 
-use crate::domain::ids::NodeRun;
+use crate::domain::ids::{NodeRun, StoreId};
+use crate::domain::placement::KeyHash;
 use crate::observe::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::supervisor::Supervisor;
-use crate::store::{Records, StoreError};
+use crate::store::{Record, Records, StoreError};
 
 use claims::Claims;
 use federation_api::FederationApi;
 use handover::ReplacedViews;
-use links::{Answer, Links};
+use index::{Index, Topic, Topics};
+use links::{Answer, AskError, Links};
 pub use links::{FrameHandler, Services};
 use presence::Presence;
-use proto::frame::Body;
+use proto::{frame::Body, reply};
 use replicated_records::ReplicatedRecords;
 pub use settings::ClusterSettings;
-use view::View;
+use view::{Member, View};
 
 /// How often name claims and replicated records are sent again to owner nodes that have not taken them.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,17 +58,24 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// busy.
 const MAX_REQUESTS: usize = 4_096;
 
+/// A store with the reply of one of its nodes, or with the reason why there is none.
+pub type StoreAnswer = (StoreId, Result<reply::Body, AskError>);
+
 /// A node's part in its cluster. Clones share it.
 #[derive(Clone)]
 pub struct Cluster {
     /// This run of this node.
     pub me: NodeRun,
+    /// The store of this node.
+    pub store: StoreId,
     /// The live nodes.
     pub view: watch::Receiver<Arc<View>>,
     /// Links to the other nodes.
     pub links: Links,
     /// Directory of which node serves which client.
     pub presence: Presence,
+    /// Which nodes have something of a key.
+    pub index: Index,
     /// Registry of which key owns which name.
     pub claims: Claims,
     /// Small durable records that every node can find.
@@ -91,16 +102,36 @@ impl Cluster {
     ) -> Self {
         let (me, grace) = (settings.me.clone(), settings.grace);
         let (metrics, supervisor, services) = (metrics.clone(), supervisor.clone(), Arc::<Services>::default());
+        let store = view.borrow().mine().map_or_else(|| (&me.node).into(), |mine| mine.store.clone());
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
         let presence = Presence::new(me.clone(), view.clone(), links.clone(), grace, metrics.clone());
+        let index = presence.index().clone();
         let claims =
             Claims::new(me.clone(), view.clone(), links.clone(), presence.clone(), records.clone(), supervisor.clone());
         let records = ReplicatedRecords::new(me.clone(), view.clone(), links.clone(), presence.clone(), records);
         let (federation, permits) = (Arc::default(), Arc::new(Semaphore::new(MAX_REQUESTS)));
-        let this =
-            Self { me, view, links, presence, claims, records, services, federation, permits, metrics, supervisor };
+        let this = Self {
+            me,
+            store,
+            view,
+            links,
+            presence,
+            index,
+            claims,
+            records,
+            services,
+            federation,
+            permits,
+            metrics,
+            supervisor,
+        };
         this.services.cluster.fill(Arc::new(this.clone()));
         this.presence.start(&this.supervisor);
+        this.claims.start();
+        let (index, records) = (this.index.clone(), this.records.clone());
+        this.supervisor.spawn_until_stopped("index", async move {
+            tokio::join!(index.run(), records.list_tags());
+        });
         let follower = this.clone();
         this.supervisor.spawn_until_stopped("cluster upkeep", async move { follower.follow().await });
         this
@@ -127,13 +158,58 @@ impl Cluster {
         self.links.ask_each(view.others(), body, timeout).collect().await
     }
 
+    /// Like [`Cluster::ask_all`], for the nodes that may have something of a key in a topic.
+    pub async fn ask_nodes_with(&self, topics: Topics, key: KeyHash, body: &Body, timeout: Duration) -> Vec<Answer> {
+        let nodes = self.index.nodes_with(topics, key).await;
+        self.links.ask_runs(nodes, body, timeout).collect().await
+    }
+
+    /// Sends a request to one live node of each other store.
+    pub async fn ask_stores(&self, body: &Body, timeout: Duration) -> Vec<StoreAnswer> {
+        self.ask_for_stores(self.nodes().other_stores(), body, timeout).await
+    }
+
+    /// Like [`Cluster::ask_stores`], for the stores that [`View::other_stores_of`] returns.
+    pub async fn ask_stores_of(&self, nodes: &[NodeRun], body: &Body, timeout: Duration) -> Vec<StoreAnswer> {
+        self.ask_for_stores(self.nodes().other_stores_of(nodes), body, timeout).await
+    }
+
+    fn ask_for_stores<'a>(
+        &'a self,
+        nodes: impl Iterator<Item = &'a Member>,
+        body: &'a Body,
+        timeout: Duration,
+    ) -> JoinAll<impl Future<Output = StoreAnswer>> {
+        join_all(
+            nodes.map(|node| self.links.ask(&node.run, body.clone(), timeout).map(|reply| (node.store.clone(), reply))),
+        )
+    }
+
+    /// Whether other nodes may have the store of this one, now or later.
+    #[must_use]
+    pub fn is_store_shared(&self) -> bool {
+        self.view.borrow().is_store_shared()
+    }
+
+    /// Merges a record of the store that this node had before into its present one. Returns false, and does nothing, if
+    /// the record is neither a key binding nor a replicated record.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
+        Ok(self.claims.move_in(key, record).await? || self.records.move_in(key, record).await?)
+    }
+
     /// Follows the view until membership ends. Sending records to their new owner nodes can take long, and links and
     /// services do not wait for it.
     async fn follow(&self) {
         let mut changes = self.view.clone();
         let first = changes.borrow_and_update().clone();
         self.links.follow(&first);
+        self.index.follow();
         let ((linked, views), replaced) = (watch::channel(first), ReplacedViews::default());
+        // Nodes that are in the first view may lack what this store has.
+        replaced.add(Arc::new(View::empty(self.me.clone())));
         tokio::join!(self.keep_links(changes, linked, &replaced), self.keep_owners(views, &replaced));
     }
 
@@ -147,7 +223,11 @@ impl Cluster {
         while changes.changed().await.is_ok() {
             let (before, now) = (linked.borrow().clone(), changes.borrow_and_update().clone());
             self.links.follow(&now);
+            self.index.follow();
             self.services.all().for_each(|service| service.view_changed(&before, &now));
+            if now.stores_that_lost_a_node(&before).any(|store| *store == self.store) {
+                self.claims.announce_missed();
+            }
             replaced.add(before);
             linked.send_replace(now);
         }
@@ -156,16 +236,13 @@ impl Cluster {
     /// Sends name claims and replicated records to their new owner nodes after each change of `views`. The links to
     /// these nodes exist by then. If the store fails, all are sent again after a pause.
     async fn keep_owners(&self, mut views: watch::Receiver<Arc<View>>, replaced: &ReplacedViews) {
-        let (mut backoff, mut pause) = (Backoff::new(RESEND_INTERVAL, MAX_PAUSE), RESEND_INTERVAL);
+        let mut backoff = Backoff::new(RESEND_INTERVAL, MAX_PAUSE);
         loop {
-            if let Ok(Err(_)) = tokio::time::timeout(pause, views.changed()).await {
-                return;
-            }
             let now = views.borrow_and_update().clone();
-            pause = match self.hand_over(&replaced.take(), &now).await {
-                Ok(()) => {
+            let pause = match self.hand_over(&replaced.take(), &now).await {
+                Ok(is_done) => {
                     backoff.reset();
-                    RESEND_INTERVAL
+                    (!is_done).then_some(RESEND_INTERVAL)
                 }
                 Err(error) => {
                     tracing::error!(
@@ -176,15 +253,29 @@ impl Cluster {
                     self.supervisor.record_error("cluster upkeep", &error);
                     // Some records were sent and others not, so every other node counts as a new owner.
                     replaced.add(Arc::new(View::empty(now.me.clone())));
-                    backoff.next(rand::random())
+                    Some(backoff.next(rand::random()))
                 }
             };
+            let is_due = async {
+                if pause.is_none() {
+                    self.claims.has_unstored().await;
+                }
+                tokio::time::sleep(pause.unwrap_or(RESEND_INTERVAL)).await;
+            };
+            tokio::select! {
+                changed = views.changed() => if changed.is_err() { return },
+                () = is_due => {}
+            }
         }
     }
 
-    async fn hand_over(&self, before: &[Arc<View>], now: &View) -> Result<(), StoreError> {
+    /// Returns whether all owners have confirmed everything.
+    async fn hand_over(&self, before: &[Arc<View>], now: &Arc<View>) -> Result<bool, StoreError> {
         let claims = self.claims.hand_over(before, now).await;
-        self.records.hand_over(before, now).await.and(claims)
+        if claims.is_err() {
+            self.index.set_unready(Topic::Bindings);
+        }
+        Ok(self.records.hand_over(before, now).await? & claims?)
     }
 }
 

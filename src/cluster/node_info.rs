@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::proto::PROTOCOL;
-use crate::domain::ids::Region;
+use crate::domain::ids::{Region, StoreId};
 
 /// Longest address or version, in bytes: a DNS name has at most 253, and a port 5 more.
 pub const MAX_TEXT_BYTES: usize = 260;
@@ -19,12 +19,21 @@ pub const MAX_EXTRA_BYTES: usize = 1024;
 /// Most extra keys of a node. Together with the other keys they stay well under the 64 KB of one gossip message.
 pub const MAX_EXTRAS: usize = 16;
 
+const STORE: &str = "store";
+const INDEX: &str = "index";
+const ROWS: &str = "rows";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
 const PROTOCOL_KEY: &str = "protocol";
-const LOAD: &str = "load";
-pub(super) const DRAINING: &str = "draining";
+pub(super) const LOAD: &str = "load";
+/// Is published by nodes whose failure detector exchanges heartbeats.
+pub(super) const HEARTBEATS: &str = "heartbeats";
+const DRAINING: &str = "draining";
+/// Says that [`DRAINING`] is set only because the node cannot write. Earlier releases know that key alone, and must agree
+/// with later ones on the owners of names.
+const UNWRITABLE: &str = "unwritable";
+pub(super) const PROBLEMS: &str = "problems";
 pub(super) const LEFT: &str = "left";
 pub(super) const EXTRA_PREFIX: &str = "x.";
 
@@ -35,12 +44,20 @@ pub struct NodeInfo {
     pub grpc: String,
     /// Region of the node.
     pub region: Region,
+    /// The store that the node shares with others; `None` if it has one for itself.
+    pub shared_store: Option<StoreId>,
+    /// Whether the node takes part in the index. Older releases do not.
+    pub has_index: bool,
+    /// Whether the node takes the rows of one that is evacuated. Older releases do not.
+    pub takes_rows: bool,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
     pub protocol: u32,
     /// Whether the node is draining.
     pub draining: bool,
+    /// Whether the node serves, and its store refuses writes.
+    pub unwritable: bool,
     /// Whether the node has left for good and gossips only to announce that.
     pub left: bool,
     /// Extra metadata by key, which the services publish once they know it.
@@ -72,12 +89,22 @@ impl NodeInfo {
         Self {
             grpc,
             region,
+            shared_store: None,
+            has_index: true,
+            takes_rows: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
+            unwritable: false,
             left: false,
             extras: BTreeMap::new(),
         }
+    }
+
+    /// Whether the node leaves the ownership of names to others.
+    #[must_use]
+    pub fn declines_ownership(&self) -> bool {
+        self.draining || self.unwritable
     }
 
     /// Replaces an unspecified address (`0.0.0.0` or `::`) in `grpc` by `ip`, so that other nodes can connect.
@@ -97,11 +124,18 @@ impl NodeInfo {
             (REGION, self.region.to_string()),
             (VERSION, self.version.clone()),
             (PROTOCOL_KEY, self.protocol.to_string()),
-            (DRAINING, flag(self.draining).to_owned()),
+            (DRAINING, flag(self.declines_ownership()).to_owned()),
             (LEFT, flag(self.left).to_owned()),
         ];
         let extras = self.extras.iter().map(|(key, value)| (format!("{EXTRA_PREFIX}{key}"), value.clone()));
-        pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
+        // Gossip sends keys in this order. So a node whose required keys have arrived is never taken for one that shares
+        // no store, or has no index.
+        let store = self.shared_store.iter().map(|store| (STORE, store.to_string()));
+        let index = self.has_index.then(|| (INDEX, flag(true).to_owned()));
+        let rows = self.takes_rows.then(|| (ROWS, flag(true).to_owned()));
+        let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
+        let optional = store.chain(index).chain(rows).chain(unwritable);
+        optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
     /// Decodes the pairs that another node published. Unknown keys are from a later release and are ignored.
@@ -127,15 +161,37 @@ impl NodeInfo {
         if !is_host_and_port(grpc) {
             return Err(NodeInfoError::Bad(GRPC));
         }
+        let is_unwritable = is_on(UNWRITABLE).unwrap_or(false);
         Ok(Self {
             grpc: grpc.to_owned(),
             region: text(REGION)?.parse().map_err(|_| NodeInfoError::Bad(REGION))?,
+            shared_store: pairs.get(STORE).map(|id| id.parse().map_err(|_| NodeInfoError::Bad(STORE))).transpose()?,
+            has_index: is_on(INDEX).unwrap_or(false),
+            takes_rows: is_on(ROWS).unwrap_or(false),
             version: text(VERSION)?.to_owned(),
             protocol,
-            draining: is_on(DRAINING)?,
+            draining: is_on(DRAINING)? && !is_unwritable,
+            unwritable: is_on(DRAINING)? && is_unwritable,
             left: is_on(LEFT)?,
             extras: extras(&pairs),
         })
+    }
+}
+
+/// The reasons that a node has to own no names.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Standing {
+    pub draining: bool,
+    pub unwritable: bool,
+}
+
+impl Standing {
+    /// Encodes it as key-value pairs. Gossip may deliver the first without the second, and in this order a node that
+    /// cannot write never looks as if it drained.
+    pub fn to_pairs(self) -> [(&'static str, &'static str); 2] {
+        let declines = (DRAINING, flag(self.draining || self.unwritable));
+        let reason = (UNWRITABLE, flag(self.unwritable && !self.draining));
+        if self.unwritable { [reason, declines] } else { [declines, reason] }
     }
 }
 
@@ -210,11 +266,23 @@ mod tests {
         NodeInfo {
             grpc: "relay-1.internal:7443".into(),
             region: "eu-west".parse().unwrap(),
+            shared_store: Some("pg-1".parse().unwrap()),
+            has_index: true,
+            takes_rows: true,
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,
+            unwritable: false,
             left: false,
             extras: [("p2p.peer".to_owned(), "12D3".to_owned())].into(),
+        }
+    }
+
+    #[test]
+    fn a_part_of_the_metadata_never_hides_a_shared_store() {
+        let pairs = info().to_pairs();
+        for info in (0..=pairs.len()).filter_map(|arrived| read(&pairs[..arrived]).ok()) {
+            assert!(info.shared_store.is_some());
         }
     }
 
@@ -228,6 +296,19 @@ mod tests {
         let load = Load { load: 1, storage_used: 2, storage_max: u64::MAX };
         let (key, value) = load.to_pair();
         assert_eq!(Load::from_pairs([(key, value.as_str())].into_iter()), Some(load));
+    }
+
+    #[test]
+    fn earlier_releases_take_a_node_that_cannot_write_for_one_that_drains() {
+        for (draining, unwritable) in [(false, false), (true, false), (false, true), (true, true)] {
+            let mut pairs = info().to_pairs();
+            pairs.extend(Standing { draining, unwritable }.to_pairs().map(|(key, value)| (key.into(), value.into())));
+            let now = read(&pairs).unwrap();
+            assert_eq!((now.draining, now.unwritable), (draining, unwritable && !draining));
+            assert_eq!(read(&now.to_pairs()).as_ref(), Ok(&now));
+            pairs.retain(|(key, _)| key != UNWRITABLE);
+            assert_eq!(read(&pairs).unwrap().draining, now.declines_ownership());
+        }
     }
 
     #[test]

@@ -1,8 +1,11 @@
 //! Replicated records: small durable records that every node can find, such as pairing claims.
 //!
 //! A record is stored on the two owner nodes of its id and on the node that wrote it. The largest version wins. A
-//! look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks every
-//! node.
+//! look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks the
+//! nodes that the index lists for it. Nodes that share a store count as one, and never ask each other.
+
+mod moves;
+mod tags;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +19,21 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::cluster::handover::{Handover, LaggingNodes};
+use crate::cluster::index::Topic;
 use crate::cluster::links::{Answer, AskError, Links};
 use crate::cluster::presence::Presence;
 use crate::cluster::proto::{FetchShared, SharedFound, SharedRecord, StoreShared, frame::Body, reply};
-use crate::cluster::view::View;
+use crate::cluster::view::{Member, View};
 use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::placement::KeyHash;
+use crate::observe::log_limiter;
 use crate::runtime::time;
-use crate::store::{Applied, Record, Records, StoreError, Write};
+use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
+
+/// Prefixes of the keys of records, and of their index by tag.
+const PREFIX: &str = RecordKind::Replicated.prefix();
+const TAG_PREFIX: &str = RecordKind::Tag.prefix();
 
 /// Time-out for another node to store or find records.
 const NODE_TIMEOUT: Duration = Duration::from_millis(750);
@@ -74,22 +83,29 @@ impl ReplicatedRecords {
         self.store_without(&record, &[]).await.map(|_| ())
     }
 
-    /// Like [`ReplicatedRecords::store`], but ignores the nodes in `gone`. Returns false if an owner did not answer.
+    /// Like [`ReplicatedRecords::store`], but ignores the stores in `gone`. Returns false if an owner did not answer.
     ///
     /// # Errors
     /// When this node's store fails.
-    pub async fn store_without(&self, record: &SharedRecord, gone: &[NodeId]) -> Result<bool, StoreError> {
+    pub async fn store_without(&self, record: &SharedRecord, gone: &[StoreId]) -> Result<bool, StoreError> {
         self.merge(record).await?;
+        if !record.tag.is_empty() {
+            // This confirms that this node is listed for the tag.
+            self.nodes_with_tag(&record.kind, &record.tag).await;
+        }
         let view = self.view.borrow().clone();
         let owners = view.owners_without(hash(&record.kind, &record.id), gone);
         let body = Body::StoreShared(StoreShared { record: Some(record.clone()) });
-        let mut answers = self.links.ask_each(owners, &body, NODE_TIMEOUT);
+        let mut answers = self.links.ask_each(elsewhere(&view, owners), &body, NODE_TIMEOUT);
         let mut all = true;
         while let Some((_, answer)) = answers.next().await {
             if let Err(error) = answer {
-                tracing::warn!(
-                    %error, kind = record.kind, "cannot replicate a record to an owner node; this node keeps its copy"
-                );
+                if let Some(left_out) = log_limiter::once_a_minute("replicate record") {
+                    tracing::warn!(
+                        %error, kind = record.kind, left_out,
+                        "cannot replicate a record to an owner node; this node keeps its copy"
+                    );
+                }
                 all = false;
             }
         }
@@ -108,13 +124,14 @@ impl ReplicatedRecords {
         loop {
             let view = self.view.borrow().clone();
             let here = self.read(&row(kind, id)).await?;
-            let asked = self.links.ask_each(view.owners(hash), &query, NODE_TIMEOUT);
+            let asked = self.links.ask_each(elsewhere(&view, view.owners(hash)), &query, NODE_TIMEOUT);
             let (mut found, mut all_answered) = collect(asked).await;
             found.extend(here);
             if found.is_empty() {
-                let others = view.others().filter(|node| !view.owners(hash).any(|owner| owner.run == node.run));
-                let (elsewhere, others_answered) = collect(self.links.ask_each(others, &query, NODE_TIMEOUT)).await;
-                (found, all_answered) = (elsewhere, all_answered && others_answered);
+                let others =
+                    view.other_stores().filter(|node| !view.owners(hash).any(|owner| owner.store == node.store));
+                let (theirs, others_answered) = collect(self.links.ask_each(others, &query, NODE_TIMEOUT)).await;
+                (found, all_answered) = (theirs, all_answered && others_answered);
             }
             newest = found.into_iter().chain(newest).max_by_key(|record| record.version);
             if !self.must_retry(&mut retries, &view, all_answered).await {
@@ -130,7 +147,8 @@ impl ReplicatedRecords {
     /// When this node's store fails.
     pub async fn fetch_from_all(&self, kind: &str, id: &str) -> Result<(Option<SharedRecord>, bool), StoreError> {
         let view = self.view.borrow().clone();
-        let (found, all_answered) = collect(self.links.ask_each(view.others(), &by_id(kind, id), NODE_TIMEOUT)).await;
+        let (found, all_answered) =
+            collect(self.links.ask_each(view.other_stores(), &by_id(kind, id), NODE_TIMEOUT)).await;
         let is_complete = all_answered && !self.presence.misses_nodes(&view);
         for record in found.iter().filter(|record| record.kind == kind && record.id == id) {
             self.merge(record).await?;
@@ -185,9 +203,11 @@ impl ReplicatedRecords {
         let query = Body::FetchShared(FetchShared { kind: kind.to_owned(), id: String::new(), tag: tag.to_owned() });
         let (mut found, mut retries) = (self.tagged_here(kind, tag).await?, 0);
         loop {
+            let nodes = self.nodes_with_tag(kind, tag).await;
             let view = self.view.borrow().clone();
-            let (elsewhere, all_answered) = collect(self.links.ask_each(view.others(), &query, NODE_TIMEOUT)).await;
-            found.extend(elsewhere);
+            let asked = self.links.ask_each(view.other_stores_of(&nodes), &query, NODE_TIMEOUT);
+            let (theirs, all_answered) = collect(asked).await;
+            found.extend(theirs);
             found.sort_by(|a, b| (&a.id, b.version).cmp(&(&b.id, a.version)));
             found.dedup_by(|next, kept| next.id == kept.id);
             if !self.must_retry(&mut retries, &view, all_answered).await {
@@ -236,14 +256,14 @@ impl ReplicatedRecords {
     }
 
     /// Sends the records that have new owners to them, with pauses to leave the links free for other traffic. A node
-    /// that did not answer at an earlier call gets the rest of what it owns.
+    /// that did not answer at an earlier call gets the rest of what it owns. Returns whether all have answered.
     ///
     /// # Errors
     /// When this node's store fails. Some records have not been sent then.
-    pub async fn hand_over(&self, before: &[Arc<View>], now: &View) -> Result<(), StoreError> {
+    pub async fn hand_over(&self, before: &[Arc<View>], now: &View) -> Result<bool, StoreError> {
         let mut pass = Handover::new(before, now, std::mem::take(&mut *self.lagging.lock()));
         while !pass.is_over() {
-            let page = self.records.scan(b"shared/", pass.position(), PAGE, time::now()).await?;
+            let page = self.records.scan(PREFIX.as_bytes(), pass.position(), PAGE, time::now()).await?;
             let Some((last, _)) = page.last() else { break };
             pass.begin_page(last);
             let mut offers = Vec::new();
@@ -261,11 +281,16 @@ impl ReplicatedRecords {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        *self.lagging.lock() = pass.finish();
-        Ok(())
+        let mut lagging = self.lagging.lock();
+        *lagging = pass.finish();
+        Ok(lagging.is_empty())
     }
 
-    async fn merge(&self, record: &SharedRecord) -> Result<(), StoreError> {
+    /// Stores a record on this node only, unless that has the same version or a larger one.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn merge(&self, record: &SharedRecord) -> Result<(), StoreError> {
         let key = row(&record.kind, &record.id);
         let expires = Millis(record.expires_ms);
         loop {
@@ -284,6 +309,9 @@ impl ReplicatedRecords {
             }
             // The write was refused because another version was written meanwhile: compare again.
             if self.records.apply(writes, time::now()).await? == Applied::Done {
+                if !record.tag.is_empty() && !self.is_store_shared() {
+                    self.presence.index().insert_now(Topic::Tags, tags::hash(&tag_prefix(&record.kind, &record.tag)));
+                }
                 return Ok(());
             }
         }
@@ -316,6 +344,11 @@ impl ReplicatedRecords {
     }
 }
 
+/// Those of these nodes that have another store than this one.
+fn elsewhere<'a>(view: &'a View, nodes: impl Iterator<Item = &'a Member>) -> impl Iterator<Item = &'a Member> {
+    nodes.filter(|node| !view.shares_store(node))
+}
+
 /// Collects the records in these answers. Also returns whether each node answered.
 async fn collect(mut answers: BoxStream<'static, Answer>) -> (Vec<SharedRecord>, bool) {
     let (mut records, mut complete) = (Vec::new(), true);
@@ -332,17 +365,19 @@ fn by_id(kind: &str, id: &str) -> Body {
     Body::FetchShared(FetchShared { kind: kind.to_owned(), id: id.to_owned(), tag: String::new() })
 }
 
-fn hash(kind: &str, id: &str) -> KeyHash {
+/// The hash that decides which nodes own the record of that kind and id.
+#[must_use]
+pub fn hash(kind: &str, id: &str) -> KeyHash {
     KeyHash::of(&[b"shared", kind.as_bytes(), id.as_bytes()])
 }
 
 fn row(kind: &str, id: &str) -> Bytes {
-    format!("shared/{kind}/{id}").into()
+    format!("{PREFIX}{kind}/{id}").into()
 }
 
 fn tag_prefix(kind: &str, tag: &str) -> Bytes {
     // The length of the tag keeps a scan for tag "a" from finding records with tag "a/b".
-    format!("tag/{kind}/{}/{tag}/", tag.len()).into()
+    format!("{TAG_PREFIX}{kind}/{}/{tag}/", tag.len()).into()
 }
 
 fn decode(row: &Record) -> Option<SharedRecord> {

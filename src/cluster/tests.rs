@@ -37,7 +37,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 impl Cluster {
     /// The part of a node without others, for all tests.
     pub fn alone(records: Arc<dyn Records>, metrics: &Arc<Metrics>, supervisor: &Supervisor) -> Self {
-        let mine = Member::test("a", 1);
+        Self::alone_as(Member::test("a", 1), records, metrics, supervisor)
+    }
+
+    /// The same for this node.
+    pub fn alone_as(mine: Member, records: Arc<dyn Records>, metrics: &Arc<Metrics>, supervisor: &Supervisor) -> Self {
         let settings = ClusterSettings {
             me: mine.run.clone(),
             cluster: "c".parse().unwrap(),
@@ -108,12 +112,18 @@ fn memory() -> MemoryRecords {
     MemoryRecords::new(1 << 20)
 }
 
-/// A store in memory, and the number of its scans.
+/// Waits for the two scans of a node's first handover, and begins to count anew.
+async fn after_first_handover(scans: &AtomicUsize) {
+    until("the first handover is over", || scans.load(Ordering::Relaxed) >= 2).await;
+    scans.store(0, Ordering::Relaxed);
+}
+
+/// A store in memory, and the number of its scans for handovers.
 fn counted() -> (Arc<dyn Records>, Arc<AtomicUsize>) {
     let scans = Arc::new(AtomicUsize::new(0));
     let count = scans.clone();
-    let before_scan = move |_: &[u8]| -> Outcome {
-        count.fetch_add(1, Ordering::Relaxed);
+    let before_scan = move |prefix: &[u8]| -> Outcome {
+        count.fetch_add(usize::from(prefix != b"tag/"), Ordering::Relaxed);
         ready(Ok(())).boxed()
     };
     (Arc::new((memory(), before_scan)), scans)
@@ -200,7 +210,7 @@ async fn a_former_owner_with_an_older_view_gets_the_withdrawal_of_a_vault() {
 }
 
 #[tokio::test]
-async fn vaults_that_a_full_link_refused_are_announced_later_and_the_others_once() {
+async fn peers_that_a_full_link_refused_are_announced_later_and_the_others_once() {
     let b = Node::start("b", Arc::new(memory()), &[]).await;
     let a = Node::start("a", Arc::new(memory()), &[&b]).await;
     a.partition.block(b.member.gossip);
@@ -220,12 +230,14 @@ async fn vaults_that_a_full_link_refused_are_announced_later_and_the_others_once
     let (sent_before, dropped_before) = (sent(), dropped());
     // Nothing leaves the queue before the next await.
     let name = |n: usize| format!("{n}{}", "x".repeat(QUEUE_BYTES / 32));
-    let vaults: Vec<_> = (0..40).map(|n| Principal::vault(&name(n))).collect();
-    vaults.iter().for_each(announce);
+    let peers: Vec<_> = (0..40).map(|n| Principal::peer(&name(n))).collect();
+    peers.iter().for_each(announce);
     let refused = dropped();
     assert!(refused > dropped_before, "all have room");
-    until("all vaults are announced", || vaults.iter().all(is_known)).await;
-    assert_eq!((sent() - sent_before, dropped()), (40, refused));
+    until("all peers are announced", || peers.iter().all(is_known)).await;
+    // The index may still send a few frames for the new link. A repetition of those that had room would add thirty.
+    assert!((40..60).contains(&(sent() - sent_before)), "{} frames", sent() - sent_before);
+    assert_eq!(dropped(), refused);
 }
 
 #[tokio::test]
@@ -273,6 +285,7 @@ async fn records_reach_a_new_owner_whose_link_comes_up_after_they_were_sent() {
     let (b, c) = (Node::start("b", Arc::new(memory()), &[]).await, Node::start("c", Arc::new(memory()), &[]).await);
     let a = Node::start("a", records, &[&c]).await;
     until("a link, after which changes of the view are seen", || a.has_link_to(&c)).await;
+    after_first_handover(&scans).await;
     a.cluster.records.store(record("id")).await.unwrap();
     b.views.send_replace(b.view(&[&a]));
     a.partition.block(b.member.gossip);
@@ -310,6 +323,7 @@ fn inherited(nodes: &[Node; 3]) -> Principal {
 async fn a_binding_reaches_a_new_owner_with_an_older_view() {
     let ((records, scans), theirs) = (counted(), Arc::new(memory()));
     let nodes = three(records.clone(), theirs.clone()).await;
+    after_first_handover(&scans).await;
     let ([a, b, _], vault) = (&nodes, inherited(&nodes));
     let binding = Binding { key: Bytes::from_static(b"k"), bound_at: Epoch(1) };
     Bindings::new(records).merge(&vault, binding.clone()).await.unwrap();
@@ -324,6 +338,7 @@ async fn a_binding_reaches_a_new_owner_with_an_older_view() {
 async fn a_binding_made_after_the_handover_reaches_a_new_owner_with_an_older_view() {
     let ((records, scans), theirs) = (counted(), Arc::new(memory()));
     let nodes = three(records, theirs.clone()).await;
+    after_first_handover(&scans).await;
     let ([a, b, _], vault) = (&nodes, inherited(&nodes));
     a.views.send_replace(a.view(&[b]));
     // One for claims, and one for records.
@@ -337,16 +352,18 @@ async fn a_binding_made_after_the_handover_reaches_a_new_owner_with_an_older_vie
 
 #[tokio::test]
 async fn a_node_that_is_an_owner_again_after_a_handover_gets_the_bindings_made_meanwhile() {
-    let (scans, (open, opened)) = (Arc::new(AtomicUsize::new(0)), watch::channel(false));
+    let (scans, (open, opened)) = (Arc::new(AtomicUsize::new(0)), watch::channel(true));
     let count = scans.clone();
-    let before_scan = move |_: &[u8]| -> Outcome {
-        count.fetch_add(1, Ordering::Relaxed);
+    let before_scan = move |prefix: &[u8]| -> Outcome {
+        count.fetch_add(usize::from(prefix != b"tag/"), Ordering::Relaxed);
         let mut opened = opened.clone();
         async move { opened.wait_for(|is_open| *is_open).await.map(drop).map_err(|_| StoreError::Stopped) }.boxed()
     };
     let records = Arc::new((memory(), before_scan));
     let theirs = Arc::new(memory());
     let [a, b, c] = three(records.clone(), theirs.clone()).await;
+    after_first_handover(&scans).await;
+    open.send_replace(false);
     let d = Node::start("d", Arc::new(memory()), &[]).await;
     let (few, many) = (a.view(&[&b, &c]), a.view(&[&b, &c, &d]));
     let owns = |view: &View, vault: &Principal| view.owners(vault.hash()).any(|owner| owner.run == b.member.run);

@@ -1,11 +1,11 @@
-//! The cluster as one node sees it: the live nodes, and the two owner nodes of each key.
+//! The cluster as one node sees it: the live nodes, their stores, and the two owner nodes of each key.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::node_info::NodeInfo;
-use crate::domain::ids::{Generation, NodeId, NodeRun};
+use crate::domain::ids::{Generation, NodeId, NodeRun, StoreId};
 use crate::domain::placement::{self, KeyHash};
 
 /// A live node.
@@ -17,6 +17,8 @@ pub struct Member {
     pub gossip: SocketAddr,
     /// Metadata that the node publishes.
     pub info: NodeInfo,
+    /// The store in which the node keeps blobs and records.
+    pub store: StoreId,
     /// Hash of the node's id, for placement.
     pub hash: KeyHash,
 }
@@ -26,7 +28,8 @@ impl Member {
     #[must_use]
     pub fn new(run: NodeRun, gossip: SocketAddr, info: NodeInfo) -> Self {
         let hash = KeyHash::of(&[run.node.as_str().as_bytes()]);
-        Self { run, gossip, info, hash }
+        let store = info.shared_store.clone().unwrap_or_else(|| StoreId::from(&run.node));
+        Self { run, gossip, info, store, hash }
     }
 
     /// Decides between two processes that use one node id: the larger rank wins. That is the later run, or, for one
@@ -42,6 +45,12 @@ impl Member {
     pub fn test(node: &str, generation: u64) -> Self {
         let run = NodeRun { node: node.parse().unwrap(), generation: Generation(generation) };
         Self::new(run, ([127, 0, 0, 1], 1).into(), NodeInfo::new("127.0.0.1:1".into(), "here".parse().unwrap()))
+    }
+
+    /// The same node with a store that it shares.
+    #[must_use]
+    pub fn sharing(self, store: &str) -> Self {
+        Self::new(self.run, self.gossip, NodeInfo { shared_store: Some(store.parse().unwrap()), ..self.info })
     }
 }
 
@@ -102,20 +111,21 @@ impl View {
         (Self { me, members }, superseded)
     }
 
-    /// The owner nodes of `key`, highest weight first. A draining node owns nothing, unless all nodes drain.
+    /// The owner nodes of `key`, highest weight first. A node that drains or cannot write owns nothing, unless that
+    /// holds for all.
     pub fn owners(&self, key: KeyHash) -> impl Iterator<Item = &Member> {
         self.owners_without(key, &[])
     }
 
-    /// Like [`View::owners`], but ignores the nodes in `gone`.
-    pub fn owners_without<'a>(&'a self, key: KeyHash, gone: &'a [NodeId]) -> impl Iterator<Item = &'a Member> {
-        let fit = self.fit_to_own().filter(move |m| !gone.contains(&m.run.node));
+    /// Like [`View::owners`], but ignores the nodes of the stores in `gone`.
+    pub fn owners_without<'a>(&'a self, key: KeyHash, gone: &'a [StoreId]) -> impl Iterator<Item = &'a Member> {
+        let fit = self.fit_to_own().filter(move |m| !gone.contains(&m.store));
         placement::owners(key, fit.map(|m| (m, m.hash)))
     }
 
     fn fit_to_own(&self) -> impl Iterator<Item = &Member> {
-        let all_drain = self.members.values().all(|m| m.info.draining);
-        self.members.values().filter(move |m| all_drain || !m.info.draining)
+        let all_decline = self.members.values().all(|m| m.info.declines_ownership());
+        self.members.values().filter(move |m| all_decline || !m.info.declines_ownership())
     }
 
     /// Whether each key has the same owner nodes in both views.
@@ -136,9 +146,66 @@ impl View {
         self.owners(key).filter(move |owner| is_behind(&owner.run) || !has_owned(&owner.run))
     }
 
+    /// This node. Only an [empty](View::empty) view lacks it.
+    #[must_use]
+    pub fn mine(&self) -> Option<&Member> {
+        self.members.get(&self.me.node)
+    }
+
+    /// Whether other nodes may have the store of this one, now or later.
+    #[must_use]
+    pub fn is_store_shared(&self) -> bool {
+        self.mine().is_some_and(|mine| mine.info.shared_store.is_some())
+    }
+
     /// All live nodes except this one.
     pub fn others(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|m| m.run.node != self.me.node)
+    }
+
+    /// Whether `member` has the store of this node. It then knows no blob or record that this node cannot read itself.
+    #[must_use]
+    pub fn shares_store(&self, member: &Member) -> bool {
+        self.mine().is_some_and(|mine| mine.store == member.store)
+    }
+
+    /// The other live nodes that have the store of this one.
+    pub fn siblings(&self) -> impl Iterator<Item = &Member> {
+        self.others().filter(|member| self.shares_store(member))
+    }
+
+    /// One live node of each store except that of this node. Requests for blobs and records go to these.
+    pub fn other_stores(&self) -> impl Iterator<Item = &Member> {
+        self.stores().filter(|member| !self.shares_store(member))
+    }
+
+    /// Like [`View::other_stores`], for the stores of `nodes`. Shared stores are always among them, because their nodes
+    /// do not list in the index what any of them may change.
+    pub fn other_stores_of<'a>(&'a self, nodes: &'a [NodeRun]) -> impl Iterator<Item = &'a Member> {
+        self.other_stores().filter(|member| member.info.shared_store.is_some() || nodes.contains(&member.run))
+    }
+
+    /// One live node of each store.
+    pub fn stores(&self) -> impl Iterator<Item = &Member> {
+        let is_asked = |member: &Member| self.node_of(&member.store).is_some_and(|asked| asked.run == member.run);
+        self.members.values().filter(move |member| member.info.shared_store.is_none() || is_asked(member))
+    }
+
+    /// The live node that this one asks for a store. Nodes prefer one that does not drain, and differ in their choice,
+    /// which spreads the load.
+    #[must_use]
+    pub fn node_of(&self, store: &StoreId) -> Option<&Member> {
+        let has_it = |member: &&Member| member.store == *store;
+        self.members.get(store.as_str()).filter(has_it).or_else(|| {
+            let me = self.mine()?.hash;
+            let preference = |member: &&Member| (!member.info.draining, placement::weight(me, member.hash));
+            self.members.values().filter(has_it).max_by_key(preference)
+        })
+    }
+
+    /// The shared stores of the nodes in `before` that are no longer live. A store may appear several times.
+    pub fn stores_that_lost_a_node<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = &'a StoreId> {
+        before.others().filter(|member| !self.is_live(&member.run)).filter_map(|lost| lost.info.shared_store.as_ref())
     }
 
     /// Whether exactly this run of a node is live.
@@ -242,5 +309,20 @@ mod tests {
         assert!(both.has_same_owners(&view(&[b.clone(), published])));
         assert!(!both.has_same_owners(&drains));
         assert!(drains.has_same_owners(&view(&[b])));
+    }
+
+    #[test]
+    fn one_node_of_each_other_store_is_asked() {
+        let [a, mut b, c] = ["a", "b", "c"].map(|node| Member::test(node, 1).sharing("database"));
+        let own = Member::test("own", 1);
+        let asked = |view: &View| view.other_stores().map(|member| member.run.node.to_string()).collect::<Vec<_>>();
+        let (view, _) = View::assemble(a.clone(), [b.clone(), c.clone(), own.clone()]);
+        assert_eq!((asked(&view), view.siblings().count(), view.stores().count()), (vec!["own".to_owned()], 2, 2));
+        assert_eq!(asked(&View::assemble(own.clone(), [a, b.clone(), c.clone()]).0).len(), 1);
+        b.info.draining = true;
+        assert_eq!(asked(&View::assemble(own.clone(), [b.clone(), c]).0), ["c"]);
+        let (view, _) = View::assemble(own, [b]);
+        assert_eq!(asked(&view), ["b"]);
+        assert_eq!(view.node_of(&"b".parse().unwrap()), None, "the store that the node had before is not there");
     }
 }

@@ -58,7 +58,7 @@ impl AdminConfig {
     }
 }
 
-fn backups(values: &Values) -> Result<PathBuf, ConfigError> {
+pub(super) fn backups(values: &Values) -> Result<PathBuf, ConfigError> {
     match values.optional(&table::BACKUP_DIR, parse::path)? {
         Some(path) => Ok(path),
         None => Ok(values.required(&table::DATA_DIR, parse::path)?.join(BACKUPS)),

@@ -103,7 +103,7 @@ pub(super) fn direct_or_file<T>(
 pub(super) fn reloaded<T>(
     name: &'static str,
     files: &[(&'static Setting, PathBuf)],
-    make: fn(&[Vec<u8>]) -> Result<T, Fault>,
+    make: impl Fn(&[Vec<u8>]) -> Result<T, Fault> + Send + Sync + 'static,
 ) -> Result<Reloaded<T>, ConfigError> {
     Reloaded::new(name, files.iter().map(|(_, path)| path.clone()).collect(), make).map_err(|fault| {
         let setting = files.get(fault.index).map_or("", |(setting, _)| setting.name);

@@ -17,6 +17,8 @@ mod origin;
 mod p2p;
 mod parse;
 mod peer_url;
+mod postgres;
+pub(crate) mod postgres_url;
 mod redacted;
 mod roots;
 mod secondary;
@@ -49,6 +51,8 @@ pub(crate) use layer::has_invalid_port;
 pub use origin::{LayerKind, Origin};
 pub use parse::{MIN_SECRET_BYTES, Pins};
 pub use peer_url::PeerUrl;
+pub use postgres::PostgresConfig;
+pub use postgres_url::{PostgresUrl, PostgresUrlError};
 pub use redacted::{RedactedValue, RedactedValue as Shown};
 pub(crate) use redacted::{shown_path, shown_url};
 pub use secret::Secret;
@@ -78,8 +82,10 @@ pub struct Config {
     pub listen: SocketAddr,
     /// The folder for all data that must outlive the process.
     pub data_dir: PathBuf,
-    /// The storage backend.
+    /// The backend of the node's own store. With [`Config::postgres`] it is RocksDB, for the tables of libp2p.
     pub storage: StorageBackend,
+    /// The database for mailboxes and records; `None`: they are in the node's own store.
+    pub postgres: Option<PostgresConfig>,
     /// Memory and disk limits of RocksDB.
     pub rocksdb: RocksConfig,
     /// The log level and format.
@@ -96,6 +102,8 @@ pub struct Config {
     pub limits: Limits,
     /// Time-out of a drain before the process exits; zero: exit at once.
     pub drain_timeout: Duration,
+    /// Time for which a node that an operator drains is not ready, and still serves.
+    pub drain_delay: Duration,
     /// Proxies that are trusted to report the client's address.
     pub trusted_proxies: Vec<IpNet>,
     /// The header with the client's address; `None`: `X-Forwarded-For` and `Forwarded`.
@@ -165,7 +173,7 @@ impl Config {
         errors.extend(check::cluster(&values, !matches!(cluster_secret, Ok(None))));
         errors.extend(check::ports(&values));
         errors.extend(sources.unknown_guards());
-        match FromFiles::read(&values, cluster_secret, &mut errors) {
+        match FromFiles::read(&values, sources, cluster_secret, &mut errors) {
             Some(from_files) if errors.is_empty() => Ok(Self::read(&values, from_files, sources)?),
             _ => Err(ConfigErrors(errors)),
         }
@@ -196,6 +204,19 @@ impl Config {
         }
     }
 
+    /// Reads the name of the schema in PostgreSQL. Other settings may be missing or invalid.
+    pub(crate) fn postgres_schema(sources: &Sources) -> Result<String, ConfigErrors> {
+        let values = values_of(sources, &[table::POSTGRES_SCHEMA.name])?;
+        Ok(values.required(&table::POSTGRES_SCHEMA, parse::schema)?)
+    }
+
+    /// Reads the data directory and the directory of backups. Other settings may be missing or invalid: the files with
+    /// secrets may exist only while the node runs.
+    pub(crate) fn directories(sources: &Sources) -> Result<(PathBuf, PathBuf), ConfigErrors> {
+        let values = values_of(sources, &[table::DATA_DIR.name, table::BACKUP_DIR.name])?;
+        Ok((values.required(&table::DATA_DIR, parse::path)?, admin::backups(&values)?))
+    }
+
     /// Loads the defaults with `pairs` as the environment and no file, for tests and demonstrations.
     ///
     /// # Errors
@@ -206,10 +227,12 @@ impl Config {
     }
 
     fn read(values: &Values, from_files: FromFiles, sources: &Sources) -> Result<Self, ConfigError> {
+        let postgres_notes = postgres::notes(values, from_files.postgres.as_ref());
         Ok(Self {
             listen: values.address(&table::LISTEN_ADDR)?,
             data_dir: values.required(&table::DATA_DIR, parse::path)?,
             storage: values.required(&table::STORAGE_BACKEND, StorageBackend::read)?,
+            postgres: from_files.postgres,
             rocksdb: RocksConfig::read(values)?,
             metrics: from_files.metrics,
             log: LogConfig::read(values)?,
@@ -218,6 +241,7 @@ impl Config {
             outbound_roots: from_files.roots,
             limits: Limits::read(values)?,
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,
+            drain_delay: values.duration(&table::DRAIN_DELAY_SECS)?,
             trusted_proxies: values.optional(&table::TRUSTED_PROXIES, parse::networks)?.unwrap_or_default(),
             client_ip_header: values.optional(&table::CLIENT_IP_HEADER, parse::name)?,
             cors_origins: values.optional(&table::CORS_ORIGINS, parse::origins)?.unwrap_or_default(),
@@ -237,6 +261,7 @@ impl Config {
             notes: [
                 values.notes.clone(),
                 check::without_effect(values),
+                postgres_notes,
                 Telemetry::of(&sources.environment).warnings(),
             ]
             .concat(),
@@ -256,12 +281,14 @@ struct FromFiles {
     turn: TurnConfig,
     metrics: MetricsConfig,
     noise: NoiseConfig,
+    postgres: Option<PostgresConfig>,
 }
 
 impl FromFiles {
     /// Reads all parts, and adds all their errors to `errors`.
     fn read(
         values: &Values,
+        sources: &Sources,
         cluster_secret: Result<Option<Secret>, ConfigError>,
         errors: &mut Vec<ConfigError>,
     ) -> Option<Self> {
@@ -277,6 +304,7 @@ impl FromFiles {
         let noise = keep(NoiseConfig::read(values), errors);
         let federation_auth = keep(FederationAuth::read(values), errors);
         let admin = keep(AdminConfig::read(values), errors);
+        let postgres = keep(PostgresConfig::read(values, sources), errors);
         Some(Self {
             cluster_secret: cluster_secret?,
             secondary: secondary?,
@@ -288,8 +316,19 @@ impl FromFiles {
             turn: turn?,
             metrics: metrics?,
             noise: noise?,
+            postgres: postgres?,
         })
     }
+}
+
+/// Merges the layers for a command that reads only these settings, and ignores the errors of all others.
+fn values_of(sources: &Sources, settings: &[&str]) -> Result<Values, ConfigErrors> {
+    let mut errors = Vec::new();
+    let layers = sources.layers(&mut errors);
+    errors.retain(|error| {
+        matches!(error, ConfigError::File { .. }) || error.faulty_setting().is_some_and(|name| settings.contains(&name))
+    });
+    if errors.is_empty() { Ok(Values::merge(layers, &[])) } else { Err(ConfigErrors(errors)) }
 }
 
 /// Returns the value, or adds its errors to `errors`.
@@ -300,7 +339,7 @@ fn keep<T, E: Into<ConfigErrors>>(read: Result<T, E>, errors: &mut Vec<ConfigErr
 impl StorageBackend {
     fn read(text: &str) -> Option<Self> {
         match text {
-            "rocksdb" => Some(Self::RocksDb),
+            "rocksdb" | postgres::BACKEND => Some(Self::RocksDb),
             "memory" => Some(Self::Memory),
             _ => None,
         }

@@ -231,6 +231,13 @@ pub(super) fn noise_key(text: &str) -> Option<StaticKey> {
     StaticKey::parse(&text.trim_end_matches('=').replace('+', "-").replace('/', "_"))
 }
 
+/// Parses a schema's name that SQL reads alike with and without quotes. PostgreSQL reserves `pg_`, and cuts long names.
+pub(super) fn schema(text: &str) -> Option<String> {
+    let is_plain = text.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'_'));
+    let begins_well = text.starts_with(|first: char| !first.is_ascii_digit()) && !text.starts_with("pg_");
+    (is_plain && begins_well && text.len() < 64).then(|| text.to_owned())
+}
+
 fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }

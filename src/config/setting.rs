@@ -3,6 +3,7 @@
 use std::fmt;
 
 use super::parse::{self, NO_TOPICS};
+use super::postgres_url;
 use super::spelling;
 use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
 
@@ -112,6 +113,10 @@ pub enum Kind {
     Token,
     /// A Noise key pair.
     NoiseKey,
+    /// A connection string of PostgreSQL, which may contain a password.
+    PostgresUrl,
+    /// The name of a schema in PostgreSQL.
+    Schema,
 }
 
 /// The unit of a number.
@@ -166,7 +171,7 @@ impl Setting {
     /// Whether the value must never be printed.
     #[must_use]
     pub const fn is_secret(&self) -> bool {
-        matches!(self.kind, Kind::Secret | Kind::Token | Kind::NoiseKey)
+        matches!(self.kind, Kind::Secret | Kind::Token | Kind::NoiseKey | Kind::PostgresUrl)
     }
 }
 
@@ -247,6 +252,8 @@ impl Kind {
             Self::Secret => parse::secret(text.as_bytes()).is_some(),
             Self::Token => parse::token(text).is_some(),
             Self::NoiseKey => parse::noise_key(text).is_some(),
+            Self::PostgresUrl => postgres_url::check_syntax(text).is_ok(),
+            Self::Schema => parse::schema(text).is_some(),
         }
     }
 
@@ -273,6 +280,11 @@ impl Kind {
     pub fn correction(&self, given: &str) -> String {
         if let Self::Path = self {
             return format!("{self} on this machine, without ~, variables, quotes, comments or a scheme");
+        }
+        if let Self::PostgresUrl = self
+            && let Err(error) = postgres_url::check_syntax(given)
+        {
+            return format!("{self} ({error})");
         }
         // A longer text may be a secret.
         if let Self::Integer { unit: Unit::Bytes, .. } = self
@@ -334,6 +346,8 @@ impl fmt::Display for Kind {
             Self::NoiseKey => {
                 f.write_str("base64url without padding of 64 bytes: an X25519 private key, then its public key")
             }
+            Self::PostgresUrl => f.write_str("a postgres:// URL, or name=value pairs of libpq"),
+            Self::Schema => f.write_str("1 to 63 characters from a-z, 0-9 and '_', not beginning with a digit or pg_"),
         }
     }
 }

@@ -138,6 +138,7 @@ fn choice(accepted: &[&str], replaced: &[(&str, &str)], text: &str) -> Option<St
     if accepted.contains(&"true") {
         return (parse::boolean(text) == Some(false)).then(|| "false".to_owned());
     }
+    let text = if text.eq_ignore_ascii_case("postgresql") { "postgres" } else { text };
     let mut words = accepted.iter().map(|word| (*word, *word)).chain(replaced.iter().copied());
     words.find(|(word, _)| word.eq_ignore_ascii_case(text)).map(|(_, taken)| taken.to_owned())
 }

@@ -54,6 +54,7 @@ pub(super) mod mailbox;
 pub(super) mod node;
 pub(super) mod observe;
 pub(super) mod p2p;
+mod postgres;
 mod print;
 pub(super) mod turn;
 pub(super) mod vault;
@@ -70,6 +71,7 @@ pub(super) use mailbox::*;
 pub(super) use node::*;
 pub(super) use observe::*;
 pub(super) use p2p::*;
+pub(super) use postgres::*;
 pub use print::{help, markdown};
 pub(super) use turn::*;
 pub(super) use vault::*;
@@ -78,9 +80,10 @@ pub(super) use vault::*;
 const MIN_SIMILARITY: f64 = 0.7;
 
 /// All parts of the table, in the order in which they are documented.
-const PARTS: [&[&Setting]; 18] = [
+const PARTS: [&[&Setting]; 19] = [
     NODE,
     ROCKSDB,
+    POSTGRES,
     LOGS,
     TRACES,
     METRICS,

@@ -181,14 +181,14 @@ fn all_errors_come_at_once() {
         ("RELAY_MAX_CONNECTIONS", "0"),
         ("DCP_TIMEOUT", "soon"),
         ("PORT", "99999"),
-        ("RELAY_STORAGE_BACKEND", "postgres"),
+        ("RELAY_STORAGE_BACKEND", "mysql"),
         ("RELAY_LOG_LEVEL", "loud"),
         ("RELAY_SEND_QUEUE_BYTES", "4096"),
         ("RELAY_GRPC_ADDR", "10.0.0.1:7400"),
     ]);
     let parts = [
         "RELAY_LISTEN_ADDR must be a port from 0 to 65535: environment PORT gives \"99999\"",
-        "RELAY_STORAGE_BACKEND must be rocksdb or memory",
+        "RELAY_STORAGE_BACKEND must be rocksdb or memory or postgres",
         "RELAY_LOG_LEVEL must be error, warn, info",
         "RELAY_MAX_CONNECTIONS must be 1 to 10000000: environment RELAY_MAX_CONNECTIONS gives \"0\"",
         "RELAY_IDLE_TIMEOUT_MS must be 1000 to 86400000 milliseconds: environment DCP_TIMEOUT gives \"soon\"",
@@ -327,8 +327,8 @@ fn a_malformed_key_or_token_is_refused_and_not_shown() {
 
 #[test]
 fn an_unknown_backend_is_refused_and_the_error_lists_the_others() {
-    let unknown = errors(&[("RELAY_STORAGE_BACKEND", "postgres")]);
-    assert!(unknown[0].contains("must be rocksdb or memory"), "{unknown:?}");
+    let unknown = errors(&[("RELAY_STORAGE_BACKEND", "mysql")]);
+    assert!(unknown[0].contains("must be rocksdb or memory or postgres"), "{unknown:?}");
 }
 
 #[test]

@@ -56,6 +56,14 @@ impl Values {
         parse(text).map(Some).ok_or_else(invalid)
     }
 
+    /// The error for a value that its layer has accepted, and that is not one of the `accepted` ones after all.
+    pub(super) fn invalid(&self, setting: &Setting, accepted: String) -> ConfigError {
+        match self.given.get(&setting.key()) {
+            Some((origin, text)) => ConfigError::invalid(setting, accepted, origin.clone(), text),
+            None => missing(setting),
+        }
+    }
+
     /// Returns the value of a setting that has a default.
     pub(super) fn required<T>(
         &self,

@@ -19,6 +19,13 @@ impl Millis {
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
+
+    /// The first later time that is a multiple of `interval`, which counts as a millisecond at least.
+    #[must_use]
+    pub fn next_multiple_of(self, interval: Duration) -> Self {
+        let step = Self::default().plus(interval).0.max(1);
+        Self((self.0 - self.0 % step).saturating_add(step))
+    }
 }
 
 /// Orders two claims on one principal: the larger epoch is the newer claim.

@@ -2,8 +2,9 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::hash::{BuildHasher, Hash, Hasher, RandomState};
 use std::str::FromStr;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 /// Longest name of a node, cluster or region, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
@@ -82,6 +83,19 @@ operator_name! {
     NodeId
 }
 operator_name! {
+    /// A store: the blobs and records on one node's disk, which have the node's id, or those in a database that several
+    /// nodes share, which have an id of their own.
+    StoreId
+}
+
+impl From<&NodeId> for StoreId {
+    /// The id of the store that a node has for itself.
+    fn from(node: &NodeId) -> Self {
+        Self(node.0.clone())
+    }
+}
+
+operator_name! {
     /// A cluster: the nodes that gossip with one another.
     ClusterId
 }
@@ -93,9 +107,61 @@ client_text! {
     /// The id that a vault registers and that agents address. The vault's client may choose any text.
     VaultId
 }
-client_text! {
-    /// The id of a request. The agent chooses it, so it is unique only together with its sender.
-    RequestId
+
+/// The id of a request. The agent chooses it, so it is unique only together with its sender.
+///
+/// An id is looked up a dozen times, so it carries its hash. The hash has a secret key, like that of any `HashMap`, so
+/// agents cannot choose ids that collide, and maps of ids need no strong hasher of their own.
+#[derive(Clone, PartialOrd, Ord, Eq)]
+pub struct RequestId {
+    text: Arc<str>,
+    hash: u64,
+}
+
+impl RequestId {
+    /// The text itself.
+    #[must_use]
+    pub fn as_str(&self) -> &str {
+        &self.text
+    }
+
+    /// The hash of the text. It differs between processes.
+    #[must_use]
+    pub fn keyed_hash(&self) -> u64 {
+        self.hash
+    }
+}
+
+impl From<&str> for RequestId {
+    fn from(text: &str) -> Self {
+        static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+        Self { text: text.into(), hash: KEY.hash_one(text) }
+    }
+}
+
+impl PartialEq for RequestId {
+    fn eq(&self, other: &Self) -> bool {
+        // The text of an old request is in no cache of the processor, and clones need not read it.
+        self.hash == other.hash && (Arc::ptr_eq(&self.text, &other.text) || self.text == other.text)
+    }
+}
+
+impl Hash for RequestId {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(self.hash);
+    }
+}
+
+impl fmt::Display for RequestId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl fmt::Debug for RequestId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Debug::fmt(&*self.text, f)
+    }
 }
 
 /// Start time of a node's process in milliseconds since 1970, so that a later run has the larger number.
@@ -120,6 +186,12 @@ impl fmt::Display for NodeRun {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn request_ids_are_equal_and_ordered_by_their_text() {
+        let [a, again, b] = ["a", "a", "b"].map(RequestId::from);
+        assert!(a == again && a.keyed_hash() == again.keyed_hash() && a != b && a < b);
+    }
 
     #[test]
     fn names_have_1_to_64_plain_characters() {

@@ -4,6 +4,7 @@
 //! Thaler and Ravishankar, "Using name-based mappings to increase hit rates", 1998.
 
 use super::digest;
+use super::mailbox::MailboxKey;
 
 /// Number of nodes that own a key. With two, one can fail without any record being lost.
 pub const OWNERS: usize = 2;
@@ -16,8 +17,17 @@ impl KeyHash {
     /// Hashes the parts of a key. Parts are length-prefixed: `("ab", "c")` and `("a", "bc")` differ.
     #[must_use]
     pub fn of(parts: &[&[u8]]) -> Self {
-        let digest = digest(parts);
+        Self::from_digest(&digest(parts))
+    }
+
+    fn from_digest(digest: &[u8; 32]) -> Self {
         Self(digest.iter().take(8).fold(0, |n, byte| n << 8 | u64::from(*byte)))
+    }
+}
+
+impl From<MailboxKey> for KeyHash {
+    fn from(mailbox: MailboxKey) -> Self {
+        Self::from_digest(&mailbox.0)
     }
 }
 

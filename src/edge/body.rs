@@ -21,6 +21,7 @@ use tower::Service;
 
 use super::errors::BodyError;
 use super::settings::EdgeSettings;
+use crate::runtime::pace::Pace;
 
 /// Most bytes of a body that are read and discarded: twice the highest `RELAY_MAX_MESSAGE_SIZE`.
 const MAX_DISCARDED_BYTES: usize = 128 << 20;
@@ -45,8 +46,9 @@ pub async fn json(request: Request, settings: &EdgeSettings) -> Result<String, B
 async fn read(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyError> {
     check(request.headers(), settings.max_body_size)?;
     let has_type = request.headers().contains_key(CONTENT_TYPE);
-    let reading = Limited::new(request.into_body(), settings.max_body_size).collect();
-    let read = tokio::time::timeout(settings.handshake_timeout, reading).await.map_err(|_| BodyError::Timeout)?;
+    let pace = Pace::new(settings.handshake_timeout);
+    let body = Limited::new(request.into_body(), settings.max_body_size).map_frame(|frame| counted(&pace, frame));
+    let read = pace.limit(body.collect()).await.ok_or(BodyError::Timeout)?;
     let bytes = read.map_err(|error| classify(&*error))?.to_bytes();
     match (bytes.is_empty(), has_type) {
         (true, _) => Err(BodyError::Empty),
@@ -55,8 +57,8 @@ async fn read(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyEr
     }
 }
 
-/// Has `router` answer a request. Before the response is sent, the rest of the body is read and discarded for up to
-/// `timeout`. Closing the connection with unread bytes would send a reset, and the client might lose the response (RFC
+/// Has `router` answer a request. Before the response is sent, the rest of the body is read and discarded, at the
+/// [`Pace`] of `timeout`. Closing the connection with unread bytes would send a reset, and the client might lose the response (RFC
 /// 9112, section 9.6).
 pub(super) async fn respond(
     request: http::Request<Incoming>,
@@ -69,12 +71,19 @@ pub(super) async fn respond(
     let response = router.call(Request::from_parts(head, Body::new(body.clone()))).await?;
     // A body that has not arrived in time is not waited for again.
     if response.status() != StatusCode::REQUEST_TIMEOUT && body.has_more() {
-        let mut body = Limited::new(body, MAX_DISCARDED_BYTES);
+        let pace = Pace::new(timeout);
+        let mut body = Limited::new(body, MAX_DISCARDED_BYTES).map_frame(|frame| counted(&pace, frame));
         let reading = async { while let Some(Ok(_)) = body.frame().await {} };
         // The response is the same if the body is longer or later.
-        tokio::time::timeout(timeout, reading).await.unwrap_or_default();
+        pace.limit(reading).await.unwrap_or_default();
     }
     Ok(response)
+}
+
+/// Reports the data of a frame to `pace`.
+fn counted(pace: &Pace, frame: Frame<Bytes>) -> Frame<Bytes> {
+    pace.moved(frame.data_ref().map_or(0, Bytes::len));
+    frame
 }
 
 /// A request's body, which outlives its handler.

@@ -1,9 +1,9 @@
 //! Everything between tungstenite and the socket of a connection.
 //!
 //! tungstenite decodes incoming frames, and answers pings and closes. It would also copy every outgoing message into a
-//! buffer that never shrinks. So [`FrameQueue`] writes messages (RFC 6455, section 5.2) directly from their payloads,
-//! many in one system call. [`Wire`], the stream under tungstenite, reads from the socket, and buffers the few bytes of
-//! control frames for the queue.
+//! buffer that never shrinks. So [`FrameQueue`] writes messages (RFC 6455, section 5.2) itself, many in one system
+//! call, and long ones directly from their payloads. [`Wire`], the stream under tungstenite, reads from the socket, and
+//! buffers the few bytes of control frames for the queue.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use std::io::{self, ErrorKind, IoSlice, Read, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Buf, Bytes};
+use bytes::{Buf, BufMut, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
@@ -19,7 +19,7 @@ use crate::runtime::outbox::Outgoing;
 
 /// Most bytes read from the socket at once. One buffer of this size serves all connections of a thread. Bytes that do
 /// not fit into the connection's own buffer are kept in `unread` until they do. So an idle connection uses little
-/// memory, and a busy one few system calls.
+/// memory, and a busy one few system calls. Short frames are joined in it for a write.
 const SCRATCH_BYTES: usize = 16 * 1024;
 
 thread_local! {
@@ -227,23 +227,39 @@ impl FrameQueue {
         stream: &mut S,
         context: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
-        let mut slices = [IoSlice::new(&[]); 2 * MAX_FRAMES];
-        let mut count = 0;
-        let mut skip = self.offset;
-        for part in self.frames.iter().take(MAX_FRAMES).flat_map(Frame::parts) {
-            let done = skip.min(part.len());
-            skip -= done;
-            if done < part.len() {
-                slices[count] = IoSlice::new(&part[done..]);
-                count += 1;
+        let written = match self.bytes <= SCRATCH_BYTES {
+            // The kernel takes longer for many short slices than it takes to join them here.
+            true => SCRATCH.with_borrow_mut(|scratch| {
+                let mut free = &mut scratch[..];
+                self.unwritten().for_each(|part| free.put_slice(part));
+                Pin::new(stream).poll_write(context, &scratch[..self.bytes])
+            }),
+            false => {
+                let mut slices = [IoSlice::new(&[]); 2 * MAX_FRAMES];
+                let pairs = slices.iter_mut().zip(self.unwritten());
+                let count = pairs.fold(0, |count, (slice, part)| {
+                    *slice = IoSlice::new(part);
+                    count + 1
+                });
+                Pin::new(stream).poll_write_vectored(context, &slices[..count])
             }
-        }
-        let written = ready!(Pin::new(stream).poll_write_vectored(context, &slices[..count]))?;
+        };
+        let written = ready!(written)?;
         if written == 0 {
             return Poll::Ready(Err(ErrorKind::WriteZero.into()));
         }
         self.advance(written);
         Poll::Ready(Ok(written))
+    }
+
+    /// The headers and payloads that are not written yet, in order.
+    fn unwritten(&self) -> impl Iterator<Item = &[u8]> {
+        let mut skip = self.offset;
+        self.frames.iter().flat_map(Frame::parts).filter_map(move |part| {
+            let done = skip.min(part.len());
+            skip -= done;
+            (done < part.len()).then(|| &part[done..])
+        })
     }
 
     fn advance(&mut self, written: usize) {

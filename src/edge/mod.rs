@@ -52,6 +52,8 @@ struct Inner {
     /// The accept loop and its HTTP connections hold a token each.
     http: TaskTracker,
     warnings: Mutex<LogLimiter>,
+    /// The origin of the ticks of all WebSockets.
+    started: Instant,
 }
 
 /// The parts of an [`Edge`].
@@ -73,7 +75,8 @@ impl Edge {
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         let (stop, http) = (parts.supervisor.token(), TaskTracker::new());
-        Self { inner: Arc::new(Inner { parts, stop, http, warnings: Mutex::new(LogLimiter::once_a_minute()) }) }
+        let (warnings, started) = (Mutex::new(LogLimiter::once_a_minute()), Instant::now());
+        Self { inner: Arc::new(Inner { parts, stop, http, warnings, started }) }
     }
 
     /// Waits until the port has closed and its HTTP connections have ended. WebSockets may go on.

@@ -16,7 +16,7 @@ pub struct EdgeSettings {
     pub send_queue_bytes: usize,
     /// Messages and pings that one WebSocket may send in a minute; one more closes it with 1008.
     pub messages_per_minute: Option<NonZeroU32>,
-    /// Time-out for the head of a request, for its body, and for the switch to WebSocket.
+    /// Timeout for the head of a request and for the switch to WebSocket, and the [`Pace`](crate::runtime::pace) of a body.
     pub handshake_timeout: Duration,
     /// How long a connection may wait for its next request. Load balancers keep theirs for 60 seconds. The relay must
     /// not close first: a request sent at that moment would be lost.
@@ -37,11 +37,11 @@ pub struct EdgeSettings {
     pub silence_timeout: Duration,
     /// Silence after a probe, a ping sent on request, after which the connection is cut.
     pub probe_timeout: Duration,
-    /// Time-out from the first bytes of a message to its last.
+    /// Timeout of a message that has begun, which its [progress extends](crate::runtime::pace).
     pub message_timeout: Duration,
     /// Time-out for the client to answer a close.
     pub close_timeout: Duration,
-    /// Interval at which a WebSocket checks its time-outs. It is the precision of all of them, and of `on_tick`.
+    /// Interval at which a WebSocket checks its time-outs unless it rests. It is the precision of all of them, and of `on_tick`.
     pub tick: Duration,
     /// Time-out for HTTP requests in flight once the port stops.
     pub drain_timeout: Duration,

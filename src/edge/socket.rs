@@ -1,19 +1,22 @@
 //! The task of one WebSocket: a single poll loop that writes the messages of the outbox, reads messages as fast as the
-//! protocol accepts them, and checks the time-outs once a second.
+//! protocol accepts them, and checks the time-outs.
 //!
 //! Back-pressure: reading stops while the protocol waits for something, and while the client is slow to read. Writing
 //! never waits for reading. The task ends when the connection ends, for whichever reason.
 
 mod closing;
 mod tick;
+mod ticker;
+mod unsent;
 
 use std::future::Future;
+use std::io::ErrorKind;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
 
 use tokio::net::TcpStream;
-use tokio::time::{Interval, MissedTickBehavior};
+
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket, WebSocketConfig};
 
@@ -25,6 +28,7 @@ use crate::observe::metrics::count;
 use crate::runtime::outbox::{Next, Outbox, Outgoing};
 use crate::runtime::protocol::{Incoming, Protocol, Step};
 use crate::security::limiter::ConnectionLimiter;
+use ticker::Ticker;
 
 /// Size of the buffer that tungstenite reads into, in bytes. tungstenite allocates and clears it at the first read, so
 /// its default of 128 KiB would be the cost of each idle connection. System calls read more than this at once (see
@@ -45,7 +49,7 @@ pub struct Socket {
     protocol: Box<dyn Protocol>,
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     limiter: Option<ConnectionLimiter>,
-    ticker: Interval,
+    ticker: Ticker,
     timeouts: SocketTimeouts,
     phase: Phase,
     /// Metric label of the reason to close, if the close code does not determine it.
@@ -100,9 +104,7 @@ impl Socket {
             .max_write_buffer_size(MAX_HELD_CONTROL_BYTES)
             .max_message_size(limit)
             .max_frame_size(limit);
-        let tick = edge.settings.tick;
-        let mut ticker = tokio::time::interval_at(tokio::time::Instant::now() + tick, tick);
-        ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let ticker = Ticker::new(edge.inner.started, edge.settings.tick, Instant::now());
         let counted = Counted::new(&edge.metrics.edge.websockets);
         Self {
             ws: WebSocket::from_partially_read(Wire::new(stream), already_read, Role::Server, Some(config)),
@@ -164,12 +166,13 @@ impl Socket {
                 return Ok(true);
             }
             match self.frames.poll_write(&mut self.ws.get_mut().stream, context) {
-                Poll::Ready(Ok(_)) => {
-                    self.timeouts.written(now, self.frames.is_empty());
+                Poll::Ready(Ok(bytes)) => {
+                    self.timeouts.written(now, bytes, self.frames.is_empty());
                     if self.frames.is_empty() {
                         self.outbox.wrote_all();
                     }
                 }
+                Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut => return Err(self.timed_out()),
                 Poll::Ready(Err(_)) if self.phase == Phase::Open => {
                     // The client reads no more, but the messages that it has already sent are still processed.
                     self.frames = FrameQueue::default();
@@ -258,8 +261,9 @@ impl Socket {
                 Err(error) => break self.handle_error(error, now)?,
             }
         };
-        if self.ws.get_ref().received() != before || complete {
-            self.timeouts.received(now, complete);
+        let bytes = self.ws.get_ref().received() - before;
+        if bytes > 0 || complete {
+            self.timeouts.received(now, bytes, complete);
         }
         Ok(more)
     }

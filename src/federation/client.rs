@@ -25,7 +25,7 @@ use crate::cluster::proto::{
     reply,
 };
 use crate::cluster::quota::Tenant;
-use crate::domain::ids::NodeId;
+use crate::domain::ids::StoreId;
 use crate::domain::offload::StorageCapacity;
 
 const PULL: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Pull");
@@ -45,30 +45,30 @@ impl FederationClient for Federation {
         self.names(FederatedCluster::serves)
     }
 
-    fn send(&self, cluster: &ClusterName, node: Option<&NodeId>, body: Body) -> Result<(), LinkRefused> {
-        self.cluster(cluster)?.push(wrap(node, body))
+    fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused> {
+        self.cluster(cluster)?.push(wrap(store, body))
     }
 
     fn ask(
         &self,
         cluster: &ClusterName,
-        node: Option<&NodeId>,
+        store: Option<&StoreId>,
         body: Body,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>> {
-        let asked = self.cluster(cluster).map(|cluster| cluster.ask(wrap(node, body), timeout));
+        let asked = self.cluster(cluster).map(|cluster| cluster.ask(wrap(store, body), timeout));
         async move { asked?.await }.boxed()
     }
 
     fn pull(
         &self,
         cluster: &ClusterName,
-        node: &NodeId,
+        store: &StoreId,
         what: proto::PullRequest,
         within: Duration,
     ) -> BoxFuture<'static, Result<PullPage, AskError>> {
         let (inner, cluster) = (self.inner.clone(), self.cluster(cluster));
-        let request = PullRequest { hello: Some(inner.hello()), node: node.to_string(), what: Some(what) };
+        let request = PullRequest { hello: Some(inner.hello()), node: store.to_string(), what: Some(what) };
         async move { Ok(timeout(within, pull(&inner, &*cluster?, request)).await??) }.boxed()
     }
 
@@ -114,7 +114,7 @@ impl FederationClient for Federation {
         async move { Ok(timeout(within, circuit(&inner, &*cluster?, open)).await??) }.boxed()
     }
 
-    fn notify(&self, caller: Caller, about: &NodeId, body: Body) -> Result<(), LinkRefused> {
+    fn notify(&self, caller: Caller, about: &StoreId, body: Body) -> Result<(), LinkRefused> {
         self.inner.inbound.get(caller).ok_or(LinkRefused::Gone)?.queue.push(0, wrap(Some(about), body))
     }
 

@@ -3,22 +3,25 @@
 
 use super::proto::{Mail, Vault, frame};
 use crate::cluster::proto::{Principal, frame::Body};
-use crate::domain::ids::NodeId;
+use crate::domain::ids::StoreId;
 use crate::wire::dcp::claim::MAX_CLAIM_BYTES;
 
 /// Wraps a frame of the services for a link: as one about vaults, or else about mailboxes.
-pub fn wrap(node: Option<&NodeId>, body: Body) -> frame::Body {
+pub fn wrap(store: Option<&StoreId>, body: Body) -> frame::Body {
     if is_vault_request(&body) || is_vault_response(&body) {
         return frame::Body::Vault(Vault { frame: Some(body.into()) });
     }
-    let node = node.map(ToString::to_string).unwrap_or_default();
+    let node = store.map(ToString::to_string).unwrap_or_default();
     frame::Body::Mail(Mail { node, frame: Some(body.into()) })
 }
 
-/// Whether a caller may send this frame about mailboxes or the owners of names.
+/// Whether a caller may send this frame about mailboxes, the owners of names, or its evacuation.
 pub fn is_mailbox_request(body: &Body) -> bool {
-    use Body::{MailAck, MailInterest, MailKnown, MailMark, MailPurge, OwnersQuery};
-    matches!(body, MailInterest(_) | MailMark(_) | MailAck(_) | MailKnown(_) | MailPurge(_) | OwnersQuery(_))
+    use Body::{MailAck, MailInterest, MailKnown, MailMark, MailPurge, MoveRows, OwnersQuery};
+    matches!(
+        body,
+        MailInterest(_) | MailMark(_) | MailAck(_) | MailKnown(_) | MailPurge(_) | OwnersQuery(_) | MoveRows(_)
+    )
 }
 
 /// Whether a caller may send this frame about a vault or a libp2p peer.

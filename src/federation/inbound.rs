@@ -1,6 +1,6 @@
 //! Links from nodes of other clusters, and the quotas of each tenant.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use parking_lot::Mutex;
 
 use super::auth::ClusterAuth;
+use super::problems::Names;
 use super::proto::frame::Body;
 use super::queue::Queue;
 use super::read_limits::READ_QUOTA;
@@ -40,6 +41,8 @@ const REQUESTS: Limits = Limits { tenant: 256, group: 1024, all: 4096 };
 /// All inbound links, and what they use.
 pub struct Inbound {
     links: Mutex<HashMap<Caller, LinkHandle>>,
+    /// The cluster of each caller.
+    names: Mutex<HashMap<Caller, Names>>,
     last: AtomicU64,
     requests: Arc<Mutex<Quota>>,
     permits: Permits,
@@ -87,6 +90,7 @@ impl Inbound {
         let tenant_of = move |address: IpAddr, shown: &PresentedCertificates| auth.connection_tenant(address, shown);
         Self {
             links: Mutex::default(),
+            names: Mutex::default(),
             last: AtomicU64::new(0),
             requests: Arc::new(Mutex::new(Quota::new(REQUESTS))),
             permits: Permits::new(LINKS),
@@ -123,15 +127,28 @@ impl Inbound {
         }
     }
 
+    /// The clusters that have links to this node.
+    pub fn caller_names(&self) -> BTreeSet<Names> {
+        self.names.lock().values().cloned().collect()
+    }
+
     /// Whether there are no links.
     pub fn is_empty(&self) -> bool {
         self.links.lock().is_empty()
     }
 }
 
+impl InboundLink {
+    /// Records the cluster that the caller has named.
+    pub fn set_names(&self, names: Names) {
+        self.inbound.names.lock().insert(self.caller, names);
+    }
+}
+
 impl Drop for InboundLink {
     fn drop(&mut self) {
         self.inbound.links.lock().remove(&self.caller);
+        self.inbound.names.lock().remove(&self.caller);
     }
 }
 

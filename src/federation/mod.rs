@@ -17,6 +17,7 @@
 //! | `drain` | notifies callers when this node leaves service |
 //! | **both** | |
 //! | `frames` | which frames may cross between clusters |
+//! | `problems` | finds links that are down, refused, or listed on one side |
 //! | `queue` | the queue of outgoing frames |
 //! | `flow_control` | limits the data in flight on a circuit |
 //! | `read_limits` | message size limits, before and after authentication |
@@ -34,6 +35,7 @@ mod frames;
 mod inbound;
 mod offload;
 mod outbound;
+mod problems;
 pub mod proto;
 mod queue;
 pub mod read_limits;
@@ -67,6 +69,7 @@ pub use auth::ClusterAuth;
 pub use cluster::ClusterStatus;
 pub use clusters::AddClusterError;
 pub use proto::Capacity;
+pub use trust_on_first_use::is_trust_record;
 
 use auth::{Rejected, Side};
 use cluster::FederatedCluster;
@@ -207,7 +210,10 @@ impl Inner {
         if admitted.is_ok() && self.settings.auth.is_by_secondary(shown) {
             self.metrics.used_secondary("federation");
         }
-        admitted.inspect_err(|rejected| self.refuse(rejected.reason, &rejected.detail))
+        admitted.inspect_err(|rejected| {
+            self.refuse(rejected.reason, &rejected.detail);
+            self.report_refusal(rejected.reason, &rejected.detail);
+        })
     }
 
     /// Checks a hello. Returns the relay id, or the reason for rejecting it.

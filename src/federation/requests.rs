@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::future::try_join_all;
 use tonic::{Code, Streaming};
 
 use super::Inner;
@@ -83,10 +83,11 @@ fn handle_frame(inner: &Arc<Inner>, caller: Caller, Frame { ask, body }: Frame) 
 fn handle_mail(inner: &Arc<Inner>, caller: Caller, ask: u64, Mail { node, frame }: Mail) {
     let body = frame.and_then(|frame| frame.body).filter(|body| is_mailbox_request(body) && has_short_names(body));
     match (body, inner.cluster.federation.mailbox.get()) {
-        (Some(Body::OwnersQuery(_)), _) if ask == 0 => refuse(inner, caller, ask),
+        (Some(Body::OwnersQuery(_) | Body::MoveRows(_)), _) if ask == 0 => refuse(inner, caller, ask),
         (Some(Body::OwnersQuery(query)), _) => {
             inner.supervisor.spawn_quiet(answer_owners(inner.clone(), caller, ask, query));
         }
+        (Some(Body::MoveRows(moved)), _) => inner.supervisor.spawn_quiet(place_rows(inner.clone(), caller, ask, moved)),
         (Some(body), Some(service)) => service.caller_frame(caller, ask, node.parse().ok(), body),
         _ => refuse(inner, caller, ask),
     }
@@ -116,12 +117,26 @@ async fn answer_owners(inner: Arc<Inner>, caller: Caller, ask: u64, query: Owner
     let claims = &inner.cluster.claims;
     let asked = query.principals.iter().take(MAX_NAMES).map(|principal| async move {
         match convert::principal_from(Some(principal)) {
-            Some(principal) => claims.owner_of(&principal).await.unwrap_or_default(),
-            None => Bytes::new(),
+            Some(principal) => claims.owner_of(&principal).await.map(Option::unwrap_or_default),
+            None => Ok(Bytes::new()),
         }
     });
-    let keys = join_all(asked).await;
-    inner.inbound.reply(caller, ask, reply::Body::Owners(OwnersFound { keys }));
+    let reply = match try_join_all(asked).await {
+        Ok(keys) => reply::Body::Owners(OwnersFound { keys }),
+        // The caller would take any other error for names without an owner, and let strangers read their mailboxes.
+        Err(_) => pending_requests::busy(),
+    };
+    inner.inbound.reply(caller, ask, reply);
+}
+
+/// Takes over rows from the last node of the caller's cluster.
+async fn place_rows(inner: Arc<Inner>, caller: Caller, ask: u64, moved: proto::MoveRows) {
+    let reply = match inner.cluster.services.rows.get() {
+        Some(handler) => handler.place_rows(moved).await,
+        // The caller would take any other error for a release that does not know the frame.
+        None => pending_requests::busy(),
+    };
+    inner.inbound.reply(caller, ask, reply);
 }
 
 /// Answers whether a libp2p peer has a reservation in this cluster.

@@ -48,7 +48,14 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
     let stop = inner.supervisor.token();
     let refused = {
         let inner = inner.clone();
-        move |from, error: &io::Error| inner.refuse(handshake_error_label(error), &format!("{error} (from {from})"))
+        move |from, error: &io::Error| {
+            let (reason, detail) = (handshake_error_label(error), format!("{error} (from {from})"));
+            inner.refuse(reason, &detail);
+            // Load balancers check the port by connecting and closing, which gives other errors.
+            if error.kind() == io::ErrorKind::InvalidData {
+                inner.report_refusal(reason, &detail);
+            }
+        }
     };
     let tls = {
         let inner = inner.clone();
@@ -101,6 +108,7 @@ impl Federation for Service {
         let (queue, outgoing) = Queue::new(inner.metrics.clone());
         let link = inner.inbound.register(&tenant, &queue).ok_or_else(|| self.quota_exceeded("links", &tenant))?;
         requester.admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
+        link.set_names((hello.cluster_id.clone(), hello.region.clone()));
         inner.metrics.federation.callers.inc();
         let caller = link.caller.0;
         tracing::info!(caller, relay = hello.relay_id, region = hello.region, "a node of another cluster connected");
@@ -113,13 +121,13 @@ impl Federation for Service {
         let (requester, PullRequest { hello, node, what }) = Requester::of(request);
         let (_, tenant) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("pulls", &self.inner.inbound.pulls, &tenant)?;
-        let node = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
+        let store = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
         let mut what = what.ok_or_else(|| Status::invalid_argument("no request"))?;
         what.bytes = what.bytes.min(PAGE_BYTES);
         what.at.truncate(PAGE_POSITIONS);
         let service = self.inner.cluster.links.mailbox_handler();
         let service = service.ok_or_else(|| Status::unavailable("this node is starting or has stopped"))?;
-        Ok(until_sent(service.pull(node, what).await.map_err(Status::unavailable)?, permit))
+        Ok(until_sent(service.pull(Some(store), what).await.map_err(Status::unavailable)?, permit))
     }
 
     type OffloadStream = offload::Answers;

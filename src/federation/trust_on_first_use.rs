@@ -16,14 +16,14 @@ use crate::domain::clock::Millis;
 use crate::domain::ids::NodeId;
 use crate::runtime::time;
 use crate::security::relay_certificate::KeyDigest;
-use crate::store::{Records, StoreError};
+use crate::store::{RecordKind, Records, StoreError};
 
 /// Kinds of shared records: the key of a relay, and the relay of a key.
 const KEY_OF: &str = "relay-key";
 const RELAY_OF: &str = "key-relay";
 
 /// Record prefix of keys that only this node knew, from before they were shared with all nodes.
-const LOCAL_PREFIX: &[u8] = b"relay/";
+const LOCAL_PREFIX: &[u8] = RecordKind::RelayKey.prefix().as_bytes();
 
 /// Most keys that a node accepts on first use. A federation has fewer, and unknown relays cannot fill the disk.
 const MAX_KEYS: usize = 1000;
@@ -134,6 +134,12 @@ impl FirstKeys {
             )),
         }
     }
+}
+
+/// Whether replicated records of this kind say which relays are trusted.
+#[must_use]
+pub fn is_trust_record(kind: &str) -> bool {
+    [KEY_OF, RELAY_OF].contains(&kind)
 }
 
 /// Encodes the time so that the older record wins: of two versions the larger one does.

@@ -20,6 +20,7 @@ use super::nodes::Nodes;
 use super::parts::Parts;
 use super::session::{Channel, Identity, MailboxKind, Registry, SHARDS, Session, frame};
 use crate::cluster::claims::{ClaimError, Proof};
+use crate::cluster::index::Topic;
 use crate::cluster::links::{AskError, LinkRefused};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
@@ -138,12 +139,26 @@ impl AccessControl {
         let session = self.open(who, channel);
         let (this, of) = (self.clone(), session.clone());
         self.context.supervisor.spawn_quiet(async move {
+            this.list_names(&of).await;
             if !this.decide(&of, OWNER_TIMEOUT).await {
                 this.decide_later(of);
             }
         });
         self.delivery.wake(&session);
         session
+    }
+
+    /// Waits until this node is listed for the names of a session. Whoever binds one of them from then on tells it.
+    async fn list_names(&self, session: &Session) {
+        let index = &self.context.cluster.index;
+        let client = async {
+            if session.who.has_token() {
+                let key = Principal::mailbox_client(&session.who.client_id).hash();
+                session.listing.get_or_init(|| index.list(Topic::Presence, key));
+                index.nodes_with(Topic::Presence, key).await;
+            }
+        };
+        tokio::join!(index.nodes_with(Topic::Subscriptions, session.blobs.into()), client);
     }
 
     /// Retries the access decision until it succeeds or the connection closes.

@@ -13,6 +13,7 @@ use crate::domain::clock::Millis;
 use crate::domain::mailbox::Quota;
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
+use crate::runtime::alarm::Alarm;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 use crate::store::{Moment, StoreError};
@@ -27,6 +28,8 @@ pub struct Context {
     pub supervisor: Supervisor,
     /// During a drain, each connection is closed once all its requests are answered.
     pub draining: AtomicBool,
+    /// Rings during a drain.
+    pub alarm: Alarm,
     log: Mutex<LogLimiter>,
 }
 
@@ -38,6 +41,7 @@ impl Context {
             quota: quota(&config.mailbox),
             cluster,
             metrics,
+            alarm: Alarm::new(&supervisor),
             supervisor,
             draining: AtomicBool::new(false),
             log: Mutex::new(LogLimiter::once_a_minute()),
@@ -71,10 +75,18 @@ impl Context {
         self.supervisor.spawn_quiet_until_stopped(work);
     }
 
+    /// Changes the metric of stored blobs. Other nodes change a shared store too, so its metric is the store's own count,
+    /// which the load report reads.
+    pub fn count_blobs(&self, added: u64, removed: u64) {
+        if !self.cluster.is_store_shared() {
+            self.metrics.mailbox.blobs.inc_by(added.cast_signed() - removed.cast_signed());
+        }
+    }
+
     /// Logs a store error, at most once a minute for each kind of operation (`work`).
     pub fn store_failed(&self, work: &'static str, error: &StoreError) {
         if let Some(left_out) = self.log.lock().pass(work, Instant::now()) {
-            tracing::error!(%error, work, left_out, "mailbox store operation failed; check the disk of data_dir");
+            tracing::error!(%error, work, left_out, "mailbox store operation failed");
         }
     }
 
@@ -102,12 +114,20 @@ fn quota(config: &MailboxConfig) -> Quota {
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use crate::cluster::view::Member;
     use crate::store::Records;
 
     /// The context of a node that is alone, with the default settings.
     pub fn context(records: Arc<dyn Records>) -> Context {
         let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
         let cluster = Cluster::alone(records, &metrics, &supervisor);
+        Context::new(&Config::from_pairs([]).unwrap(), cluster, metrics, supervisor)
+    }
+
+    /// The context of a node that sees no other, and has the store `database`.
+    pub fn sharing(node: &str, records: Arc<dyn Records>) -> Context {
+        let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
+        let cluster = Cluster::alone_as(Member::test(node, 1).sharing("database"), records, &metrics, &supervisor);
         Context::new(&Config::from_pairs([]).unwrap(), cluster, metrics, supervisor)
     }
 }

@@ -1,4 +1,4 @@
-//! Purges mailboxes on all nodes: at once on live ones, and on the others when they are back.
+//! Purges mailboxes in all stores: at once in those with a live node, and in the others when they are back.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::domain::clock::{Epoch, Millis};
 use crate::domain::mailbox::MailboxKey;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::time;
-use crate::store::{Applied, Record, Records, StoreError, Write};
+use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
 /// Time-out for the answers of other nodes, after which the client gets its answer without them.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ const PAGE: usize = 64;
 /// deliver purged blobs, until they are purged again or expire.
 const MAX_KEPT: usize = 1 << 17;
 
-const PREFIX: &[u8] = b"purged/";
+const PREFIX: &[u8] = RecordKind::Purge.prefix().as_bytes();
 
 /// Purges of this node, and records of them for nodes that are away. After an error of the store, some of the blobs may
 /// be deleted.
@@ -96,10 +96,10 @@ impl Purges {
         }
         if purge.your_until_ms > 0 {
             // `your_until_ms` is by this node's clock, so the other nodes are asked for their own time.
-            let others = self.nodes.others().into_iter().map(Remote::Node);
+            let others = self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run));
             return Ok(here + self.purge_at(others, &MailPurge { your_until_ms: 0, ..purge.clone() }).await);
         }
-        let replies = self.context.cluster.ask_all(&Body::MailPurge(purge.clone()), NODE_TIMEOUT).await;
+        let replies = self.context.cluster.ask_stores(&Body::MailPurge(purge.clone()), NODE_TIMEOUT).await;
         let results = replies.into_iter().filter_map(|(_, reply)| ack_result(reply).ok());
         Ok(here + results.map(|result| result.deleted).sum::<u64>())
     }
@@ -145,8 +145,12 @@ impl Purges {
         0
     }
 
-    /// Repeats all purges that this node has applied to a node or cluster whose link is new.
+    /// Repeats all purges that this node has applied to a node or cluster whose link is new, unless that has the same
+    /// store.
     pub async fn repeat(&self, to: &Remote) -> Result<(), LinkRefused> {
+        if self.nodes.is_sibling(to) {
+            return Ok(());
+        }
         let mut after: Option<Bytes> = None;
         loop {
             let page = match self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await {
@@ -191,6 +195,13 @@ impl Purges {
         // now.
         deleted += self.delete(purge, Millis(purge.until_ms)).await?;
         Ok(deleted)
+    }
+
+    /// Applies a purge that is recorded in the store which this node had before. False if the record is of another kind.
+    pub async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
+        let purge = MailPurge::decode(record.value.clone()).ok().filter(|_| key.starts_with(PREFIX));
+        let Some(purge) = purge else { return Ok(false) };
+        self.apply(&purge).await.map(|_| true)
     }
 
     /// Records a purge for nodes that are away, unless a later one of the same mailbox was recorded meanwhile. False if

@@ -5,15 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::access::AccessControl;
 use super::connection::{Connections, MailboxProtocol};
 use super::context::Context;
-use super::local_store::{LargestMailboxes, LargestScan, SWEEP};
+use super::local_store::{LISTING, LargestMailboxes, LargestScan, SWEEP};
 use super::offload::{Goal, Offload, Progress};
 use super::parts::Parts;
 use super::server::Server;
 use super::session::{SHARDS, Session};
 use crate::cluster::Cluster;
+use crate::cluster::federation_api::ClusterName;
+use crate::cluster::proto::MailEntry;
 use crate::config::Config;
 use crate::domain::mailbox::{MailboxKey, Usage};
 use crate::observe::metrics::Metrics;
@@ -21,7 +25,7 @@ use crate::runtime::outbox::Outbox;
 use crate::runtime::session_info::{self, PageQuery, SessionInfo};
 use crate::runtime::supervisor::Supervisor;
 use crate::security::noise::Responder;
-use crate::store::{Mailboxes, Records, StoreError};
+use crate::store::{Mailboxes, Moment, Record, Records, StoreError};
 
 /// Interval between sweeps of the rate limiters.
 const RATES_INTERVAL: Duration = Duration::from_secs(60);
@@ -83,6 +87,8 @@ impl MailboxService {
         parts.store.blobs.set_clock_check(None);
         parts.store.count().await;
         server.start();
+        let store = parts.store.clone();
+        context.run(LISTING, async move { store.keep_listed().await });
         let (of, recovery) = (parts.clone(), connections.clone());
         context.run(SWEEP, async move {
             let interval = of.context.config.cleanup_interval;
@@ -118,11 +124,13 @@ impl MailboxService {
     /// Drains the service: each connection is closed once all its requests are answered.
     pub fn drain(&self) {
         self.inner.context.draining.store(true, Ordering::Relaxed);
+        self.inner.context.alarm.ring();
     }
 
     /// Ends the drain.
     pub fn undrain(&self) {
         self.inner.context.draining.store(false, Ordering::Relaxed);
+        self.inner.context.alarm.reset();
     }
 
     /// Whether the service is draining.
@@ -218,13 +226,88 @@ impl MailboxService {
         self.inner.offload.plan(part).await
     }
 
+    /// The current time, and which blobs have expired by it.
+    #[must_use]
+    pub fn moment(&self) -> Moment {
+        self.inner.context.moment()
+    }
+
+    /// The store works again after a failure, in which writes may have succeeded unnoticed.
+    pub fn store_recovered(&self) {
+        self.inner.parts.delivery.store_recovered();
+    }
+
+    /// Merges a record of the store that this node had before into its present one. Returns false, and does nothing, if
+    /// this service has no rule for records of that kind.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn move_record_in(&self, key: &Bytes, record: &Record) -> Result<bool, StoreError> {
+        let Parts { purges, acks, .. } = &self.inner.parts;
+        Ok(purges.move_in(key, record).await? || acks.move_in(key, record).await?)
+    }
+
+    /// Moves all blobs from the store that this node had before into its present one, whatever the quotas. The records
+    /// must have moved before. `report` receives the number of blobs of each step. Expired and damaged blobs stay.
+    ///
+    /// # Errors
+    /// When a store fails. Blobs moved before that stay moved.
+    pub async fn move_blobs_in(
+        &self,
+        former: &dyn Mailboxes,
+        mut report: impl FnMut(u64) + Send,
+    ) -> Result<(), StoreError> {
+        self.inner.offload.move_in(former, &mut report).await
+    }
+
     /// Offers every blob once to the nodes and clusters that accept blobs, and returns how many are left. `report`
-    /// receives the current number after each step.
+    /// receives the current number after each step. Moves nothing, and returns zero, if another node of the same store is
+    /// in service.
     ///
     /// # Errors
     /// When the store fails. Blobs moved before that stay moved.
     pub async fn evacuate(&self, mut report: impl FnMut(u64) + Send) -> Result<u64, StoreError> {
         self.inner.offload.evacuate(&mut report).await
+    }
+
+    /// Waits for the blobs that others are moving here, deletes expired ones, and returns how many are left.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn count_for_evacuation(&self) -> Result<u64, StoreError> {
+        self.inner.offload.count_for_evacuation().await
+    }
+
+    /// Returns the next tombstones of this node's store; none after the last.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn tombstones(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
+        self.inner.offload.tombstones(after).await
+    }
+
+    /// Returns the next forwarding entries of this node's store; none after the last.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn forwarding_entries(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
+        self.inner.offload.forwarding_entries(after).await
+    }
+
+    /// Merges tombstones and forwarding entries of another store into that of this node. Durable on return.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn import_entries(&self, entries: &[MailEntry]) -> Result<(), StoreError> {
+        self.inner.offload.import_entries(entries).await
+    }
+
+    /// Counts the blobs that this node's store has moved to a federated cluster, and does not know to be acknowledged.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
+        self.inner.offload.blobs_moved_to(cluster).await
     }
 }
 

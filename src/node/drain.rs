@@ -9,17 +9,20 @@
 //! 3. Responses that agents may still poll for are handed over to another node.
 //! 4. At the drain time-out, agents that still wait get an error, and everything is closed.
 //!
-//! With `evacuate`, the node also moves all its blobs away, from step 1 until its sockets are closed and no blob is
-//! left, or nobody accepts the rest.
+//! With `evacuate`, the node also [hands over](super::evacuation) all that it keeps, from step 1 until its sockets are
+//! closed and nothing is left, or nobody accepts the rest.
 //!
 //! Until step 3, an operator can undo a drain that an operator has begun.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 
 use super::Node;
-use crate::cluster::links::Links;
+use super::evacuation::Evacuation;
+use super::move_in::MoveIn;
+use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
 use crate::edge::Edge;
 use crate::federation::Federation;
@@ -32,13 +35,6 @@ use crate::vault::VaultService;
 
 /// Interval of checks for open sockets, requests and circuits.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// Delay before the node tries again to move the rest of its blobs away.
-const RETRY_DELAY: Duration = Duration::from_millis(500);
-
-/// If no blob is accepted for this long, the rest stays on this node. It is longer than the pause before a full or
-/// unreachable node or cluster is asked again.
-const EVACUATION_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// Interval of log lines about what still runs.
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
@@ -76,6 +72,7 @@ impl Node {
 /// The services that a drain stops, and the state that it reports to.
 pub(super) struct DrainTask {
     pub drain: DrainState,
+    pub delay: Duration,
     pub edge: Edge,
     pub membership: Membership,
     pub vault: VaultService,
@@ -83,8 +80,10 @@ pub(super) struct DrainTask {
     pub p2p: Option<Host>,
     pub turn: Option<TurnServer>,
     pub federation: Option<Federation>,
-    pub links: Links,
-    pub metrics: std::sync::Arc<Metrics>,
+    pub cluster: Cluster,
+    pub evacuation: Arc<Evacuation>,
+    pub move_in: Option<Arc<MoveIn>>,
+    pub metrics: Arc<Metrics>,
     pub closing: CancellationToken,
 }
 
@@ -93,6 +92,7 @@ impl DrainTask {
     pub(super) async fn run(self) {
         loop {
             self.drain.begun().await;
+            self.drain.delay(self.delay).await;
             self.set_draining(true).await;
             self.vault.drain();
             self.mailbox.drain();
@@ -101,6 +101,7 @@ impl DrainTask {
             if self.wait().await {
                 break;
             }
+            self.evacuation.undo();
             self.vault.undrain();
             self.mailbox.undrain();
             self.p2p.iter().for_each(Host::undrain);
@@ -108,6 +109,14 @@ impl DrainTask {
             self.set_draining(false).await;
             self.drain.end_undo();
             tracing::info!("drain undone: the node is back in service");
+        }
+        let last = self.drain.now();
+        if last.evacuates && !last.is_evacuated {
+            tracing::warn!(
+                blobs = last.blobs,
+                records = ?last.records,
+                "the evacuation is incomplete: keep the data of this node, start it, and evacuate it again"
+            );
         }
         self.closing.cancel();
         // The last requests may still have to reach other nodes.
@@ -119,7 +128,7 @@ impl DrainTask {
         if let Some(federation) = &self.federation {
             federation.drain(LAST_FRAMES_TIMEOUT).await;
         }
-        self.links.drain();
+        self.cluster.links.drain();
         self.membership.shutdown().await;
         self.drain.end();
     }
@@ -185,27 +194,11 @@ impl DrainTask {
         open.saturating_sub(self.vault.kept_vaults() as u64)
     }
 
-    /// Moves all blobs away. Returns when the sockets are closed, so that no more blobs can come, and none is left or
-    /// nobody accepts the rest.
     async fn evacuate(&self) {
-        let (mut before, mut last_progress) = (u64::MAX, Instant::now());
-        loop {
-            // Clients can store blobs as long as a socket is open; the next round moves those.
-            let is_closed = self.sockets_to_end() == 0;
-            match self.mailbox.evacuate(|left| self.drain.set_blobs(left)).await {
-                Ok(0) if is_closed => return tracing::info!("moved all blobs to other nodes or clusters"),
-                Ok(left) if is_closed && left >= before && last_progress.elapsed() >= EVACUATION_TIMEOUT => {
-                    return tracing::warn!(
-                        left,
-                        "no other node or cluster accepts the rest of the blobs: they stay in RELAY_DATA_DIR"
-                    );
-                }
-                Ok(left) if left < before => (before, last_progress) = (left, Instant::now()),
-                Ok(_) => {}
-                Err(error) => tracing::error!(%error, "could not move blobs away: trying again"),
-            }
-            tokio::time::sleep(RETRY_DELAY).await;
+        if let Some(move_in) = &self.move_in {
+            move_in.ended(|left| self.drain.set_blobs(left)).await;
         }
+        self.evacuation.run(|| self.sockets_to_end() == 0).await;
     }
 }
 

@@ -18,6 +18,9 @@ pub enum StartError {
         /// Error of the system.
         source: std::io::Error,
     },
+    /// The data directory is not what the operator has meant.
+    #[error(transparent)]
+    DataDir(#[from] crate::store::backup::BackupError),
     /// The node's identity could not be read or kept.
     #[error(transparent)]
     Identity(#[from] identity::IdentityError),

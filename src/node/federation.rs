@@ -79,11 +79,12 @@ fn cluster_auth(config: &FederationConfig, relay_id: &NodeId) -> Result<ClusterA
     })
 }
 
-/// Returns the sum of what the live nodes store and may store, as far as they have reported it.
+/// Returns the sum of what the stores of the live nodes hold and may hold, as far as these have reported it.
 fn capacity(membership: Membership) -> Arc<dyn Fn() -> Capacity + Send + Sync> {
+    membership.follow_load();
     Arc::new(move || {
         let view = membership.watch().borrow().clone();
-        let loads = view.members.values().filter_map(|member| membership.load_of(&member.run));
+        let loads = view.stores().filter_map(|member| membership.load_of(&member.run));
         let sum = loads.fold(Capacity::default(), |sum, load| Capacity {
             used: sum.used + load.storage_used,
             max: sum.max + load.storage_max,

@@ -9,12 +9,7 @@ use crate::domain::ids::{Generation, NameError, NodeId};
 use crate::runtime::time;
 use crate::security::file;
 use crate::security::relay_certificate::{RelayCertificate, RelayMatch};
-
-/// Name of the file in the data directory with the node's id in its cluster.
-pub(super) const NODE_FILE: &str = "node_id";
-
-/// Name of the file with the node's relay id, by which federated clusters know it.
-pub(super) const RELAY_FILE: &str = "relay_id";
+use crate::store::data_dir::{NODE_ID as NODE_FILE, RELAY_ID as RELAY_FILE};
 
 /// Name of the file with the generation of the node's last run.
 const GENERATION_FILE: &str = "generation";
@@ -88,8 +83,8 @@ pub fn generation(config: &Config) -> Result<Generation, IdentityError> {
 }
 
 /// Returns the relay id of this node. Clusters that authenticate by certificates accept only the relay id that the
-/// certificate names, so it is taken from there. But an id that is already in the data directory stays if other
-/// clusters may know it, because they look for offloaded blobs under that id.
+/// certificate names, so it is taken from there. But a single node keeps the id in its data directory if the
+/// certificate allows, because other clusters may have pinned or remembered its key under that id.
 ///
 /// # Errors
 /// [`IdentityError`].
@@ -115,6 +110,8 @@ pub fn relay_id(config: &Config) -> Result<NodeId, IdentityError> {
         (None | Some(RelayMatch::Named), _) => Ok(kept),
         // The certificate names another relay only, so no cluster has ever accepted the kept id.
         (Some(RelayMatch::OtherRelays), Some(named)) => Ok(named),
+        // Nodes of a cluster may share the certificate, and other clusters accept its key under one id that it lacks.
+        (Some(RelayMatch::Unnamed), Some(named)) if !config.cluster.seeds.is_empty() => Ok(named),
         (Some(RelayMatch::OtherRelays | RelayMatch::Unnamed), named) => {
             let named = named.map_or_else(|| "one of the relays that it names".to_owned(), |named| named.to_string());
             tracing::warn!(

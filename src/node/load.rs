@@ -1,66 +1,72 @@
 //! Reports the node's load and storage to the other nodes of its cluster and in its metrics.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
 
 use crate::cluster::membership::Membership;
 use crate::cluster::node_info::Load;
-use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
+use crate::observe::problems::Kind;
+use crate::runtime::time;
 use crate::store::{Mailboxes, RocksStore};
 
 /// Interval of reports.
-const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Measures and reports the load.
 pub struct LoadReport {
     pub membership: Membership,
     pub mailboxes: Arc<dyn Mailboxes>,
     /// The store on disk, if there is one.
-    pub durable: Option<Arc<RocksStore>>,
+    pub disk: Option<Arc<RocksStore>>,
+    /// Whether other nodes change the number of blobs too.
+    pub is_store_shared: bool,
     pub metrics: Arc<Metrics>,
     /// Most bytes of blobs that the node stores.
     pub storage_max: u64,
+    /// Cancelled when the node is about to leave its cluster.
+    pub closing: CancellationToken,
 }
 
 impl LoadReport {
     /// Reports forever. The other nodes are sent changes only.
     pub async fn run(self) {
-        let (mut reported, mut warnings) = (None, LogLimiter::once_a_minute());
+        let mut reported = None;
         self.metrics.mailbox.limit_bytes.set(gauge(self.storage_max));
         loop {
-            self.check_disk(&mut warnings);
-            if let Ok(usage) = self.mailboxes.usage().await {
-                self.metrics.mailbox.bytes.set(gauge(usage.bytes));
-                let open = u64::try_from(self.metrics.edge.websockets.get()).unwrap_or_default();
-                let load = Load { load: open, storage_used: usage.bytes, storage_max: self.storage_max };
-                if reported.replace(load) != Some(load) {
-                    self.membership.report_load(load).await;
-                }
+            let is_closing = self.closing.is_cancelled();
+            if let Some(disk) = &self.disk {
+                disk.recover().await;
             }
-            tokio::time::sleep(REPORT_INTERVAL).await;
+            if let Some(load) = self.measure().await
+                && reported.replace(load) != Some(load)
+            {
+                self.membership.report_load(load).await;
+            }
+            tokio::select! {
+                () = time::next_tick(REPORT_INTERVAL) => {}
+                // The last report tells the other nodes whether this one leaves blobs behind.
+                () = self.closing.cancelled(), if !is_closing => {}
+            }
         }
     }
 
-    fn check_disk(&self, warnings: &mut LogLimiter) {
-        let Some(store) = &self.durable else { return };
-        let metrics = &self.metrics.store;
-        metrics.reserve_bytes.set(gauge(store.reserve_bytes()));
-        // If the disk cannot be read, the metric keeps its last value, and writes report the error.
-        let Ok(free) = store.free_bytes() else { return };
-        metrics.free_bytes.set(gauge(free));
-        let reserve = store.reserve_bytes();
-        if free <= reserve && warnings.pass("disk", Instant::now()).is_some() {
-            tracing::warn!(
-                free,
-                reserve,
-                "disk almost full: new blobs are refused because less than RELAY_DISK_RESERVE_BYTES is free: enlarge \
-                 the disk, or lower the setting"
-            );
+    async fn measure(&self) -> Option<Load> {
+        let usage = self.mailboxes.usage().await.ok()?;
+        self.metrics.mailbox.bytes.set(gauge(usage.bytes));
+        if self.is_store_shared {
+            self.metrics.mailbox.blobs.set(gauge(usage.blobs));
         }
+        let is_full = usage.bytes > self.storage_max - self.storage_max / 10;
+        let detail = "blobs take more than 90% of RELAY_MAX_STORAGE_BYTES; those that do not fit are refused";
+        self.metrics.problems.set(Kind::StorageFull, "", is_full.then_some(detail));
+        let open = u64::try_from(self.metrics.edge.websockets.get()).unwrap_or_default();
+        Some(Load { load: open, storage_used: usage.bytes, storage_max: self.storage_max })
     }
 }
 
-fn gauge(bytes: u64) -> i64 {
+pub(super) fn gauge(bytes: u64) -> i64 {
     i64::try_from(bytes).unwrap_or(i64::MAX)
 }

@@ -1,17 +1,15 @@
 //! Loads or creates the node's Noise key: the operator's, else one derived from the cluster secret, else a random one
-//! that is created at the first start and kept in the data directory.
+//! that is created at the first start and kept in the data directory. Keys that it had before stay valid.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
+use super::used_noise_keys::{self, Source, UsedKey};
 use crate::config::{Config, StorageBackend};
 use crate::security::cluster_secret::{ClusterSecret, SecretError};
 use crate::security::file;
 use crate::security::noise::{KeyError, PAIR_BYTES, Responder, StaticKey};
-
-/// Name of the key file in the data directory, as in the original relay: the private half of the key, then the public
-/// one.
-pub(super) const FILE: &str = "relay_noise_key.bin";
+use crate::store::data_dir::{NOISE_KEY as FILE, USED_NOISE_KEYS};
 
 /// Temporary name while the file is written, so that a crash leaves a whole key file or none.
 const UNFINISHED: &str = "relay_noise_key.tmp";
@@ -35,6 +33,12 @@ pub enum NoiseKeyError {
         /// Description of the fault.
         source: KeyError,
     },
+    /// The file of the keys that clients were given cannot be parsed. It is not replaced.
+    #[error("{path} is damaged; restore it from a copy, or delete it to refuse clients that know a former Noise key")]
+    DamagedList {
+        /// The file.
+        path: PathBuf,
+    },
     /// The key could not be derived from the cluster secret.
     #[error(transparent)]
     Secret(#[from] SecretError),
@@ -43,64 +47,82 @@ pub enum NoiseKeyError {
     Key(#[from] KeyError),
 }
 
-/// Returns the responder for clients that use Noise. Clients keep the key that they were once given, so unless the
-/// operator has set a key, two more are accepted: the one derived from the cluster's secondary secret, and the one in
-/// the data directory, from before the node had a secret.
+/// Returns the responder for clients that use Noise. Clients keep the key that they were once given, so it also accepts
+/// those that the node has had before. Unless the operator has set a key, two more are accepted, which other nodes may
+/// have given out: that of the cluster's secondary secret, and the one in the data directory.
 ///
 /// # Errors
 /// [`NoiseKeyError`].
 pub fn responder(config: &Config, secret: &ClusterSecret) -> Result<Responder, NoiseKeyError> {
-    let mut responder = Responder::new(noise_key(config, secret)?);
-    if config.noise.key.is_some() || !secret.protects() {
-        return Ok(responder);
-    }
-    if let Some(secondary) = secret.secondary() {
-        responder = responder.with_secondary(noise_key(config, secondary)?);
-    }
-    match kept_key(config) {
-        Ok(Some(former)) => responder = responder.with_former(former),
-        Ok(None) => {}
-        Err(error) => {
-            tracing::warn!(
-                %error,
-                "cannot read the Noise key from before RELAY_CLUSTER_SECRET was set: clients that know it are refused"
-            );
+    let used = used_noise_keys::read(config)?;
+    let current = current_key(config, secret, &used)?;
+    let mut responder = Responder::new(current.key.clone());
+    let in_file = kept_key(config).unwrap_or_else(|error| {
+        tracing::warn!(%error, "cannot read the Noise key in the data directory: clients that know it are refused");
+        None
+    });
+    if config.noise.key.is_none() && secret.protects() {
+        if let Some(secondary) = secret.secondary() {
+            responder = responder.with_secondary(derived_key(config, secondary)?);
         }
+        responder = in_file.iter().cloned().fold(responder, Responder::with_former);
     }
-    Ok(responder)
+    let former = used_noise_keys::update(config, secret, &used, current, in_file.as_ref());
+    Ok(former.into_iter().fold(responder, |responder, former| match secret.secondary() {
+        Some(secondary) if former.is_derived_from(secondary) => responder.with_secondary(former.key),
+        _ => responder.with_former(former.key),
+    }))
 }
 
-/// Returns the key of this node. All nodes of a cluster with a secret have the same one.
-///
-/// # Errors
-/// [`NoiseKeyError`].
-pub fn noise_key(config: &Config, secret: &ClusterSecret) -> Result<StaticKey, NoiseKeyError> {
+/// Returns the key that clients are given. All nodes of a cluster with a secret have the same one. `used` are the keys
+/// of earlier starts, the latest first.
+fn current_key(config: &Config, secret: &ClusterSecret, used: &[UsedKey]) -> Result<UsedKey, NoiseKeyError> {
     if let Some(key) = &config.noise.key {
-        return Ok(key.clone());
+        return Ok(UsedKey { key: key.clone(), source: Source::Setting });
     }
     if secret.protects() {
-        return Ok(StaticKey::from_private(secret.noise_key(&config.cluster.cluster_id)?)?);
+        return Ok(UsedKey {
+            key: derived_key(config, secret)?,
+            source: Source::Secret(config.cluster.cluster_id.clone()),
+        });
     }
-    if let Some(key) = kept_key(config)? {
-        return Ok(key);
+    let is_on_disk = config.storage != StorageBackend::Memory;
+    match kept_key(config) {
+        Ok(Some(key)) => return Ok(UsedKey { key, source: Source::File }),
+        // A node in memory does not depend on the data directory.
+        Err(error) if is_on_disk => return Err(error),
+        Ok(None) | Err(_) => {}
+    }
+    // Whoever deletes the file wants a new key, but a setting is easily left behind when a node moves.
+    if let Some(last) = used.first().filter(|last| last.source != Source::File) {
+        tracing::warn!(
+            "{} is no longer set, and the node goes on with the Noise key that it gave: set it again, or delete {} in \
+             the data directory to get a new key",
+            last.source.setting(),
+            USED_NOISE_KEYS
+        );
+        return Ok(last.clone());
     }
     let key = StaticKey::from_private(rand::random())?;
-    if config.storage != StorageBackend::Memory {
+    if is_on_disk {
         file::write_private(&config.data_dir, FILE, UNFINISHED, &key.to_bytes())
             .map_err(|source| NoiseKeyError::File { path: config.data_dir.join(FILE), source })?;
     }
-    Ok(key)
+    Ok(UsedKey { key, source: Source::File })
 }
 
-/// Reads the key in the data directory, if there is one.
+fn derived_key(config: &Config, secret: &ClusterSecret) -> Result<StaticKey, NoiseKeyError> {
+    Ok(StaticKey::from_private(secret.noise_key(&config.cluster.cluster_id)?)?)
+}
+
+/// Reads the key in the data directory, if there is one: the private half, then the public one. A node in memory reads
+/// it too, because Vauchi's relay keeps its key there with every backend.
 fn kept_key(config: &Config) -> Result<Option<StaticKey>, NoiseKeyError> {
-    if config.storage == StorageBackend::Memory {
-        return Ok(None);
-    }
     let path = config.data_dir.join(FILE);
+    let is_optional = config.storage == StorageBackend::Memory;
     match file::read_up_to(&path, PAIR_BYTES as u64 + 1) {
         Ok(bytes) => StaticKey::from_bytes(&bytes).map(Some).map_err(|source| NoiseKeyError::Damaged { path, source }),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) if error.kind() == ErrorKind::NotFound || (is_optional && !path.exists()) => Ok(None),
         Err(source) => Err(NoiseKeyError::File { path, source }),
     }
 }
@@ -118,6 +140,10 @@ mod tests {
     fn config(dir: &Path, more: &[(&str, &str)]) -> Config {
         let pairs = [("RELAY_DATA_DIR", dir.to_str().unwrap())];
         Config::from_pairs(pairs.into_iter().chain(more.iter().copied())).unwrap()
+    }
+
+    fn noise_key(config: &Config, secret: &ClusterSecret) -> Result<StaticKey, NoiseKeyError> {
+        current_key(config, secret, &[]).map(|current| current.key)
     }
 
     fn key_without_secret(dir: &Path) -> Result<StaticKey, NoiseKeyError> {
@@ -212,10 +238,13 @@ mod tests {
     }
 
     #[test]
-    fn memory_leaves_no_file() {
+    fn memory_leaves_no_file_and_takes_over_a_key_that_is_there() {
         let dir = tempfile::tempdir().unwrap();
         let config = config(dir.path(), &[("RELAY_STORAGE_BACKEND", "memory")]);
-        noise_key(&config, &ClusterSecret::unprotected()).unwrap();
+        let key = || responder(&config, &ClusterSecret::unprotected()).unwrap().key().clone();
+        key();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+        let of_vauchi = key_without_secret(dir.path()).unwrap();
+        assert_eq!(key(), of_vauchi);
     }
 }

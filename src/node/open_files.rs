@@ -2,6 +2,7 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use super::turn::can_allocate;
 use crate::config::{Config, LayerKind};
 use crate::store::RocksOptions;
 
@@ -19,6 +20,13 @@ const SETTINGS: [&str; 3] = ["RELAY_MAX_CONNECTIONS", "RELAY_P2P_MAX_CONNECTIONS
 /// its client a connection over TCP or TLS.
 const FILES: [u128; 3] = [1, 1, 3];
 
+/// If the limits that were set do not fit by themselves, those at their defaults keep at most a quarter of the files, so
+/// that no service ends.
+const DEFAULTS_DIVISOR: u128 = 4;
+
+/// Connections over TCP that a TURN server without allocations always accepts, for STUN. They use reserved files.
+const STUN_CONNECTIONS: usize = 16;
+
 /// Raises the soft limit of open files to the hard limit, which needs no privileges. Container engines start processes
 /// with a soft limit of 1,024 for old programs that use `select`. Then lowers the limits of connections in `config` to
 /// what fits: a node without a free file for its store can neither store blobs nor answer probes.
@@ -30,19 +38,25 @@ pub fn adjust_limits(config: &mut Config) {
             .is_ok();
     let limit = if raised { maximum } else { current };
     let peers = if config.p2p.enabled { config.p2p.max_connections } else { 0 };
-    let allocations = config.turn.server.as_ref().map_or(0, |turn| turn.allocations);
-    let configured = [config.limits.max_connections, peers, allocations];
-    let [clients, peers, allocations] = fit_limits(limit.unwrap_or(u64::MAX), configured);
+    let relaying = config.turn.server.as_ref().filter(|turn| can_allocate(turn));
+    let configured = [config.limits.max_connections, peers, relaying.map_or(0, |turn| turn.allocations)];
+    let is_set = SETTINGS.map(|name| config.origins.get(name).is_some_and(|origin| origin.layer != LayerKind::Default));
+    let left = files_for_connections(limit.unwrap_or(u64::MAX));
+    let fitting = fit_limits(left, configured, is_set);
+    let [clients, peers, allocations] = fitting;
     config.limits.max_connections = clients;
     if config.p2p.enabled {
         config.p2p.max_connections = peers;
     }
     if let Some(turn) = &mut config.turn.server {
-        turn.allocations = allocations;
+        // The limit also counts connections over TCP, which a server that serves only STUN has too.
+        let unused = usize::try_from(left.saturating_sub(files(fitting, [true; 3]))).unwrap_or(usize::MAX);
+        turn.allocations =
+            if allocations > 0 { allocations } else { turn.allocations.min(unused.max(STUN_CONNECTIONS)) };
     }
     let limit = limit.map_or("none".to_owned(), |limit| limit.to_string());
-    let is_default = |name: &&str| config.origins.get(name).is_none_or(|origin| origin.layer == LayerKind::Default);
-    if [clients, peers, allocations] == configured || SETTINGS.iter().all(is_default) {
+    // Defaults are meant to shrink to the machine, unless the limits that were set leave them next to nothing.
+    if fitting == configured || files(configured, is_set) <= left - left / DEFAULTS_DIVISOR {
         return tracing::info!(
             limit,
             clients,
@@ -61,15 +75,33 @@ pub fn adjust_limits(config: &mut Config) {
     );
 }
 
-/// Returns these values of [`SETTINGS`]. If together they leave fewer files of `limit` than the rest needs, all are
-/// lowered by the same factor.
-fn fit_limits(limit: u64, configured: [usize; 3]) -> [usize; 3] {
-    let all: u128 = configured.iter().zip(FILES).map(|(part, files)| *part as u128 * files).sum();
-    let left = u128::from(limit - RESERVED_FILES.min(limit / 2));
-    if all <= left {
+/// Returns how many of `limit` files are not reserved.
+fn files_for_connections(limit: u64) -> u128 {
+    u128::from(limit - RESERVED_FILES.min(limit / 2))
+}
+
+/// Returns the files that the `chosen` of these values of [`SETTINGS`] need.
+fn files(values: [usize; 3], chosen: [bool; 3]) -> u128 {
+    (0..SETTINGS.len()).filter(|index| chosen[*index]).map(|index| values[index] as u128 * FILES[index]).sum()
+}
+
+/// Lowers these values of [`SETTINGS`] until they need at most `left` files. Those that were set are served first, and
+/// the others share the rest. Within each group, all are lowered by the same factor, and none to zero.
+fn fit_limits(left: u128, configured: [usize; 3], is_set: [bool; 3]) -> [usize; 3] {
+    let (set, defaults) = (files(configured, is_set), files(configured, is_set.map(|is_set| !is_set)));
+    if set + defaults <= left {
         return configured;
     }
-    configured.map(|part| usize::try_from(part as u128 * left / all).unwrap_or(part))
+    let for_defaults = match left.checked_sub(set) {
+        Some(rest) => rest,
+        None => (left * defaults / (set + defaults)).min(left / DEFAULTS_DIVISOR),
+    };
+    std::array::from_fn(|index| {
+        let value = configured[index];
+        let (granted, wanted) = if is_set[index] { (left - for_defaults, set) } else { (for_defaults, defaults) };
+        let lowered = (value as u128 * granted).checked_div(wanted).and_then(|lowered| usize::try_from(lowered).ok());
+        lowered.map_or(value, |lowered| lowered.max(1).min(value))
+    })
 }
 
 /// Returns how many files the store may keep open.
@@ -84,21 +116,42 @@ pub fn store_limit() -> u16 {
 mod tests {
     use super::*;
 
+    /// Fits limits that all stand at their defaults.
+    fn fit(limit: u64, configured: [usize; 3]) -> [usize; 3] {
+        fit_limits(files_for_connections(limit), configured, [false; 3])
+    }
+
+    #[test]
+    fn limits_that_were_set_come_before_defaults() {
+        let (clients, turn) = ([true, false, false], [false, false, true]);
+        assert_eq!(fit_limits(4_100, [100, 10_000, 10_000], clients), [100, 1_000, 1_000]);
+        assert_eq!(fit_limits(4_100, [100_000, 10_000, 1_000], turn), [1_000, 100, 1_000]);
+        assert_eq!(fit_limits(5_000, [4_000, 0, 2_000], [true; 3]), [2_000, 0, 1_000]);
+    }
+
+    #[test]
+    fn a_limit_that_takes_all_files_ends_no_other_service() {
+        let clients = [true, false, false];
+        assert_eq!(fit_limits(4_000, [4_000, 10_000, 0], clients), [4_000, 1, 0]);
+        assert_eq!(fit_limits(4_000, [5_000, 10_000, 0], clients), [3_000, 1_000, 0]);
+        assert_eq!(fit_limits(11_000, [100_000, 10_000, 0], clients), [10_000, 1_000, 0]);
+    }
+
     #[test]
     fn connections_leave_files_for_everything_else() {
-        assert_eq!(fit_limits(1_048_576, [100_000, 10_000, 10_000]), [100_000, 10_000, 10_000]);
-        assert_eq!(fit_limits(u64::MAX, [10_000_000, 10_000_000, 1_000_000]), [10_000_000, 10_000_000, 1_000_000]);
-        assert_eq!(fit_limits(12_048, [10_000, 0, 0]), [10_000, 0, 0]);
-        assert_eq!(fit_limits(12_047, [10_000, 0, 0]), [9_999, 0, 0]);
-        assert_eq!(fit_limits(22_048, [100_000, 100_000, 0]), [10_000, 10_000, 0]);
-        assert_eq!(fit_limits(1_024, [100_000, 0, 0]), [512, 0, 0]);
-        assert_eq!(fit_limits(1_024, [300, 100, 0]), [300, 100, 0]);
+        assert_eq!(fit(1_048_576, [100_000, 10_000, 10_000]), [100_000, 10_000, 10_000]);
+        assert_eq!(fit(u64::MAX, [10_000_000, 10_000_000, 1_000_000]), [10_000_000, 10_000_000, 1_000_000]);
+        assert_eq!(fit(12_048, [10_000, 0, 0]), [10_000, 0, 0]);
+        assert_eq!(fit(12_047, [10_000, 0, 0]), [9_999, 0, 0]);
+        assert_eq!(fit(22_048, [100_000, 100_000, 0]), [10_000, 10_000, 0]);
+        assert_eq!(fit(1_024, [100_000, 0, 0]), [512, 0, 0]);
+        assert_eq!(fit(1_024, [300, 100, 0]), [300, 100, 0]);
     }
 
     #[test]
     fn a_turn_allocation_may_need_three_files() {
-        assert_eq!(fit_limits(12_048, [4_000, 0, 2_000]), [4_000, 0, 2_000]);
-        assert_eq!(fit_limits(7_048, [4_000, 0, 2_000]), [2_000, 0, 1_000]);
+        assert_eq!(fit(12_048, [4_000, 0, 2_000]), [4_000, 0, 2_000]);
+        assert_eq!(fit(7_048, [4_000, 0, 2_000]), [2_000, 0, 1_000]);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use nix::libc::{
 };
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{Node, identity, open_files, sighup, startup_warnings};
+use super::{Node, data_dir, identity, open_files, sighup, startup_warnings};
 use crate::config::{Config, LogFormat};
 use crate::observe::logs;
 use crate::observe::trace::Traces;
@@ -97,6 +97,7 @@ impl Signals {
 /// process runs under its id.
 pub async fn serve(mut config: Config) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
+    data_dir::check(&config)?;
     let node = identity::node_id(&config)?;
     let traces = Traces::start(&config.trace, &config.outbound_roots, &node)?;
     logs::init(&config.log, &traces)?;

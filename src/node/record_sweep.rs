@@ -2,12 +2,14 @@
 //! space of deleted blobs.
 
 use std::convert::Infallible;
-use std::sync::Arc;
+
 use std::time::{Duration, Instant};
 
+use super::stores::Stores;
+use crate::observe::log_limiter;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
-use crate::store::{Records, RocksStore, StoreError};
+use crate::store::{Records, StoreError};
 
 /// Name of the task.
 pub const TASK: &str = "record sweep";
@@ -24,20 +26,19 @@ const STEP: usize = 1_000;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs until the node stops.
-pub async fn run(
-    records: Arc<dyn Records>,
-    durable: Option<Arc<RocksStore>>,
-    supervisor: Supervisor,
-) -> Result<(), Infallible> {
+pub async fn run(stores: Stores, supervisor: Supervisor) -> Result<(), Infallible> {
     let started = Instant::now();
     while supervisor.sleep(INTERVAL).await {
-        if started.elapsed() >= FIRST_SWEEP
-            && let Err(error) = sweep(&*records, &supervisor).await
-        {
-            tracing::error!(%error, "could not delete expired records: the next sweep tries again");
-            supervisor.record_error(TASK, &error);
+        let shared = stores.database.as_ref().map(|_| &stores.records);
+        for records in [&stores.own_records].into_iter().chain(shared).filter(|_| started.elapsed() >= FIRST_SWEEP) {
+            if let Err(error) = sweep(&**records, &supervisor).await {
+                if let Some(left_out) = log_limiter::once_a_minute(TASK) {
+                    tracing::error!(%error, left_out, "could not delete expired records: the next sweep tries again");
+                }
+                supervisor.record_error(TASK, &error);
+            }
         }
-        if let Some(store) = &durable {
+        if let Some(store) = &stores.disk {
             store.check_logs().await;
             // This may take long, and need not end before the node does.
             supervisor.token().run_until_cancelled(store.make_room()).await;

@@ -6,11 +6,16 @@ use std::time::Duration;
 
 use crate::config::{Config, FederationAuth, Secret};
 use crate::observe::metrics::{Metrics, Reloads};
+use crate::observe::problems::Kind;
 use crate::runtime::supervisor::Supervisor;
+use crate::runtime::time;
 use crate::security::reload::{Check, Reload};
 
 /// Interval of checks.
 const INTERVAL: Duration = Duration::from_secs(2);
+
+/// Time before its expiry from which a certificate is a problem, as in the alert.
+const EXPIRY_NOTICE: Duration = Duration::from_secs(7 * 86_400);
 
 /// Name of the task.
 pub const TASK: &str = "files that change";
@@ -20,12 +25,20 @@ pub struct File {
     reload: Arc<dyn Reload>,
     /// If it is a certificate, the port that presents it.
     certificate_of: Option<&'static str>,
+    /// The subject of its problem, while its new contents cannot be used.
+    invalid: Option<String>,
 }
 
 impl File {
     fn report_expiry(&self, metrics: &Metrics) {
         if let (Some(port), Some(expiry)) = (self.certificate_of, self.reload.expiry()) {
             metrics.node.set_certificate_expiry(port, expiry);
+            let now = time::now();
+            let detail = (expiry.since(now) < EXPIRY_NOTICE).then(|| {
+                let expires = if expiry > now { "expires" } else { "has expired" };
+                format!("the certificate of the {port} port {expires} at {}", crate::wire::dcp::time::format(expiry))
+            });
+            metrics.problems.set(Kind::CertificateExpires, port, detail);
         }
     }
 }
@@ -33,7 +46,8 @@ impl File {
 /// Returns the files named in the configuration that are reloaded.
 pub fn files(config: &Config) -> Vec<File> {
     let mut files = Vec::new();
-    let mut watch = |reload: Arc<dyn Reload>, certificate_of| files.push(File { reload, certificate_of });
+    let mut watch =
+        |reload: Arc<dyn Reload>, certificate_of| files.push(File { reload, certificate_of, invalid: None });
     if let Some(token) = &config.admin.token {
         watch(Arc::new(token.clone()), None);
     }
@@ -43,6 +57,9 @@ pub fn files(config: &Config) -> Vec<File> {
     let secrets = [&config.metrics.token, &config.turn.secret, &config.gif.key];
     for file in secrets.into_iter().flatten().filter_map(Secret::file) {
         watch(Arc::new(file.clone()), None);
+    }
+    if let Some(url) = config.postgres.as_ref().and_then(|postgres| postgres.url.file()) {
+        watch(url, None);
     }
     if let Some(tls) = &config.admin.tls {
         watch(Arc::new(tls.clone()), Some("admin"));
@@ -57,22 +74,27 @@ pub fn files(config: &Config) -> Vec<File> {
 }
 
 /// Checks the files until the node stops. An invalid file is logged and counted, and changes nothing.
-pub async fn watch(files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supervisor) -> Result<(), Infallible> {
+pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supervisor) -> Result<(), Infallible> {
     files.iter().for_each(|file| file.report_expiry(&metrics));
     while !files.is_empty() && supervisor.sleep(INTERVAL).await {
-        for file in &files {
+        for file in &mut files {
             let (name, reload) = (file.reload.name(), file.reload.clone());
             let check = tokio::task::spawn_blocking(move || reload.check()).await;
+            file.report_expiry(&metrics);
+            if let Some(path) = file.invalid.take_if(|_| !file.reload.is_invalid()) {
+                metrics.problems.clear(Kind::FilesInvalid, &path);
+            }
             let outcome = match check.unwrap_or(Check::Unchanged) {
                 Check::Unchanged => continue,
                 Check::Changed => {
                     tracing::info!(name, "reloaded changed files");
-                    file.report_expiry(&metrics);
                     "taken"
                 }
                 Check::Invalid(fault) => {
                     tracing::error!(name, %fault, "cannot reload changed files: the old contents stay in force");
                     supervisor.record_error(TASK, &fault);
+                    let path = file.invalid.get_or_insert_with(|| fault.path.display().to_string());
+                    metrics.problems.raise(Kind::FilesInvalid, path, format!("cannot use changed files: {fault}"));
                     "broken"
                 }
             };

@@ -11,6 +11,7 @@ use crate::runtime::supervisor::Supervisor;
 use crate::security::admission::{Admission, AdmissionLimits};
 use crate::security::cluster_secret::{ClusterSecret, SecretError};
 use crate::security::proxies::TrustedProxies;
+use crate::store::data_dir::IDENTITY_FILES;
 
 /// Returns the secret by which the nodes of the cluster authenticate each other.
 pub fn cluster_secret(config: &Config) -> Result<ClusterSecret, SecretError> {
@@ -43,9 +44,7 @@ pub fn admission(config: &Config) -> AdmissionLimits {
 
 /// Returns the files with the node's ids and keys.
 pub fn identity_files(config: &Config) -> Vec<PathBuf> {
-    [super::identity::NODE_FILE, super::identity::RELAY_FILE, super::noise_key::FILE, crate::p2p::identity::FILE]
-        .map(|file| config.data_dir.join(file))
-        .into()
+    IDENTITY_FILES.map(|file| config.data_dir.join(file)).into()
 }
 
 /// Most open connections to the separate port for metrics: enough for some scrapers and probes, and an operator.

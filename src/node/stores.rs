@@ -1,104 +1,92 @@
-//! Opens the stores that the configuration selects.
+//! Opens the stores that the configuration selects. No module above this one knows which backend it has.
 
 use std::sync::Arc;
 
-use super::open_files;
+use super::{StartError, open_files};
 use crate::config::{Config, StorageBackend};
-use crate::observe::metrics::StoreMetrics;
-use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records, RocksOptions, RocksStore, StoreError};
+use crate::domain::ids::StoreId;
+use crate::observe::metrics::{Metrics, StoreMetrics};
+use crate::store::data_dir::STORE;
+use crate::store::{
+    Durability, Mailboxes, MemoryMailboxes, MemoryRecords, PostgresStore, Records, RocksOptions, RocksStore, StoreError,
+};
 
 /// Memory for records when they are not kept on disk, in bytes.
 const MEMORY_RECORDS: usize = 256 << 20;
 
-/// The store for records and the one for mailboxes. With RocksDB both are one store.
+/// The store for records and the one for mailboxes. With RocksDB or PostgreSQL both are one store.
+#[derive(Clone)]
 pub struct Stores {
     pub records: Arc<dyn Records>,
     pub mailboxes: Arc<dyn Mailboxes>,
-    /// The store on disk, if there is one.
-    pub durable: Option<Arc<RocksStore>>,
+    /// The records that no other node shares. Without a database, these are all.
+    pub own_records: Arc<dyn Records>,
+    /// The store on disk, if there is one. Beside a database it has `own_records` only, and what has yet to move in.
+    pub disk: Option<Arc<RocksStore>>,
+    /// The database, if there is one.
+    pub database: Option<Arc<PostgresStore>>,
 }
 
 impl Stores {
-    /// Opens the stores on a blocking thread: an upgrade, or a long write-ahead log to replay, may take a while.
-    pub async fn open(config: &Config, metrics: &StoreMetrics) -> Result<Self, StoreError> {
-        let (config, metrics) = (config.clone(), metrics.clone());
-        let opening = tokio::task::spawn_blocking(move || Self::open_blocking(&config, &metrics));
-        opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    /// Opens the node's own store on a blocking thread: an upgrade, or a long write-ahead log to replay, may take a
+    /// while. Then connects to the database, if there is one.
+    pub async fn open(config: &Config, metrics: &Metrics) -> Result<Self, StoreError> {
+        let opening = tokio::task::spawn_blocking({
+            let (config, metrics) = (config.clone(), metrics.store.clone());
+            move || Self::open_own(&config, &metrics)
+        });
+        let own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
+        let Some(postgres) = &config.postgres else { return Ok(own) };
+        let database = Arc::new(PostgresStore::open(postgres, metrics.postgres.clone()).await?);
+        Ok(Self { records: database.clone(), mailboxes: database.clone(), database: Some(database), ..own })
     }
 
-    fn open_blocking(config: &Config, metrics: &StoreMetrics) -> Result<Self, StoreError> {
-        Ok(match config.storage {
-            StorageBackend::Memory => Self {
-                records: Arc::new(MemoryRecords::new(MEMORY_RECORDS)),
-                mailboxes: Arc::new(MemoryMailboxes::default()),
-                durable: None,
-            },
+    fn open_own(config: &Config, metrics: &StoreMetrics) -> Result<Self, StoreError> {
+        let (records, mailboxes, disk): (Arc<dyn Records>, Arc<dyn Mailboxes>, _) = match config.storage {
+            StorageBackend::Memory => {
+                (Arc::new(MemoryRecords::new(MEMORY_RECORDS)), Arc::new(MemoryMailboxes::default()), None)
+            }
             StorageBackend::RocksDb => {
-                let path = config.data_dir.join("store");
+                let path = config.data_dir.join(STORE);
                 let options =
                     RocksOptions { open_files: open_files::store_limit(), ..RocksOptions::from(&config.rocksdb) };
                 let store = Arc::new(RocksStore::open_with(&path, options, metrics.clone())?);
-                Self { records: store.clone(), mailboxes: store.clone(), durable: Some(store) }
+                (store.clone(), store.clone(), Some(store))
             }
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-
-    use super::*;
-    use crate::domain::clock::Millis;
-    use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
-    use crate::store::{Moment, NewBlob, Put};
-
-    fn open(dir: &std::path::Path, more: &[(&str, &str)]) -> Stores {
-        let pairs = [("RELAY_DATA_DIR", dir.to_str().unwrap())];
-        let config = Config::from_pairs(pairs.into_iter().chain(more.iter().copied())).unwrap();
-        Stores::open_blocking(&config, &StoreMetrics::default()).unwrap()
-    }
-
-    async fn put(stores: &Stores) -> Put {
-        let blob = NewBlob {
-            mailbox: MailboxKey::blobs("m"),
-            message: MessageKey::of("s", "m", "1"),
-            rank: 0,
-            from: SenderKey([1; 16]),
-            header: Bytes::new(),
-            receipt: Bytes::new(),
-            body: Bytes::from_static(b"body"),
         };
-        let quota = Quota::UNLIMITED;
-        stores.mailboxes.put(blob, quota, Moment { now: Millis(1_000), horizon: Millis(0) }).await.unwrap()
+        Ok(Self { own_records: records.clone(), records, mailboxes, disk, database: None })
     }
 
-    /// RocksDB writes the options of each start into its log file.
-    #[test]
-    fn rocksdb_gets_the_memory_that_is_set() {
-        let dir = tempfile::tempdir().unwrap();
-        let more = [("RELAY_ROCKSDB_CACHE_BYTES", "3145728"), ("RELAY_ROCKSDB_WRITE_BUFFER_BYTES", "10485760")];
-        drop(open(dir.path(), &more));
-        let log = std::fs::read_to_string(dir.path().join("store/LOG")).unwrap();
-        assert!(log.contains("capacity : 3145728"), "{log}");
-        assert!(log.contains("Options.write_buffer_size: 5242880"), "{log}");
+    /// The id of the store, if nodes share it.
+    pub fn shared_id(&self) -> Result<Option<StoreId>, StartError> {
+        let id = self.database.as_ref().map(|database| database.id().parse::<StoreId>());
+        id.transpose().map_err(|error| StartError::Names(error.to_string()))
     }
 
-    #[tokio::test]
-    async fn blobs_leave_the_reserve_free() {
-        let full = tempfile::tempdir().unwrap();
-        let stores = open(full.path(), &[("RELAY_DISK_RESERVE_BYTES", "1125899906842624")]);
-        assert_eq!(put(&stores).await, Put::Refused(QuotaExceeded::Disk));
-        let free = tempfile::tempdir().unwrap();
-        let stores = open(free.path(), &[("RELAY_DISK_RESERVE_BYTES", "0")]);
-        assert!(matches!(put(&stores).await, Put::Stored(_)));
+    /// The backend, as `RELAY_STORAGE_BACKEND` names it.
+    pub fn backend(&self) -> &'static str {
+        match (&self.database, &self.disk) {
+            (Some(_), _) => "postgres",
+            (None, Some(_)) => "rocksdb",
+            (None, None) => "memory",
+        }
     }
 
-    #[tokio::test]
-    async fn memory_writes_nothing() {
-        let dir = tempfile::tempdir().unwrap();
-        let stores = open(dir.path(), &[("RELAY_STORAGE_BACKEND", "memory")]);
-        assert!(matches!(put(&stores).await, Put::Stored(_)));
-        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    /// The durability in effect.
+    pub fn durability(&self) -> Durability {
+        match (&self.database, &self.disk) {
+            (Some(database), _) => database.status().borrow().durability,
+            (None, Some(_)) => Durability::Local,
+            (None, None) => Durability::None,
+        }
+    }
+
+    /// The store on disk if it has the blobs, or else the reason why the node makes no backups.
+    pub fn blobs_on_disk(&self) -> Result<Arc<RocksStore>, &'static str> {
+        match (&self.database, &self.disk) {
+            (Some(_), _) => Err("this node keeps blobs and records in PostgreSQL: use the backups of the database"),
+            (None, Some(disk)) => Ok(disk.clone()),
+            (None, None) => Err("this node keeps nothing on disk (RELAY_STORAGE_BACKEND)"),
+        }
     }
 }

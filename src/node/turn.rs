@@ -180,6 +180,11 @@ fn all_ips() -> [Option<IpAddr>; 2] {
     [Some(Ipv4Addr::UNSPECIFIED.into()), UdpSocket::bind((v6, 0)).is_ok().then_some(v6)]
 }
 
+/// Whether the server can make allocations: it needs a public address for them.
+pub fn can_allocate(server: &TurnServerConfig) -> bool {
+    server.public.unwrap_or_else(|| public_ips(server)).iter().any(Option::is_some)
+}
+
 /// The public addresses of this machine, as far as it knows them.
 fn public_ips(server: &TurnServerConfig) -> [Option<IpAddr>; 2] {
     let listen = server.listen.unwrap_or_else(all_ips);
@@ -274,6 +279,7 @@ mod tests {
     async fn member(node: &str, ip: [u8; 4], seeds: Vec<String>, resolver: Resolver) -> Membership {
         let cluster = Config::from_pairs([("RELAY_CLUSTER_ID", "c")]).unwrap().cluster;
         let config = MembershipConfig {
+            shared_store: None,
             cluster: ClusterConfig { gossip: (ip, 0).into(), seeds, ..cluster },
             me: NodeRun { node: node.parse().unwrap(), generation: Generation(1) },
             grpc: (ip, 7400).into(),

@@ -2,7 +2,17 @@
 //! suppressed since the last one.
 
 use std::collections::HashMap;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Like [`LogLimiter::pass`], with one limiter for the whole process. It is for failures of the store, which every
+/// client meets in code that keeps no state.
+pub fn once_a_minute(reason: &'static str) -> Option<u64> {
+    static LIMITER: LazyLock<Mutex<LogLimiter>> = LazyLock::new(|| Mutex::new(LogLimiter::once_a_minute()));
+    LIMITER.lock().pass(reason, Instant::now())
+}
 
 /// Lets one line per reason through in each interval. Reasons are string literals of this program, so the map stays
 /// small.

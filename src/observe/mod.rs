@@ -1,7 +1,8 @@
-//! Observability: metrics, traces and log lines.
+//! Observability: metrics, traces, log lines and the list of problems.
 
 pub mod log_limiter;
 pub mod logs;
 pub mod metrics;
+pub mod problems;
 pub mod refusals;
 pub mod trace;

@@ -6,7 +6,11 @@ use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
+use crate::runtime::pace::Pace;
 use crate::wire::p2p::delimited::{Length, LengthError};
+
+/// Bytes of a long message that are read between two reports of progress.
+const STEP_BYTES: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
@@ -25,11 +29,16 @@ pub enum FrameError {
 pub async fn read(stream: &mut (impl AsyncRead + Unpin), max: usize) -> Result<Vec<u8>, FrameError> {
     let mut first = [0];
     stream.read_exact(&mut first).await?;
-    read_from(stream, first[0], max).await
+    read_from(stream, first[0], max, |_| ()).await
 }
 
-/// Reads the rest of a length-prefixed message whose first byte is `first`.
-async fn read_from(stream: &mut (impl AsyncRead + Unpin), first: u8, max: usize) -> Result<Vec<u8>, FrameError> {
+/// Reads the rest of a length-prefixed message whose first byte is `first`, and reports its bytes to `moved`.
+async fn read_from(
+    stream: &mut (impl AsyncRead + Unpin),
+    first: u8,
+    max: usize,
+    moved: impl Fn(usize),
+) -> Result<Vec<u8>, FrameError> {
     let (mut length, mut byte) = (Length::at_most(max), [first]);
     let length = loop {
         if let Some(length) = length.push(byte[0])? {
@@ -38,12 +47,15 @@ async fn read_from(stream: &mut (impl AsyncRead + Unpin), first: u8, max: usize)
         stream.read_exact(&mut byte).await?;
     };
     let mut message = vec![0; length];
-    stream.read_exact(&mut message).await?;
+    for part in message.chunks_mut(STEP_BYTES) {
+        stream.read_exact(part).await?;
+        moved(part.len());
+    }
     Ok(message)
 }
 
 /// Waits without a time-out for the next message on a stream that carries many. Once its first byte has arrived, the
-/// rest must follow within `timeout`. Returns `None` at the end of the stream.
+/// rest must follow at the [`Pace`] of `timeout`. Returns `None` at the end of the stream.
 ///
 /// # Errors
 /// Why the stream cannot be read any further, as a metric label.
@@ -58,9 +70,11 @@ pub async fn read_next(
         Ok(_) => {}
         Err(_) => return Err("broken"),
     }
-    match in_time(read_from(stream, first[0], max), timeout).await? {
+    let pace = Pace::new(timeout);
+    match pace.limit(read_from(stream, first[0], max, |bytes| pace.moved(bytes))).await.ok_or("slow")? {
         Ok(message) => Ok(Some(message)),
-        Err(_) => Err("malformed"),
+        Err(FrameError::Length(_)) => Err("malformed"),
+        Err(FrameError::Stream(_)) => Err("broken"),
     }
 }
 
@@ -116,16 +130,24 @@ pub async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> io
     stream.flush().await
 }
 
-/// Writes the response, if there is one, and closes the stream. A peer that does not read the response within `timeout`
-/// does not get it.
+/// Writes the response, if there is one, and closes the stream. A peer that does not read it at the [`Pace`] of
+/// `timeout` does not get the rest.
 pub async fn respond(mut stream: impl AsyncWrite + Unpin, response: Option<&[u8]>, timeout: Duration) {
+    let pace = Pace::new(timeout);
     let responding = async {
-        if let Some(response) = response {
-            write(&mut stream, response).await?;
+        let mut rest = response.unwrap_or_default();
+        while !rest.is_empty() {
+            let written = stream.write(rest).await?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            pace.moved(written);
+            rest = &rest[written..];
         }
+        stream.flush().await?;
         stream.close().await
     };
-    drop(tokio::time::timeout(timeout, responding).await);
+    drop(pace.limit(responding).await);
 }
 
 #[cfg(test)]

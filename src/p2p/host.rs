@@ -30,7 +30,7 @@ use super::identity;
 use super::ip::ip_of;
 use super::observed_addresses::ObservedAddresses;
 use super::protocols::Protocols;
-use super::rendezvous::Rendezvous;
+use super::rendezvous::{self, Rendezvous};
 use super::streams::ConnectionLimits;
 use super::swarm::swarm;
 use super::swarm_task::{SwarmTask, listen};
@@ -101,6 +101,10 @@ impl Host {
             connections: connections.clone(),
             context: context.clone(),
         };
+        let (info_key, needs) = rendezvous::node_info(p2p);
+        if let Err(error) = membership.publish(info_key, needs).await {
+            tracing::warn!(%error, "could not tell the other nodes that this one serves rendezvous");
+        }
         let admission = Arc::new(Admission::new(AdmissionLimits {
             connections: p2p.max_connections,
             connections_per_address: p2p.address_max_connections,

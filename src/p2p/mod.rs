@@ -38,6 +38,35 @@ pub mod turn_credentials;
 mod websocket;
 mod yamux;
 
+use bytes::Bytes;
+use prost::Message;
+
+use crate::cluster::Cluster;
+use crate::cluster::proto::{DirectoryPut, RendezvousPut, frame::Body};
+
 pub use error::HostError;
 pub use host::{Host, HostParts};
+pub use rendezvous::nodes_for as nodes_for_registration;
 pub use turn_credentials::TurnCredentialsSettings;
+
+/// Whether a record belongs to a [replicated] table. Several nodes write each of those, so they stay in a store of its own.
+#[must_use]
+pub fn is_table_record(key: &[u8]) -> bool {
+    key.starts_with(directory::KEY_PREFIX) || key.starts_with(rendezvous::KEY_PREFIX)
+}
+
+/// Passes a record of another node's table to the table of this node, if that runs. Other records are ignored.
+pub fn load_table_record(cluster: &Cluster, key: &[u8], value: Bytes) {
+    let (table, put) = if key.starts_with(directory::KEY_PREFIX) {
+        let put = Message::decode(value).map(|entry| Body::DirectoryPut(DirectoryPut { entries: vec![entry] }));
+        (&cluster.services.directory, put)
+    } else if key.starts_with(rendezvous::KEY_PREFIX) {
+        let put = Message::decode(value).map(|entry| Body::RendezvousPut(RendezvousPut { entries: vec![entry] }));
+        (&cluster.services.rendezvous, put)
+    } else {
+        return;
+    };
+    if let (Some(table), Ok(put)) = (table.get(), put) {
+        table.frame(&cluster.me, 0, put);
+    }
+}

@@ -1,6 +1,7 @@
 //! State machine of a drain: whether the node is in service, draining, or closed. Signals and operators start or undo a
 //! drain here, and the draining task (`node/drain.rs`) reports its progress.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -44,22 +45,34 @@ pub struct Progress {
     pub websockets: u64,
     /// Requests without a reply.
     pub requests: u64,
-    /// Whether all blobs are also moved to other nodes or clusters.
+    /// Whether all blobs and records are also moved to other nodes or clusters.
     pub evacuates: bool,
     /// Whether that was requested, perhaps again, and the draining task has not begun with it.
     pub evacuation_requested: bool,
     /// Blobs that are still on this node, once they have been counted.
     pub blobs: u64,
+    /// Records that no other store has confirmed, by the name of their kind. No count is zero.
+    pub records: BTreeMap<&'static str, u64>,
+    /// Whether others have confirmed all that the node keeps.
+    pub is_evacuated: bool,
     /// Whether the process stays up after the drain, until a drain without this option.
     pub stays: bool,
     /// For a node that stays up: whether nothing is left to wait for, or the time-out has passed.
     pub settled: bool,
 }
 
+impl Progress {
+    /// The number of blobs and records that are left.
+    #[must_use]
+    pub fn left(&self) -> u64 {
+        self.blobs + self.records.values().sum::<u64>()
+    }
+}
+
 /// Options of a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DrainOptions {
-    /// Move all blobs away.
+    /// Move all blobs and records away.
     pub evacuate: bool,
     /// Keep the process up afterwards, because its process manager would start it again.
     pub stay: bool,
@@ -130,6 +143,7 @@ impl DrainState {
             // sees the options.
             progress.evacuates |= options.evacuate;
             progress.evacuation_requested |= options.evacuate;
+            progress.is_evacuated &= !options.evacuate;
             (progress.stays, progress.settled) = (options.stay && progress.may_return, false);
             Ok(())
         })
@@ -138,6 +152,19 @@ impl DrainState {
     /// For the draining task: reports how many blobs are still on this node.
     pub fn set_blobs(&self, blobs: u64) {
         self.progress.send_if_modified(|progress| std::mem::replace(&mut progress.blobs, blobs) != blobs);
+    }
+
+    /// For the draining task: reports how many records of a kind no other store has confirmed.
+    pub fn set_records(&self, kind: &'static str, count: u64) {
+        self.progress.send_if_modified(|progress| {
+            let before = if count == 0 { progress.records.remove(kind) } else { progress.records.insert(kind, count) };
+            before.unwrap_or(0) != count
+        });
+    }
+
+    /// For the draining task: others have confirmed all that the node keeps.
+    pub fn set_evacuated(&self) {
+        self.progress.send_modify(|progress| progress.is_evacuated = true);
     }
 
     /// Undoes a drain, and waits until the node is back in service.
@@ -167,6 +194,16 @@ impl DrainState {
         let mut watch = self.watch();
         // `self` holds the sender, so this cannot fail.
         watch.wait_for(|progress| progress.phase != Phase::Serving).await.map(drop).unwrap_or_default();
+    }
+
+    /// For the draining task: waits while load balancers learn that the node is not ready. A signal, an undo and the
+    /// drain's time-out end the wait.
+    pub async fn delay(&self, delay: Duration) {
+        let (mut watch, left) = (self.watch(), self.now().monotonic_deadline.since(time::monotonic()));
+        let is_over = watch.wait_for(|progress| progress.phase != Phase::Draining || !progress.may_return);
+        if !delay.is_zero() {
+            drop(tokio::time::timeout(delay.min(left), is_over).await);
+        }
     }
 
     /// For the draining task: reports what is still open, and returns the next step.
@@ -237,7 +274,7 @@ pub enum Remaining {
     Nothing,
     /// Open connections or requests.
     Connections,
-    /// Blobs that are being moved away, and perhaps open connections or requests.
+    /// Blobs and records that are being moved away, and perhaps open connections or requests.
     Blobs,
 }
 

@@ -1,10 +1,12 @@
 //! Infrastructure of the process: supervised tasks, backoff, time, drain state, readiness, and the interface of
 //! connections.
 
+pub mod alarm;
 pub mod backoff;
 pub mod drain_state;
 pub mod loopback;
 pub mod outbox;
+pub mod pace;
 pub mod protocol;
 pub mod readiness;
 pub mod session_info;

@@ -9,6 +9,9 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::task::Context;
+use std::time::Duration;
+
+use tokio_util::sync::CancellationToken;
 
 /// One message of a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +31,12 @@ impl<'a> Incoming<'a> {
             Self::Binary(bytes) => bytes,
         }
     }
+
+    /// The payload of a text message.
+    #[must_use]
+    pub fn text(self) -> Option<&'a str> {
+        if let Self::Text(text) = self { Some(text) } else { None }
+    }
 }
 
 /// The connection's next step after a message or a tick.
@@ -40,14 +49,27 @@ pub enum Step {
     Close(u16, &'static str),
 }
 
+/// A time in which a protocol needs no ticks. It also ends when anything is read or written.
+pub struct Rest {
+    /// The time until the protocol's next time-out.
+    pub at_most: Duration,
+    /// Ends the rest early. It must be cancelled when the node stops: see [`Alarm`](super::alarm::Alarm).
+    pub until: CancellationToken,
+}
+
 /// A protocol on one connection. It is dropped when the connection has ended for any reason.
 pub trait Protocol: Send {
     /// Handles a message.
     fn on_message(&mut self, message: Incoming<'_>) -> Step;
 
-    /// Called about once a second, so that the protocol can check its time-outs.
+    /// Called about once a second unless the protocol rests, so that it can check its time-outs.
     fn on_tick(&mut self) -> Step {
         Step::Continue
+    }
+
+    /// Called after a tick. Most connections are idle, and their ticks would be most of what an idle node does.
+    fn rest(&self) -> Option<Rest> {
+        None
     }
 
     /// Continues work that earlier messages have started, as far as possible now. If some is left, it must wake
@@ -59,6 +81,10 @@ pub trait Protocol: Send {
 
     /// The client has sent a ping.
     fn on_ping(&mut self) {}
+
+    /// A long message is on its way to or from the client, which may have no chance to send anything else. Called before
+    /// each tick meanwhile. The connection ends by itself if the message makes no progress.
+    fn on_transfer(&mut self) {}
 
     /// The longest message that the connection reads, in bytes. `configured` is the operator's limit. A longer message
     /// closes the connection with code 1009. The limit may become smaller after the first message.

@@ -84,11 +84,11 @@ impl Supervisor {
         self.spawn_boxed(name, self.until_stopped(task.boxed()).map(Ok).boxed());
     }
 
-    /// Calls `work` at this interval until the tasks must stop.
+    /// Calls `work` at this interval until the tasks must stop. The first call may come sooner: see [`time::next_tick`].
     pub fn spawn_every(&self, name: &'static str, interval: Duration, mut work: impl FnMut() + Send + 'static) {
         let this = self.clone();
         let calls = async move {
-            while this.sleep(interval).await {
+            while this.inner.token.run_until_cancelled(time::next_tick(interval)).await.is_some() {
                 work();
             }
             Ok(())

@@ -17,7 +17,22 @@ pub fn now() -> Millis {
 /// send or store them.
 #[must_use]
 pub fn monotonic() -> Millis {
-    static START: OnceLock<Instant> = OnceLock::new();
-    let since = START.get_or_init(Instant::now).elapsed();
-    Millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    Millis(u64::try_from(origin().elapsed().as_millis()).unwrap_or(u64::MAX))
+}
+
+/// The instant at which the monotonic clock reads `time`.
+#[must_use]
+pub fn instant_of(time: Millis) -> Instant {
+    origin() + Duration::from_millis(time.0)
+}
+
+/// Waits until the monotonic clock is at the next multiple of `interval`. Periodic tasks that wait like this share
+/// their wake-ups of the process, which cost an idle node more than the tasks' work.
+pub fn next_tick(interval: Duration) -> tokio::time::Sleep {
+    tokio::time::sleep_until(instant_of(monotonic().next_multiple_of(interval)).into())
+}
+
+fn origin() -> Instant {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+    *ORIGIN.get_or_init(Instant::now)
 }

@@ -55,6 +55,9 @@ pub trait Reload: Send + Sync {
 
     /// Returns the expiry of the certificate in force, if the first file contains one.
     fn expiry(&self) -> Option<Millis>;
+
+    /// Whether the files were invalid at the last check.
+    fn is_invalid(&self) -> bool;
 }
 
 /// A value made from files; clones share it.
@@ -63,11 +66,13 @@ pub struct Reloaded<T>(Arc<Inner<T>>);
 struct Inner<T> {
     name: &'static str,
     files: Vec<PathBuf>,
-    make: fn(&[Vec<u8>]) -> Result<T, Fault>,
+    make: Box<Make<T>>,
     current: ArcSwap<T>,
     last_check: Mutex<LastCheck>,
     changes: watch::Sender<()>,
 }
+
+type Make<T> = dyn Fn(&[Vec<u8>]) -> Result<T, Fault> + Send + Sync;
 
 type Digest = [u8; 32];
 
@@ -100,13 +105,13 @@ impl<T> Reloaded<T> {
     pub fn new(
         name: &'static str,
         files: Vec<PathBuf>,
-        make: fn(&[Vec<u8>]) -> Result<T, Fault>,
+        make: impl Fn(&[Vec<u8>]) -> Result<T, Fault> + Send + Sync + 'static,
     ) -> Result<Self, FileError> {
         let contents = contents(&files)?;
         let current = make(&contents).map_err(|fault| file_error(&files, fault))?;
         let last_check = Mutex::new(LastCheck::in_force(digest_of(&contents), &contents));
         let (current, changes) = (ArcSwap::from_pointee(current), watch::Sender::new(()));
-        Ok(Self(Arc::new(Inner { name, files, make, current, last_check, changes })))
+        Ok(Self(Arc::new(Inner { name, files, make: Box::new(make), current, last_check, changes })))
     }
 
     /// Returns a receiver that is notified when a new value is in force.
@@ -136,6 +141,10 @@ impl<T: Send + Sync> Reload for Reloaded<T> {
 
     fn expiry(&self) -> Option<Millis> {
         self.0.last_check.lock().expiry
+    }
+
+    fn is_invalid(&self) -> bool {
+        self.0.last_check.lock().invalid.is_some()
     }
 
     fn check(&self) -> Check {

@@ -43,6 +43,14 @@ pub enum StoreError {
         /// The most allowed.
         max: usize,
     },
+    /// A call with more than [`MAX_PAGE_BLOBS`](super::MAX_PAGE_BLOBS) mailboxes.
+    #[error("the call names {mailboxes} mailboxes; split it to at most {max}")]
+    TooManyMailboxes {
+        /// How many it has.
+        mailboxes: usize,
+        /// The most allowed.
+        max: usize,
+    },
     /// A change of more than [`MAX_CHANGE_WRITES`](super::MAX_CHANGE_WRITES) writes or
     /// [`MAX_CHANGE_BYTES`](super::MAX_CHANGE_BYTES) bytes.
     #[error("the change has {writes} writes and {bytes} bytes; split it to at most {max_writes} and {max_bytes}")]
@@ -136,6 +144,12 @@ pub enum StoreError {
     #[error("the store waits until it can write again: {detail}; {}", advice(detail, DISK))]
     Failing {
         /// Why the earlier write failed.
+        detail: String,
+    },
+    /// PostgreSQL cannot be used, or a call to it has failed. A change may or may not be found later.
+    #[error("cannot use PostgreSQL: {detail}")]
+    Postgres {
+        /// The cause, and what to do. It never holds the password.
         detail: String,
     },
     /// The store is closing, or its committing thread has ended.

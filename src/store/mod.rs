@@ -1,5 +1,5 @@
-//! Storage of a node: records (small values with expiry) and mailboxes (blobs that wait for a recipient), in memory or
-//! in RocksDB. This page is the contract that every backend keeps.
+//! Storage of a node: records (small values with expiry) and mailboxes (blobs that wait for a recipient), in memory,
+//! in RocksDB, or in a PostgreSQL that all nodes share. This page is the contract that every backend keeps.
 //!
 //! # Records
 //!
@@ -13,8 +13,8 @@
 //! 3. **Changes are serialized.** Each sees all of every change before it. If many callers ask to put the same key only
 //!    if it is new, exactly one succeeds.
 //! 4. **Done means durable.** When `apply` returns [`Applied::Done`], a persistent backend has the change on disk.
-//!    After [`StoreError::Write`] or [`StoreError::Stopped`] the change may or may not be found later; any other error
-//!    means that none of it was done.
+//!    After [`StoreError::Write`], [`StoreError::Postgres`] or [`StoreError::Stopped`] the change may or may not be
+//!    found later; any other error means that none of it was done.
 //! 5. **A scan is in key order**, returns live records only, and resumes after any key.
 //! 6. **A sweep costs as much as it deletes**, however many records are live: it reads an index ordered by expiry, and
 //!    deletes a record only if the record itself still expires at the time in the index.
@@ -34,7 +34,8 @@
 //!
 //! 1. **Stored means durable.** When `put` returns [`Put::Stored`], a persistent backend has the blob and all its index
 //!    entries on disk. The same holds for the results of `ack`, `mark_delivered` and `purge`. After
-//!    [`StoreError::Write`] or [`StoreError::Stopped`] the change may or may not be found later, but never in part.
+//!    [`StoreError::Write`], [`StoreError::Postgres`] or [`StoreError::Stopped`] the change may or may not be found
+//!    later, but never in part.
 //! 2. **A mailbox holds one blob for each message.** While the blob is stored, here or in the store it was moved to,
 //!    putting the same message again returns [`Put::Duplicate`]. After the message was acknowledged or purged, `put`
 //!    returns [`Put::Tombstone`] until the tombstone expires. After that, or once the blob has expired, the message
@@ -72,6 +73,20 @@
 //!
 //! A caller that stops waiting for a change (drops its future) does not undo it.
 //!
+//! # Shared stores
+//!
+//! All of this holds across the processes that have one [`PostgresStore`] open, with three exceptions:
+//!
+//! * **Ids grow within a mailbox**, and from a put that has returned to any later one. Concurrent puts to different
+//!   mailboxes may get equal stamps.
+//! * **The quota of the whole store may be passed** by the batches that are in flight. The other quotas are exact.
+//! * **A call whose answer is lost is repeated**, and then finds its own change: a put or an import says `Duplicate`,
+//!   and the blobs that an acknowledgment, a mark, a purge or a move has changed are not reported. Only
+//!   [`Records::apply`] gets the answer of its first run.
+//!
+//! Puts to one mailbox are stored in the order in which they start, on every backend. Calls of different kinds that are
+//! in progress together have no order. While the database is away, every call fails within seconds.
+//!
 //! # Backends
 //!
 //! | backend | survives | bound |
@@ -79,15 +94,20 @@
 //! | [`MemoryRecords`] | nothing | bytes, given at its start |
 //! | [`MemoryMailboxes`] | nothing | the quota that comes with each put |
 //! | [`RocksStore`], both contracts | the process and the machine's restart | the disk, less a reserve |
+//! | [`PostgresStore`], both contracts | the loss of any node; see [`Durability`] | the quota of each put |
 //!
-//! The rules of the mailboxes are written once, over key-value pairs with serialized changes (`backend`, `stage`); a
-//! backend only implements how these are kept. One test suite (`contract`) checks the contract on every backend.
+//! For memory and RocksDB the rules of the mailboxes are written once, over key-value pairs with serialized changes
+//! (`backend`, `stage`). PostgreSQL has them in SQL. One test suite (`contract`) checks the contract on every backend.
 
 mod backend;
+pub mod backup;
 mod clock_check;
+pub mod data_dir;
 mod error;
+mod kinds;
 mod mailboxes;
 mod memory;
+mod postgres;
 mod records;
 mod rocks;
 mod stage;
@@ -99,15 +119,17 @@ mod contract;
 pub mod tests;
 
 pub use error::StoreError;
+pub use kinds::RecordKind;
 pub use mailboxes::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_BODY_BYTES,
     MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, MAX_RECEIPT_BYTES,
     MAX_TOMBSTONES, MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put,
-    SWEEP_STEP, StoredBlob, Sweep, TransferBlob, UsageCursor, UsagePage,
+    SWEEP_STEP, StoredBlob, Sweep, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 pub use memory::{MemoryMailboxes, MemoryRecords};
+pub use postgres::{ConnectError, Connection, Connector, Durability, PostgresStatus, PostgresStore, schema_sql};
 pub use records::{
     Applied, MAX_CHANGE_BYTES, MAX_CHANGE_WRITES, MAX_KEY_BYTES, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_VALUE_BYTES,
     Record, Records, Write,
 };
-pub use rocks::{RocksOptions, RocksStore, Verification, verify};
+pub use rocks::{RocksOptions, RocksStore, Verification};

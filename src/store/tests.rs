@@ -1,5 +1,8 @@
 //! Records in memory with hooks, for all tests.
 
+#[path = "../../tests/support/postgres.rs"]
+pub mod postgres;
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;

@@ -29,6 +29,7 @@ use super::socket_io::{Io, Now, family};
 const MAX_PORT_ATTEMPTS: usize = 16;
 
 impl Server {
+    /// Returns the attributes of the response, or `None` if the request waits for other nodes.
     pub(super) fn allocate(
         &mut self,
         client: Client,
@@ -36,7 +37,7 @@ impl Server {
         credentials: Credentials,
         now: Now,
         io: &mut impl Io,
-    ) -> Result<Attributes, Code> {
+    ) -> Result<Option<Attributes>, Code> {
         if let Some(allocation) = self.allocations.get(&client) {
             // The response to the first copy of the request may have been lost.
             let is_repeat =
@@ -44,7 +45,7 @@ impl Server {
             if !is_repeat {
                 return Err(ErrorCode::ALLOCATION_MISMATCH);
             }
-            return Ok(self.attributes(client, message, allocation, now));
+            return Ok(Some(self.attributes(client, message, allocation, now)));
         }
         let name = Username::parse(&credentials.username).ok_or(ErrorCode::UNAUTHORIZED)?;
         if name.has_expired(now.wall) {
@@ -61,7 +62,11 @@ impl Server {
         }
         let address = AddressKey::from(client.address.ip());
         let user = name.digest(address);
-        let at_other_nodes = self.shared.remote_clients.allocations_of(user);
+        let Some(counted) = self.counted(user) else {
+            let is_waiting = self.count(client, user, message.as_bytes(), now);
+            return if is_waiting { Ok(None) } else { Err(ErrorCode::INSUFFICIENT_CAPACITY) };
+        };
+        let at_other_nodes = counted.saturating_add(self.shared.remote_clients.allocations_of(user));
         let permit = self.shared.quota.take(user, at_other_nodes, address).map_err(|limit| {
             self.shared.metrics.turn.refuse(limit);
             self.shared.metrics.refusals.log(Refused::Turn, limit, Some(address));
@@ -75,7 +80,7 @@ impl Server {
                 self.shared.set_worker(family, relay.port.number, Some(self.worker));
             }
         }
-        let announcement = self.shared.own_clients.add(owner.clone(), self.worker, user);
+        let announcement = self.shared.own_clients.add(owner.clone(), self.worker, user, now.monotonic);
         let transaction = message.transaction_id();
         let allocation = Allocation::new(transaction, credentials, permit, announcement, relays, reservation, now);
         self.shared.metrics.turn.allocations.inc();
@@ -84,7 +89,7 @@ impl Server {
         self.in_use += 1;
         let attributes = self.attributes(client, message, &allocation, now);
         self.allocations.insert(owner, Box::new(allocation));
-        Ok(attributes)
+        Ok(Some(attributes))
     }
 
     /// Refuses an Allocate request because this node drains, and names another node that serves the requested address

@@ -1,29 +1,45 @@
-//! Announces this node's clients to the other nodes over the cluster's links, and receives their announcements.
+//! Announces this node's clients to nodes of earlier releases, and receives the frames of all other TURN servers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::cluster::FrameHandler;
 use crate::cluster::links::Links;
-use crate::cluster::proto::frame::Body;
+use crate::cluster::proto::{frame::Body, reply};
 use crate::domain::ids::NodeRun;
+use crate::runtime::time;
 
+use super::queries;
 use super::shared::Shared;
 
 /// Longest pause before another attempt to send to a node whose link was full or down.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-impl FrameHandler for Shared {
-    fn frame(&self, from: &NodeRun, _ask: u64, body: Body) {
-        let Body::TurnClients(message) = body else { return };
-        if !self.remote_clients.apply(from, &message) {
-            self.metrics.drop_one("turn_clients", "full");
+/// Handles the frames of other TURN servers.
+pub struct Frames {
+    pub shared: Arc<Shared>,
+    pub links: Links,
+}
+
+impl FrameHandler for Frames {
+    fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
+        let Self { shared, links } = self;
+        match body {
+            Body::TurnClients(message) => {
+                if !shared.remote_clients.apply(from, &message) {
+                    shared.metrics.drop_one("turn_clients", "full");
+                }
+                shared.count_remote_clients();
+            }
+            Body::TurnQuery(query) => {
+                links.reply(from, ask, reply::Body::TurnFound(queries::answer(shared, &query, time::monotonic())));
+            }
+            _ => {}
         }
-        self.count_remote_clients();
     }
 
     fn link_up(&self, node: &NodeRun) {
-        self.own_clients.resync(node);
+        self.shared.own_clients.resync(node);
     }
 }
 

@@ -19,13 +19,15 @@ use crate::domain::ids::NodeRun;
 use crate::wire::turn_link::{Kind, Opened};
 
 use super::client::{Client, Ingress, Transport};
+use super::look_ups::Location;
 use super::server::Server;
 use super::shared::Shared;
 use super::socket_io::{Io, Now};
 
 impl Server {
-    /// Hands a datagram over to the node with the client's allocation, or drops it if that node may be unknown yet.
-    /// Returns false if the datagram belongs here, or no node has an allocation for it.
+    /// Hands a datagram over to the node with the client's allocation, keeps it until that node is located, or
+    /// drops it if that node may be unknown yet. Returns false if the datagram belongs here, or no node has an
+    /// allocation for it.
     pub(super) fn hand_over(
         &mut self,
         client: Client,
@@ -41,9 +43,17 @@ impl Server {
         if is_of_here {
             return false;
         }
+        let node = match self.shared.remote_clients.node_of(client.address) {
+            Some(node) => Some(node),
+            None => match self.locate(client, datagram, now) {
+                Location::At(node, _) => Some(node),
+                Location::Nowhere => None,
+                Location::Unknown => return true,
+                Location::Ended => return false,
+            },
+        };
         let (shared, sealed) = (&self.shared, &mut self.sealed);
         let addresses = [client.address, SocketAddr::new(client.server, shared.settings.udp_port)];
-        let node = shared.remote_clients.node_of(client.address);
         if node.is_some_and(|node| send_to_node(shared, sealed, &node, (Kind::FromClient, addresses), datagram, io)) {
             shared.metrics.turn.handed_over.inc();
             return true;
@@ -102,7 +112,7 @@ impl Server {
                 self.receive_at(&Ingress::Node(node.clone(), to), client, datagram, now, io);
             }
             Some((_, worker)) => io.to_worker(worker, Some(node), from, to, datagram),
-            // The other node has not yet received the announcement that the allocation has ended.
+            // The other node has not yet learnt that the allocation has ended.
             None => self.shared.metrics.turn.drop_one("no_allocation"),
         }
     }

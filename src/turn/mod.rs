@@ -16,7 +16,8 @@
 //! | `ports`, `quota` | relayed ports and limits, shared by all workers |
 //! | `control` | lists and ends allocations for operators |
 //! | `nodes`, `server_info` | the other nodes, their TURN servers, and the link to them |
-//! | `own_clients`, `remote_clients`, `announce` | announcements of clients between nodes |
+//! | `look_ups`, `deferred`, `queries` | users and clients at other nodes, found by the cluster's index |
+//! | `own_clients`, `remote_clients`, `announce` | this node's clients; announcements to and from earlier releases |
 //! | `worker` | the workers: their allocations and sockets |
 //! | `event_loop`, `readable` | the thread of a worker, which reads its sockets |
 //! | `buffers`, `send_queue` | datagrams that are read and sent by few system calls |
@@ -34,15 +35,18 @@ mod bind;
 mod buffers;
 mod client;
 mod control;
+mod deferred;
 mod event_loop;
 mod handover;
 mod interfaces;
+mod look_ups;
 mod nodes;
 mod nonce;
 mod outbox;
 mod own_clients;
 mod peer_filter;
 mod ports;
+mod queries;
 mod quota;
 mod readable;
 mod relay;
@@ -68,6 +72,8 @@ use std::iter::repeat_with;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+
+use tokio::sync::mpsc;
 
 use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
@@ -189,7 +195,10 @@ impl TurnServer {
     ) {
         let shared = &self.shared;
         // The handler is set before the metadata is published, because other nodes send frames once they read it.
-        cluster.services.turn.fill(shared.clone());
+        cluster.services.turn.fill(Arc::new(announce::Frames { shared: shared.clone(), links: cluster.links.clone() }));
+        shared.own_clients.list_in(cluster.index.clone());
+        let (sender, questions) = mpsc::channel(queries::MAX_QUESTIONS);
+        shared.questions.get_or_init(|| sender);
         let has_link = link.is_some();
         let link = link.map(|link| (nodes::LINK_INFO_KEY, nodes::published_link(&shared.settings, link)));
         let info = info.map(|info| (nodes::SERVER_INFO_KEY, info.to_text()));
@@ -198,8 +207,9 @@ impl TurnServer {
         let update = move |view: &View| updated.follow(view, has_link, &mut windows, time::monotonic());
         let following = nodes::follow(membership, entries, update);
         let announcing = announce::announce(shared.clone(), cluster.links.clone());
+        let (shared, workers, cluster) = (shared.clone(), self.workers.clone(), cluster.clone());
         supervisor.spawn_until_stopped("TURN cluster", async move {
-            tokio::join!(following, announcing);
+            tokio::join!(following, announcing, queries::run(questions, &shared, workers, cluster));
         });
     }
 

@@ -67,8 +67,10 @@ pub struct Nodes {
     senders: HashMap<KeyId, Sender>,
     /// The addresses at which the nodes of the cluster, this one included, reach each other.
     internal: HashSet<SocketAddr, RandomState>,
-    /// The nodes with a TURN server. They get the announcements of this node's clients.
+    /// The nodes with a TURN server.
     pub turn_nodes: Vec<NodeRun>,
+    /// Those of them that have the index, and are asked. The others exchange announcements with this node.
+    pub indexed: HashSet<NodeRun>,
     /// The TURN servers that accept new clients.
     open_servers: Vec<ServerInfo>,
 }
@@ -113,6 +115,7 @@ impl Nodes {
             }
             if let Some(info) = member.info.extras.get(SERVER_INFO_KEY).and_then(|text| ServerInfo::parse(text)) {
                 nodes.turn_nodes.push(member.run.clone());
+                nodes.indexed.extend(member.info.has_index.then(|| member.run.clone()));
                 nodes.open_servers.extend((!member.info.draining).then_some(info));
             }
             if let (Some(link_info), Some(link)) = (link_info, link) {

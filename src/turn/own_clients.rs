@@ -1,4 +1,5 @@
-//! The clients of this node, and the changes that have yet to be announced to other nodes.
+//! The clients of this node, their listings in the cluster's index, and the changes that have yet to be announced to
+//! nodes of earlier releases, which lack the index.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -7,9 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
+use crate::cluster::index::{Index, Listing, Topic};
 use crate::cluster::proto::{TurnClient, TurnClients};
 use crate::cluster::resync::Resync;
+use crate::domain::clock::Millis;
 use crate::domain::ids::NodeRun;
+use crate::domain::placement::KeyHash;
 
 use super::client::{Client, Transport};
 use super::quota::UserDigest;
@@ -37,12 +41,18 @@ struct State {
     /// The numbers of clients over UDP.
     by_address: HashMap<SocketAddr, u64>,
     backlogs: HashMap<NodeRun, Backlog>,
+    /// The index, once the node has joined its cluster.
+    index: Option<Index>,
 }
 
 struct OwnClient {
     client: Arc<Client>,
     worker: usize,
     user: UserDigest,
+    /// The time of the allocation, by the monotonic clock.
+    since: Millis,
+    /// The listings of its user and, over UDP, of its address.
+    listings: [Option<Listing>; 2],
 }
 
 /// Changes that have yet to be announced to a node.
@@ -80,14 +90,16 @@ impl State {
 
 impl OwnClients {
     /// Announces a new client, which this worker serves.
-    pub fn add(&self, client: Arc<Client>, worker: usize, user: UserDigest) -> Announcement {
+    pub fn add(&self, client: Arc<Client>, worker: usize, user: UserDigest, now: Millis) -> Announcement {
         let mut state = self.0.state.write();
         state.last_number += 1;
         let number = state.last_number;
         if client.transport == Transport::Udp {
             state.by_address.insert(client.address, number);
         }
-        state.clients.insert(number, OwnClient { client, worker, user });
+        let mut own = OwnClient { client, worker, user, since: now, listings: [None, None] };
+        state.index.iter().for_each(|index| own.list(index));
+        state.clients.insert(number, own);
         state.enqueue(number, &self.0.pending);
         Announcement { clients: self.clone(), number }
     }
@@ -97,6 +109,19 @@ impl OwnClients {
         let state = self.0.state.read();
         let own = state.clients.get(state.by_address.get(&address)?)?;
         Some((*own.client, own.worker))
+    }
+
+    /// The time at which the client that sends from `address` over UDP has got its allocation.
+    pub fn since(&self, address: SocketAddr) -> Option<Millis> {
+        let state = self.0.state.read();
+        Some(state.clients.get(state.by_address.get(&address)?)?.since)
+    }
+
+    /// Lists all clients in the index, now and from now on.
+    pub fn list_in(&self, index: Index) {
+        let mut state = self.0.state.write();
+        state.clients.values_mut().for_each(|own| own.list(&index));
+        state.index = Some(index);
     }
 
     /// Sets the nodes that get announcements. New ones get all clients.
@@ -156,15 +181,30 @@ impl OwnClients {
 }
 
 impl OwnClient {
+    fn list(&mut self, index: &Index) {
+        let Client { address, transport, .. } = *self.client;
+        let of_address = (transport == Transport::Udp).then(|| index.list(Topic::TurnClients, address_key(address)));
+        self.listings = [Some(index.list(Topic::TurnUsers, self.user.key())), of_address];
+    }
+
     fn to_wire(&self, number: u64) -> TurnClient {
         let Client { address, transport, .. } = *self.client;
-        let port = address.port().to_be_bytes();
-        let address = match address.ip() {
-            IpAddr::V4(ip) => Bytes::from([&ip.octets()[..], &port].concat()),
-            IpAddr::V6(ip) => Bytes::from([&ip.octets()[..], &port].concat()),
-        };
-        TurnClient { number, address, udp: transport == Transport::Udp, user: self.user.0 }
+        TurnClient { number, address: write_address(address), udp: transport == Transport::Udp, user: self.user.0 }
     }
+}
+
+/// The address of a client as nodes send it to each other.
+pub fn write_address(address: SocketAddr) -> Bytes {
+    let port = address.port().to_be_bytes();
+    match address.ip() {
+        IpAddr::V4(ip) => Bytes::from([&ip.octets()[..], &port].concat()),
+        IpAddr::V6(ip) => Bytes::from([&ip.octets()[..], &port].concat()),
+    }
+}
+
+/// The key of a client's address in the cluster's index.
+pub fn address_key(address: SocketAddr) -> KeyHash {
+    KeyHash::of(&[&write_address(address)])
 }
 
 impl Drop for Announcement {
@@ -193,7 +233,7 @@ mod tests {
         while clients.next_message(&node).is_some() {}
         let add = |port: u16| {
             let client = Client::over_udp(([198, 51, 100, 1], port).into(), IpAddr::from([10, 0, 0, 1]));
-            clients.add(client.into(), 0, UserDigest(1))
+            clients.add(client.into(), 0, UserDigest(1), Millis(0))
         };
         let _lasting = add(1);
         (0..2 * MAX_BACKLOG).for_each(|_| drop(add(2)));

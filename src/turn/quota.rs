@@ -16,6 +16,7 @@ use sha2::{Digest, Sha256};
 
 use crate::config::TurnServerConfig;
 use crate::domain::clock::Millis;
+use crate::domain::placement::KeyHash;
 use crate::security::address::AddressKey;
 use crate::security::key_counts::KeyCounts;
 
@@ -67,6 +68,11 @@ impl UserDigest {
         first.copy_from_slice(&Sha256::digest(user)[..8]);
         Self(u64::from_be_bytes(first))
     }
+
+    /// The key of the user in the cluster's index.
+    pub fn key(self) -> KeyHash {
+        KeyHash(self.0)
+    }
 }
 
 impl Quota {
@@ -76,6 +82,10 @@ impl Quota {
 
     pub fn allocations(&self) -> usize {
         self.0.counts.lock().all
+    }
+
+    pub fn allocations_of(&self, user: UserDigest) -> usize {
+        self.0.counts.lock().users.get(&user).map_or(0, |user| user.allocations)
     }
 
     /// Returns a permit for one more allocation, or the label of the exceeded limit. `at_other_nodes` is the number of

@@ -1,4 +1,4 @@
-//! The clients of the other nodes, by the announcements of these.
+//! The clients of nodes of earlier releases, by the announcements of these. Nodes with the index are asked instead.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -120,7 +120,7 @@ impl State {
     }
 }
 
-fn read_address(bytes: &[u8]) -> Option<SocketAddr> {
+pub(super) fn read_address(bytes: &[u8]) -> Option<SocketAddr> {
     let (ip, port) = bytes.split_last_chunk()?;
     let ip = match ip.len() {
         4 => IpAddr::from(<[u8; 4]>::try_from(ip).ok()?),

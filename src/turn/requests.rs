@@ -118,7 +118,7 @@ impl Server {
         }
         let method = message.method();
         let result = match method {
-            ALLOCATE => self.allocate(client, message, credentials, now, io),
+            ALLOCATE => self.allocate(client, message, credentials, now, io).transpose()?,
             _ => self.change_allocation(client, message, &credentials, now, io),
         };
         match result {

@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use stun_types::message::{Message, MessageClass};
@@ -13,15 +12,13 @@ use crate::observe::metrics::Metrics;
 
 use super::allocation::Allocation;
 use super::client::{Client, Ingress};
+use super::look_ups::{LookUps, Purpose, REQUEST_TIMEOUT};
 use super::settings::TurnSettings;
 use super::shared::Shared;
 use super::socket_io::{Io, MAX_DATAGRAM_BYTES, Now};
 
 /// Relayed addresses in one step of a sweep, which takes about 0.1 ms.
 const SWEEP_STEP: usize = 100;
-
-/// Time for which a client may repeat a request (RFC 8489, section 6.2.1), and some seconds more.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// Datagrams and bytes that a worker has relayed since the metrics were updated.
 #[derive(Default)]
@@ -47,13 +44,14 @@ pub struct Server {
     pub(super) clients: [HashMap<u16, Arc<Client>, RandomState>; 2],
     /// The last datagram to another node. The next one reuses its memory.
     pub(super) sealed: Vec<u8>,
-    /// Clients whose allocations here have ended lately, and which have others at other nodes. Their requests may still
-    /// be about the ended ones, so they are not handed over.
+    /// Clients whose allocations here have ended lately, and which have others at nodes of earlier releases. Their
+    /// requests may still be about the ended ones, so they are not handed over.
     pub(super) ended: HashMap<Client, Millis>,
+    pub(super) look_ups: LookUps,
     /// Data to peers and to clients.
     pub(super) relayed: [Relayed; 2],
-    /// The time at which the last sweep began.
-    last_sweep: Millis,
+    /// The time of the last request, or at which the last sweep began.
+    clock: Millis,
     /// The slot of [`Shared::relayed_by`] at which the sweep continues; 0 if it is complete.
     next_swept: usize,
     /// Allocations in use that the sweep has found, and all new ones, because it may have passed their ports.
@@ -62,8 +60,8 @@ pub struct Server {
 
 impl Server {
     pub(super) fn new(worker: usize, shared: Arc<Shared>) -> Self {
-        let (allocations, clients, sealed, ended, relayed, last_sweep, next_swept, in_use) = Default::default();
-        Self { worker, shared, allocations, clients, sealed, ended, relayed, last_sweep, next_swept, in_use }
+        let (allocations, clients, sealed, ended, look_ups, relayed, clock, next_swept, in_use) = Default::default();
+        Self { worker, shared, allocations, clients, sealed, ended, look_ups, relayed, clock, next_swept, in_use }
     }
 
     /// Creates the server of a node with one worker, for fuzz targets.
@@ -91,6 +89,16 @@ impl Server {
                     MessageClass::Indication if message.has_method(SEND) => true,
                     _ => false,
                 };
+                if message.has_class(MessageClass::Request) {
+                    self.clock = now.monotonic;
+                    // Requests keep their order behind an Allocate request that waits.
+                    if *ingress == Ingress::Here && self.look_ups.is_allocating(client) {
+                        if !self.wait(Purpose::Quota, client, bytes) {
+                            self.shared.metrics.turn.drop_one("allocating");
+                        }
+                        return;
+                    }
+                }
                 if needs_allocation && self.hand_over(client, ingress, bytes, now, io) {
                     return;
                 }
@@ -108,7 +116,8 @@ impl Server {
     /// data waits meanwhile. Must be called every few seconds until it returns true.
     pub fn sweep(&mut self, now: Now, io: &mut impl Io) -> bool {
         if self.next_swept == 0 {
-            (self.last_sweep, self.in_use) = (now.monotonic, 0);
+            (self.clock, self.in_use) = (now.monotonic, 0);
+            self.look_ups.sweep(now.monotonic);
             self.ended.retain(|_, ended| ended.plus(REQUEST_TIMEOUT) > now.monotonic);
         }
         let part: Vec<_> = self.shared.relayed_by(self.worker, self.next_swept).take(SWEEP_STEP).collect();
@@ -149,6 +158,7 @@ impl Server {
 
     /// Ends the allocation of a client, if it has one.
     pub fn end(&mut self, client: Client, io: &mut impl Io) {
+        self.look_ups.cancel(client);
         [0, 1].into_iter().for_each(|family| self.end_relay(client, family, io));
     }
 
@@ -174,7 +184,10 @@ impl Server {
         if allocation.relays.iter().all(Option::is_none) {
             self.allocations.remove(&client);
             if self.shared.remote_clients.node_of(client.address).is_some() {
-                self.ended.insert(client, self.last_sweep);
+                self.ended.insert(client, self.clock);
+            }
+            if !self.shared.nodes.load().indexed.is_empty() {
+                self.look_ups.release(client, self.clock);
             }
             self.shared.metrics.turn.allocations.dec();
         }

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use governor::clock::DefaultClock;
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 
 use crate::cluster::view::View;
 use crate::config::Secret;
@@ -23,6 +24,7 @@ use crate::security::admission::{Admission, AdmissionLimits};
 use crate::security::limiter::{DigestKey, KeyedLimiter};
 
 use super::interfaces;
+use super::look_ups::Question;
 use super::nodes::{Nodes, Windows};
 use super::nonce::Nonces;
 use super::own_clients::OwnClients;
@@ -72,6 +74,8 @@ pub struct Shared {
     pub nodes: ArcSwap<Nodes>,
     pub own_clients: OwnClients,
     pub remote_clients: RemoteClients,
+    /// Takes the questions to other nodes, once this one has joined its cluster.
+    pub questions: OnceLock<mpsc::Sender<Question>>,
     /// The time until which other nodes may have clients that this one does not know, by the monotonic clock, in
     /// milliseconds.
     clients_unknown_until: AtomicU64,
@@ -117,6 +121,7 @@ impl Shared {
             nodes: ArcSwap::default(),
             own_clients: OwnClients::default(),
             remote_clients: RemoteClients::default(),
+            questions: OnceLock::new(),
             clients_unknown_until: AtomicU64::new(0),
             next_number: AtomicU64::new(1),
             settings,
@@ -244,13 +249,19 @@ impl Shared {
         if link.is_some() && nodes.turn_nodes != self.nodes.load().turn_nodes {
             self.clients_unknown_until.store(now.plus(ANNOUNCEMENT_TIMEOUT).0, Ordering::Relaxed);
         }
-        self.own_clients.follow(&nodes.turn_nodes);
+        let earlier: Vec<_> = nodes.turn_nodes.iter().filter(|node| !nodes.indexed.contains(node)).cloned().collect();
+        self.own_clients.follow(&earlier);
         self.nodes.store(Arc::new(nodes));
         self.remote_clients.retain_nodes(|node| view.is_live(node));
         self.count_remote_clients();
     }
 
-    /// Whether this node knows the clients of all others.
+    /// Queues a question to other nodes. Returns false if there is no room for it.
+    pub fn ask(&self, question: Question) -> bool {
+        self.questions.get().is_some_and(|questions| questions.try_send(question).is_ok())
+    }
+
+    /// Whether this node can find the clients of all others.
     pub fn knows_all_clients(&self, now: Millis) -> bool {
         now.0 >= self.clients_unknown_until.load(Ordering::Relaxed)
     }

@@ -1,7 +1,7 @@
 //! Tests of the protocol without sockets: credentials and allocations ([`credentials`], [`allocations`]), relaying
 //! ([`peers`], [`relaying`], [`local`], [`link`]), operators ([`control`]), nodes of a cluster ([`handover`],
-//! [`cluster`]), and random runs ([`model`], [`cluster_model`]). [`datagrams`] tests sockets, and [`stream`]
-//! connections.
+//! [`cluster`], [`look_ups`]), and random runs ([`model`], [`cluster_model`]). [`datagrams`] tests sockets, and
+//! [`stream`] connections.
 
 mod allocations;
 mod cluster;
@@ -12,6 +12,7 @@ mod datagrams;
 mod handover;
 mod link;
 mod local;
+mod look_ups;
 mod messages;
 mod model;
 mod nodes;

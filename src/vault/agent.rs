@@ -1,5 +1,6 @@
 //! The protocol of an agent's socket, `/ws-client`: reads requests and sends their outcomes.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::domain::clock::Millis;
 use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Step};
+use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::wire::dcp::envelope::{RecordId, Unchecked};
 use crate::wire::dcp::frame::{self, Frame};
-use crate::wire::dcp::session;
+use crate::wire::dcp::{session, usual};
 
 use super::record::{NewRequest, Submitter};
 use super::refusal::Refusal;
@@ -47,7 +48,7 @@ pub struct AgentProtocol {
 impl AgentProtocol {
     /// Creates the protocol for an agent at that address, which writes to `outbox`.
     #[must_use]
-    pub fn new(service: VaultService, address: std::net::IpAddr, outbox: Outbox) -> Self {
+    pub fn new(service: VaultService, address: IpAddr, outbox: Outbox) -> Self {
         let (vaults, session) = (service.parts.vaults.clone(), AgentSession::new(&service.parts.session_mode, &outbox));
         let socket = Arc::new(AgentSocket::new(outbox));
         vaults.context.metrics.vault.agent_sockets.inc();
@@ -55,14 +56,15 @@ impl AgentProtocol {
         Self { vaults, socket, submitter, key, session, has_new_request: false, next_pause: Millis::default() }
     }
 
-    fn request(&mut self, payload: &str) {
+    /// Submits the request whose envelope has this text and these members. `id_of` computes its id.
+    fn request(&mut self, payload: &str, unchecked: Option<Unchecked<'_>>, id_of: fn(&str, IpAddr) -> RecordId) {
         self.has_new_request = true;
         let now = time::now();
-        let Some(unchecked) = Unchecked::parse(payload.as_bytes()) else {
+        let Some(unchecked) = unchecked else {
             return self.send_error("RELAY_INVALID_ENVELOPE", "Missing version", None);
         };
         // Kept for the error message, because `check` consumes the envelope.
-        let named = unchecked.request_id().map(str::to_owned);
+        let named = unchecked.request_id();
         let envelope = match unchecked.check(now) {
             Ok(envelope) => envelope,
             Err(error) => return self.send_error(error.code(), &error.to_string(), named.as_deref()),
@@ -72,7 +74,7 @@ impl AgentProtocol {
             return self.send_error(refusal.code(), &refusal.to_string(), Some(&envelope.request_id));
         }
         let new = NewRequest {
-            id: RecordId::of(payload, self.submitter.address),
+            id: id_of(payload, self.submitter.address),
             request: (&*envelope.request_id).into(),
             frame: frame::write("request", payload, now),
             expires: envelope.expires,
@@ -116,13 +118,17 @@ impl AgentProtocol {
 
 impl Protocol for AgentProtocol {
     fn on_message(&mut self, message: Incoming<'_>) -> Step {
+        if let Some(usual::Request { payload, envelope }) = message.text().and_then(usual::Request::parse) {
+            self.request(payload, Some(envelope), RecordId::of_compact);
+            return self.pause();
+        }
         let Some(frame) = Frame::parse(message.bytes()) else {
             self.send_error("RELAY_INVALID_ENVELOPE", "Invalid message format", None);
             return Step::Continue;
         };
         match (&*frame.kind, frame.payload) {
             ("request", Some(payload)) => {
-                self.request(payload.get());
+                self.request(payload.get(), Unchecked::parse(payload.get().as_bytes()), RecordId::of);
                 return self.pause();
             }
             ("request", None) => self.send_error("RELAY_INVALID_ENVELOPE", "Invalid message format", None),
@@ -150,6 +156,11 @@ impl Protocol for AgentProtocol {
         };
         self.socket.close_when(closing);
         Step::Continue
+    }
+
+    fn rest(&self) -> Option<Rest> {
+        let may_rest = self.socket.closes_when(Closing::Never) && !self.session.is_pairing();
+        may_rest.then(|| self.vaults.context.alarm.rest(Duration::MAX))
     }
 
     fn in_use(&self) -> bool {

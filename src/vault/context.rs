@@ -9,6 +9,7 @@ use crate::config::VaultConfig;
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::Refused;
+use crate::runtime::alarm::Alarm;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 use crate::security::address::AddressKey;
@@ -28,6 +29,8 @@ pub struct ServiceContext {
     pub draining_since: AtomicU64,
     /// Whether vaults are disconnected although no other node takes them.
     pub releases_vaults: AtomicBool,
+    /// Rings during a drain.
+    pub alarm: Alarm,
     admission: Arc<Admission>,
     next_number: AtomicU64,
 }
@@ -46,6 +49,7 @@ impl ServiceContext {
             cluster,
             federation,
             metrics,
+            alarm: Alarm::new(&supervisor),
             supervisor,
             draining_since: AtomicU64::new(0),
             releases_vaults: AtomicBool::new(false),
@@ -89,8 +93,8 @@ impl ServiceContext {
         self.draining_for().is_some() && (self.releases_vaults.load(Ordering::Relaxed) || self.has_serving_node())
     }
 
-    /// Whether another node is in service.
+    /// Whether another node is in service, and can register vaults.
     pub fn has_serving_node(&self) -> bool {
-        self.cluster.nodes().others().any(|member| !member.info.draining)
+        self.cluster.nodes().others().any(|member| !member.info.declines_ownership())
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::cluster::proto::{Find, frame::Body};
 use crate::cluster::remote::Remote;
 use crate::domain::limits::AGENT_TIMEOUT;
+use crate::runtime::protocol::Rest;
 use crate::runtime::time;
 
 use super::service::VaultService;
@@ -22,6 +23,7 @@ impl VaultService {
     /// their requests are answered.
     pub fn drain(&self) {
         self.parts.context.draining_since.store(time::monotonic().0.max(1), Ordering::Relaxed);
+        self.parts.context.alarm.ring();
     }
 
     /// Returns to service: open sockets stay, and get the requests that waited for them.
@@ -29,6 +31,13 @@ impl VaultService {
         self.parts.context.draining_since.store(0, Ordering::Relaxed);
         self.parts.context.releases_vaults.store(false, Ordering::Relaxed);
         self.parts.vaults.for_each(VaultState::undrain);
+        self.parts.context.alarm.reset();
+    }
+
+    /// A rest of a connection that ends after `at_most`, or when this node drains.
+    #[must_use]
+    pub fn rest(&self, at_most: Duration) -> Rest {
+        self.parts.context.alarm.rest(at_most)
     }
 
     /// Whether this node is draining.

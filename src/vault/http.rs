@@ -116,12 +116,12 @@ impl VaultService {
             Some(Outcome::Accepted { remaining }) => {
                 answers.deadlines.insert(request.clone(), envelope.expires);
                 self.replicate(&vault, &request, id);
-                self.accepted(&request, remaining, submitter.token)
+                self.accepted(&request, remaining.unwrap_or_else(|| self.remaining(&vault)), submitter.token)
             }
             Some(Outcome::Answered(answer)) => response(&answer),
-            Some(Outcome::Duplicate) => self.refused(&Refusal::Duplicate(request)),
-            Some(Outcome::Refused(refusal)) => self.refused(&refusal),
-            None => self.refused(&Refusal::Unavailable),
+            Some(Outcome::Duplicate) => self.refused_for(&vault, &Refusal::Duplicate(request)),
+            Some(Outcome::Refused(refusal)) => self.refused_for(&vault, &refusal),
+            None => self.refused_for(&vault, &Refusal::Unavailable),
         }
     }
 
@@ -259,7 +259,7 @@ impl VaultService {
         }
     }
 
-    fn accepted(&self, request: &RequestId, remaining: Option<u32>, token: Option<PollToken>) -> HttpResponse {
+    fn accepted(&self, request: &RequestId, remaining: u32, token: Option<PollToken>) -> HttpResponse {
         let body = json!({
             "queued": true, "accepted": true, "request_id": request.as_str(), "message": "Request queued for delivery",
         });
@@ -270,13 +270,25 @@ impl VaultService {
         }
     }
 
-    /// Adds the vault's rate limit, and the remaining requests if the limit was just checked. Only the vault's home can
-    /// tell, so the header is left out otherwise; no shipped client reads it.
-    fn add_rate_limit(&self, response: HttpResponse, remaining: Option<u32>) -> HttpResponse {
-        let response = response.with("x-ratelimit-limit", self.parts.context.settings.rate);
-        match remaining {
-            Some(remaining) => response.with("x-ratelimit-remaining", remaining),
-            None => response,
+    /// Adds the vault's rate limit, and how many requests it still allows.
+    fn add_rate_limit(&self, response: HttpResponse, remaining: u32) -> HttpResponse {
+        response.with("x-ratelimit-limit", self.parts.context.settings.rate).with("x-ratelimit-remaining", remaining)
+    }
+
+    /// How many requests the vault's rate limit still allows. Only the vault's home counts them, so another node goes by
+    /// what that has last told it.
+    fn remaining(&self, vault: &VaultId) -> u32 {
+        let rate = self.parts.context.settings.rate;
+        self.parts.vaults.with_known(vault.as_str(), |state, _| state.remaining_requests(rate)).unwrap_or(rate.get())
+    }
+
+    /// Refuses a valid request. DCP's relay has the headers of the rate limit on 409 and 503 too.
+    fn refused_for(&self, vault: &VaultId, refusal: &Refusal) -> HttpResponse {
+        let response = self.refused(refusal);
+        if matches!(response.status, 409 | 503) {
+            self.add_rate_limit(response, self.remaining(vault))
+        } else {
+            response
         }
     }
 
@@ -290,18 +302,16 @@ impl VaultService {
                     "retry_after_ms": u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
                 });
                 let secs = whole_seconds(*wait);
-                self.add_rate_limit(error(429, Some(details)), Some(0))
+                self.add_rate_limit(error(429, Some(details)), 0)
                     .with("x-ratelimit-reset", secs)
                     .with("retry-after", secs)
             }
             Refusal::AddressLimit(wait) => error(429, None).with("retry-after", whole_seconds(*wait).max(1)),
-            Refusal::NotConnected(_) => self.add_rate_limit(error(503, None), None),
+            Refusal::NotConnected(_) => error(503, None),
             Refusal::Full | Refusal::Unavailable => error(503, None).with("retry-after", 1),
             Refusal::Expired => error(400, None),
             Refusal::Unknown => error(404, None),
-            Refusal::Duplicate(request) => {
-                self.add_rate_limit(error(409, Some(json!({"request_id": request.as_str()}))), None)
-            }
+            Refusal::Duplicate(request) => error(409, Some(json!({"request_id": request.as_str()}))),
         };
         // Requests that are given up are counted there; these two are not.
         if matches!(refusal, Refusal::Duplicate(_) | Refusal::AddressLimit(_)) {

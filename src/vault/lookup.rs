@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::cluster::federation_api::ClusterName;
+use crate::cluster::index::Topic;
 use crate::cluster::presence::Located;
 use crate::cluster::proto::{Done, Find, Notify, frame::Body};
 use crate::cluster::remote::Remote;
@@ -61,11 +62,14 @@ impl Vaults {
         }
     }
 
-    /// Asks every node for a kept answer to the request. A node that has one sends it before it replies.
+    /// Asks the nodes that keep answers of the vault for that of the request. A node that has it sends it before it
+    /// replies.
     pub async fn find_answer(self: Arc<Self>, vault: VaultId, request: RequestId, id: RecordId) {
         let find =
             Find { vault_id: vault.to_string(), request_id: request.to_string(), record_id: frames::id_bits(id) };
-        self.context.cluster.ask_all(&Body::Find(find), FIND_TIMEOUT).await;
+        // A node that delivers to the vault may have got its first answer just now.
+        let (topics, key) = (Topic::Answers | Topic::Presence, Principal::vault(vault.as_str()).hash());
+        self.context.cluster.ask_nodes_with(topics, key, &Body::Find(find), FIND_TIMEOUT).await;
         self.with_known(vault.as_str(), |state, context| state.handle_answer_not_found(&request, id, context));
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::cluster::claims::{ClaimError, Proof};
 use crate::cluster::convert;
+use crate::cluster::index::Topic;
 use crate::cluster::proto::{Adopt, Adopted, frame::Body, reply};
 use crate::cluster::remote::Remote;
 use crate::domain::clock::Epoch;
@@ -46,12 +47,16 @@ impl Vaults {
         claims.claim(&principal, &proof, may_bind).await
     }
 
-    /// Opens a session of the vault at this node and fetches its records from the other nodes. A socket is told first
-    /// that it is registered.
+    /// Opens a session of the vault at this node and fetches its records from the nodes that know it. A socket is told
+    /// first that it is registered.
     pub async fn open_session(self: &Arc<Self>, proof: &Verified, number: u64, epoch: Epoch, outbox: Option<Outbox>) {
         let vault = proof.vault_id.as_str();
         let key = Bytes::copy_from_slice(&proof.signing_key.0);
         let session = Session { number, epoch, key, outbox };
+        let (cluster, key) = (&self.context.cluster, Principal::vault(vault).hash());
+        // Once the vault is told, every node must find it.
+        let _listing = cluster.index.list(Topic::Presence, key);
+        cluster.index.nodes_with(Topic::Presence, key).await;
         let opened = self.with(vault, |state, context| {
             if let Some(outbox) = &session.outbox {
                 // If the socket has closed meanwhile, its protocol closes the session.
@@ -64,7 +69,7 @@ impl Vaults {
         let Some((liveness, epoch)) = opened else { return };
         let standing = convert::liveness(liveness).into();
         let adopt = Body::Adopt(Adopt { vault_id: vault.to_owned(), epoch: epoch.0, standing });
-        let replies = self.context.cluster.ask_all(&adopt, HANDOVER_TIMEOUT).await;
+        let replies = cluster.ask_nodes_with(Topic::Vault | Topic::Watchers, key, &adopt, HANDOVER_TIMEOUT).await;
         let complete = replies.iter().all(|(_, reply)| reply.is_ok());
         let outranking = replies.into_iter().filter_map(|(node, reply)| match reply {
             Ok(reply::Body::Adopted(adopted)) if adopted.newer_here => {

@@ -117,11 +117,11 @@ impl VaultService {
 
     async fn run_upkeep(self) {
         let Parts { context, vaults, polling, session_mode, .. } = &*self.parts;
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         for ticks in 0u32.. {
-            tick.tick().await;
-            vaults.sweep(self.is_draining());
+            time::next_tick(TICK).await;
+            if ticks % IDLE_TICKS == 0 || vaults.needs_sweep() {
+                vaults.sweep(self.is_draining());
+            }
             vaults.retry_unsent();
             polling.end_idle();
             session_mode.retry_unsent();

@@ -10,9 +10,10 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 use crate::cluster::claims::ClaimError;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{RequestId, VaultId};
+use crate::observe::log_limiter;
 use crate::observe::refusals::Refused;
 use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Step};
+use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::wire::dcp::fields::Fields;
@@ -20,10 +21,11 @@ use crate::wire::dcp::frame::{self, Frame};
 use crate::wire::dcp::registration::{Registration, RegistrationError, Verified};
 use crate::wire::dcp::session;
 use crate::wire::dcp::stored_claim::PairingResult;
+use crate::wire::dcp::usual;
 
 use super::service::{Parts, VaultService};
 use super::session_mode::VaultRegistration;
-use super::state::AnswerVerdict;
+use super::state::{AnswerVerdict, Context, VaultState};
 use super::waiter::RESTART;
 
 /// How long a vault may take to answer before it is sent to another node, where it gets the request again. A vault
@@ -81,6 +83,9 @@ impl Protocol for VaultProtocol {
         if message.bytes().len() > self.limit {
             return socket.reject_oversized(message.bytes());
         }
+        if let Some(response) = message.text().and_then(usual::Response::parse) {
+            return socket.answer(response.request_id, response.payload);
+        }
         let Some(frame) = Frame::parse(message.bytes()) else {
             socket.send_error("RELAY_INVALID_ENVELOPE", "Invalid message format");
             return Step::Continue;
@@ -108,6 +113,10 @@ impl Protocol for VaultProtocol {
         Step::Continue
     }
 
+    fn on_transfer(&mut self) {
+        self.socket.sign_of_life(None);
+    }
+
     fn on_tick(&mut self) -> Step {
         let (socket, parts) = (&self.socket, &self.socket.parts);
         let vault = socket.vault.lock().clone();
@@ -125,6 +134,18 @@ impl Protocol for VaultProtocol {
         });
         // Without state, the socket is not registered, or was until another key got the name.
         step.unwrap_or_else(|| socket.tick_unregistered(time::monotonic()))
+    }
+
+    fn rest(&self) -> Option<Rest> {
+        let (socket, parts) = (&self.socket, &self.socket.parts);
+        if socket.refused_at.load(Ordering::Relaxed) > 0 {
+            return None;
+        }
+        let vault = socket.vault.lock().clone();
+        let check = |state: &mut VaultState, context: &mut Context<'_>| state.next_heartbeat_check(context.monotonic);
+        let at_most = vault.and_then(|vault| parts.vaults.with_known(vault.as_str(), check)).flatten();
+        // Without a heartbeat that is due, the connection's own time-outs end the rest.
+        Some(parts.context.alarm.rest(at_most.unwrap_or(Duration::MAX)))
     }
 
     fn message_limit(&self, configured: usize) -> usize {
@@ -193,12 +214,22 @@ impl VaultSocket {
                     self.send(frame::write("pairing_claim", payload, time::now()));
                 }
             }
-            Err(error) => tracing::error!(%error, "could not read a vault's pairing claims; resent when it reconnects"),
+            Err(error) => {
+                if let Some(left_out) = log_limiter::once_a_minute("read pairing claims") {
+                    tracing::error!(%error, left_out, "could not read a vault's pairing claims; resent when it reconnects");
+                }
+            }
         }
     }
 
-    /// Answers every heartbeat. It counts as a sign of life only from a socket that is registered for the vault.
+    /// Answers every heartbeat.
     fn heartbeat(&self, payload: Option<&str>) {
+        self.sign_of_life(payload);
+        self.send(frame::heartbeat(time::now()));
+    }
+
+    /// Counts only if this socket is registered for the vault that a heartbeat's `payload` names, if it names one.
+    fn sign_of_life(&self, payload: Option<&str>) {
         if let Some(vault) = &*self.vault.lock()
             && payload.and_then(vault_named).is_none_or(|named| named == vault.as_str())
         {
@@ -206,7 +237,6 @@ impl VaultSocket {
                 state.handle_heartbeat(self.number, context.monotonic);
             });
         }
-        self.send(frame::heartbeat(time::now()));
     }
 
     fn response(self: &Arc<Self>, payload: &str) -> Step {
@@ -217,7 +247,12 @@ impl VaultSocket {
             self.send_error("RELAY_INVALID_ENVELOPE", "Invalid response envelope");
             return Step::Continue;
         };
-        let (request, answer) = (RequestId::from(&*request), frame::write("response", payload, time::now()));
+        self.answer(&request, payload)
+    }
+
+    /// Handles a valid response to the request of this id.
+    fn answer(self: &Arc<Self>, request: &str, payload: &str) -> Step {
+        let (request, answer) = (RequestId::from(request), frame::write("response", payload, time::now()));
         let Some(vault) = self.vault.lock().clone() else {
             self.acknowledge(&request, false);
             return Step::Continue;

@@ -4,10 +4,12 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
+use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
 use crate::cluster::proto::frame::Body;
 use crate::cluster::remote::Remote;
@@ -48,9 +50,11 @@ pub struct Vaults {
 #[derive(Default)]
 struct Shard {
     states: RwLock<HashMap<VaultId, Arc<Mutex<VaultState>>>>,
-    /// The vaults that have a request of each id.
-    requests: Mutex<HashMap<RequestId, SmallVec<[VaultId; 1]>>>,
+    requests: Mutex<RequestIndex>,
 }
+
+/// The vaults that have a request of each id.
+type RequestIndex = HashMap<RequestId, SmallVec<[VaultId; 1]>, RandomState>;
 
 /// A kept answer. The queue is ordered by the time of the answer.
 struct KeptAnswer {
@@ -96,10 +100,15 @@ impl Vaults {
         });
     }
 
-    /// The shard of a vault, or of a request. FNV-1a is enough to spread ids: the maps themselves use a keyed hash.
+    /// The shard of a vault. FNV-1a is enough to spread ids: the maps themselves use a keyed hash.
     fn shard(&self, id: &str) -> &Shard {
         let hash = id.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |h, b| (h ^ u64::from(b)).wrapping_mul(0x0100_0000_01b3));
         &self.shards[(hash % SHARDS as u64) as usize]
+    }
+
+    /// The part of the index that has this request.
+    fn index_of(&self, request: &RequestId) -> &Mutex<RequestIndex> {
+        &self.shards[(request.keyed_hash() % SHARDS as u64) as usize].requests
     }
 
     fn get(&self, vault: &str) -> Option<Arc<Mutex<VaultState>>> {
@@ -109,7 +118,10 @@ impl Vaults {
     fn get_or_create(&self, vault: &str) -> Arc<Mutex<VaultState>> {
         self.get(vault).unwrap_or_else(|| {
             let (id, limit) = (VaultId::from(vault), VaultLimit::new(self.context.settings.rate));
-            let new = || Arc::new(Mutex::new(VaultState::new(id.clone(), limit)));
+            let new = || {
+                self.context.cluster.index.insert_now(Topic::Vault, Principal::vault(vault).hash());
+                Arc::new(Mutex::new(VaultState::new(id.clone(), limit)))
+            };
             self.shard(vault).states.write().entry(id.clone()).or_insert_with(new).clone()
         })
     }
@@ -129,12 +141,24 @@ impl Vaults {
     pub fn remove_idle(&self, now: Millis) {
         for Shard { states, .. } in &self.shards {
             // A state with another reference is in use.
-            states.write().retain(|_, state| Arc::get_mut(state).is_none_or(|state| !state.get_mut().is_idle(now)));
+            states.write().retain(|_, state| Arc::get_mut(state).is_none_or(|state| self.stays(state.get_mut(), now)));
         }
     }
 
+    /// Whether a state is still needed. Removes from the index what it no longer has.
+    fn stays(&self, state: &mut VaultState, now: Millis) -> bool {
+        let index = &self.context.cluster.index;
+        if !state.has_records() && std::mem::take(&mut state.lists_answers) {
+            index.remove(Topic::Answers, Principal::vault(state.vault().as_str()).hash());
+        }
+        if state.is_idle(now) {
+            index.remove(Topic::Vault, Principal::vault(state.vault().as_str()).hash());
+        }
+        !state.is_idle(now)
+    }
+
     fn index_request(&self, request: RequestId, vault: VaultId) {
-        let mut requests = self.shard(request.as_str()).requests.lock();
+        let mut requests = self.index_of(&request).lock();
         let vaults = requests.entry(request).or_default();
         if !vaults.contains(&vault) {
             vaults.push(vault);
@@ -142,7 +166,7 @@ impl Vaults {
     }
 
     fn unindex_request(&self, request: &RequestId, vault: &VaultId) {
-        let mut requests = self.shard(request.as_str()).requests.lock();
+        let mut requests = self.index_of(request).lock();
         if let Some(vaults) = requests.get_mut(request) {
             vaults.retain(|known| known != vault);
             if vaults.is_empty() {
@@ -170,8 +194,8 @@ impl Vaults {
 
     /// Polls all vaults of this node that have a request of that id. See [`VaultState::poll`].
     pub fn poll(self: &Arc<Self>, request: &str, requester: &Submitter) -> Option<Option<Utf8Bytes>> {
-        let vaults = self.shard(request).requests.lock().get(request).cloned().unwrap_or_default();
         let id = RequestId::from(request);
+        let vaults = self.index_of(&id).lock().get(&id).cloned().unwrap_or_default();
         let found = vaults.iter().filter_map(|vault| {
             self.with_known(vault.as_str(), |state, context| state.poll(&id, requester, context.now)).flatten()
         });
@@ -275,6 +299,9 @@ impl Vaults {
                 }
             }
             Effect::KeepAnswer(request, id, expires) => {
+                if !std::mem::replace(&mut state.lists_answers, true) {
+                    context.cluster.index.insert_now(Topic::Answers, Principal::vault(vault.as_str()).hash());
+                }
                 self.kept_answers.lock().push_back(KeptAnswer { vault, request, id, expires });
             }
         }
@@ -294,6 +321,15 @@ impl Vaults {
             let Some(kept) = self.kept_answers.lock().pop_front() else { return };
             self.with_known(kept.vault.as_str(), |state, context| state.forget(&kept.request, kept.id, context));
         }
+    }
+
+    /// Whether [`Vaults::sweep`], which visits every vault, has work: there are records, or the number of connected
+    /// vaults may have changed.
+    pub fn needs_sweep(&self) -> bool {
+        let metrics = &self.context.metrics.vault;
+        self.usage.bytes.load(Ordering::Relaxed) > 0
+            || metrics.record_bytes.get() > 0
+            || metrics.vaults.get() != metrics.sockets.get()
     }
 
     /// Ends requests that have expired, and answers that have been kept long enough.

@@ -17,6 +17,7 @@ mod layers;
 mod mailbox;
 mod node;
 mod p2p;
+mod postgres;
 mod protos;
 mod settings_table;
 mod stored;

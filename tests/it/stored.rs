@@ -1,4 +1,5 @@
-//! A data folder that a released version wrote opens whole: see `tests/stored/README.md`.
+//! A data folder that a released version wrote opens whole, and moves whole into a database: see
+//! `tests/stored/README.md`.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,6 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 use waystation::security::ed25519::SigningKey;
 
+use crate::postgres::database::Database;
 use crate::support::mailbox::proof_by;
 use crate::support::vault::registration_by;
 use crate::support::{TestMailbox, TestNode, TestVault, get, on_disk};
@@ -24,19 +26,20 @@ async fn the_data_of_every_released_format_can_be_read() {
         let folder = entry.unwrap().path();
         if folder.is_dir() {
             formats += 1;
-            open(&folder).await;
+            open(&folder, &[]).await;
+            open(&folder, &Database::new().await.settings()).await;
         }
     }
     assert!(formats > 0);
 }
 
-async fn open(folder: &Path) {
+async fn open(folder: &Path, backend: &[(&str, &str)]) {
     let expected: Value = serde_json::from_slice(&std::fs::read(folder.join("expected.json")).unwrap()).unwrap();
     let copy = tempfile::tempdir().unwrap();
     let unpacked = Command::new("tar").arg("-xzf").arg(folder.join("data.tar.gz")).arg("-C").arg(copy.path()).status();
     assert!(unpacked.unwrap().success());
     let data = copy.path().join("data");
-    let settings = [&on_disk(&data)[..], &[FOR_EVER]].concat();
+    let settings = [&on_disk(&data)[..], &[FOR_EVER], backend].concat();
     let node = TestNode::named("released-node", "released", "", &settings).await;
 
     assert_eq!(get(node.public, "/pubkey").await.text, expected["pubkey"]);

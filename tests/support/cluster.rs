@@ -33,6 +33,14 @@ pub async fn all_meet(nodes: &[TestNode]) {
     }
 }
 
+/// Waits until no node asks another about keys for which the index does not list that one.
+pub async fn all_settle(nodes: &[TestNode]) {
+    for node in nodes {
+        let unsettled = &node.node().metrics.cluster.unsettled_nodes;
+        super::until("the index is settled", || unsettled.get() == 0).await;
+    }
+}
+
 /// Splits a list of nodes in the middle.
 pub fn halves(nodes: &[TestNode]) -> (&[TestNode], &[TestNode]) {
     nodes.split_at(nodes.len() / 2)

@@ -13,7 +13,7 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
 use waystation::cluster::proto::{self, PullPage, Reply, frame::Body, reply};
-use waystation::domain::ids::NodeId;
+use waystation::domain::ids::StoreId;
 use waystation::federation::proto::federation_server::{Federation, FederationServer};
 use waystation::federation::proto::{Batch, CircuitCall, Frame, Hello, OffloadPart, Ping, PullRequest, Vault, frame};
 
@@ -181,7 +181,7 @@ const WINDOW: u32 = (1 << 16) - 1;
 /// Requests a page of the node `at` through `node`, and does not read it.
 pub async fn pull_unread(
     node: &TestNode,
-    at: &NodeId,
+    at: &StoreId,
     what: proto::PullRequest,
 ) -> Result<Streaming<PullPage>, Status> {
     let endpoint = endpoint(node).initial_stream_window_size(WINDOW).initial_connection_window_size(WINDOW);

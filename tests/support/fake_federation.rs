@@ -12,7 +12,7 @@ use waystation::cluster::federation_api::{Answers, Caller, ClusterName, Federati
 use waystation::cluster::links::{AskError, LinkRefused, RemoteHalf};
 use waystation::cluster::proto::{CircuitOpen, MailMoved, MailMoving, PullPage, PullRequest, frame::Body, reply};
 use waystation::cluster::quota::Tenant;
-use waystation::domain::ids::NodeId;
+use waystation::domain::ids::StoreId;
 use waystation::domain::offload::StorageCapacity;
 
 use super::TestNode;
@@ -128,14 +128,14 @@ impl FederationClient for FakeFederation {
         self.real.serving_clusters()
     }
 
-    fn send(&self, cluster: &ClusterName, node: Option<&NodeId>, body: Body) -> Result<(), LinkRefused> {
-        self.real.send(cluster, node, body)
+    fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused> {
+        self.real.send(cluster, store, body)
     }
 
     fn ask(
         &self,
         cluster: &ClusterName,
-        node: Option<&NodeId>,
+        store: Option<&StoreId>,
         body: Body,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>> {
@@ -148,17 +148,17 @@ impl FederationClient for FakeFederation {
         if self.silent.lock().contains(cluster) {
             return tokio::time::sleep(timeout).map(|()| Err(AskError::TimedOut)).boxed();
         }
-        self.real.ask(cluster, node, body, timeout)
+        self.real.ask(cluster, store, body, timeout)
     }
 
     fn pull(
         &self,
         cluster: &ClusterName,
-        node: &NodeId,
+        store: &StoreId,
         what: PullRequest,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<PullPage, AskError>> {
-        self.real.pull(cluster, node, what, timeout)
+        self.real.pull(cluster, store, what, timeout)
     }
 
     fn storage_capacities(&self) -> Vec<(ClusterName, StorageCapacity)> {
@@ -206,7 +206,7 @@ impl FederationClient for FakeFederation {
         self.real.circuit(cluster, open, timeout)
     }
 
-    fn notify(&self, caller: Caller, about: &NodeId, body: Body) -> Result<(), LinkRefused> {
+    fn notify(&self, caller: Caller, about: &StoreId, body: Body) -> Result<(), LinkRefused> {
         self.real.notify(caller, about, body)
     }
 

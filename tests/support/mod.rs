@@ -2,8 +2,10 @@
 
 pub mod admin; // clients of the admin port
 pub mod agent; // an agent on a WebSocket
+pub mod backends; // runs a test also on PostgreSQL
 pub mod cluster; // nodes die, and networks break
 pub mod dusk; // protocols of Dusk
+pub mod everything; // stores and finds some of everything
 pub mod fake_cluster; // a federated cluster that sends any frame
 pub mod fake_federation; // loses offers of blobs, and withholds answers
 pub mod federation; // clusters that call each other
@@ -13,12 +15,14 @@ pub mod http; // an HTTP client
 pub mod identify; // the identify protocol, as go-libp2p answers it
 pub mod mailbox; // a mailbox client
 pub mod mailbox_client; // the same for nodes that may die at any moment
+pub mod mailbox_load; // blobs while nodes restart
 pub mod metrics; // metrics of a node
 pub mod node; // a node in this process
 pub mod offload; // blobs that move to federated clusters
 pub mod p2p; // nodes that serve libp2p peers
 pub mod pairing; // agents that pair by an invite
 pub mod peer; // a stock libp2p peer
+pub mod postgres; // real PostgreSQL servers
 pub mod process; // a node in a process of its own
 pub mod restartable_node; // nodes that are restarted as the same
 pub mod shipped_clients; // vaults and agents that behave like the shipped ones

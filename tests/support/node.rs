@@ -13,7 +13,7 @@ use waystation::node::{Node, StartError};
 
 use super::cluster::all_meet;
 use super::tls::choose_provider;
-use super::{LONG_TIMEOUT, until, within};
+use super::{LONG_TIMEOUT, as_settings, backends, until, within};
 
 /// Numbers nodes and clusters, so that no node joins the cluster of another test that used its port before.
 static NEXT: AtomicUsize = AtomicUsize::new(1);
@@ -91,8 +91,10 @@ impl TestNode {
     /// A node with all of these as they are.
     pub async fn named(node: &str, cluster: &str, seeds: &str, settings: &[(&str, &str)]) -> Self {
         let named = [("RELAY_NODE_ID", node), ("RELAY_CLUSTER_ID", cluster), ("RELAY_CLUSTER_SEEDS", seeds)];
-        let all = DEFAULTS.iter().chain(&named).chain(settings);
-        let settings: BTreeMap<_, _> = all.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let given = [DEFAULTS, &named, settings].concat();
+        let overrides = backends::overrides(&given);
+        let all = given.into_iter().chain(as_settings(&overrides));
+        let settings: BTreeMap<_, _> = all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         choose_provider();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let config = Config::from_pairs(settings.iter().map(|(name, value)| (name.as_str(), value.as_str()))).unwrap();
@@ -107,6 +109,13 @@ impl TestNode {
     /// The node itself.
     pub fn node(&self) -> &Node {
         self.node.as_ref().unwrap()
+    }
+
+    /// Counts the blobs in its store. The metric of a shared store follows each change up to a second later.
+    pub fn count_blobs(&self) -> u64 {
+        let (mailbox, (count, counted)) = (self.node().mailbox.clone(), mpsc::channel());
+        self.runtime.as_ref().unwrap().spawn(async move { count.send(mailbox.blobs().await) });
+        counted.recv_timeout(LONG_TIMEOUT).unwrap().unwrap()
     }
 
     /// Where other nodes gossip with it.

@@ -1,7 +1,9 @@
 //! Blobs that fill a node's storage, so that it moves them to federated clusters.
 
 use waystation::cluster::federation_api::ClusterName;
+use waystation::mailbox::Goal;
 
+use super::backends::is_store_shared;
 use super::fake_federation::FakeFederation;
 use super::federation::other_cluster;
 use super::{TestMailbox, TestNode, id, until};
@@ -39,12 +41,14 @@ pub async fn fill(node: &TestNode, first: u8, count: u8) {
 pub async fn fill_for_one_offer(node: &TestNode, federation: &FakeFederation) {
     federation.seem_full(&[ClusterName(other_cluster(node).url.into())]);
     fill(node, 0, 6).await;
+    // This moves nothing, and waits for a run that has seen only some of the blobs.
+    node.node().mailbox.offload(Goal::Below(0.0), |_| {}).await.unwrap();
     federation.seem_full(&[]);
 }
 
 /// How many blobs a node stores.
 pub fn blobs(node: &TestNode) -> i64 {
-    node.node().metrics.mailbox.blobs.get()
+    if is_store_shared() { node.count_blobs().try_into().unwrap() } else { node.node().metrics.mailbox.blobs.get() }
 }
 
 /// The next `count` blobs: the first byte of each, and its id.

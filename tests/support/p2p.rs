@@ -4,6 +4,7 @@ use futures::AsyncWriteExt;
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 use tokio::task::JoinHandle;
+use waystation::cluster::index::Topic;
 
 use super::peer::TestPeer;
 use super::{TestNode, until};
@@ -48,6 +49,15 @@ pub async fn all_know(nodes: &[TestNode]) {
         let p2p = node.node().p2p.clone().unwrap();
         let all = 3 + 2 * (nodes.len() - 1);
         until("the nodes know one another's addresses", || p2p.addresses.of_cluster().len() == all).await;
+    }
+}
+
+/// Waits until every node knows that all serve rendezvous, and has fetched the registrations that it owns.
+pub async fn all_have_their_shares(nodes: &[TestNode]) {
+    for cluster in nodes.iter().map(|node| &node.node().cluster) {
+        let serving = || cluster.nodes().members.values().filter(|m| m.info.extras.contains_key("rendezvous")).count();
+        until("all nodes serve rendezvous", || serving() == nodes.len()).await;
+        until("the node has its share", || cluster.index.is_settled(Topic::Registrations, &cluster.me)).await;
     }
 }
 

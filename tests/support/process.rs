@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
-use super::{LONG_TIMEOUT, free_address, in_time, within};
+use super::{LONG_TIMEOUT, backends, free_address, in_time, within};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_waystation");
 
@@ -43,7 +43,12 @@ impl Process {
         Self::launch(Command::new(BINARY), settings, Stdio::inherit()).await
     }
 
-    /// The same. [`Process::log_line`] reads its log.
+    /// The same with another binary, such as that of a released version.
+    pub async fn start_binary(binary: &str, settings: &[(&str, &str)]) -> Self {
+        Self::launch(Command::new(binary), settings, Stdio::inherit()).await
+    }
+
+    /// The same as [`Process::start`]. [`Process::log_line`] reads its log.
     pub async fn start_with_log(settings: &[(&str, &str)]) -> Self {
         Self::launch(Command::new(BINARY), settings, Stdio::piped()).await
     }
@@ -142,6 +147,7 @@ fn spawn(mut command: Command, settings: &[(&str, &str)], gossip: SocketAddr, lo
         .envs(DEFAULTS.iter().copied())
         .env("RELAY_GOSSIP_ADDR", gossip.to_string())
         .envs(settings.iter().copied())
+        .envs(backends::overrides(settings))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log)

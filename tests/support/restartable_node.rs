@@ -9,7 +9,7 @@ use tempfile::TempDir;
 use super::cluster::SECRET;
 use super::{Process, as_settings, on_disk};
 
-/// Nodes of each cluster.
+/// Nodes of most clusters.
 const NODES: usize = 3;
 
 /// A node that can be started again as the same.
@@ -22,10 +22,15 @@ impl RestartableNode {
     /// The three nodes of a cluster, each with `settings`. Their loopback address belongs to this cluster alone, and
     /// their ports are none at which other programs listen on all addresses.
     pub fn cluster(settings: &[(&'static str, &str)]) -> Vec<Self> {
+        Self::cluster_of(NODES, settings)
+    }
+
+    /// The same with another number of nodes.
+    pub fn cluster_of(nodes: usize, settings: &[(&'static str, &str)]) -> Vec<Self> {
         static NEXT: AtomicU8 = AtomicU8::new(1);
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let host = format!("127.{}.{high}.{low}", NEXT.fetch_add(1, Ordering::Relaxed));
-        let seeds = (0..NODES).map(|n| format!("{host}:{}", 31_510 + n)).collect::<Vec<_>>().join(",");
+        let seeds = (0..nodes).map(|n| format!("{host}:{}", 31_510 + n)).collect::<Vec<_>>().join(",");
         let node = |n: usize| {
             let disk = tempfile::tempdir().unwrap();
             let own: [(&'static str, &str); 7] = [
@@ -40,7 +45,7 @@ impl RestartableNode {
             let all = [settings, &own, &on_disk(disk.path())].concat();
             Self { settings: all.into_iter().map(|(name, value)| (name, value.to_owned())).collect(), _disk: disk }
         };
-        (0..NODES).map(node).collect()
+        (0..nodes).map(node).collect()
     }
 
     /// Its settings.

@@ -147,7 +147,7 @@ pub(super) enum Call {
         /// Wait until the node has left service, or with --stay until nothing is left on it
         #[arg(long)]
         watch: bool,
-        /// First move all blobs to other nodes, or to federated clusters
+        /// First move all blobs and records to other nodes, or to federated clusters
         #[arg(long)]
         evacuate: bool,
         /// Keep the process running afterwards, out of service: for a process that would be restarted if it ended
@@ -192,7 +192,7 @@ pub(super) enum Call {
     },
     /// List the backups.
     Backups,
-    /// Read a whole backup and check it: exit code 1 if it is damaged.
+    /// Read a whole backup and check it: exit code 1 if it is damaged. `waystation verify` needs no node.
     Verify {
         /// The backup's name, as `backups` prints it
         name: String,

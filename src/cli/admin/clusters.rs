@@ -1,5 +1,6 @@
 //! `waystation admin peers`: lists, watches and changes the federated clusters that a node calls.
 
+use std::io::Write;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -45,6 +46,14 @@ impl AdminCli {
             }
             ClustersChange::Remove { url } => {
                 let removed = self.client.remove_peer(RemovePeerRequest { url }).await?;
+                if let blobs @ 1.. = removed.get_ref().offloaded_blobs {
+                    let warning = format!(
+                        "warning: up to {blobs} blobs were offloaded to that cluster, and recipients no longer get them \
+                         here. `peers add` brings them back in reach; `drain --evacuate` at its last node moves them back"
+                    );
+                    // Nobody may read standard error.
+                    writeln!(std::io::stderr(), "{warning}").unwrap_or_default();
+                }
                 self.print(removed.get_ref(), || "removed".to_owned())
             }
         }

@@ -14,6 +14,9 @@ use crate::edge::admin::names::label;
 pub(super) fn describe(error: anyhow::Error, target: &Target) -> anyhow::Error {
     let Some(status) = error.downcast_ref::<Status>() else { return error };
     let reason = match status.source() {
+        None if status.code() == Code::Unauthenticated && target.token_file.is_none() => {
+            Some("asks for the token of its RELAY_ADMIN_TOKEN_FILE: give it with --token-file")
+        }
         None if !status.message().is_empty() => return anyhow::Error::msg(status.message().to_owned()),
         None if status.code() == Code::Unimplemented => {
             Some("does not know this command: the node runs another version, or this is not its admin port")

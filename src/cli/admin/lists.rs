@@ -57,7 +57,8 @@ impl AdminCli {
     pub(super) async fn mailboxes(&mut self, limit: u32, fresh: bool) -> anyhow::Result<()> {
         let answer = self.client.list_mailboxes(ListMailboxesRequest { limit, fresh }).await?.into_inner();
         if self.json {
-            return super::print_json(&answer);
+            super::print_json(&answer)?;
+            return super::undone::check(&answer);
         }
         self.list(&["mailbox", "blobs", "stored", "sessions"], &answer.mailboxes, |mailbox| {
             let (blobs, stored) = (mailbox.blobs.to_string(), bytes(mailbox.bytes));
@@ -70,7 +71,7 @@ impl AdminCli {
                 say!("of {} mailboxes that hold something, as of {} ago{anew}", answer.counted, ago(at));
             }
         }
-        Ok(())
+        super::undone::check(&answer)
     }
 
     pub(super) async fn tasks(&mut self) -> anyhow::Result<()> {

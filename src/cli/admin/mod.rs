@@ -7,13 +7,17 @@ mod connect;
 mod errors;
 mod lists;
 mod print;
+mod problems;
 mod streams;
+mod undone;
+mod verification;
 
 use anyhow::Context;
 use serde::Serialize;
 use serde_json::json;
 
 pub use args::AdminArgs;
+pub use verification::VerifyDisplay;
 
 use self::args::{AllocationsChange, Call, PurgeArgs};
 use self::connect::Client;
@@ -21,7 +25,7 @@ use self::print::{Table, bytes, duration};
 use crate::edge::admin::names::label;
 use crate::edge::admin::proto::purge_mailbox_request::Mailbox;
 use crate::edge::admin::proto::{
-    ClusterStatusRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, NodeStatusRequest,
+    ClusterStatusRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, MoveIn, NodeStatusRequest,
     NodeStatusResponse, OffloadNowRequest, PurgeMailboxRequest, SetLogFilterRequest, UndrainRequest,
 };
 
@@ -87,8 +91,9 @@ impl AdminCli {
     async fn status(&mut self) -> anyhow::Result<()> {
         let node = self.client.node_status(NodeStatusRequest {}).await?.into_inner();
         let cluster = self.client.cluster_status(ClusterStatusRequest {}).await?.into_inner();
+        let problems = self.problems().await?;
         if self.json {
-            return print_json(&json!({ "node": node, "cluster": cluster }));
+            return print_json(&json!({ "node": node, "cluster": cluster, "problems": problems }));
         }
         let listed = |counts: &std::collections::HashMap<String, u32>| {
             let mut counts: Vec<_> = counts.iter().map(|(name, count)| format!("{name} ({count})")).collect();
@@ -122,12 +127,17 @@ impl AdminCli {
             ("regions", listed(&cluster.regions)),
             ("versions", listed(&cluster.versions)),
         ];
+        if let Some(store) = &node.store {
+            lines.push(("backend", format!("{} ({}), durability {}", store.backend, store.id, store.durability)));
+            lines.extend(store.moving_in.as_ref().map(|progress| ("moving in", describe_move(progress))));
+        }
         if !node.store_error.is_empty() {
             lines.push(("store", node.store_error));
         }
         for (name, value) in lines {
             say!("{name:<11} {}", print::printable(&value));
         }
+        problems.iter().for_each(problems::print);
         Ok(())
     }
 
@@ -166,6 +176,11 @@ impl AdminCli {
 
 fn phase(node: &NodeStatusResponse) -> String {
     label(node.phase().as_str_name(), "PHASE_")
+}
+
+fn describe_move(MoveIn { records, blobs, blobs_left, error }: &MoveIn) -> String {
+    let waits = if error.is_empty() { String::new() } else { format!("; waits: {error}") };
+    format!("{records} records and {blobs} blobs moved, {blobs_left} blobs left{waits}")
 }
 
 fn print_json<T: Serialize>(value: &T) -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tonic::Streaming;
 
 use super::print::{ago, bytes, printable};
-use super::{AdminCli, lists, print_json};
+use super::{AdminCli, lists, print_json, undone};
 use crate::domain::clock::Millis;
 use crate::edge::admin::names::label;
 use crate::edge::admin::proto::{
@@ -66,7 +66,7 @@ impl AdminCli {
     /// Shows the progress of a drain until it is over. `last` is the phase before the first of these statuses.
     async fn follow_drain(&self, mut statuses: Streaming<DrainStatusResponse>, mut last: Phase) -> anyhow::Result<()> {
         let bar = self.bar("{spinner} {msg}");
-        let (mut began, mut settled, mut blobs) = (last != Phase::Serving, false, 0);
+        let (mut began, mut report) = (last != Phase::Serving, DrainStatusResponse::default());
         loop {
             let status = match statuses.message().await {
                 Ok(Some(status)) => status,
@@ -76,14 +76,13 @@ impl AdminCli {
                 Err(error) => return Err(error.into()),
             };
             last = status.phase();
-            blobs = if status.evacuates { status.blobs_left } else { 0 };
-            settled = status.settled;
             began |= last != Phase::Serving;
             if self.json {
                 print_json(&status)?;
             }
             bar.set_message(describe_drain(&status));
-            if settled || last == Phase::Left || (last == Phase::Serving && began) {
+            report = status;
+            if report.settled || last == Phase::Left || (last == Phase::Serving && began) {
                 break;
             }
         }
@@ -91,14 +90,15 @@ impl AdminCli {
         if last == Phase::Serving {
             bail!("the node has been put back into service");
         }
-        if settled && blobs > 0 {
-            bail!("the node is out of service, and {blobs} blobs are still on its disk: nobody takes them");
-        }
-        if !self.json {
-            say!("{}", if settled { "the node is out of service and stays up" } else { "the node has left service" });
-            if blobs > 0 {
-                say!("{blobs} blobs stay on its disk: nobody takes them");
+        if !self.json && !report.settled {
+            say!("the node has left service");
+            if report.evacuates && report.blobs_left > 0 {
+                say!("{} blobs stay on its disk: nobody takes them", report.blobs_left);
             }
+        }
+        undone::check(&report)?;
+        if !self.json && report.settled {
+            say!("the node is out of service and stays up");
         }
         Ok(())
     }
@@ -125,25 +125,12 @@ impl AdminCli {
 
     pub(super) async fn verify(&mut self, name: String) -> anyhow::Result<()> {
         let mut progress = self.client.verify_backup(VerifyBackupRequest { name: name.clone() }).await?.into_inner();
-        let bar = self.bar("{bar:40} {human_pos} of {human_len} entries, {msg}");
-        while let Some(report) = progress.message().await? {
-            if self.json {
-                print_json(&report)?;
+        let display = super::VerifyDisplay::new(self.json);
+        while let Some(step) = progress.message().await? {
+            display.show(&step)?;
+            if let Some(report) = &step.report {
+                return display.finish(&name, report);
             }
-            bar.set_length(report.entries_total);
-            bar.set_position(report.entries);
-            bar.set_message(bytes(report.bytes));
-            let Some(report) = report.report else { continue };
-            bar.finish_and_clear();
-            if !report.sound {
-                let damage: Vec<_> = report.damage.iter().map(|line| format!("\n  {}", printable(line))).collect();
-                bail!("{name} is damaged:{}", damage.concat());
-            }
-            if !self.json {
-                let what = (report.records, report.blobs, report.mailboxes, bytes(report.bytes));
-                say!("{name} is sound: {} records, {} blobs in {} mailboxes, {}", what.0, what.1, what.2, what.3);
-            }
-            return Ok(());
         }
         bail!("the node ended before the backup was read")
     }
@@ -163,8 +150,10 @@ impl AdminCli {
                 continue;
             }
             bar.finish_and_clear();
+            // A dry run has done its work when it has the plan.
+            let outcome = if dry_run { Ok(()) } else { undone::check(&report) };
             if self.json {
-                return Ok(());
+                return outcome;
             }
             let verb = if dry_run { "would move" } else { "moved" };
             for to in &report.to {
@@ -176,7 +165,7 @@ impl AdminCli {
             if report.bytes_left > 0 {
                 say!("{} more should, and nobody takes them", bytes(report.bytes_left));
             }
-            return Ok(());
+            return outcome;
         }
         bail!("the node ended before it was done")
     }
@@ -208,13 +197,13 @@ pub(super) fn describe_drain(status: &DrainStatusResponse) -> String {
     let waiting = || {
         let (open, requests) = (status.websockets, status.pending_requests);
         let left = Millis(status.deadline_ms).since(time::now()).as_secs();
-        let blobs = if status.evacuates { format!(", {} blobs", status.blobs_left) } else { String::new() };
+        let blobs = if status.evacuates { format!(", {}", undone::left(status)) } else { String::new() };
         format!("{open} WebSockets and {requests} requests{blobs}; {left} s left")
     };
     match status.phase() {
         Phase::Serving => "in service".to_owned(),
         Phase::Draining if status.settled => {
-            let blobs = if status.evacuates { format!(" with {} blobs", status.blobs_left) } else { String::new() };
+            let blobs = if status.evacuates { format!(" with {}", undone::left(status)) } else { String::new() };
             format!("out of service for {}{blobs}; stays up until it is told to end", ago(status.since_ms))
         }
         Phase::Draining => {

@@ -10,9 +10,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::principal::{Kind, Principal};
 use crate::runtime::time;
-use crate::store::{Applied, Record, Records, StoreError, Write};
+use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
-const PREFIX: &[u8] = b"bind/";
+const PREFIX: &[u8] = RecordKind::Binding.prefix().as_bytes();
+
+/// Prefix of the copies of new bindings that the other nodes may not have been told of.
+const UNANNOUNCED: &[u8] = RecordKind::Unannounced.prefix().as_bytes();
 
 /// The key that owns a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +43,7 @@ pub struct Merged {
     pub changed: bool,
 }
 
-/// The bindings on this node's disk.
+/// The bindings in this node's store.
 #[derive(Clone)]
 pub struct Bindings {
     records: Arc<dyn Records>,
@@ -58,8 +61,50 @@ impl Bindings {
     /// # Errors
     /// When the store fails.
     pub async fn get(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
-        let found = self.records.get(&row(principal), time::now()).await?;
+        let found = self.records.get(&row(PREFIX, principal), time::now()).await?;
         Ok(found.and_then(|record| decode(&record.value)))
+    }
+
+    /// Binds a name unless it is bound, whatever the epochs: another node of this store may have bound it a moment ago,
+    /// by a clock that is ahead. Returns the binding of the name, which is durable. With `is_unannounced`, a new one is
+    /// listed by [`Bindings::unannounced`] until [`Bindings::announced`].
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn create(
+        &self,
+        principal: &Principal,
+        new: Binding,
+        is_unannounced: bool,
+    ) -> Result<Binding, StoreError> {
+        let record = Record::lasting(encode(&new));
+        let mut writes = vec![Write::PutIf { key: row(PREFIX, principal), expected: None, record: record.clone() }];
+        writes.extend(is_unannounced.then(|| Write::Put { key: row(UNANNOUNCED, principal), record }));
+        if self.records.apply(writes, time::now()).await? == Applied::Done {
+            return Ok(new);
+        }
+        match self.get(principal).await? {
+            Some(known) => Ok(known),
+            // The row cannot be decoded.
+            None => Ok(self.merge(principal, new).await?.binding),
+        }
+    }
+
+    /// Returns up to `limit` names whose binding may not have been announced.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn unannounced(&self, limit: usize) -> Result<Vec<Principal>, StoreError> {
+        let rows = self.records.scan(UNANNOUNCED, None, limit, time::now()).await?;
+        Ok(rows.iter().filter_map(|(row, _)| principal_in(UNANNOUNCED, row)).collect())
+    }
+
+    /// Records that all nodes were told of the binding of a name.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn announced(&self, principal: &Principal) -> Result<(), StoreError> {
+        self.records.delete(row(UNANNOUNCED, principal), time::now()).await
     }
 
     /// Merges a binding into the store. The one that wins is durable when this returns.
@@ -67,7 +112,7 @@ impl Bindings {
     /// # Errors
     /// When the store fails.
     pub async fn merge(&self, principal: &Principal, offered: Binding) -> Result<Merged, StoreError> {
-        let key = row(principal);
+        let key = row(PREFIX, principal);
         loop {
             let known = self.records.get(&key, time::now()).await?;
             let binding = known.as_ref().and_then(|record| decode(&record.value));
@@ -101,19 +146,9 @@ impl Bindings {
         limit: usize,
     ) -> Result<Vec<(Bytes, Principal, Binding)>, StoreError> {
         let rows = self.records.scan(PREFIX, after, limit, time::now()).await?;
-        let parse = |(row, record): (Bytes, Record)| {
-            let (kind, name) = row[PREFIX.len()..].split_first()?;
-            let kind = match kind {
-                b'v' => Kind::Vault,
-                b's' => Kind::Session,
-                b'm' => Kind::Mailbox,
-                b'p' => Kind::Peer,
-                _ => return None,
-            };
-            let name = std::str::from_utf8(name).ok()?.into();
-            Some((row.clone(), Principal { kind, name }, decode(&record.value)?))
-        };
-        Ok(rows.into_iter().filter_map(parse).collect())
+        let with_row =
+            |(row, record): (Bytes, Record)| parse(&row, &record).map(|(name, binding)| (row, name, binding));
+        Ok(rows.into_iter().filter_map(with_row).collect())
     }
 
     /// Records a nonce until `until`. Returns false if another claim has used it.
@@ -128,7 +163,7 @@ impl Bindings {
         until: Millis,
     ) -> Result<bool, StoreError> {
         let hash = crate::domain::digest(&[&[principal.kind.byte()], principal.name.as_bytes(), nonce]);
-        let key = Bytes::from([b"nonce/".as_slice(), &hash].concat());
+        let key = Bytes::from([RecordKind::Nonce.prefix().as_bytes(), &hash].concat());
         if self.records.put_new(key.clone(), Record::until(attempt.clone(), until), time::now()).await? {
             return Ok(true);
         }
@@ -136,8 +171,26 @@ impl Bindings {
     }
 }
 
-fn row(principal: &Principal) -> Bytes {
-    Bytes::from([PREFIX, &[principal.kind.byte()], principal.name.as_bytes()].concat())
+/// Returns the name and the binding in a record; `None` if it is of another kind.
+#[must_use]
+pub fn parse(row: &[u8], record: &Record) -> Option<(Principal, Binding)> {
+    Some((principal_in(PREFIX, row)?, decode(&record.value)?))
+}
+
+fn row(prefix: &[u8], principal: &Principal) -> Bytes {
+    Bytes::from([prefix, &[principal.kind.byte()], principal.name.as_bytes()].concat())
+}
+
+fn principal_in(prefix: &[u8], row: &[u8]) -> Option<Principal> {
+    let (kind, name) = row.strip_prefix(prefix)?.split_first()?;
+    let kind = match kind {
+        b'v' => Kind::Vault,
+        b's' => Kind::Session,
+        b'm' => Kind::Mailbox,
+        b'p' => Kind::Peer,
+        _ => return None,
+    };
+    Some(Principal { kind, name: std::str::from_utf8(name).ok()?.into() })
 }
 
 fn encode(binding: &Binding) -> Bytes {
@@ -194,5 +247,16 @@ mod tests {
         let rest = bindings.page(Some(&first[1].0), 2).await.unwrap();
         let names: Vec<_> = first.iter().chain(&rest).map(|(_, p, _)| p.name.to_string()).collect();
         assert_eq!(names, ["a", "b", "c"]);
+    }
+
+    #[tokio::test]
+    async fn a_new_binding_replaces_none_although_its_clock_is_behind() {
+        let (bindings, vault) = (Bindings::new(Arc::new(MemoryRecords::new(1 << 20))), Principal::vault("v"));
+        let first = Binding { key: Bytes::from_static(b"first"), bound_at: Epoch(2) };
+        let second = Binding { key: Bytes::from_static(b"second"), bound_at: Epoch(1) };
+        for new in [first.clone(), second] {
+            assert_eq!(bindings.create(&vault, new, true).await, Ok(first.clone()));
+        }
+        assert_eq!(bindings.unannounced(2).await, Ok(vec![vault]));
     }
 }

@@ -1,22 +1,27 @@
 //! Name claims: a client that proves a key owns its name from then on, on every node and after every restart.
 //!
-//! The first of a name's two owner nodes makes the binding of name and key, after it has asked every other node for an
-//! existing one. The binding is durable there, on the second owner, and on the node that the client connected to before
-//! the client gets its reply. If two nodes still make one each (in a network partition, or with two views of which
-//! owner is first), the older one wins as soon as they exchange them, and the services of a node that had the other one
-//! are notified.
+//! The first of a name's two owner nodes makes the binding of name and key, after it has asked for an existing one at
+//! the second, and at every node that has not handed all its bindings over to their owners. The binding is durable
+//! there, on the second owner, and on the node that the client connected to before the client gets its reply. If two
+//! nodes still make one each (in a network partition, or with two views of which owner is first), the older one wins as
+//! soon as they exchange them, and the services of a node that had the other one are notified.
+//!
+//! Nodes that share a store do not ask each other for bindings. They still tell each other of new ones, because each has
+//! its own sessions.
 
+mod announce;
 pub mod bindings;
+mod hand_over;
+mod moves;
 mod owner;
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::cluster::convert;
 use crate::cluster::handover::LaggingNodes;
@@ -28,11 +33,13 @@ use crate::cluster::view::View;
 use crate::domain::clock::{Epoch, HybridClock, Millis};
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
+use crate::observe::log_limiter::LogLimiter;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 use crate::store::{Records, StoreError};
 
 use bindings::{Binding, Bindings};
+use hand_over::Unstored;
 
 /// Time-out for an owner node to decide on a claim. It may have to ask all nodes itself.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -44,6 +51,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Time after which a client is sent elsewhere: the disk of this node may hang.
 const MAX_CLAIM_TIME: Duration = Duration::from_secs(12);
+
+/// Time-out for the store when a federated cluster asks who owns a name. A database that is away keeps reads waiting for
+/// longer than that cluster does, which takes silence for a name without an owner.
+const READ_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// Most names that this node binds at once. Other claims are retried.
 const MAX_BINDS: usize = 4_096;
@@ -76,7 +87,7 @@ pub enum ClaimError {
     Unavailable,
 }
 
-/// Callback for a name that has another key than this node knew before, with the name and the new key.
+/// Callback for a name that may have another key than this node knew before, with the name and its key.
 pub type Rebound = dyn Fn(&Principal, &Bytes) + Send + Sync;
 
 /// A node's part in name claims. Clones share it.
@@ -96,7 +107,15 @@ struct Inner {
     /// Owner nodes that did not answer when bindings were sent to them.
     lagging: Mutex<LaggingNodes>,
     /// Names whose binding an owner node has not stored.
-    unstored: Mutex<VecDeque<Principal>>,
+    unstored: Mutex<Unstored>,
+    /// Wakes the task that sends these.
+    has_unstored: Notify,
+    /// Whether other nodes may have the store of this one.
+    is_store_shared: bool,
+    /// Wakes the task that announces bindings which their maker could not announce.
+    missed: Notify,
+    /// Every client that proves a key meets an error of the store.
+    log: Mutex<LogLimiter>,
     /// Permits for binding names.
     bind_permits: Arc<Semaphore>,
     supervisor: Supervisor,
@@ -113,6 +132,7 @@ impl Claims {
         records: Arc<dyn Records>,
         supervisor: Supervisor,
     ) -> Self {
+        let is_store_shared = view.borrow().is_store_shared();
         let inner = Inner {
             me,
             view,
@@ -123,6 +143,10 @@ impl Claims {
             rebound: RwLock::default(),
             lagging: Mutex::default(),
             unstored: Mutex::default(),
+            has_unstored: Notify::new(),
+            is_store_shared,
+            missed: Notify::new(),
+            log: Mutex::new(LogLimiter::once_a_minute()),
             bind_permits: Arc::new(Semaphore::new(MAX_BINDS)),
             supervisor,
         };
@@ -165,23 +189,30 @@ impl Claims {
         let attempt = rand::random();
         let begun = Instant::now();
         loop {
-            match self.attempt(principal, proof, may_bind && !has_other_key, attempt).await {
+            let view = self.inner.view.borrow().clone();
+            match self.attempt(&view, principal, proof, may_bind && !has_other_key, attempt).await {
                 Err(_) if has_other_key => return Err(ClaimError::KeyMismatch),
                 Err(ClaimError::Unavailable) if begun.elapsed() < RETRY_TIMEOUT => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => return Err(error),
-                Ok(verdict) => return self.granted(principal, proof, &verdict, has_other_key).await,
+                Ok(verdict) => return self.granted(&view, principal, proof, &verdict, has_other_key).await,
             }
         }
     }
 
     /// The key that owns `principal`, as far as the live nodes that answer know.
-    pub async fn owner_of(&self, principal: &Principal) -> Option<Bytes> {
-        match self.known(principal).await {
-            Some(binding) => Some(binding.key),
-            None => self.find_elsewhere(principal).await.0.map(|binding| binding.key),
-        }
+    ///
+    /// # Errors
+    /// [`ClaimError::Unavailable`] if no other store has a key, and that of this node cannot be read in time.
+    pub async fn owner_of(&self, principal: &Principal) -> Result<Option<Bytes>, ClaimError> {
+        let read = tokio::time::timeout(READ_TIMEOUT, self.inner.bindings.get(principal)).await.ok();
+        let known = read.and_then(|read| read.inspect_err(|error| self.log_store(error)).ok());
+        let found = match &known {
+            Some(Some(binding)) => Some(binding.clone()),
+            Some(None) | None => self.find_elsewhere(principal).await.0,
+        };
+        if found.is_none() && known.is_none() { Err(ClaimError::Unavailable) } else { Ok(found.map(|found| found.key)) }
     }
 
     /// Whether a key owns `principal`. Unlike [`Claims::owner_of`], this fails if a live node does not answer and no
@@ -190,7 +221,7 @@ impl Claims {
     /// # Errors
     /// [`ClaimError::Unavailable`]: retry; the silent node answers soon, or leaves the view.
     pub async fn is_owned(&self, principal: &Principal) -> Result<bool, ClaimError> {
-        let known = self.inner.bindings.get(principal).await.inspect_err(log_store);
+        let known = self.inner.bindings.get(principal).await.inspect_err(|error| self.log_store(error));
         if known.map_err(|_| ClaimError::Unavailable)?.is_some() {
             return Ok(true);
         }
@@ -203,12 +234,12 @@ impl Claims {
 
     async fn attempt(
         &self,
+        view: &View,
         principal: &Principal,
         proof: &Proof,
         may_bind: bool,
         attempt: [u8; 16],
     ) -> Result<ClaimVerdict, ClaimError> {
-        let view = self.inner.view.borrow().clone();
         let claim = proto::Claim {
             principal: Some(convert::principal(principal)),
             key: proof.key.clone(),
@@ -246,40 +277,39 @@ impl Claims {
         Err(if all_unbound && !may_bind { ClaimError::Unbound } else { ClaimError::Unavailable })
     }
 
-    /// Stores the binding that an owner node has confirmed. `has_other_key`: this node had another key for the name.
+    /// Stores the binding that an owner node of `view` has confirmed. `has_other_key`: this node had another key for the
+    /// name.
     async fn granted(
         &self,
+        view: &View,
         principal: &Principal,
         proof: &Proof,
         verdict: &ClaimVerdict,
         has_other_key: bool,
     ) -> Result<Epoch, ClaimError> {
         let binding = Binding { key: proof.key.clone(), bound_at: Epoch(verdict.bound_at) };
-        let merged = self.inner.bindings.merge(principal, binding).await.inspect_err(log_store);
+        let merged = self.merge(view, principal, binding).await.inspect_err(|error| self.log_store(error));
         let merged = merged.map_err(|_| ClaimError::Unavailable)?;
         if merged.binding.key != proof.key {
             return Err(ClaimError::KeyMismatch);
         }
         if has_other_key {
-            self.notify(principal, &merged);
+            self.notify(principal, &merged.binding);
+            // The other key has gone from their store too, so they would never find out.
+            let view = self.inner.view.borrow().clone();
+            self.tell(view.siblings(), principal, &merged.binding);
         }
         let newest = Epoch(verdict.newest_epoch).max(self.inner.presence.newest_epoch(principal));
         Ok(self.next_epoch(newest))
     }
 
     async fn known(&self, principal: &Principal) -> Option<Binding> {
-        self.inner.bindings.get(principal).await.inspect_err(log_store).unwrap_or_default()
+        self.inner.bindings.get(principal).await.inspect_err(|error| self.log_store(error)).unwrap_or_default()
     }
 
-    /// Calls the callbacks if a name has got another key.
-    fn notify(&self, principal: &Principal, merged: &bindings::Merged) {
-        if merged.changed {
-            let callbacks = self.inner.rebound.read().clone();
-            callbacks.iter().for_each(|rebound| rebound(principal, &merged.binding.key));
+    fn log_store(&self, error: &StoreError) {
+        if let Some(left_out) = self.inner.log.lock().pass("store", Instant::now()) {
+            tracing::error!(%error, left_out, "cannot read or write name claims in the store");
         }
     }
-}
-
-fn log_store(error: &StoreError) {
-    tracing::error!(%error, "cannot read or write name claims in the store");
 }

@@ -1,38 +1,32 @@
-//! The owner nodes' part in name claims: they decide on claims, and send bindings to new owners when the view changes.
+//! The owner nodes' part in name claims: they decide on claims, and make bindings.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::join_all;
 use tokio::sync::oneshot;
 
 use crate::cluster::convert;
-use crate::cluster::handover::Handover;
+use crate::cluster::index::Topic;
 use crate::cluster::links::AskError;
 use crate::cluster::proto::claim_verdict::Outcome;
 use crate::cluster::proto::{self, ClaimVerdict, frame::Body, reply};
-use crate::cluster::view::View;
+use crate::cluster::view::Member;
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
 use crate::runtime::time;
 use crate::store::StoreError;
 
-use super::bindings::{Binding, Merged};
-use super::{Claims, log_store};
+use super::Claims;
+use super::bindings::Binding;
 
 /// Time-out for a node to report the binding that it knows.
-const NODE_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const NODE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Bindings read between two pauses while they are sent to owner nodes, and the length of such a pause.
-const PAGE: usize = 500;
-const PAUSE: Duration = Duration::from_millis(20);
-
-/// Most names that are remembered because an owner node has not stored their binding.
-const MAX_UNSTORED: usize = 100_000;
+/// Bindings that are read at a time while they are sent to other nodes.
+pub(super) const PAGE: usize = 500;
 
 impl Claims {
     /// Decides on a claim, as one of the owner nodes of its name.
@@ -40,7 +34,7 @@ impl Claims {
         let Some(principal) = convert::principal_from(claim.principal.as_ref()) else {
             return verdict(Outcome::Unavailable);
         };
-        let decided = self.check(&principal, claim).await.inspect_err(log_store);
+        let decided = self.check(&principal, claim).await.inspect_err(|error| self.log_store(error));
         decided.unwrap_or_else(|_| verdict(Outcome::Unavailable))
     }
 
@@ -104,41 +98,59 @@ impl Claims {
         answer.await.map_err(|_| StoreError::Stopped)?.map(|binding| Ok(Some(binding)))
     }
 
-    /// Binds a name that no node knows to `key`, and tells all nodes. Returns the binding that wins.
+    /// Binds a name that no node knows to `key`, and tells its owners and the nodes with sessions under the name. Returns
+    /// the binding that wins.
     async fn bind_new(&self, principal: &Principal, key: Bytes) -> Result<Binding, StoreError> {
         let offered = Binding { key, bound_at: self.next_epoch(Epoch::default()) };
-        let merged = self.inner.bindings.merge(principal, offered).await?;
-        self.notify(principal, &merged);
-        let asked = self.inner.view.borrow().clone();
-        let (found, without) = self.ask_all(&asked, &Body::Bound(bound(principal, &merged.binding))).await;
+        let created = self.inner.bindings.create(principal, offered, self.inner.is_store_shared).await;
+        // A write that has failed may be durable all the same.
+        let binding = created.inspect_err(|_| self.announce_missed())?;
+        self.notify(principal, &binding);
+        let mut nodes = self.nodes_with_sessions(principal).await;
+        let (asked, owners) = self.inner.presence.index().owners_and_unsettled(Topic::Bindings, principal.hash());
+        nodes.extend(owners);
+        let told = asked.others().filter(|other| nodes.contains(&other.run));
+        let (found, without) = self.ask_all(told, &Body::Bound(bound(principal, &binding))).await;
+        if self.inner.is_store_shared && self.inner.bindings.announced(principal).await.is_err() {
+            self.announce_missed();
+        }
         let view = self.inner.view.borrow().clone();
-        if view.owners(principal.hash()).any(|owner| without.contains_key(&owner.run)) {
-            // If too many names are remembered, the owner gets this one when it counts as a new owner.
-            self.add_unstored(principal);
+        if view.owners(principal.hash()).any(|owner| without.contains_key(&owner.run) && !view.shares_store(owner)) {
+            self.send_later(principal);
         }
         // Another node may have an older binding by now.
-        let Some(older) = found.filter(|found| found.beats(&merged.binding)) else {
-            return Ok(merged.binding);
-        };
-        let merged = self.inner.bindings.merge(principal, older).await?;
-        self.notify(principal, &merged);
-        Ok(merged.binding)
+        let Some(older) = found.filter(|found| found.beats(&binding)) else { return Ok(binding) };
+        let older = self.inner.bindings.merge(principal, older).await?.binding;
+        self.notify(principal, &older);
+        self.tell(view.siblings(), principal, &older);
+        Ok(older)
     }
 
-    /// Asks the other nodes for the binding of `principal`. Also returns whether one of them did not answer, or is
-    /// missing in the view because this process was paused.
+    /// Asks the other stores that may have it for the binding of `principal`. Also returns whether one of them did not
+    /// answer, or is missing in the view because this process was paused.
     pub(super) async fn find_elsewhere(&self, principal: &Principal) -> (Option<Binding>, bool) {
         let query = proto::BindingQuery { principal: Some(convert::principal(principal)) };
-        let view = self.inner.view.borrow().clone();
-        let (found, without) = self.ask_all(&view, &Body::BindingQuery(query)).await;
-        let is_one_silent = without.into_values().any(|is_silent| is_silent);
+        let (view, nodes) = self.inner.presence.index().owners_and_unsettled(Topic::Bindings, principal.hash());
+        let (mut found, without) = self.ask_all(view.other_stores_of(&nodes), &Body::BindingQuery(query)).await;
+        let mut is_one_silent = without.into_values().any(|is_silent| is_silent);
+        let is_owner = view.others().next().is_some() && view.owners(principal.hash()).any(|m| m.run == self.inner.me);
+        if found.is_none() && is_owner && !self.inner.is_store_shared {
+            // A node that was not asked may have handed the binding over since the caller read this store.
+            let here = self.inner.bindings.get(principal).await.inspect_err(|error| self.log_store(error));
+            is_one_silent |= here.is_err();
+            found = here.unwrap_or_default();
+        }
         (found, is_one_silent || self.inner.presence.misses_nodes(&view))
     }
 
-    /// Sends a request to all other nodes in `view`. Returns the binding in their replies that wins, and the nodes that
+    /// Sends a request to these nodes. Returns the binding in their replies that wins, and the nodes that
     /// named none, each with whether it did not answer.
-    async fn ask_all(&self, view: &View, body: &Body) -> (Option<Binding>, HashMap<NodeRun, bool>) {
-        let mut answers = self.inner.links.ask_each(view.others(), body, NODE_TIMEOUT);
+    pub(super) async fn ask_all(
+        &self,
+        nodes: impl Iterator<Item = &Member>,
+        body: &Body,
+    ) -> (Option<Binding>, HashMap<NodeRun, bool>) {
+        let mut answers = self.inner.links.ask_each(nodes, body, NODE_TIMEOUT);
         let (mut best, mut without) = (None::<Binding>, HashMap::new());
         while let Some((node, answer)) = answers.next().await {
             let is_silent = !matches!(answer, Ok(reply::Body::Binding(_)));
@@ -158,7 +170,7 @@ impl Claims {
         let Some(principal) = convert::principal_from(query.principal.as_ref()) else {
             return reply::Body::Failed("unknown kind of principal".to_owned());
         };
-        match self.inner.bindings.get(&principal).await.inspect_err(log_store) {
+        match self.inner.bindings.get(&principal).await.inspect_err(|error| self.log_store(error)) {
             Ok(found) => reply::Body::Binding(found.as_ref().map(binding_found).unwrap_or_default()),
             Err(error) => reply::Body::Failed(error.to_string()),
         }
@@ -173,7 +185,7 @@ impl Claims {
             return reply::Body::Failed("unknown kind of principal".to_owned());
         };
         self.inner.clock.lock().observe(time::now(), binding.bound_at);
-        match self.adopt(&principal, binding.clone()).await.inspect_err(log_store) {
+        match self.adopt(&principal, binding.clone()).await.inspect_err(|error| self.log_store(error)) {
             Ok(winner) => {
                 if let Some(winner) = winner.as_ref().filter(|winner| **winner != binding) {
                     let body = Body::Bound(bound(&principal, winner));
@@ -186,101 +198,23 @@ impl Claims {
     }
 
     /// Returns the binding that this node has now.
-    async fn adopt(&self, principal: &Principal, binding: Binding) -> Result<Option<Binding>, StoreError> {
+    pub(super) async fn adopt(&self, principal: &Principal, binding: Binding) -> Result<Option<Binding>, StoreError> {
         let view = self.inner.view.borrow().clone();
         let owns = view.owners(principal.hash()).any(|owner| owner.run == self.inner.me);
         let known = self.inner.bindings.get(principal).await?;
         if known.is_none() && !owns {
-            self.notify(principal, &Merged { binding, changed: true });
+            self.notify(principal, &binding);
             return Ok(None);
         }
-        let merged = self.inner.bindings.merge(principal, binding).await?;
-        self.notify(principal, &merged);
+        let merged = self.merge(&view, principal, binding).await?;
+        // An unchanged row may be news too: another node of this store has written it.
+        self.notify(principal, &merged.binding);
         if merged.changed && known.is_some() {
             // Any node may have accepted the replaced key. One that misses this asks the owner nodes at the next
             // registration with either key.
-            for member in view.others() {
-                let body = Body::Bound(bound(principal, &merged.binding));
-                self.inner.links.send(&member.run, body).unwrap_or_default();
-            }
+            self.tell(view.others(), principal, &merged.binding);
         }
         Ok(Some(merged.binding))
-    }
-
-    /// Remembers that an owner node has not stored the binding of `principal`. Returns false if there are too many such
-    /// names.
-    fn add_unstored(&self, principal: &Principal) -> bool {
-        let mut unstored = self.inner.unstored.lock();
-        let has_room = unstored.len() < MAX_UNSTORED;
-        // The other owner may have refused it too.
-        if has_room && unstored.back() != Some(principal) {
-            unstored.push_back(principal.clone());
-        }
-        has_room
-    }
-
-    /// Sends the bindings again that an owner node has not stored. Stops once none of a page is stored: the nodes'
-    /// views still differ, or the owner does not answer.
-    async fn send_unstored(&self, now: &View) -> Result<(), StoreError> {
-        let pages = self.inner.unstored.lock().len().div_ceil(PAGE);
-        for _ in 0..pages {
-            let names: Vec<_> = {
-                let mut unstored = self.inner.unstored.lock();
-                let count = unstored.len().min(PAGE);
-                unstored.drain(..count).collect()
-            };
-            let mut offers = Vec::new();
-            for principal in &names {
-                let Some(binding) = self.inner.bindings.get(principal).await? else { continue };
-                for owner in now.owners(principal.hash()).filter(|owner| owner.run != self.inner.me) {
-                    let body = Body::Bound(bound(principal, &binding));
-                    offers.push(async move { (principal, self.inner.links.ask(&owner.run, body, NODE_TIMEOUT).await) });
-                }
-            }
-            let refused = join_all(offers).await.into_iter().filter(|(_, answer)| !is_stored(answer));
-            let mut refused: Vec<_> = refused.map(|(principal, _)| principal.clone()).collect();
-            refused.dedup();
-            let is_stuck = refused.len() == names.len();
-            self.inner.unstored.lock().extend(refused);
-            if is_stuck {
-                break;
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        Ok(())
-    }
-
-    /// Sends bindings to their new owner nodes, with pauses, and again those that an owner has not stored at an earlier
-    /// call. A node that did not answer gets the rest of what it owns. One that has an older binding sends it back, and
-    /// this node adopts it.
-    ///
-    /// # Errors
-    /// When this node's store fails. Some bindings have not been sent then.
-    pub async fn hand_over(&self, before: &[Arc<View>], now: &View) -> Result<(), StoreError> {
-        self.send_unstored(now).await?;
-        let mut pass = Handover::new(before, now, std::mem::take(&mut *self.inner.lagging.lock()));
-        while !pass.is_over() {
-            let page = self.inner.bindings.page(pass.position(), PAGE).await?;
-            let Some((last, ..)) = page.last() else { break };
-            pass.begin_page(last);
-            let mut offers = Vec::new();
-            for (_, principal, binding) in &page {
-                for owner in pass.receivers(principal.hash()) {
-                    let asked = self.inner.links.ask(owner, Body::Bound(bound(principal, binding)), NODE_TIMEOUT);
-                    offers.push(async move { (owner, principal, asked.await) });
-                }
-            }
-            for (owner, principal, answer) in join_all(offers).await {
-                // An owner whose view is older than this one does not know yet that it is one, and stores nothing.
-                let will_have_it = is_stored(&answer) || (answer.is_ok() && self.add_unstored(principal));
-                if !will_have_it {
-                    pass.skip(owner);
-                }
-            }
-            tokio::time::sleep(PAUSE).await;
-        }
-        *self.inner.lagging.lock() = pass.finish();
-        Ok(())
     }
 }
 
@@ -288,7 +222,7 @@ fn verdict(outcome: Outcome) -> ClaimVerdict {
     ClaimVerdict { outcome: outcome.into(), newest_epoch: 0, bound_at: 0 }
 }
 
-fn bound(principal: &Principal, binding: &Binding) -> proto::Bound {
+pub(super) fn bound(principal: &Principal, binding: &Binding) -> proto::Bound {
     proto::Bound {
         principal: Some(convert::principal(principal)),
         key: binding.key.clone(),
@@ -301,7 +235,7 @@ fn binding_found(binding: &Binding) -> proto::BindingFound {
 }
 
 /// Whether a node to which a binding was sent has one now.
-fn is_stored(answer: &Result<reply::Body, AskError>) -> bool {
+pub(super) fn is_stored(answer: &Result<reply::Body, AskError>) -> bool {
     matches!(answer, Ok(reply::Body::Binding(found)) if !found.key.is_empty())
 }
 

@@ -49,14 +49,14 @@ impl FederationClient for FakeClient {
         vec![eu()]
     }
 
-    fn send(&self, _: &ClusterName, _: Option<&NodeId>, _: Body) -> Result<(), LinkRefused> {
+    fn send(&self, _: &ClusterName, _: Option<&StoreId>, _: Body) -> Result<(), LinkRefused> {
         Err(LinkRefused::Gone)
     }
 
     fn ask(
         &self,
         _: &ClusterName,
-        _: Option<&NodeId>,
+        _: Option<&StoreId>,
         _: Body,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>> {
@@ -67,7 +67,7 @@ impl FederationClient for FakeClient {
     fn pull(
         &self,
         _: &ClusterName,
-        _: &NodeId,
+        _: &StoreId,
         _: PullRequest,
         _: Duration,
     ) -> BoxFuture<'static, Result<PullPage, AskError>> {
@@ -99,7 +99,7 @@ impl FederationClient for FakeClient {
         ready(Err(AskError::TimedOut)).boxed()
     }
 
-    fn notify(&self, _: Caller, _: &NodeId, _: Body) -> Result<(), LinkRefused> {
+    fn notify(&self, _: Caller, _: &StoreId, _: Body) -> Result<(), LinkRefused> {
         Err(LinkRefused::Gone)
     }
 
@@ -136,6 +136,13 @@ async fn a_cluster_that_a_full_link_does_not_reach_is_asked_again_and_counts_as_
     let locate = Body::Locate(Locate::default());
     assert_eq!(ask_until(&*client, &eu(), &locate, Instant::now() + TIMEOUT).await, Ok(done));
     assert_eq!(ask_until(&*client, &eu(), &locate, Instant::now()).await, Err(AskError::Busy));
+}
+
+#[tokio::test]
+async fn a_busy_cluster_is_not_silent_because_the_last_repeat_has_timed_out() {
+    let (_, client) = federation([Err(AskError::Busy), Err(AskError::TimedOut)]);
+    let locate = Body::Locate(Locate::default());
+    assert_eq!(ask_until(&*client, &eu(), &locate, Instant::now() + TIMEOUT).await, Err(AskError::Busy));
 }
 
 #[tokio::test]

@@ -1,8 +1,7 @@
-//! Implements the gossip library's transport: encrypts outgoing messages and decrypts incoming ones.
+//! Implements the gossip library's transport over the sealed [`Port`].
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,12 +11,13 @@ use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
 use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
+use tokio::sync::{Notify, mpsc};
 
 use super::exchange::{Exchange, Received};
+use super::port::{Payload, Port, Sealed};
 use crate::cluster::partition::Partition;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{Metrics, count};
-use crate::wire::gossip::{MAX_DATAGRAM_BYTES, Reassembler, Sealer};
+use crate::observe::metrics::Metrics;
+use crate::wire::gossip::Sealer;
 
 /// Shortest time between two SYNs to one address: half a gossip interval. A SYN asks for an exchange of gossip.
 ///
@@ -28,145 +28,104 @@ const SYN_GAP: Duration = Duration::from_millis(50);
 /// Transport for sealed gossip over a UDP socket that is bound already, so that its port is known before gossip starts.
 /// It can be opened once.
 pub struct SealedTransport {
-    parts: Mutex<Option<Parts>>,
-}
-
-struct Parts {
-    outer: UdpSocket,
-    sealer: Sealer,
-    partition: Partition,
-    metrics: Arc<Metrics>,
+    sealed: Arc<Sealed>,
+    messages: Mutex<Option<mpsc::Receiver<Payload>>>,
+    processed: Arc<Notify>,
 }
 
 impl SealedTransport {
-    /// Uses the socket `outer` and the key of `sealer`. Traffic with nodes that are blocked in `partition` is dropped.
+    /// Uses `socket` and the key of `sealer`. Traffic with nodes that are blocked in `partition` is dropped. The
+    /// transport receives only while the port is read.
     #[must_use]
-    pub fn new(outer: UdpSocket, sealer: Sealer, partition: Partition, metrics: Arc<Metrics>) -> Self {
-        Self { parts: Mutex::new(Some(Parts { outer, sealer, partition, metrics })) }
+    pub fn new(socket: UdpSocket, sealer: Sealer, partition: Partition, metrics: Arc<Metrics>) -> (Self, Port) {
+        let (port, sealed, messages) = Port::new(socket, sealer, partition, metrics);
+        (Self { sealed, messages: Mutex::new(Some(messages)), processed: Arc::default() }, port)
+    }
+
+    /// Is notified when the library has processed a message, so that its state may have changed.
+    #[must_use]
+    pub fn processed(&self) -> Arc<Notify> {
+        self.processed.clone()
     }
 }
 
 #[async_trait]
 impl Transport for SealedTransport {
     async fn open(&self, _listen: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let parts = self.parts.lock().take();
-        let Parts { outer, sealer, partition, metrics } =
-            parts.ok_or_else(|| anyhow::anyhow!("the gossip socket is open already"))?;
+        let messages = self.messages.lock().take();
         Ok(Box::new(SealedSocket {
-            outer,
-            sealer,
+            sealed: self.sealed.clone(),
+            messages: messages.ok_or_else(|| anyhow::anyhow!("the gossip socket is open already"))?,
             exchange: Exchange::open().await?,
-            reassembler: Reassembler::default(),
             recent_syns: RecentSyns::default(),
-            rejects: Rejects { partition, metrics, warnings: LogLimiter::once_a_minute() },
-            buffer: vec![0; MAX_DATAGRAM_BYTES + 1],
+            is_processing: false,
+            processed: self.processed.clone(),
         }))
     }
 }
 
 struct SealedSocket {
-    outer: UdpSocket,
-    sealer: Sealer,
+    sealed: Arc<Sealed>,
+    messages: mpsc::Receiver<Payload>,
     exchange: Exchange,
-    reassembler: Reassembler,
     recent_syns: RecentSyns,
-    rejects: Rejects,
-    buffer: Vec<u8>,
+    /// Whether the library has got a message. It has processed that when it asks for the next.
+    is_processing: bool,
+    processed: Arc<Notify>,
 }
 
 #[async_trait]
 impl Socket for SealedSocket {
     fn local_addr(&self) -> anyhow::Result<SocketAddr> {
-        Ok(self.outer.local_addr()?)
+        Ok(self.sealed.local_addr()?)
     }
 
     async fn send(&mut self, to: SocketAddr, message: ChitchatEnvelope) -> anyhow::Result<SendOutcome> {
+        let is_needed = !self.sealed.is_blocked(to)
+            && match &message.message {
+                ChitchatMessage::Syn { .. } => self.recent_syns.admit(to, Instant::now()),
+                // Nobody waits for an ACK, and most have no changes.
+                ChitchatMessage::Ack { delta } => *delta != Default::default(),
+                ChitchatMessage::SynAck { .. } | ChitchatMessage::BadCluster => true,
+            };
         let mut sent = SendOutcome { num_bytes_sent: 0 };
-        if self.rejects.is_blocked(to) {
-            return Ok(sent);
-        }
-        if matches!(message.message, ChitchatMessage::Syn { .. }) && !self.recent_syns.admit(to, Instant::now()) {
-            return Ok(sent);
-        }
-        let Some(bytes) = self.exchange.encode(message).await? else {
-            self.rejects.record("lost", None);
-            return Ok(sent);
-        };
-        for datagram in self.sealer.seal(bytes, rand::random)? {
-            match self.outer.send_to(&datagram, to).await {
-                Ok(length) => sent.num_bytes_sent += length,
-                // An unreachable address is a problem of that node, not of the socket.
-                Err(error) => self.rejects.record("unsent", Some(&error)),
+        if is_needed {
+            match self.exchange.encode(message).await? {
+                Some(bytes) => sent.num_bytes_sent = self.sealed.send(to, bytes).await?,
+                None => self.sealed.reject("lost", None),
             }
         }
         Ok(sent)
     }
 
     async fn recv(&mut self) -> anyhow::Result<RecvOutcome> {
+        if std::mem::take(&mut self.is_processing) {
+            self.processed.notify_one();
+        }
         loop {
-            // This future may be dropped at any await, so each datagram is handled before the next one is received.
+            // This future may be dropped at any await, so each message is handled before the next one is received.
             let free = self.exchange.is_free();
-            let received = tokio::select! {
+            tokio::select! {
                 // Once the library's socket was found empty, its next message waits until the runtime reports it. This
-                // order avoids that while datagrams wait.
+                // order avoids that while messages wait.
                 biased;
-                received = self.outer.recv_from(&mut self.buffer), if free => Ok(received),
-                message = self.exchange.recv() => Err(message?),
-            };
-            match received {
-                Ok(datagram) => self.accept(datagram)?,
-                Err(Received::Message(message)) => return Ok(message),
-                Err(Received::Injected) => self.rejects.record("injected", None),
-                Err(Received::Late) => self.rejects.record("lost", None),
-                Err(Received::Unreadable) => self.rejects.record("malformed", None),
+                Some((from, bytes)) = self.messages.recv(), if free => {
+                    if !self.exchange.start_decoding(from, &bytes, tokio::time::Instant::now()) {
+                        self.sealed.reject("lost", None);
+                    }
+                }
+                received = self.exchange.recv() => match received? {
+                    Received::Message(message) => {
+                        self.is_processing = true;
+                        return Ok(message);
+                    }
+                    Received::Injected => self.sealed.reject("injected", None),
+                    Received::Late => self.sealed.reject("lost", None),
+                    Received::Unreadable => self.sealed.reject("malformed", None),
+                },
             }
         }
     }
-}
-
-impl SealedSocket {
-    /// Decrypts one datagram, and passes the message to the library once all its datagrams have arrived.
-    fn accept(&mut self, received: io::Result<(usize, SocketAddr)>) -> io::Result<()> {
-        let (length, from) = match received {
-            Ok(received) => received,
-            Err(error) if is_passing(&error) => {
-                self.rejects.record("unreceived", Some(&error));
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        };
-        if self.rejects.is_blocked(from) {
-            return Ok(());
-        }
-        match self.sealer.open(self.buffer.get(..length).unwrap_or_default()) {
-            Ok(part) => {
-                if part.by_secondary {
-                    self.rejects.metrics.used_secondary("cluster");
-                }
-                let now = tokio::time::Instant::now();
-                let whole = self.reassembler.add(from, part, now.into_std());
-                for _ in 0..self.reassembler.take_dropped() {
-                    self.rejects.record("unfinished", None);
-                }
-                if whole.is_some_and(|bytes| !self.exchange.start_decoding(from, &bytes, now)) {
-                    self.rejects.record("lost", None);
-                }
-            }
-            Err(rejected) => self.rejects.record(rejected.reason(), Some(&rejected)),
-        }
-        Ok(())
-    }
-}
-
-/// Whether a UDP socket still works after this error: the destination was unreachable, or memory was short.
-fn is_passing(error: &io::Error) -> bool {
-    use io::ErrorKind::{
-        ConnectionRefused, ConnectionReset, HostUnreachable, Interrupted, NetworkUnreachable, OutOfMemory,
-    };
-    matches!(
-        error.kind(),
-        ConnectionRefused | ConnectionReset | HostUnreachable | Interrupted | NetworkUnreachable | OutOfMemory
-    )
 }
 
 /// Addresses to which a SYN was sent within the last [`SYN_GAP`].
@@ -187,32 +146,6 @@ impl RecentSyns {
     }
 }
 
-/// Counts dropped gossip messages, and logs them at most once a minute for each reason.
-struct Rejects {
-    partition: Partition,
-    metrics: Arc<Metrics>,
-    warnings: LogLimiter,
-}
-
-impl Rejects {
-    /// Whether traffic with `address` is blocked. It is counted, but not logged, because it is blocked on purpose.
-    fn is_blocked(&self, address: SocketAddr) -> bool {
-        let is_blocked = self.partition.is_blocked(address);
-        if is_blocked {
-            count(&self.metrics.cluster.gossip_rejected, "cut");
-        }
-        is_blocked
-    }
-
-    fn record(&mut self, reason: &'static str, why: Option<&dyn std::error::Error>) {
-        count(&self.metrics.cluster.gossip_rejected, reason);
-        if let Some(left_out) = self.warnings.pass(reason, Instant::now()) {
-            let why = why.map(ToString::to_string);
-            tracing::warn!(reason, why, left_out, "dropped a gossip message");
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
@@ -228,7 +161,9 @@ mod tests {
         let outer = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = outer.local_addr().unwrap();
         let sealer = Sealer::new(&[1; 32], &"c".parse().unwrap()).unwrap();
-        SealedTransport::new(outer, sealer, Partition::default(), Metrics::new()).open(address).await.unwrap()
+        let (transport, mut port) = SealedTransport::new(outer, sealer, Partition::default(), Metrics::new());
+        tokio::spawn(async move { port.recv().await });
+        transport.open(address).await.unwrap()
     }
 
     fn envelope(message: ChitchatMessage) -> ChitchatEnvelope {
@@ -276,6 +211,13 @@ mod tests {
             sent += u32::from(one.send(to, envelope(syn)).await.unwrap().num_bytes_sent > 0);
         }
         assert!(sent > 0 && SYN_GAP * (sent - 1) <= begun.elapsed(), "{sent} were sent");
+    }
+
+    #[tokio::test]
+    async fn an_ack_without_changes_is_not_sent() {
+        let (mut one, other) = (open().await, open().await);
+        let ack = envelope(ChitchatMessage::Ack { delta: Default::default() });
+        assert_eq!(one.send(other.local_addr().unwrap(), ack).await.unwrap().num_bytes_sent, 0);
     }
 
     #[test]

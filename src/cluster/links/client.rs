@@ -5,15 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures::StreamExt;
 use futures::future::BoxFuture;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
+use tokio::sync::oneshot;
 use tonic::Request;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
 use crate::cluster::proto::{Hello, PROTOCOL};
+use crate::observe::problems::Kind;
 use crate::runtime::backoff::Backoff;
 use crate::security::tls::ClusterTls;
 
@@ -48,9 +51,6 @@ pub const CIRCUITS_WINDOW: u32 = (1 << 31) - 1;
 /// Longest pause between two attempts to connect, and so the time until a node that is back has a link again.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 
-/// How often a link checks whether its node is blocked by [`crate::cluster::partition`].
-const PARTITION_CHECK: Duration = Duration::from_millis(100);
-
 /// Time after which an outage is logged. A node that has died leaves the view, and its link with it, sooner.
 const LOG_OUTAGE_AFTER: Duration = Duration::from_secs(8);
 
@@ -65,6 +65,8 @@ pub async fn run(inner: Arc<Inner>, link: Arc<Link>) {
         let attempt = open(&inner, &link, &mut backoff, &mut outage);
         if let Some(Err(error)) = link.gone.run_until_cancelled(attempt).await {
             let (node, address) = (&link.run.node, &*link.grpc);
+            let detail = format!("no link to node {node} at {address}, so requests and blobs wait: {error}");
+            inner.metrics.problems.raise(Kind::LinkDown, node.as_str(), detail);
             outage.timeouts += u32::from(matches!(error, LinkError::Slow(_)));
             match outage.failed(Instant::now()) {
                 true => tracing::warn!(
@@ -81,6 +83,7 @@ pub async fn run(inner: Arc<Inner>, link: Arc<Link>) {
         link.broken.notify_waiters();
         link.gone.run_until_cancelled(tokio::time::sleep(backoff.next(rand::random()))).await;
     }
+    inner.metrics.problems.clear(Kind::LinkDown, link.run.node.as_str());
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -108,7 +111,10 @@ async fn open(
     let channel = tokio::time::timeout(timeout, connect(inner, link)).await??;
     let mut grpc = Grpc::new(channel);
     grpc.ready().await?;
-    let outgoing = Links { inner: inner.clone() }.outgoing(hello(inner), link.clone());
+    // The request ends with this function. Otherwise its connection could stay open, and the other node would go on
+    // relying on what it was told there.
+    let (_is_open, ended) = oneshot::channel::<()>();
+    let outgoing = Links { inner: inner.clone() }.outgoing(hello(inner), link.clone()).take_until(ended);
     // The other node may repeat its requests before its welcome arrives here, and their replies leave by this link.
     if outage.may_hold() {
         link.queue.hold();
@@ -120,6 +126,7 @@ async fn open(
         return Err(LinkError::WrongRun);
     }
     backoff.reset();
+    inner.metrics.problems.clear(Kind::LinkDown, link.run.node.as_str());
     if outage.end() {
         tracing::info!(node = %link.run.node, "connected to this node again");
     }
@@ -129,13 +136,7 @@ async fn open(
     // The other node sends nothing after its welcome. The stream stays open as long as the link.
     tokio::select! {
         ended = answers.message() => ended.map_err(LinkError::from).and(Err(LinkError::Closed)),
-        () = until_blocked(inner, link) => Err(LinkError::Closed),
-    }
-}
-
-async fn until_blocked(inner: &Inner, link: &Link) {
-    while !inner.settings.partition.is_blocked(link.gossip) {
-        tokio::time::sleep(PARTITION_CHECK).await;
+        () = inner.settings.partition.until_blocked(link.gossip) => Err(LinkError::Closed),
     }
 }
 

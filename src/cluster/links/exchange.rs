@@ -136,8 +136,17 @@ impl Links {
         body: &Body,
         timeout: Duration,
     ) -> BoxStream<'static, Answer> {
-        let others = nodes.map(|node| node.run.clone()).filter(|run| *run != self.inner.settings.me);
-        let asked = others.map(|run| {
+        self.ask_runs(nodes.map(|node| node.run.clone()), body, timeout)
+    }
+
+    /// Like [`Links::ask_each`], for nodes that the index has named.
+    pub fn ask_runs(
+        &self,
+        runs: impl IntoIterator<Item = NodeRun>,
+        body: &Body,
+        timeout: Duration,
+    ) -> BoxStream<'static, Answer> {
+        let asked = runs.into_iter().filter(|run| *run != self.inner.settings.me).map(|run| {
             let (this, body) = (self.clone(), body.clone());
             async move {
                 let answer = this.ask(&run, body, timeout).await;
@@ -258,8 +267,7 @@ impl Cluster for Service {
         let (from, request) = (caller(&request), request.into_inner());
         let from = self.check(from, request.hello.as_ref())?;
         let permit = self.inner.pull_permits.take(&from.node).await;
-        let me = self.inner.settings.me.node.clone();
-        let page = self.mailboxes()?.pull(me, request).await.map_err(Status::internal)?;
+        let page = self.mailboxes()?.pull(None, request).await.map_err(Status::internal)?;
         Ok(until_sent(page, permit))
     }
 
@@ -304,6 +312,7 @@ impl Links {
                 self.receive(&from, frame);
             }
         }
+        self.inner.services.all().for_each(|service| service.stream_closed(&from));
     }
 
     fn receive(&self, from: &NodeRun, Frame { ask, body }: Frame) {

@@ -44,7 +44,7 @@ use pending_requests::PendingRequests;
 pub use pending_requests::{Answer, AskError, LinkRefused};
 use pull_permits::Permits;
 use queue::FrameQueue;
-pub use services::{FrameHandler, MailboxHandler, Services};
+pub use services::{FrameHandler, MailboxHandler, RowHandler, Services};
 
 /// Most bytes in the queue of one link, apart from the largest frames: a quarter of a second on a 256 Mbit/s line.
 pub const QUEUE_BYTES: usize = 8 << 20;

@@ -2,11 +2,13 @@
 //! and one reader sends these.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::task::{Context, Poll};
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
+use tokio::task::yield_now;
 
 use super::LinkRefused;
 
@@ -185,7 +187,9 @@ impl<B: FrameBuffer> FrameQueue<B> {
             return Poll::Pending;
         }
         if !std::mem::replace(&mut state.lingering, true) {
-            context.waker().wake_by_ref();
+            drop(state);
+            // A task that wakes itself has the runtime wake another thread. This way it runs again on the same one.
+            let _ = pin!(yield_now()).poll(context);
             return Poll::Pending;
         }
         state.lingering = false;

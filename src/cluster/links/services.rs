@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use crate::cluster::proto::{MailMoved, MailMoving, PullPage, PullRequest, frame::Body};
+use crate::cluster::proto::{MailMoved, MailMoving, MoveRows, PullPage, PullRequest, frame::Body, reply};
 use crate::cluster::view::View;
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::runtime::slot::Slot;
 
 /// A service that exchanges frames with the same service on other nodes. Called in the order of arrival; must not
@@ -18,6 +18,9 @@ pub trait FrameHandler: Send + Sync {
     /// A stream from `node` begins: frames that it sent on an older one may be lost. Called before the first frame.
     fn stream_opened(&self, _node: &NodeRun) {}
 
+    /// A stream from `node` has ended, or was replaced by a newer one.
+    fn stream_closed(&self, _node: &NodeRun) {}
+
     /// A stream between this node and `node` was opened, in either direction: frames that were in flight between them
     /// may be lost.
     fn link_up(&self, node: &NodeRun);
@@ -28,8 +31,9 @@ pub trait FrameHandler: Send + Sync {
 
 /// Handler for mailbox pages that other nodes and federated clusters request, and for blobs that they move here.
 pub trait MailboxHandler: Send + Sync {
-    /// Reads a page of a mailbox from a node of this cluster. The error says why it cannot be read.
-    fn pull(&self, node: NodeId, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>>;
+    /// Reads a page of a mailbox from a store of this cluster; `None` is that of this node. The error says why it cannot
+    /// be read.
+    fn pull(&self, store: Option<StoreId>, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>>;
 
     /// Stores blobs of a node that is being emptied, and returns the results in their order. Accepted blobs are durable
     /// by then.
@@ -37,6 +41,15 @@ pub trait MailboxHandler: Send + Sync {
 
     /// The same for blobs that a federated cluster offers.
     fn store_offered(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>>;
+}
+
+/// Handler for the rows of an evacuated node. It replies with `Done` once all are durable.
+pub trait RowHandler: Send + Sync {
+    /// Stores the rows of a node of this cluster here.
+    fn store_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
+
+    /// Stores the rows of a federated cluster at those nodes of this one where they belong.
+    fn place_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
 }
 
 /// The handlers of frames from other nodes.
@@ -50,12 +63,16 @@ pub struct Services {
     pub mailbox: Slot<dyn FrameHandler>,
     /// Rendezvous: registrations of libp2p peers.
     pub rendezvous: Slot<dyn FrameHandler>,
+    /// Questions to the owner nodes of registrations.
+    pub rendezvous_owner: Slot<dyn FrameHandler>,
     /// Directory of libp2p peers.
     pub directory: Slot<dyn FrameHandler>,
     /// Gossip of libp2p peers.
     pub gossip: Slot<dyn FrameHandler>,
     /// TURN servers.
     pub turn: Slot<dyn FrameHandler>,
+    /// Rows of evacuated nodes.
+    pub rows: Slot<dyn RowHandler>,
 }
 
 impl Services {
@@ -66,10 +83,13 @@ impl Services {
             | Body::Withdraw(_)
             | Body::Locate(_)
             | Body::Holds(_)
+            | Body::IndexUpdate(_)
+            | Body::IndexReply(_)
             | Body::Claim(_)
             | Body::Bound(_)
             | Body::BindingQuery(_)
             | Body::StoreShared(_)
+            | Body::MoveRows(_)
             | Body::FetchShared(_) => self.cluster.get(),
             Body::MailInterest(_)
             | Body::MailWaiting(_)
@@ -82,15 +102,24 @@ impl Services {
             | Body::MailCopies(_)
             | Body::MailHolds(_) => self.mailbox.get(),
             Body::RendezvousPut(_) | Body::RendezvousPull(_) => self.rendezvous.get(),
+            Body::RendezvousCheck(_) | Body::RendezvousDiscover(_) => self.rendezvous_owner.get(),
             Body::PeerGossip(_) => self.gossip.get(),
             Body::DirectoryPut(_) | Body::DirectoryPull(_) => self.directory.get(),
-            Body::TurnClients(_) => self.turn.get(),
+            Body::TurnClients(_) | Body::TurnQuery(_) => self.turn.get(),
             _ => self.vault.get(),
         }
     }
 
-    fn slots(&self) -> [&Slot<dyn FrameHandler>; 6] {
-        [&self.vault, &self.mailbox, &self.rendezvous, &self.directory, &self.gossip, &self.turn]
+    fn slots(&self) -> [&Slot<dyn FrameHandler>; 7] {
+        [
+            &self.vault,
+            &self.mailbox,
+            &self.rendezvous,
+            &self.rendezvous_owner,
+            &self.directory,
+            &self.gossip,
+            &self.turn,
+        ]
     }
 
     /// The handlers that have started; that of presence is the first.
@@ -101,5 +130,6 @@ impl Services {
     /// Releases all handlers but that of presence, which works as long as the links.
     pub fn clear(&self) {
         self.slots().into_iter().for_each(Slot::clear);
+        self.rows.clear();
     }
 }

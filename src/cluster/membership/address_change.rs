@@ -1,8 +1,8 @@
 //! Tells the other nodes when this machine's address has changed, such as with a new DHCP lease, so that their links
 //! follow. A name in `RELAY_ADVERTISE_HOST` needs none of this, because links look it up at each attempt.
 //!
-//! Gossip itself keeps the first address, which is part of the node's identity there. It goes on, because each node
-//! starts exchanges of its own, and contacts the seeds.
+//! Gossip itself keeps the first address, which is part of the node's identity there. It goes on, because nodes
+//! answer to the address from which heartbeats come, and contact the seeds.
 
 use std::net::IpAddr;
 use std::sync::Arc;

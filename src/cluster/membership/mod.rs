@@ -1,68 +1,61 @@
-//! Cluster membership: keeps the [`View`] of live nodes with chitchat (scuttlebutt gossip with a phi accrual failure
-//! detector).
+//! Cluster membership: keeps the [`View`] of live nodes.
 //!
-//! # Failure detection
+//! chitchat (scuttlebutt gossip) spreads which nodes there are and their metadata: quickly while something changes,
+//! and slowly at rest ([`rounds`]). Its own failure detector needs quick gossip at all times, so [`detector`] decides
+//! which nodes are live. [`roster`] joins the two, and [`view_updater`] makes the view of that.
 //!
-//! A node counts as dead when it has been silent for [`PHI`] times the mean interval between its heartbeats. Without a
-//! prior that mean follows the traffic down: in a cluster of three a heartbeat arrives every 33 to 50 ms, so after a
-//! while 0.4 s of silence would count as death. So the window is short and the prior weighs much: chitchat counts five
-//! priors of [`PRIOR_INTERVAL`], and with [`WINDOW`] samples of 50 ms the mean is (5 × 50 + 5 × 400) / 10 = 225 ms, so
-//! a node is dead after 1.8 s. Samples of 0 to 100 ms keep that time between 1.6 and 2.0 s, whatever the size of the
-//! cluster. A node that stalls for one second stays live, and that sample raises its time-out for the next few
-//! heartbeats.
-//!
-//! A node that was taken for dead, because it was paused or partitioned, is live again after its next two heartbeats.
-//! It keeps its run, and the gap itself (longer than [`MAX_SAMPLE`]) does not count as a sample. A node that shuts
-//! down in order announces that it leaves, and is out of every view within a few gossip intervals.
+//! A node is dead after two seconds of silence. One that was taken for dead, because it was paused or partitioned, is
+//! live again after its next two heartbeats, and keeps its run. A node that shuts down in order announces that it
+//! leaves, and is out of every view within a few gossip intervals.
 
 mod address;
 mod address_change;
+mod detector;
+mod problems;
 mod resolver;
+mod roster;
+mod rounds;
 mod seeds;
 mod view_updater;
 
-use std::collections::{BTreeMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, NodeState, ProtocolVersion};
+use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion};
+use parking_lot::Mutex;
 use tokio::net::UdpSocket;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use self::detector::INTERVAL;
+use self::problems::NO_PROBLEMS;
+pub use self::problems::{AbsentNode, PublishedProblems};
 pub use self::resolver::Resolver;
+use self::roster::Roster;
+use self::rounds::Rounds;
 use self::seeds::{Leads, Seeds};
 use self::view_updater::ViewUpdater;
 use super::gossip::SealedTransport;
-use super::node_info::{DRAINING, EXTRA_PREFIX, Load, MAX_EXTRAS, NodeInfo, flag, is_fit_to_publish, with_port};
+use super::node_info::{
+    EXTRA_PREFIX, HEARTBEATS, Load, MAX_EXTRAS, NodeInfo, PROBLEMS, Standing, flag, is_fit_to_publish, with_port,
+};
 use super::partition::Partition;
 use super::view::{Member, Superseded, View};
 use crate::config::ClusterConfig;
-use crate::domain::ids::{ClusterId, NodeRun};
+use crate::domain::ids::{ClusterId, NodeRun, StoreId};
 use crate::observe::metrics::Metrics;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::cluster_secret::{ClusterSecret, SecretError};
 use crate::wire::gossip::{SealError, Sealer};
 
-/// Interval at which a node gossips.
-pub const INTERVAL: Duration = Duration::from_millis(100);
-
 /// After this long, the other nodes know what a node has published. With up to three of them, all know it after the
 /// first interval.
 pub const GOSSIP_DELAY: Duration = INTERVAL.saturating_mul(3);
 
-/// A node is dead after this many mean heartbeat intervals of silence.
-pub const PHI: f64 = 8.0;
-
-/// Heartbeat interval that is assumed before any is measured. It stays part of the mean.
-pub const PRIOR_INTERVAL: Duration = Duration::from_millis(400);
-
-/// Number of measured intervals in the mean, besides the prior.
-pub const WINDOW: usize = 5;
-
-/// Longest interval that counts as a sample. Longer ones are gaps.
-pub const MAX_SAMPLE: Duration = Duration::from_secs(2);
+/// Interval of the gossip library's own rounds, which go on at rest. They spread the load of nodes that nobody follows.
+const REST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the view must stay unchanged before a joining node takes it for complete: the nodes that a seed knows are
 /// live here after two heartbeats each.
@@ -87,6 +80,8 @@ pub struct MembershipConfig {
     pub me: NodeRun,
     /// Address on which this node accepts links from other nodes.
     pub grpc: SocketAddr,
+    /// The store that this node shares with others, if it has none for itself.
+    pub shared_store: Option<StoreId>,
     /// Resolves DNS names.
     pub resolver: Resolver,
 }
@@ -151,7 +146,13 @@ struct Shared {
     me: NodeRun,
     gossip: SocketAddr,
     handle: ChitchatHandle,
-    live: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
+    /// Is notified when the state of the gossip library may have changed.
+    changed: Arc<Notify>,
+    follows_load: AtomicBool,
+    standing: Mutex<Standing>,
+    /// The addresses to which the seeds lead, without this node's own.
+    seeds: Mutex<Vec<SocketAddr>>,
+    roster: watch::Receiver<Roster>,
     view: watch::Receiver<Arc<View>>,
     superseded: watch::Receiver<Option<Superseded>>,
     leads: watch::Receiver<Leads>,
@@ -172,7 +173,7 @@ impl Membership {
         metrics: Arc<Metrics>,
         supervisor: &Supervisor,
     ) -> Result<Self, MembershipError> {
-        let MembershipConfig { cluster, me, grpc, resolver } = config;
+        let MembershipConfig { cluster, me, grpc, shared_store, resolver } = config;
         let (id, listen, host) = (&cluster.cluster_id, cluster.gossip, cluster.advertise_host.as_deref());
         if !secret.protects() && !listen.ip().is_loopback() {
             return Err(MembershipError::Unprotected(listen));
@@ -182,7 +183,7 @@ impl Membership {
         let bound = socket.local_addr().map_err(bind)?;
         let gossip = address::advertised(bound, host, &cluster.seeds, &resolver).await?;
         let grpc = host.map_or_else(|| grpc.to_string(), |host| with_port(host, grpc.port()));
-        let listening = NodeInfo::new(grpc, cluster.region.clone());
+        let listening = NodeInfo { shared_store, ..NodeInfo::new(grpc, cluster.region.clone()) };
         let mut info = listening.clone();
         info.reached_at(gossip.ip());
         let seeds = Seeds::new(&cluster.seeds, bound, resolver.clone());
@@ -190,21 +191,43 @@ impl Membership {
         if let Some(secondary) = secret.secondary() {
             sealer = sealer.with_secondary(&secondary.gossip_key(id)?)?;
         }
-        let transport = SealedTransport::new(socket, sealer, partition, metrics.clone());
-        let config = chitchat_config(id, &me, seeds.addresses(), bound, gossip);
-        let handle = chitchat::spawn_chitchat(config, info.to_pairs(), &transport)
+        let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
+        // Gossip sends keys in order, so a node of which any key has arrived is never taken for an earlier release.
+        let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS)].map(|(key, value)| (key.into(), value.into()));
+        let pairs = first.into_iter().chain(info.to_pairs()).collect();
+        let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
             .await
             .map_err(|error| MembershipError::Start(format!("{error:#}")))?;
 
         let mine = Member::new(me.clone(), gossip, info);
-        let live = handle.with_chitchat(|c| c.live_nodes_watcher()).await;
+        let (roster_sender, roster) = watch::channel(Roster::default());
         let (view_sender, view) = watch::channel(Arc::new(View::assemble(mine.clone(), []).0));
         let (superseded_sender, superseded) = watch::channel(None);
         let (leads_sender, leads) = watch::channel(Leads::Unknown);
         let (leave, left) = (supervisor.token().child_token(), CancellationToken::new());
-        let shared = Arc::new(Shared { me, gossip, handle, live, view, superseded, leads, leave, left });
+        let shared = Arc::new(Shared {
+            me,
+            gossip,
+            handle,
+            changed: transport.processed(),
+            follows_load: AtomicBool::new(false),
+            standing: Mutex::default(),
+            seeds: Mutex::default(),
+            roster,
+            view,
+            superseded,
+            leads,
+            leave,
+            left,
+        });
         let updater = ViewUpdater::new(shared.clone(), mine, view_sender, superseded_sender, metrics);
-        supervisor.spawn("membership", updater.run());
+        let rounds = Rounds::new(shared.clone(), port, roster_sender);
+        supervisor.spawn("membership", async move {
+            tokio::select! {
+                result = updater.run() => result,
+                Err(error) = rounds.run() => Err(MembershipError::Ended(error.to_string())),
+            }
+        });
         supervisor.spawn("seeds", {
             let shared = shared.clone();
             async move {
@@ -293,7 +316,12 @@ impl Membership {
 
     /// Publishes whether this node is draining. A draining node owns no keys.
     pub async fn set_draining(&self, draining: bool) {
-        self.shared.set(DRAINING, flag(draining)).await;
+        self.shared.change_standing(|standing| standing.draining = draining).await;
+    }
+
+    /// Publishes whether the store of this node refuses writes. Such a node owns no names, and goes on serving.
+    pub async fn set_unwritable(&self, unwritable: bool) {
+        self.shared.change_standing(|standing| standing.unwritable = unwritable).await;
     }
 
     /// Publishes the load of this node.
@@ -302,10 +330,16 @@ impl Membership {
         self.shared.set(key, &value).await;
     }
 
+    /// Makes this node spread changes of load as quickly as other changes. Otherwise they take some seconds, because
+    /// every connection changes the load, and a cluster with clients would never be at rest.
+    pub fn follow_load(&self) {
+        self.shared.follows_load.store(true, Ordering::Relaxed);
+    }
+
     /// The load of a live node, if it has published one.
     #[must_use]
     pub fn load_of(&self, run: &NodeRun) -> Option<Load> {
-        let live = self.shared.live.borrow();
+        let live = &self.shared.roster.borrow().live;
         let is = |id: &ChitchatId| *id.node_id == *run.node.as_str() && id.generation_id == run.generation.0;
         live.iter().find(|(id, _)| is(id)).and_then(|(_, state)| Load::from_pairs(state.key_values()))
     }
@@ -327,7 +361,7 @@ impl Membership {
             state.set(&key, value);
             Ok(())
         };
-        self.shared.handle.with_chitchat(publish).await
+        self.shared.handle.with_chitchat(publish).await.inspect(|()| self.shared.changed.notify_one())
     }
 
     /// Announces to the other nodes that this one leaves, and stops gossip. Returns when that is done.
@@ -340,6 +374,19 @@ impl Membership {
 impl Shared {
     async fn set(&self, key: &str, value: &str) {
         self.handle.with_chitchat(|chitchat| chitchat.self_node_state().set(key, value)).await;
+        self.changed.notify_one();
+    }
+
+    async fn change_standing(&self, change: impl Fn(&mut Standing)) {
+        let publish = |chitchat: &mut chitchat::Chitchat| {
+            let mut standing = self.standing.lock();
+            change(&mut standing);
+            for (key, value) in standing.to_pairs() {
+                chitchat.self_node_state().set(key, value);
+            }
+        };
+        self.handle.with_chitchat(publish).await;
+        self.changed.notify_one();
     }
 
     /// Whether there is no other node in the view.
@@ -347,33 +394,26 @@ impl Shared {
         self.view.borrow().others().next().is_none()
     }
 
-    /// Starts gossip with those of these addresses whose nodes are not in the view.
-    fn contact(&self, addresses: &HashSet<SocketAddr>) {
-        let view = self.view.borrow().clone();
-        let known = |address: &SocketAddr| view.members.values().any(|member| member.gossip == *address);
-        for address in addresses.iter().filter(|address| !known(address)) {
-            if let Err(error) = self.handle.gossip(*address) {
-                // Gossip has ended. The task of membership reports that.
-                return tracing::debug!(%error, "cannot contact the seeds: gossip has ended");
-            }
+    /// Starts an exchange of gossip with the node at `address`.
+    fn gossip_with(&self, address: SocketAddr) {
+        if let Err(error) = self.handle.gossip(address) {
+            // The task of membership reports that.
+            tracing::debug!(%error, "cannot start an exchange: gossip has ended");
         }
     }
 }
 
-fn chitchat_config(
-    cluster: &ClusterId,
-    me: &NodeRun,
-    seeds: Vec<String>,
-    listen: SocketAddr,
-    gossip: SocketAddr,
-) -> ChitchatConfig {
+fn chitchat_config(cluster: &ClusterId, me: &NodeRun, listen: SocketAddr, gossip: SocketAddr) -> ChitchatConfig {
+    // The library's verdicts only decide with whom its own rounds gossip, and when it forgets a node. With these
+    // numbers, they come after 20 to 40 seconds.
+    let (phi, window, max_sample) = (8.0, 5, 12 * REST_INTERVAL);
     ChitchatConfig {
         chitchat_id: ChitchatId::new(me.node.as_str(), me.generation.0, gossip),
         cluster_id: cluster.to_string(),
-        gossip_interval: INTERVAL,
+        gossip_interval: REST_INTERVAL,
         listen_addr: listen,
-        seed_nodes: seeds,
-        failure_detector_config: FailureDetectorConfig::new(PHI, WINDOW, MAX_SAMPLE, PRIOR_INTERVAL, DEAD_MEMORY),
+        seed_nodes: Vec::new(),
+        failure_detector_config: FailureDetectorConfig::new(phi, window, max_sample, REST_INTERVAL, DEAD_MEMORY),
         marked_for_deletion_grace_period: DELETED_MEMORY,
         catchup_callback: None,
         extra_liveness_predicate: None,

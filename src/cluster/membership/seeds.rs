@@ -1,7 +1,7 @@
 //! Resolves seeds that are DNS names. They may be published late, and their addresses may change at any time.
 //!
-//! The gossip library resolves names when it starts, which delays it, and then only once a minute. So it gets addresses
-//! only, and names are resolved here: every second as long as this node knows no other.
+//! The gossip library resolves names when it starts, which delays it, and then only once a minute. So names are
+//! resolved here, every second as long as this node knows no other, and [`super::rounds`] contacts the addresses.
 
 use std::collections::HashSet;
 use std::net::SocketAddr;
@@ -18,16 +18,8 @@ use crate::observe::log_limiter::LogLimiter;
 /// Interval between look-ups while this node knows no other.
 const LOOKUP_ALONE: Duration = Duration::from_secs(1);
 
-/// How often in that interval the nodes found are contacted, because they may be starting, too.
-const CONTACTS_ALONE: u32 = 5;
-
 /// Interval between look-ups once other nodes are known. They join clusters that started separately.
 const LOOKUP: Duration = Duration::from_secs(10);
-
-/// How often in that interval addresses that are not in the view are contacted. A node keeps its first address in
-/// gossip, so if those of all machines have changed, only this keeps the cluster together: several contacts fit into
-/// the time after which a silent node counts as dead.
-const CONTACTS: u32 = 20;
 
 /// The nodes to which the seeds lead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -57,17 +49,16 @@ impl Seeds {
         Self { names: names.cloned().collect(), addresses: addresses.collect(), bound, resolver }
     }
 
-    /// The addresses to pass to the gossip library.
-    pub fn addresses(&self) -> Vec<String> {
-        self.addresses.iter().map(ToString::to_string).collect()
-    }
-
-    /// Resolves names and contacts the nodes found, for ever. `leads` is updated with where all seeds lead.
+    /// Resolves names, for ever. `leads` is updated with where all seeds lead.
     pub async fn run(self, shared: Arc<Shared>, leads: watch::Sender<Leads>) {
         let mut reports = LogLimiter::once_a_minute();
         loop {
-            let (found, complete) = self.look_up(&mut reports).await;
-            let others = found.iter().chain(&self.addresses).any(|address| !self.is_own(*address, shared.gossip));
+            let (mut found, complete) = self.look_up(&mut reports).await;
+            found.extend(&self.addresses);
+            let others = found.iter().any(|address| !self.is_own(*address, shared.gossip));
+            // Another node may have this port at another address of this machine, so such a seed is contacted too.
+            found.retain(|address| ![shared.gossip, self.bound].contains(address));
+            *shared.seeds.lock() = found.into_iter().collect();
             let now = match (others, complete) {
                 (true, _) => Leads::ToOthers,
                 (false, true) => Leads::ToThisNode,
@@ -75,15 +66,10 @@ impl Seeds {
             };
             leads.send_if_modified(|before| std::mem::replace(before, now) != now);
             if self.names.is_empty() {
-                // Addresses never change, and the library contacts them itself.
+                // Addresses never change.
                 return leads.closed().await;
             }
-            let (contacts, interval) =
-                if shared.is_alone() { (CONTACTS_ALONE, LOOKUP_ALONE) } else { (CONTACTS, LOOKUP) };
-            for _ in 0..contacts {
-                shared.contact(&found);
-                tokio::time::sleep(interval / contacts).await;
-            }
+            tokio::time::sleep(if shared.is_alone() { LOOKUP_ALONE } else { LOOKUP }).await;
         }
     }
 

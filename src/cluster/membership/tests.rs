@@ -46,7 +46,7 @@ fn config(plan: Plan) -> MembershipConfig {
     let set = [("RELAY_CLUSTER_ID", plan.cluster), ("RELAY_GOSSIP_ADDR", "127.0.0.1:0")];
     let cluster = ClusterConfig { seeds: plan.seeds, ..Config::from_pairs(set).unwrap().cluster };
     let me = run(plan.node, plan.generation);
-    MembershipConfig { cluster, me, grpc: ([127, 0, 0, 1], 7443).into(), resolver: plan.resolver }
+    MembershipConfig { cluster, me, grpc: ([127, 0, 0, 1], 7443).into(), shared_store: None, resolver: plan.resolver }
 }
 
 async fn start(plan: Plan) -> Node {
@@ -93,16 +93,6 @@ impl Node {
     async fn counts_members(&self, state: &'static str, number: i64) {
         let counted = |m: &Metrics| m.cluster.members.get_or_create(&MemberState { state }).get() == number;
         self.counts(state, counted).await;
-    }
-
-    /// How long `other` may be silent before this node takes it for dead.
-    async fn death_timeout_of(&self, other: &Self) -> Option<Duration> {
-        let timeout = |chitchat: &mut chitchat::Chitchat| {
-            let name = other.membership.me().node.as_str();
-            let id = chitchat.live_nodes().find(|id| *id.node_id == *name)?;
-            chitchat.failure_detection_timeout(id)
-        };
-        self.membership.shared.handle.with_chitchat(timeout).await
     }
 
     /// Stops gossip without announcing it.
@@ -189,7 +179,7 @@ async fn nodes_with_outdated_published_addresses_stay_connected_by_their_seeds()
     nodes[0].sees_just(&["a", "b"]).await;
     // Longer than the silence after which a node is dead.
     let mut view = nodes[0].membership.watch();
-    let unchanged = async { while tokio::time::timeout(MAX_SAMPLE * 2, view.changed()).await.is_ok() {} };
+    let unchanged = async { while tokio::time::timeout(detector::TIMEOUT * 2, view.changed()).await.is_ok() {} };
     assert!(tokio::time::timeout(TIMEOUT, unchanged).await.is_ok(), "the cluster forms and falls apart");
     assert_eq!(nodes[0].membership.view().members.len(), 2);
 }
@@ -219,6 +209,7 @@ async fn load_is_published_and_does_not_change_the_view() {
     a.sees_just(&["a", "b"]).await;
     let mut watch = a.membership.watch();
     watch.mark_unchanged();
+    b.membership.follow_load();
     let load = Load { load: 5, storage_used: 6, storage_max: 7 };
     b.membership.report_load(load).await;
     a.counts("load", |_| a.membership.load_of(b.membership.me()) == Some(load)).await;
@@ -254,16 +245,22 @@ async fn a_node_of_another_protocol_is_left_out_and_counted_once() {
     assert_eq!(rejected(&a.metrics), 1);
 }
 
-/// Gossips as a node that publishes only these metadata.
+/// Gossips as a node of a release without heartbeats, which publishes only these metadata.
 async fn gossip_of(node: &str, seed: &Node, pairs: Vec<(String, String)>) -> ChitchatHandle {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let address = socket.local_addr().unwrap();
     let cluster: ClusterId = "c".parse().unwrap();
     let key = ClusterSecret::from_text(SECRET).unwrap().gossip_key(&cluster).unwrap();
     let sealer = Sealer::new(&key, &cluster).unwrap();
-    let transport = SealedTransport::new(socket, sealer, Partition::default(), Metrics::new());
-    let seeds = vec![seed.membership.gossip_address().to_string()];
-    let config = chitchat_config(&cluster, &run(node, 1), seeds, address, address);
+    let (transport, mut port) = SealedTransport::new(socket, sealer, Partition::default(), Metrics::new());
+    tokio::spawn(async move { while port.recv().await.is_ok() {} });
+    let (prior, max_sample) = (Duration::from_millis(400), Duration::from_secs(2));
+    let config = ChitchatConfig {
+        gossip_interval: Duration::from_millis(100),
+        seed_nodes: vec![seed.membership.gossip_address().to_string()],
+        failure_detector_config: FailureDetectorConfig::new(8.0, 5, max_sample, prior, DEAD_MEMORY),
+        ..chitchat_config(&cluster, &run(node, 1), address, address)
+    };
     chitchat::spawn_chitchat(config, pairs, &transport).await.unwrap()
 }
 
@@ -273,11 +270,10 @@ async fn a_node_whose_metadata_arrives_in_two_parts_is_waited_for() {
     let a = start(plan("a", &[])).await;
     let pairs = node_info(PROTOCOL).to_pairs();
     let b = gossip_of("b", &a, pairs[..2].to_vec()).await;
-    let mut live = a.membership.shared.live.clone();
-    let in_part = |live: &BTreeMap<ChitchatId, NodeState>| {
-        live.iter().any(|(id, state)| &*id.node_id == "b" && state.num_key_values() == 2)
-    };
-    assert!(tokio::time::timeout(TIMEOUT, live.wait_for(in_part)).await.is_ok());
+    let mut roster = a.membership.shared.roster.clone();
+    let in_part =
+        |roster: &Roster| roster.live.iter().any(|(id, state)| &*id.node_id == "b" && state.num_key_values() == 2);
+    assert!(tokio::time::timeout(TIMEOUT, roster.wait_for(in_part)).await.is_ok());
     // A new node makes `a` check the metadata of all nodes.
     let _c = start(plan("c", &[&a])).await;
     a.sees_just(&["a", "c"]).await;
@@ -299,23 +295,15 @@ async fn a_killed_node_leaves_the_view_and_reports_its_failure() {
 }
 
 #[tokio::test]
-async fn a_node_counts_as_dead_after_two_seconds_of_silence_and_not_after_one() {
+async fn a_node_of_an_earlier_release_joins_and_its_death_is_noticed() {
     let a = start(plan("a", &[])).await;
     let b = start(plan("b", &[&a])).await;
-    a.sees_just(&["a", "b"]).await;
-    // The time-out is longer while few heartbeats have arrived, and after some that a busy machine has delayed.
-    let settled = async {
-        let mut look = tokio::time::interval(Duration::from_millis(10));
-        loop {
-            look.tick().await;
-            match a.death_timeout_of(&b).await {
-                Some(timeout) if timeout <= Duration::from_secs(2) => break timeout,
-                _ => {}
-            }
-        }
-    };
-    let timeout = tokio::time::timeout(TIMEOUT, settled).await.unwrap();
-    assert!(timeout > Duration::from_millis(1500), "{timeout:?}");
+    let earlier = gossip_of("c", &a, node_info(PROTOCOL).to_pairs()).await;
+    let mut live = earlier.with_chitchat(|chitchat| chitchat.live_nodes_watcher()).await;
+    assert!(tokio::time::timeout(TIMEOUT, live.wait_for(|live| live.len() == 3)).await.is_ok());
+    b.sees_just(&["a", "b", "c"]).await;
+    earlier.abort();
+    b.sees_just(&["a", "b"]).await;
 }
 
 #[tokio::test]

@@ -8,14 +8,16 @@ use std::time::{Duration, Instant};
 use chitchat::{ChitchatId, NodeState};
 use tokio::sync::watch;
 
+use super::roster::{Absence, Roster};
 use super::{GOSSIP_DELAY, MembershipError, Shared};
 use crate::cluster::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
 use crate::cluster::view::{Member, Superseded, View};
 use crate::domain::ids::{Generation, NodeRun};
 use crate::observe::metrics::{MemberState, Metrics, count};
+use crate::observe::problems::Kind;
 
-/// Interval at which dead nodes are counted. A node can be dead to gossip without ever having been live.
-const RECOUNT: Duration = Duration::from_secs(5);
+/// Interval at which nodes with incomplete metadata are checked.
+const RECHECK: Duration = Duration::from_secs(5);
 
 /// How long to wait for the rest of a live node's metadata. It comes with the next gossip messages, of which there are
 /// several a second.
@@ -48,23 +50,19 @@ impl ViewUpdater {
     pub async fn run(mut self) -> Result<(), MembershipError> {
         let _left = self.shared.left.clone().drop_guard();
         let leave = self.shared.leave.clone();
-        let mut live = self.shared.live.clone();
+        let mut roster = self.shared.roster.clone();
         let mut ended = pin!(self.shared.handle.termination_watcher());
-        let mut recount = tokio::time::interval(RECOUNT);
-        recount.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        live.mark_changed();
         loop {
             tokio::select! {
                 () = leave.cancelled() => break,
                 result = &mut ended => return Err(ended_by_itself(result)),
-                changed = live.changed() => match changed {
-                    Ok(()) => self.refresh(&mut live),
-                    Err(error) => return Err(ended_by_itself(Err(error.into()))),
-                },
+                changed = roster.changed() => changed.map_err(|error| ended_by_itself(Err(error.into())))?,
                 // A node whose metadata stays incomplete causes no change, so its time-out is checked here.
-                _ = recount.tick() => if !self.incomplete.0.is_empty() { self.refresh(&mut live) },
+                () = tokio::time::sleep(RECHECK), if !self.incomplete.0.is_empty() => {}
             }
-            self.count_members().await;
+            let roster = roster.borrow_and_update();
+            self.refresh(&roster);
+            self.count_members(&roster);
         }
         self.announce_leave().await;
         match self.shared.handle.initiate_shutdown() {
@@ -73,10 +71,10 @@ impl ViewUpdater {
         }
     }
 
-    fn refresh(&mut self, live: &mut watch::Receiver<BTreeMap<ChitchatId, NodeState>>) {
-        let mut members = Vec::new();
+    fn refresh(&mut self, roster: &Roster) {
+        let (mut members, mut incompatible) = (Vec::new(), Vec::new());
         let (mut refused, mut incomplete, now) = (BTreeSet::new(), Incomplete::default(), Instant::now());
-        for (id, state) in live.borrow_and_update().iter() {
+        for (id, state) in &roster.live {
             match member(id, state) {
                 Ok(member) if self.is_this_process(&member) => self.mine = member,
                 Ok(member) => members.push(member),
@@ -85,16 +83,17 @@ impl ViewUpdater {
                 Err(error) => {
                     self.refuse(id, error);
                     refused.insert(id.clone());
+                    incompatible.push((id.node_id.to_string(), format!("node {} is ignored: {error}", id.node_id)));
                 }
             }
         }
+        self.metrics.problems.replace(Kind::NodeIncompatible, incompatible);
         (self.refused, self.incomplete) = (refused, incomplete);
-        let left: Vec<_> = members.iter().filter(|member| member.info.left).map(|member| member.run.clone()).collect();
         let (view, superseded) = View::assemble(self.mine.clone(), members);
         self.view.send_if_modified(|old| {
             let changed = **old != view;
             if changed {
-                log_changes(old, &view, &left);
+                log_changes(old, &view, roster);
                 *old = Arc::new(view);
             }
             changed
@@ -130,14 +129,10 @@ impl ViewUpdater {
 
     /// Updates the gauges of live, draining and dead nodes. A node that has announced that it leaves does not count as
     /// dead.
-    async fn count_members(&self) {
+    fn count_members(&self, roster: &Roster) {
         let view = self.shared.view.borrow().clone();
-        let dead = self.shared.handle.with_chitchat(|chitchat| {
-            let silent = chitchat.dead_nodes().filter(|id| !view.members.contains_key(&*id.node_id));
-            let dead = silent.filter(|id| chitchat.node_state(id).is_none_or(|s| s.get(LEFT) != Some("1")));
-            dead.map(|id| id.node_id.clone()).collect::<BTreeSet<_>>().len()
-        });
-        let dead = dead.await;
+        let dead = roster.absent.iter().filter(|(_, absence)| **absence == Absence::Dead).map(|(id, _)| &*id.node_id);
+        let dead = dead.filter(|node| !view.members.contains_key(*node)).collect::<BTreeSet<_>>().len();
         let draining = view.members.values().filter(|m| m.info.draining).count();
         let live = view.members.len() - draining;
         for (state, number) in [("live", live), ("draining", draining), ("dead", dead)] {
@@ -169,16 +164,20 @@ impl Incomplete {
     }
 }
 
-/// Logs nodes that joined, were lost, or have `left` on purpose.
-fn log_changes(old: &View, new: &View, left: &[NodeRun]) {
+/// Logs nodes that joined, were lost, or have left on purpose.
+fn log_changes(old: &View, new: &View, roster: &Roster) {
     let nodes = new.members.len();
     for member in old.others().filter(|member| !new.is_live(&member.run)) {
         let node = &member.run.node;
-        match member.info.draining || left.contains(&member.run) {
-            true => tracing::info!(%node, nodes, "node left the cluster"),
-            false => {
-                tracing::warn!(%node, nodes, "node lost: its gossip has stopped. It rejoins when that resumes")
+        let id = ChitchatId::new(node.as_str(), member.run.generation.0, member.gossip);
+        match roster.absent.get(&id) {
+            Some(Absence::Rejoining) => tracing::warn!(
+                %node, nodes, "this node was silent, and that one has taken it for dead. They join each other again"
+            ),
+            absence if member.info.draining || absence == Some(&Absence::Left) => {
+                tracing::info!(%node, nodes, "node left the cluster");
             }
+            _ => tracing::warn!(%node, nodes, "node lost: its gossip has stopped. It rejoins when that resumes"),
         }
     }
     for member in new.others().filter(|member| !old.is_live(&member.run)) {

@@ -27,6 +27,8 @@ pub const VIEW_LAG: Duration = Duration::from_secs(10);
 #[derive(Debug, Default)]
 pub struct Directory {
     entries: HashMap<Principal, SmallVec<[Entry; 1]>>,
+    /// Whether the last update found no entry with a time-out, and none has been added or marked since.
+    is_steady: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,6 +66,7 @@ impl Directory {
     /// doubt.
     pub fn announce(&mut self, principal: &Principal, run: &NodeRun, epoch: Epoch, liveness: Liveness) {
         let entry = Entry { run: run.clone(), epoch, liveness, lost: None, in_doubt: None, unowned: None };
+        self.is_steady = false;
         let sessions = self.entries.entry(principal.clone()).or_default();
         match sessions.iter_mut().find(|e| e.run.node == run.node) {
             Some(known) if *run == known.run && known.in_doubt.is_some() => *known = entry,
@@ -91,9 +94,11 @@ impl Directory {
     /// nodes that are back no longer do. Removes entries that have been lost, or else in doubt, for longer than
     /// `grace`, and those that other nodes have owned for longer than [`VIEW_LAG`].
     pub fn update(&mut self, is_alive: impl Fn(&NodeRun) -> bool, now: Millis, grace: Duration) {
+        self.is_steady = true;
         self.entries.retain(|_, sessions| {
             sessions.retain_mut(|e| {
                 e.lost = if is_alive(&e.run) { None } else { Some(e.lost.unwrap_or(now)) };
+                self.is_steady &= e.lost.or(e.in_doubt).or(e.unowned).is_none();
                 // A lost node does not announce its entries again. If this node becomes their owner within the grace
                 // period, only they make requests wait.
                 let is_of_use = e.lost.is_some() || e.unowned.is_none_or(|at| now < at.plus(VIEW_LAG));
@@ -103,9 +108,16 @@ impl Directory {
         });
     }
 
+    /// Whether [`Directory::update`], which visits every entry, has nothing to do while the view stays the same.
+    #[must_use]
+    pub fn is_steady(&self) -> bool {
+        self.is_steady
+    }
+
     /// Records which entries this node owns after a change of its view. [`Directory::update`] removes the others later:
     /// a node that is ahead may have announced them for the next view already, and would not repeat that.
     pub fn mark_owned(&mut self, is_owned: impl Fn(&Principal) -> bool, now: Millis) {
+        self.is_steady = false;
         for (principal, sessions) in &mut self.entries {
             let is_owned = is_owned(principal);
             for entry in sessions {
@@ -117,6 +129,7 @@ impl Directory {
     /// Marks the entries of `run` as in doubt until it announces them again. They are kept, because `run` may be dead,
     /// or die before it has announced everything, and then requests must wait for its principals.
     pub fn mark_in_doubt(&mut self, run: &NodeRun, now: Millis) {
+        self.is_steady = false;
         for entry in self.entries.values_mut().flatten().filter(|e| e.run == *run) {
             entry.in_doubt.get_or_insert(now);
         }

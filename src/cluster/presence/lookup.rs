@@ -1,5 +1,5 @@
-//! Finds the node that serves a principal: asks its owner nodes first, and all nodes before it reports the principal
-//! absent.
+//! Finds the node that serves a principal: asks its owner nodes first, and all that may serve it before it reports
+//! the principal absent.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,13 @@ use futures::StreamExt;
 use futures::stream::BoxStream;
 
 use crate::cluster::convert;
+use crate::cluster::index::Topic;
 use crate::cluster::links::Answer;
 use crate::cluster::proto::{self, frame::Body, reply};
 use crate::cluster::view::View;
 use crate::domain::clock::Epoch;
 use crate::domain::ids::NodeRun;
-use crate::domain::principal::{Liveness, Principal};
+use crate::domain::principal::{Kind, Liveness, Principal};
 use crate::observe::metrics::count;
 use crate::runtime::time;
 
@@ -42,7 +43,7 @@ pub enum Located {
     /// The principal's node has died, or all its owner nodes have. Requests may wait this long for the principal to
     /// return.
     Lost(Duration),
-    /// Every live node has answered that it does not serve the principal.
+    /// Every live node has answered that it does not serve the principal, or is not listed for it in the index.
     Absent,
     /// A node of the view did not answer, so the principal may be there.
     Unreachable,
@@ -73,7 +74,7 @@ impl Presence {
         self.search(principal, true, None).await
     }
 
-    /// Like [`Presence::locate`], but asks every node itself, and trusts the owners only if they say that the principal
+    /// Like [`Presence::locate`], but asks the nodes themselves, and trusts the owners only if they say that the principal
     /// was lost. For use after an owner's reply was wrong.
     pub async fn locate_anew(&self, principal: &Principal) -> Located {
         self.search(principal, false, None).await
@@ -94,7 +95,8 @@ impl Presence {
                 break (Located::At { run, epoch, liveness }, "owner");
             }
             let holds = Body::Holds(proto::Holds { principal: Some(convert::principal(principal)) });
-            let others = view.others().filter(|other| Some(&other.run) != tried);
+            let candidates = self.candidates(principal, &view).await;
+            let others = view.others().filter(|other| Some(&other.run) != tried && candidates.contains(&other.run));
             let all = self.combine(self.inner.links.ask_each(others, &holds, NODE_TIMEOUT), false).await;
             if let Some((liveness, epoch, run)) = all.best {
                 break (Located::At { run, epoch, liveness }, "asked_all");
@@ -114,6 +116,19 @@ impl Presence {
         };
         count(&self.inner.metrics.cluster.lookups, outcome);
         located
+    }
+
+    /// The nodes of `view` that may serve `principal`. Only vaults are listed before they are told that they are
+    /// registered, so others may be at any node.
+    async fn candidates(&self, principal: &Principal, view: &View) -> Vec<NodeRun> {
+        let others = view.others().map(|other| other.run.clone());
+        if principal.kind != Kind::Vault {
+            return others.collect();
+        }
+        let listed = self.inner.index.nodes_with(Topic::Presence, principal.hash()).await;
+        // The index knows nothing of a node that has left meanwhile. Its silence has the look-up repeated.
+        let now = self.view();
+        others.filter(|other| listed.contains(other) || !now.is_live(other)).collect()
     }
 
     /// Asks the owners of `principal`. If this node is one, it looks into its own directory first.

@@ -55,7 +55,7 @@ impl LostNodes {
             return None;
         }
         let heard_all = self.lost.values().all(|lost| lost.was_heard);
-        let is_owner = |m: &&Member| !m.info.draining && (heard_all || m.run != *me);
+        let is_owner = |m: &&Member| !m.info.declines_ownership() && (heard_all || m.run != *me);
         let live = self.live.values().filter(is_owner).filter(|m| !self.lost.contains_key(&m.run.node));
         let nodes = live.chain(self.lost.values().map(|lost| &lost.member)).map(|m| (m, m.hash));
         let mut latest = None;

@@ -7,13 +7,13 @@
 //! principals that have new owners. Nodes see a change at different times, so former owners keep their entries for a
 //! while, and withdrawals go to all nodes during that time.
 //!
-//! An owner's word is not enough to report a principal absent: first, every live node is asked whether it serves the
-//! principal itself. So nodes that come and go can make a look-up slower, but never wrong. Nor is a principal reported
-//! absent while all its owners have just been lost ([`lost`]), or before a node whose process was paused has seen the
-//! other nodes again ([`pauses`]).
+//! An owner's word is not enough to report a principal absent: first, every live node that may serve the principal is
+//! asked itself; for vaults, the [index](super::index) says which those are. So nodes that come and go can make a
+//! look-up slower, but never wrong. Nor is a principal reported absent while all its owners have just been lost
+//! ([`lost`]), or before a node whose process was paused has seen the other nodes again ([`pauses`]).
 //!
-//! A node at which a vault registers notifies all other nodes. One that it could not reach learns it from the owners,
-//! when it announces the older session that it still has.
+//! A node at which a vault registers notifies the nodes that know the vault. One that it could not reach learns it from
+//! the owners, when it announces the older session that it still has.
 
 pub mod directory;
 mod lookup;
@@ -27,9 +27,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use crate::cluster::convert;
+use crate::cluster::index::{Index, Listing, Topic};
 use crate::cluster::links::Links;
 use crate::cluster::proto::{self, Located as LocatedReply, frame::Body, reply};
 use crate::cluster::resync::Resync;
@@ -70,10 +71,11 @@ struct Inner {
     grace: Duration,
     /// The principals that this node serves. The lock is held until a change, or its repetition, has been sent, so that
     /// the owners get these in order.
-    sessions: Mutex<HashMap<Principal, (Epoch, Liveness)>>,
+    sessions: Mutex<HashMap<Principal, Served>>,
+    index: Index,
     directory: Mutex<Directory>,
     lost: Mutex<LostNodes>,
-    pauses: Pauses,
+    pauses: Arc<Pauses>,
     /// Nodes whose link is new. They may have missed any announcement.
     relinked: Mutex<HashSet<NodeRun>>,
     /// Principals that are still to be announced to owner nodes.
@@ -81,9 +83,17 @@ struct Inner {
     resync: Resync<NodeRun>,
     /// The view for which announcements were repeated last. [`Presence::follow`] may skip some before the next one.
     followed: Mutex<Arc<View>>,
-    /// The view at the last withdrawal, and since when withdrawals have found it.
-    withdrawn_in: Mutex<(Arc<View>, Millis)>,
+    /// The last view that was followed or met by a withdrawal, and since when it is known.
+    last_view: Mutex<(Arc<View>, Millis)>,
     metrics: Arc<Metrics>,
+}
+
+/// The sessions of a principal at this node.
+struct Served {
+    epoch: Epoch,
+    liveness: Liveness,
+    /// Missing for libp2p peers, which are looked for at all nodes, and whose names nobody claims.
+    _listing: Option<Listing>,
 }
 
 impl Presence {
@@ -97,16 +107,19 @@ impl Presence {
         metrics: Arc<Metrics>,
     ) -> Self {
         let (seen, now) = (view.borrow().clone(), time::monotonic());
+        let pauses = Arc::new(Pauses::new(seen.clone(), now, metrics.cluster.pauses.clone()));
+        let counted = pauses.clone();
         let inner = Inner {
+            index: Index::new(view.clone(), links.clone(), move || counted.count(time::monotonic()), metrics.clone()),
             sessions: Mutex::default(),
             directory: Mutex::default(),
             lost: Mutex::default(),
-            pauses: Pauses::new(seen.clone(), now, metrics.cluster.pauses.clone()),
+            pauses,
             relinked: Mutex::default(),
             backlog: Mutex::default(),
             resync: Resync::default(),
             followed: Mutex::new(seen.clone()),
-            withdrawn_in: Mutex::new((seen, now)),
+            last_view: Mutex::new((seen, now)),
             me,
             view,
             links,
@@ -127,6 +140,11 @@ impl Presence {
         supervisor.spawn_until_stopped("pauses", async move { this.inner.pauses.run(this.inner.view.clone()).await });
     }
 
+    /// The index, which knows of the pauses that are detected here.
+    pub(super) fn index(&self) -> &Index {
+        &self.inner.index
+    }
+
     /// How often this process was paused for a second or longer while the cluster had other nodes. Its knowledge of
     /// sessions on other nodes may be older than the last pause. `now` is from the monotonic clock.
     #[must_use]
@@ -137,7 +155,8 @@ impl Presence {
     /// Announces to the owner nodes that this node serves `principal` since `epoch`.
     pub fn announce(&self, principal: &Principal, epoch: Epoch, liveness: Liveness) {
         let mut sessions = self.inner.sessions.lock();
-        sessions.insert(principal.clone(), (epoch, liveness));
+        let _listing = (principal.kind != Kind::Peer).then(|| self.inner.index.list(Topic::Presence, principal.hash()));
+        sessions.insert(principal.clone(), Served { epoch, liveness, _listing });
         let (view, followed) = (self.view(), self.inner.followed.lock().clone());
         // Nodes that owned the principal until a moment ago are notified too. If the view changes back before it is
         // followed, nothing is repeated for them.
@@ -151,7 +170,7 @@ impl Presence {
     /// Withdraws the announcement of `principal`, unless this node has a session newer than `epoch`.
     pub fn withdraw(&self, principal: &Principal, epoch: Epoch) {
         let mut sessions = self.inner.sessions.lock();
-        if sessions.get(principal).is_some_and(|(newest, _)| *newest <= epoch) {
+        if sessions.get(principal).is_some_and(|newest| newest.epoch <= epoch) {
             sessions.remove(principal);
             for principals in self.inner.backlog.lock().values_mut() {
                 principals.remove(principal);
@@ -172,20 +191,25 @@ impl Presence {
     /// The nodes that may have an entry for `principal`: its owners, and for a while after a change of the view all
     /// nodes. A former owner notices the change up to [`VIEW_LAG`] later, and keeps the entry for as long again.
     fn nodes_with_entry<'a>(&self, principal: &Principal, view: &'a Arc<View>) -> Vec<&'a Member> {
-        let (mut last, now) = (self.inner.withdrawn_in.lock(), time::monotonic());
-        if !Arc::ptr_eq(&last.0, view) {
-            *last = (view.clone(), now);
-        }
-        match now < last.1.plus(2 * VIEW_LAG) {
+        match time::monotonic() < self.known_since(view).plus(2 * VIEW_LAG) {
             true => view.members.values().collect(),
             false => view.owners(principal.hash()).collect(),
         }
     }
 
+    /// Since when this node knows `view`, which is from now on if it is new.
+    fn known_since(&self, view: &Arc<View>) -> Millis {
+        let mut last = self.inner.last_view.lock();
+        if !Arc::ptr_eq(&last.0, view) {
+            *last = (view.clone(), time::monotonic());
+        }
+        last.1
+    }
+
     /// Epoch and liveness of `principal` if this node serves it.
     #[must_use]
     pub fn session(&self, principal: &Principal) -> Option<(Epoch, Liveness)> {
-        self.inner.sessions.lock().get(principal).copied()
+        self.inner.sessions.lock().get(principal).map(|served| (served.epoch, served.liveness))
     }
 
     /// The newest epoch that this node knows for `principal`.
@@ -277,12 +301,13 @@ impl Presence {
         let mut views = self.inner.view.clone();
         // Until then, nodes that see the last change late may announce principals here that others own.
         let mut lag_ends = None::<Millis>;
-        while !matches!(timeout(TICK, views.changed()).await, Ok(Err(_))) {
+        while !matches!(timeout_at(time::next_tick(TICK).deadline(), views.changed()).await, Ok(Err(_))) {
             let now = views.borrow_and_update().clone();
             let before = std::mem::replace(&mut *self.inner.followed.lock(), now.clone());
             let has_lag_ended = lag_ends.take_if(|end| *end <= time::monotonic()).is_some();
             if now != before {
                 lag_ends = Some(time::monotonic().plus(VIEW_LAG));
+                self.known_since(&self.view());
             }
             if now != before || has_lag_ended {
                 self.mark_owned(&now);
@@ -302,7 +327,10 @@ impl Presence {
     fn update_entries(&self, view: &View) {
         self.inner.lost.lock().observe(&self.view(), time::monotonic(), self.inner.grace);
         let mut directory = self.inner.directory.lock();
-        directory.update(|run| view.is_live(run), time::monotonic(), self.inner.grace);
+        // A change of the view marks the entries, which ends the steady state.
+        if !directory.is_steady() {
+            directory.update(|run| view.is_live(run), time::monotonic(), self.inner.grace);
+        }
         self.inner.metrics.cluster.presence_entries.set(directory.len() as i64);
     }
 
@@ -352,7 +380,7 @@ impl Presence {
         // The view is read only now. If it changes later, the principal is queued again.
         let view = self.inner.followed.lock().clone();
         let is_owner = view.owners(principal.hash()).any(|owner| owner.run == *node);
-        let Some((epoch, liveness)) = sessions.get(principal).filter(|_| is_owner) else { return true };
+        let Some(Served { epoch, liveness, .. }) = sessions.get(principal).filter(|_| is_owner) else { return true };
         if *node == self.inner.me {
             self.inner.directory.lock().announce(principal, node, *epoch, *liveness);
             return true;

@@ -2,9 +2,9 @@
 //! that measures them stands still while the machine itself is suspended. Such a pause is not detected; the node then
 //! learns from the owner nodes what it has missed.
 //!
-//! After two seconds of silence the other nodes take this one for dead, and stop sending to it. When it runs again, it
-//! first has its old view, then an empty one, and after a few heartbeats a complete one. Until then a node that is
-//! missing from its view counts as silent, not as gone.
+//! After two seconds of silence the other nodes take this one for dead, and stop sending to it. When it runs again, each of
+//! them leaves its view for a moment, and older releases for a few heartbeats. Until they are back, a node that is missing
+//! from its view counts as silent, not as gone.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,7 +13,6 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::Presence;
 use crate::cluster::view::View;
@@ -87,11 +86,10 @@ impl Pauses {
 
     /// Records at each [`BEAT_INTERVAL`] that the process is running, until the future is dropped.
     pub async fn run(&self, mut view: watch::Receiver<Arc<View>>) {
-        let mut beat = interval(BEAT_INTERVAL);
-        beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.beat(&view.borrow().clone(), time::monotonic());
         loop {
             tokio::select! {
-                _ = beat.tick() => {}
+                () = time::next_tick(BEAT_INTERVAL) => {}
                 changed = view.changed() => if changed.is_err() { return },
             }
             let now = view.borrow_and_update().clone();

@@ -76,6 +76,12 @@ settings! {
     )
     .or("300")
     .aliases(&[Alias::whole("RELAY_FEDERATION_DRAIN_TIMEOUT")]);
+    DRAIN_DELAY_SECS = Setting::new(
+        "RELAY_DRAIN_DELAY_SECS",
+        seconds(0, 3_600),
+        "Time for which a node that an operator drains is not ready and still serves, until load balancers know",
+    )
+    .or("0");
     TRUSTED_PROXIES = Setting::new(
         "RELAY_TRUSTED_PROXIES",
         Kind::Networks,

@@ -54,7 +54,7 @@ settings! {
     MAX_STORAGE_BYTES => total_bytes: u64 = Setting::new(
         "RELAY_MAX_STORAGE_BYTES",
         bytes(MIB, 1024 * TIB),
-        "Bytes stored in all mailboxes of this node, 512 for each blob included",
+        "Bytes stored in all mailboxes of this node, or of its PostgreSQL database, 512 for each blob included",
     )
     .or("1073741824");
     BLOB_TTL_SECS => ttl: Duration =

@@ -18,8 +18,8 @@ settings! {
         .or("./data");
     STORAGE_BACKEND = Setting::new(
         "RELAY_STORAGE_BACKEND",
-        Kind::Choice { accepted: &["rocksdb", "memory"], replaced: &[("sqlite", "rocksdb")] },
-        "Storage backend; memory loses all data at exit",
+        Kind::Choice { accepted: &["rocksdb", "memory", "postgres"], replaced: &[("sqlite", "rocksdb")] },
+        "Storage backend; memory loses all data at exit, and postgres is one database for all nodes",
     )
     .or("rocksdb");
 }

@@ -1,28 +1,29 @@
 //! Makes, lists and verifies backups. Each is a directory below one root, and a data directory on which a node can
 //! start.
 //!
-//! A backup is written under a temporary name that begins with a dot, and renamed once it is complete and synced to
-//! disk. So each directory with a valid name is a complete backup.
+//! A backup is written under a temporary name that begins with a dot, and renamed once it is complete, has the
+//! list of its files, and is synced to disk. So each directory with a valid name is a complete backup.
 
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use futures::Stream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::proto::{BackupInfo, BackupProgress, VerifyProgress, VerifyReport};
+use super::proto::{BackupInfo, BackupProgress, VerifyProgress};
 use super::service::Service;
+use super::verify::verify_slowly;
 use crate::config::ClusterConfig;
 use crate::domain::ids::{MAX_NAME_BYTES, NodeId};
-use crate::store::{self, RocksStore, Verification};
-
-/// Name of the store's directory in a data directory, and so in a backup.
-const STORE: &str = "store";
+use crate::store::RocksStore;
+use crate::store::backup::{self, Progress};
+use crate::store::data_dir::STORE;
 
 /// Interval of progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,8 +51,7 @@ pub(super) fn check_name(name: &str) -> Result<&str, Status> {
 
 impl Service {
     fn store(&self) -> Result<&Arc<RocksStore>, Status> {
-        let none = || Status::failed_precondition("this node keeps nothing on disk (RELAY_STORAGE_BACKEND)");
-        self.parts.store.as_ref().ok_or_else(none)
+        self.parts.store.as_ref().map_err(|why| Status::failed_precondition(*why))
     }
 
     /// Returns the directory with all backups. The path is absolute, because clients of the admin port may run in
@@ -88,6 +88,7 @@ impl Service {
             target,
             partial,
             reserve: self.parts.config.rocksdb.reserve_bytes,
+            stop: self.parts.supervisor.token(),
         };
         let (sender, receiver) = mpsc::channel(QUEUED_REPORTS);
         self.parts.supervisor.spawn_quiet(async move {
@@ -109,8 +110,8 @@ impl Service {
         name: &str,
     ) -> Result<impl Stream<Item = Result<VerifyProgress, Status>> + Send + 'static, Status> {
         self.store()?;
-        let path = self.backup_root().join(name).join(STORE);
-        if !path.is_dir() {
+        let path = self.backup_root().join(name);
+        if !backup::is_backup(&path) {
             return Err(Status::not_found("there is no backup of that name"));
         }
         let (permit, stop) = (self.store_permit()?, self.parts.supervisor.token());
@@ -118,14 +119,14 @@ impl Service {
         self.parts.supervisor.spawn_quiet(async move {
             let progress_sender = sender.clone();
             let verified = tokio::task::spawn_blocking(move || {
-                store::verify(&path, |found| {
+                verify_slowly(&path, |progress| {
                     // If the reader is slow, this report is dropped; a later one replaces it.
-                    drop(progress_sender.try_send(Ok(progress(found, false))));
+                    drop(progress_sender.try_send(Ok(progress)));
                     !progress_sender.is_closed() && !stop.is_cancelled()
                 })
             });
             let last = match verified.await {
-                Ok(Ok(found)) => Ok(progress(&found, true)),
+                Ok(Ok(last)) => Ok(last),
                 Ok(Err(error)) => Err(Status::aborted(error.to_string())),
                 Err(_) => Err(Status::aborted("reading the backup failed")),
             };
@@ -151,6 +152,8 @@ struct Backup {
     target: PathBuf,
     partial: PathBuf,
     reserve: u64,
+    /// Cancelled when the node stops.
+    stop: CancellationToken,
 }
 
 type ProgressSender = mpsc::Sender<Result<BackupProgress, Status>>;
@@ -176,10 +179,12 @@ impl Backup {
                 }
                 () = tokio::time::sleep(REPORT_INTERVAL) => {
                     let bytes = size(&self.partial).map_or(0, |(bytes, _)| bytes);
-                    drop(sender.try_send(Ok(BackupProgress { bytes, bytes_total: total, ..BackupProgress::default() })));
+                    report(sender, bytes.min(total) / 2, total);
                 }
             }
         }
+        self.copy_identity().map_err(|error| failed(&path, &error))?;
+        self.write_list(sender, total).await?;
         self.finish().map_err(|error| failed(&path, &error))?;
         let done = info(&self.target).map_err(|error| failed(&path, &error))?;
         let path = self.target.display().to_string();
@@ -222,8 +227,8 @@ impl Backup {
         }
     }
 
-    /// Copies the files that belong to the store, syncs all of it to disk, and renames the backup to its final name.
-    fn finish(&self) -> io::Result<()> {
+    /// Copies the node's ids and keys.
+    fn copy_identity(&self) -> io::Result<()> {
         for file in self.identity_files.iter().filter(|file| file.exists()) {
             if let Some(name) = file.file_name() {
                 let copy = self.partial.join(name);
@@ -231,6 +236,30 @@ impl Backup {
                 File::open(copy)?.sync_all()?;
             }
         }
+        Ok(())
+    }
+
+    /// Reads all files for their checksums. This counts as the second half of the `estimate` of all bytes.
+    async fn write_list(&self, sender: &ProgressSender, estimate: u64) -> Result<(), Status> {
+        let (partial, sender, stop) = (self.partial.clone(), sender.clone(), self.stop.clone());
+        let listing = tokio::task::spawn_blocking(move || {
+            let mut reported = Instant::now();
+            backup::write_list(&partial, &mut |progress| {
+                if let Progress::Files { done, .. } = progress
+                    && reported.elapsed() >= REPORT_INTERVAL
+                {
+                    reported = Instant::now();
+                    report(&sender, estimate.midpoint(done.min(estimate)), estimate);
+                }
+                !stop.is_cancelled()
+            })
+        });
+        let listed = listing.await.map_err(|_| Status::aborted("listing the files failed"))?;
+        listed.map_err(|error| Status::aborted(error.to_string()))
+    }
+
+    /// Syncs the backup to disk, and renames it to its final name.
+    fn finish(&self) -> io::Result<()> {
         File::open(&self.partial)?.sync_all()?;
         fs::rename(&self.partial, &self.target)?;
         match self.target.parent() {
@@ -240,18 +269,9 @@ impl Backup {
     }
 }
 
-fn progress(found: &Verification, is_last: bool) -> VerifyProgress {
-    let report = || VerifyReport {
-        sound: found.damage.is_empty(),
-        damage: found.damage.clone(),
-        entries: found.entries,
-        bytes: found.bytes,
-        records: found.records,
-        blobs: found.blobs,
-        mailboxes: found.mailboxes,
-    };
-    let entries_total = if is_last { found.entries } else { found.expected.max(found.entries) };
-    VerifyProgress { entries: found.entries, entries_total, bytes: found.bytes, report: is_last.then(report) }
+/// Reports progress. If the reader is slow, the report is dropped; a later one replaces it.
+fn report(sender: &ProgressSender, bytes: u64, bytes_total: u64) {
+    drop(sender.try_send(Ok(BackupProgress { bytes, bytes_total, ..BackupProgress::default() })));
 }
 
 fn list(root: &Path) -> io::Result<Vec<BackupInfo>> {
@@ -261,7 +281,7 @@ fn list(root: &Path) -> io::Result<Vec<BackupInfo>> {
     };
     let paths = entries.filter_map(Result::ok).map(|entry| entry.path());
     let named = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()).is_some_and(|n| check_name(n).is_ok());
-    let mut found: Vec<_> = paths.filter(|path| named(path) && path.join(STORE).is_dir()).collect();
+    let mut found: Vec<_> = paths.filter(|path| named(path) && backup::is_backup(path)).collect();
     found.sort();
     describe(&found)
 }
@@ -348,7 +368,8 @@ mod tests {
         let cluster = Config::from_pairs([]).unwrap().cluster;
         let backup = |name| {
             let (target, partial) = paths(&root, name, &"node".parse().unwrap(), &cluster);
-            Backup { store: store.clone(), identity_files: Vec::new(), target, partial, reserve: 0 }
+            let stop = CancellationToken::new();
+            Backup { store: store.clone(), identity_files: Vec::new(), target, partial, reserve: 0, stop }
         };
         backup("monday").prepare().unwrap();
         backup("tuesday").make(&mpsc::channel(1).0).await.unwrap();

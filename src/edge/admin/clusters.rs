@@ -7,6 +7,7 @@ use tonic::Status;
 use super::proto::{Peer, PeerChange, PeerEvent, PeerState};
 use super::service::Service;
 use super::watch::{Change, Entries, watch};
+use crate::cluster::federation_api::ClusterName;
 use crate::config::{Kind, PeerUrl};
 use crate::federation::{AddClusterError, ClusterStatus, Federation};
 
@@ -48,10 +49,25 @@ impl Service {
         })
     }
 
-    /// Stops calling a cluster.
-    pub(super) async fn remove(&self, url: &PeerUrl) -> Result<(), Status> {
-        let removed = self.federation()?.remove(url).await;
-        removed.then_some(()).ok_or_else(|| Status::not_found("there is no peer at that URL"))
+    /// Stops calling a cluster. Returns how many blobs that were offloaded to it are out of reach now.
+    pub(super) async fn remove(&self, url: &PeerUrl) -> Result<u64, Status> {
+        if !self.federation()?.remove(url).await {
+            return Err(Status::not_found("there is no peer at that URL"));
+        }
+        // An operator must be able to cut a cluster off while the store fails.
+        let counted = self.parts.mailbox.blobs_moved_to(&ClusterName(url.to_string().into())).await;
+        let blobs = counted.unwrap_or_else(|error| {
+            tracing::error!(%error, "cannot count the blobs that were offloaded to a removed cluster");
+            0
+        });
+        if blobs > 0 {
+            tracing::warn!(
+                cluster = %url,
+                blobs,
+                "blobs that were offloaded to the removed cluster are not delivered here: add it again, or evacuate it"
+            );
+        }
+        Ok(blobs)
     }
 }
 

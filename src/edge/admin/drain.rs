@@ -73,6 +73,9 @@ fn message(progress: &Progress) -> DrainStatusResponse {
         pending_requests: progress.requests,
         evacuates: progress.evacuates,
         blobs_left: progress.blobs,
+        records_left: progress.records.values().sum(),
+        records_left_by_kind: progress.records.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect(),
+        unfinished: progress.evacuates && !progress.is_evacuated,
         stays: progress.stays,
         settled: progress.settled,
     }

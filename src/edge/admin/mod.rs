@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `listener`, `auth` | accepts connections; authenticates calls |
 //! | `service` | implements each call in a few lines |
-//! | `status`, `members`, `clusters`, `drain`, `settings`, `backups`, `offload` | the work of the calls |
+//! | `status`, `problems`, `members`, `clusters`, `drain`, `settings`, `backups`, `verify`, `offload` | the work of the calls |
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
 //! | `watch` | streams the changes of a list |
 //! | `proto`, `names` | the generated messages; their enumerations as words |
@@ -20,11 +20,13 @@ mod listener;
 mod members;
 pub mod names;
 mod offload;
+mod problems;
 pub mod proto;
 mod service;
 mod sessions;
 mod settings;
 mod status;
+mod verify;
 mod watch;
 
 use std::io;
@@ -107,8 +109,12 @@ pub struct AdminParts {
     pub metrics: Arc<Metrics>,
     /// The background tasks.
     pub supervisor: Supervisor,
-    /// The store on disk, if there is one.
-    pub store: Option<Arc<RocksStore>>,
+    /// The store that backups copy, or the reason why there is none.
+    pub store: Result<Arc<RocksStore>, &'static str>,
+    /// Brings the problems of the node's store up to date.
+    pub check_store: Arc<dyn Fn() + Send + Sync>,
+    /// Describes the node's store.
+    pub store_status: Arc<dyn Fn() -> proto::StoreStatus + Send + Sync>,
     /// Files in the data directory that a backup includes if they exist.
     pub identity_files: Vec<PathBuf>,
 }

@@ -16,11 +16,11 @@ use super::proto::{
     DrainStatusResponse, EndAllocationsRequest, EndAllocationsResponse, GetConfigRequest, GetConfigResponse,
     GetLogFilterRequest, ListAllocationsRequest, ListAllocationsResponse, ListBackupsRequest, ListBackupsResponse,
     ListMailboxesRequest, ListMailboxesResponse, ListMembersRequest, ListMembersResponse, ListPeersRequest,
-    ListPeersResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter,
-    MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent,
-    PurgeMailboxRequest, PurgeMailboxResponse, RemovePeerRequest, RemovePeerResponse, SetLogFilterRequest,
-    UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest,
-    WatchPeersRequest,
+    ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSessionsRequest, ListSessionsResponse,
+    ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest, NodeStatusResponse,
+    OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, RemovePeerRequest,
+    RemovePeerResponse, SetLogFilterRequest, UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress,
+    WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -79,6 +79,14 @@ impl Admin for Service {
         Ok(Response::new(self.cluster()))
     }
 
+    async fn list_problems(
+        &self,
+        request: Request<ListProblemsRequest>,
+    ) -> Result<Response<ListProblemsResponse>, Status> {
+        self.record_read("ListProblems", &request)?;
+        Ok(Response::new(self.problems()))
+    }
+
     async fn list_members(
         &self,
         request: Request<ListMembersRequest>,
@@ -118,8 +126,7 @@ impl Admin for Service {
     async fn remove_peer(&self, request: Request<RemovePeerRequest>) -> Result<Response<RemovePeerResponse>, Status> {
         let url = super::clusters::parse_url(&request.get_ref().url)?;
         self.record_change("RemovePeer", &request, &url.to_string())?;
-        self.remove(&url).await?;
-        Ok(Response::new(RemovePeerResponse {}))
+        Ok(Response::new(RemovePeerResponse { offloaded_blobs: self.remove(&url).await? }))
     }
 
     async fn list_sessions(

@@ -20,7 +20,7 @@ impl Service {
         let (usage, store_error) = match tokio::time::timeout(USAGE_TIMEOUT, parts.mailbox.usage()).await {
             Ok(Ok(usage)) => (usage, String::new()),
             Ok(Err(error)) => (Default::default(), error.to_string()),
-            Err(_) => (Default::default(), "the store does not answer: check the disk".to_owned()),
+            Err(_) => (Default::default(), "the store does not answer: check the disk or the database".to_owned()),
         };
         let (stored, limit) = usage;
         NodeStatusResponse {
@@ -40,6 +40,7 @@ impl Service {
             blob_bytes: stored.bytes,
             blob_bytes_max: limit,
             store_error,
+            store: Some((parts.store_status)()),
             p2p_connections: gauge(metrics.p2p.connections.get()),
             reservations: gauge(metrics.p2p.reservations.get()),
             circuits: gauge(metrics.p2p.circuits.get()),

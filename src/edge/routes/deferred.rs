@@ -39,9 +39,10 @@ impl DeferredRoutes {
 }
 
 async fn serve(State(deferred): State<DeferredRoutes>, request: Request) -> Response {
+    let state = || health::state(&deferred.metrics, false, None);
     match (deferred.routes.get(), request.uri().path()) {
-        (None, "/health" | "/up") => health::alive(&deferred.metrics, false, None),
-        (None, "/ready") => health::readiness(false),
+        (None, "/health" | "/up") => health::alive(&state()),
+        (None, "/ready") => health::readiness(false, state()),
         _ => deferred.routes.wait().await.clone().oneshot(request).await.into_response(),
     }
 }

@@ -1,4 +1,4 @@
-//! `/health`, `/up`, `/ready` and `/pubkey`: answered to everybody, also before the node has joined its cluster.
+//! `/health`, `/up`, `/ready`, `/problems` and `/pubkey`: answered to everybody, also before the node has joined its cluster.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use http::header::{CONNECTION, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::Services;
@@ -50,16 +50,23 @@ pub async fn end_connection(State(readiness): State<Readiness>, request: Request
 
 /// `GET /health` and `/up`.
 async fn health(State(services): State<Services>) -> Response {
-    let counted = tokio::time::timeout(COUNT_TIMEOUT, services.mailbox.blobs()).await;
-    let blobs = counted.ok().and_then(Result::ok);
-    alive(&services.edge.metrics, services.readiness.is_draining(), blobs)
+    alive(&current_state(&services).await)
 }
 
-/// The body has the members that the original DCP and Vauchi relays return, and those that the documentation of DCP's
+pub(super) fn alive(state: &Value) -> Response {
+    json_response(StatusCode::OK, state)
+}
+
+async fn current_state(services: &Services) -> Value {
+    let counted = tokio::time::timeout(COUNT_TIMEOUT, services.mailbox.blobs()).await;
+    state(&services.edge.metrics, services.readiness.is_draining(), counted.ok().and_then(Result::ok))
+}
+
+/// The body of probes has the members that the original DCP and Vauchi relays return, and those that the documentation of DCP's
 /// relay names. `blob_count` is `null` if the store cannot be read in time.
-pub(super) fn alive(metrics: &Metrics, is_draining: bool, blobs: Option<u64>) -> Response {
+pub(super) fn state(metrics: &Metrics, is_draining: bool, blobs: Option<u64>) -> Value {
     let uptime = metrics.uptime_secs().floor() as u64;
-    let body = json!({
+    json!({
         "status": if is_draining { "draining" } else { "ok" },
         "version": env!("CARGO_PKG_VERSION"),
         "protocol_version": "1",
@@ -68,18 +75,34 @@ pub(super) fn alive(metrics: &Metrics, is_draining: bool, blobs: Option<u64>) ->
         "uptime_seconds": uptime,
         "blob_count": blobs,
         "timestamp": format(time::now()),
-    });
-    json_response(StatusCode::OK, &body)
+    })
 }
 
 /// `GET /ready`: 200 while the node serves, 503 before that and while it drains.
 async fn ready(State(services): State<Services>) -> Response {
-    readiness(services.readiness.is_ready())
+    let state = current_state(&services).await;
+    readiness(services.readiness.is_ready(), state)
 }
 
-pub(super) fn readiness(ready: bool) -> Response {
+/// The body has the members of `/health` too, as that of Vauchi's relay has.
+pub(super) fn readiness(ready: bool, mut state: Value) -> Response {
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    json_response(status, &json!({ "ready": ready }))
+    state["ready"] = ready.into();
+    json_response(status, &state)
+}
+
+/// `GET /problems` of the port for metrics: 200 while the node is ready and has no problems. It names only their kinds,
+/// because it asks for no token.
+pub async fn problems(State(services): State<Services>) -> Response {
+    let mut kinds: Vec<_> = services.edge.metrics.problems.list().into_iter().map(|problem| problem.kind).collect();
+    kinds.dedup();
+    if !services.readiness.is_ready() {
+        kinds.insert(0, "not_ready".to_owned());
+    }
+    match kinds.is_empty() {
+        true => json_response(StatusCode::OK, &json!({"status": "ok"})),
+        false => json_response(StatusCode::SERVICE_UNAVAILABLE, &json!({"status": kinds.join(", ")})),
+    }
 }
 
 /// `GET /pubkey`: the relay's public Noise key.

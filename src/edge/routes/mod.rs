@@ -72,6 +72,7 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
 pub fn private(services: Services) -> Router {
     metrics::routes()
         .route("/", get(metrics::index))
+        .route("/problems", get(health::problems))
         .merge(health::routes())
         .with_state(services)
         .fallback(errors::unknown_route)

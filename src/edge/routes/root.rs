@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::task::Context;
+use std::time::Duration;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -12,7 +13,7 @@ use crate::edge::client::ClientInfo;
 use crate::edge::errors;
 use crate::mailbox::{MailboxProtocol, MailboxService, OVERSIZE_FACTOR};
 use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Step};
+use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::vault::{AgentProtocol, Role, VaultProtocol, VaultService};
 
 /// Upgrades a WebSocket handshake. All other requests get 404, as on unknown paths.
@@ -91,11 +92,24 @@ impl Protocol for RootProtocol {
         }
     }
 
+    fn on_transfer(&mut self) {
+        if let Self::Chosen(protocol) = self {
+            protocol.on_transfer();
+        }
+    }
+
     fn on_tick(&mut self) -> Step {
         match self {
             Self::Chosen(protocol) => protocol.on_tick(),
             Self::Undecided(undecided) if undecided.vault.is_draining() => Step::Close(1012, "service restart"),
             Self::Undecided(_) => Step::Continue,
+        }
+    }
+
+    fn rest(&self) -> Option<Rest> {
+        match self {
+            Self::Chosen(protocol) => protocol.rest(),
+            Self::Undecided(undecided) => Some(undecided.vault.rest(Duration::MAX)),
         }
     }
 

@@ -26,6 +26,7 @@ impl Socket {
     pub(super) fn handle_error(&mut self, error: Error, now: Instant) -> Result<bool, Ended> {
         let (code, reason, cause) = match error {
             Error::Io(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
+            Error::Io(error) if error.kind() == ErrorKind::TimedOut => return Err(self.timed_out()),
             Error::ConnectionClosed => {
                 self.phase = Phase::Flushing;
                 self.timeouts.closing(now);
@@ -42,6 +43,11 @@ impl Socket {
         self.cause = Some(cause);
         self.begin_close(code, reason, Phase::Rejecting, now)?;
         Ok(true)
+    }
+
+    /// The kernel has ended the connection: it has applied the write timeout, or the client is gone.
+    pub(super) fn timed_out(&self) -> Ended {
+        Ended((self.phase == Phase::Open && self.timeouts.is_sending()).then_some("write_timeout"))
     }
 
     /// Closes the connection once the queue is written.

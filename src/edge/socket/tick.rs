@@ -1,4 +1,4 @@
-//! Checks the time-outs of a WebSocket once a second.
+//! Checks the time-outs of a WebSocket: once a second, and while nothing happens, only when the next one is due.
 
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -6,19 +6,17 @@ use std::time::Instant;
 use tokio_tungstenite::tungstenite::{Bytes, Message};
 
 use super::super::timeouts::Due;
+use super::unsent::has_unsent;
 use super::{Ended, Phase, Socket};
+use crate::runtime::protocol::Rest;
 
 impl Socket {
     /// Returns whether the time-outs are to be checked now.
     pub(super) fn poll_tick(&mut self, context: &mut Context<'_>, now: Instant) -> bool {
-        let Poll::Ready(due) = self.ticker.poll_tick(context) else { return false };
-        let late = now.saturating_duration_since(due.into_std());
-        if late >= self.edge.settings.tick {
+        let interval = self.edge.settings.tick;
+        let Poll::Ready(late) = self.ticker.poll(context, interval, now) else { return false };
+        if late >= interval {
             self.timeouts.skip(late);
-        }
-        // Missed ticks are skipped: this poll only registers the timer again, and is never ready at once.
-        if self.ticker.poll_tick(context).is_ready() {
-            context.waker().wake_by_ref();
         }
         true
     }
@@ -28,7 +26,11 @@ impl Socket {
     pub(super) fn tick(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Ended> {
         self.frames.free_memory();
         self.outbox.free_memory();
+        self.timeouts.check_sending(now, || has_unsent(&self.ws.get_ref().stream));
         if self.phase == Phase::Open {
+            if self.timeouts.is_transferring() {
+                self.protocol.on_transfer();
+            }
             if self.edge.is_stopping() {
                 self.outbox.close(1012, "service restart");
             }
@@ -50,7 +52,18 @@ impl Socket {
                 context.waker().wake_by_ref();
             }
         }
+        let rest = self.rest(now, in_use);
+        self.ticker.schedule(context, self.edge.settings.tick, now, rest);
         Ok(())
+    }
+
+    /// Returns the time in which no tick has anything to do, unless something is read or written.
+    fn rest(&self, now: Instant, in_use: bool) -> Option<Rest> {
+        if self.phase != Phase::Open || self.waiting.is_some() || !self.frames.is_empty() {
+            return None;
+        }
+        let quiet = self.timeouts.quiet_for(now, &self.edge.settings, in_use)?;
+        self.protocol.rest().map(|rest| Rest { at_most: rest.at_most.min(quiet), ..rest })
     }
 
     pub(super) fn ping(&mut self) -> Result<(), Ended> {

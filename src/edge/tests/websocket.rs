@@ -162,6 +162,21 @@ async fn a_reader_that_takes_nothing_is_cut_off_in_time() {
     assert!(session.outbox.is_closed());
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_client_is_not_silent_while_the_kernel_still_sends_it_a_long_message() {
+    const LENGTH: usize = 512 << 10;
+    let (silence_timeout, write_timeout) = (Duration::from_secs(2), Duration::from_secs(600));
+    let mut server = serve(EdgeSettings { silence_timeout, write_timeout, ..quick() }, limits(), &[]).await;
+    let (mut slow, session) = server.session().await;
+    // The sender's kernel takes all of it, and that of the client only a part.
+    session.outbox.push(Outgoing::Binary(vec![0; LENGTH].into())).unwrap();
+    // A client that connects later is cut for its silence first.
+    raw_websocket(&server).await.read_to_end(&mut Vec::new()).await.unwrap();
+    assert!(!session.outbox.is_closed());
+    assert_eq!(next(&mut slow).await.len(), LENGTH);
+}
+
 #[tokio::test]
 async fn a_client_that_the_relay_does_not_read_is_neither_silent_nor_idle() {
     let short = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Asks all live nodes and retries until each has replied or left the cluster.
+//! Asks a node of each store, and retries until each store has replied or has no live node left.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-use crate::domain::ids::NodeRun;
+use crate::domain::ids::{NodeRun, StoreId};
 
 /// Time limit of the retries, and the pause between them.
 #[derive(Debug, Clone, Copy)]
@@ -42,34 +42,34 @@ impl Unresponsive {
 }
 
 impl RetryPolicy {
-    /// Asks each of these nodes until it answers. A node that has left is not asked again; a restarted one is asked
-    /// anew, because it is another run.
+    /// Asks each of these stores, at the node that comes with it, until it answers. A store without a live node is not
+    /// asked again. Another node of it is asked anew, and so is a restarted one, because it is another run.
     pub async fn ask_all<'a, A>(
         self,
-        others: impl Fn() -> Vec<NodeRun>,
+        others: impl Fn() -> Vec<(StoreId, NodeRun)>,
         unresponsive: &Unresponsive,
         ask: impl Fn(NodeRun) -> BoxFuture<'a, Option<A>>,
-    ) -> Vec<(NodeRun, A)> {
+    ) -> Vec<(StoreId, A)> {
         let (mut answered, mut asked, begun) = (Vec::new(), others(), Instant::now());
         while !asked.is_empty() {
-            let answers = join_all(asked.iter().cloned().map(&ask)).await;
+            let answers = join_all(asked.iter().map(|(_, run)| ask(run.clone()))).await;
             let mut left = Vec::new();
-            for (run, answer) in asked.into_iter().zip(answers) {
+            for ((store, run), answer) in asked.into_iter().zip(answers) {
                 match answer {
                     Some(answer) => {
                         unresponsive.remove(&run);
-                        answered.push((run, answer));
+                        answered.push((store, answer));
                     }
-                    None => left.push(run.node),
+                    None => left.push(store),
                 }
             }
             asked = others();
-            asked.retain(|run| left.contains(&run.node) && !unresponsive.contains(run));
+            asked.retain(|(store, run)| left.contains(store) && !unresponsive.contains(run));
             if asked.is_empty() {
                 break;
             }
             if begun.elapsed() >= self.timeout {
-                asked.iter().for_each(|run| unresponsive.add(run));
+                asked.iter().for_each(|(_, run)| unresponsive.add(run));
                 break;
             }
             tokio::time::sleep(self.pause).await;
@@ -89,6 +89,10 @@ mod tests {
         NodeRun { node: node.parse().unwrap(), generation: Generation(generation) }
     }
 
+    fn with_own_store(run: &NodeRun) -> (StoreId, NodeRun) {
+        ((&run.node).into(), run.clone())
+    }
+
     const LONG: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(3600), pause: Duration::from_millis(1) };
 
     /// Asks nodes that answer only after the given number of requests. Returns how often each was asked, and which
@@ -99,14 +103,14 @@ mod tests {
         nodes: &[(&NodeRun, usize)],
     ) -> (Vec<usize>, Vec<NodeRun>) {
         let counts = Mutex::new(vec![0; nodes.len()]);
-        let others = || nodes.iter().map(|(run, _)| (*run).clone()).collect();
+        let others = || nodes.iter().map(|(run, _)| with_own_store(run)).collect();
         let answered = how.ask_all(others, unresponsive, |run| {
             let at = nodes.iter().position(|(node, _)| **node == run).unwrap();
             counts.lock()[at] += 1;
             let answers = counts.lock()[at] > nodes[at].1;
             async move { answers.then_some(()) }.boxed()
         });
-        let answered = answered.await.into_iter().map(|(run, ())| run).collect();
+        let answered = answered.await.into_iter().map(|(store, ())| run(store.as_str(), 1)).collect();
         (counts.into_inner(), answered)
     }
 
@@ -131,8 +135,8 @@ mod tests {
         let (old, new) = (run("a", 1), run("a", 2));
         let asked = Mutex::new(Vec::new());
         let others = || match asked.lock().len() {
-            0..5 => vec![old.clone(), run("b", 1)],
-            5..8 => vec![new.clone()],
+            0..5 => vec![with_own_store(&old), with_own_store(&run("b", 1))],
+            5..8 => vec![with_own_store(&new)],
             _ => Vec::new(),
         };
         let unresponsive = Unresponsive::default();
@@ -142,5 +146,16 @@ mod tests {
         });
         assert!(answered.await.is_empty());
         assert_eq!(asked.into_inner()[6..], [new.clone(), new]);
+    }
+
+    #[tokio::test]
+    async fn a_store_whose_node_has_died_is_asked_at_another() {
+        let (store, dead) = ("database".parse::<StoreId>().unwrap(), Mutex::new(false));
+        let others = || vec![(store.clone(), run(if *dead.lock() { "b" } else { "a" }, 1))];
+        let ask = |asked: NodeRun| {
+            *dead.lock() = true;
+            async move { (asked == run("b", 1)).then_some(()) }.boxed()
+        };
+        assert_eq!(LONG.ask_all(others, &Unresponsive::default(), ask).await, [(store.clone(), ())]);
     }
 }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 
 use super::Acks;
+use crate::cluster::index::Topic;
 use crate::cluster::links::{AskError, LinkRefused};
 use crate::cluster::proto::{MailKnown, frame::Body, reply};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
@@ -137,8 +138,8 @@ impl Acks {
                 let confirmed = self.nodes.acknowledge_in_cluster(mailbox, message, receipts).await;
                 let failed = |error: StoreError| AskError::Failed(error.to_string());
                 let is_away = !confirmed.result.is_known()
-                    && !self.unconfirmed_nodes(&confirmed).await.map_err(failed)?.is_empty();
-                confirmed.by_all(&self.nodes.others())?;
+                    && !self.unconfirmed_stores(&confirmed).await.map_err(failed)?.is_empty();
+                confirmed.by_all(&self.nodes.other_stores())?;
                 if is_away { Err(AskError::Failed("a node that may have the blob is away".to_owned())) } else { Ok(()) }
             }
         }
@@ -170,7 +171,9 @@ impl Acks {
     async fn end_forwarding(&self, acked: Vec<AckedMessage>) -> Result<(), StoreError> {
         if !acked.is_empty() {
             let memory = self.context.config.dedup_memory;
-            self.store.blobs.end_forwarding(acked, self.context.moment(), memory).await?;
+            self.store.blobs.end_forwarding(acked.clone(), self.context.moment(), memory).await?;
+            // A reading of the store may miss an entry that is replaced meanwhile.
+            acked.into_iter().for_each(|(mailbox, _)| self.store.list(Topic::Tombstones, mailbox));
         }
         Ok(())
     }

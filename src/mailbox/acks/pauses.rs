@@ -1,8 +1,8 @@
 //! Keeps a pause of this process from hiding acknowledgments.
 //!
 //! After two seconds of silence the other nodes take this one for dead, and close their links. When it runs again, it
-//! serves the clients that have waited at once, while its view is empty for a moment. So nodes that it saw before the
-//! pause count as silent, not as gone, until they have answered.
+//! serves the clients that have waited at once, while its view lacks nodes for a moment. So nodes that it saw before
+//! the pause count as silent, not as gone, until they have answered.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -67,10 +67,11 @@ impl Acks {
                 let may_return = cluster.presence.since_pause(time::monotonic()) < RETRY.timeout;
                 let run = |member: &Member| {
                     // A node may have been restarted since.
-                    let run = self.nodes.run_of(&member.run.node);
-                    run.or_else(|| (may_return && !member.info.draining).then(|| member.run.clone()))
+                    let run = self.nodes.node_of(&member.store);
+                    let run = run.or_else(|| (may_return && !member.info.draining).then(|| member.run.clone()));
+                    Some((member.store.clone(), run?))
                 };
-                before.others().filter_map(run).collect()
+                before.other_stores().filter_map(run).collect()
             };
             let ask = |run: NodeRun| {
                 let question = Body::MailHolds(MailHolds::default());

@@ -1,4 +1,4 @@
-//! Looks up on all nodes whether messages are acknowledged or purged, and where copies of the others are stored. Writes
+//! Looks up in all stores whether messages are acknowledged or purged, and where copies of the others are stored. Writes
 //! tombstones for copies on nodes that cannot be reached.
 
 use std::collections::HashSet;
@@ -10,8 +10,9 @@ use parking_lot::Mutex;
 
 use super::Acks;
 use super::fan_out::RetryPolicy;
+use crate::cluster::index::Topic;
 use crate::cluster::proto::{MailDone, MailKnown, SharedRecord, frame::Body, reply};
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::mailbox::nodes::{Remote, convert};
 use crate::runtime::time;
@@ -34,8 +35,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct KnownMessages {
     /// Messages that are acknowledged or purged, as far as any node remembers.
     pub acknowledged: HashSet<MessageKey>,
-    /// Positions of stored copies of the others, by node; `None` is this node.
-    pub copies: Vec<(Option<NodeId>, BlobPosition)>,
+    /// Positions of stored copies of the others, by store; `None` is that of this node.
+    pub copies: Vec<(Option<StoreId>, BlobPosition)>,
 }
 
 impl From<KnownMessages> for MailDone {
@@ -48,7 +49,7 @@ impl From<KnownMessages> for MailDone {
 }
 
 impl Acks {
-    /// Looks up messages on all nodes. On return, this node has also applied the purges that the nodes that answered
+    /// Looks up messages in all stores. On return, this node has also applied the purges that the nodes that answered
     /// knew.
     pub async fn look_up(&self, mailbox: MailboxKey, messages: Vec<MessageKey>) -> Result<KnownMessages, StoreError> {
         // A node that knows an acknowledgment may not answer again when the look-up is repeated.
@@ -66,7 +67,7 @@ impl Acks {
         Ok(KnownMessages { acknowledged: acknowledged.into_inner(), copies })
     }
 
-    /// Looks up messages on the other nodes. A copy may be delivered twice if a live node does not answer.
+    /// Looks up messages in the other stores. A copy may be delivered twice if a live node does not answer.
     async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
         let ask = |run: NodeRun| {
             let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(messages) };
@@ -78,13 +79,29 @@ impl Acks {
             }
             .boxed()
         };
-        let mut known = KnownMessages::default();
-        for (run, answer) in RETRY.ask_all(|| self.nodes.others(), &self.unresponsive, ask).await {
+        let (mut known, stores) = (KnownMessages::default(), self.stores_that_know(mailbox).await);
+        let nodes = || self.nodes.other_stores().into_iter().filter(|(store, _)| stores.contains(store)).collect();
+        for (store, answer) in RETRY.ask_all(nodes, &self.unresponsive, ask).await {
             known.acknowledged.extend(convert::messages_from(&answer.messages));
             let positions = answer.waiting.iter().filter_map(convert::position_from);
-            known.copies.extend(positions.map(|position| (Some(run.node.clone()), position)));
+            known.copies.extend(positions.map(|position| (Some(store.clone()), position)));
         }
         known
+    }
+
+    /// The other stores that may have blobs or tombstones of a mailbox, or purges that this node lacks.
+    async fn stores_that_know(&self, mailbox: MailboxKey) -> Vec<StoreId> {
+        let (cluster, tag) = (&self.context.cluster, hex::encode(mailbox.0));
+        if cluster.nodes().other_stores().next().is_none() {
+            return Vec::new();
+        }
+        let (mut nodes, tagged) = tokio::join!(
+            cluster.index.nodes_with(Topic::Blobs | Topic::Tombstones, mailbox.into()),
+            cluster.records.nodes_with_tag(KIND, &tag)
+        );
+        nodes.extend(tagged);
+        nodes.extend(self.nodes.others().into_iter().filter(|run| !self.nodes.pending.has_purges_of(run)));
+        cluster.nodes().other_stores_of(&nodes).map(|member| member.store.clone()).collect()
     }
 
     pub async fn look_up_here(
@@ -122,7 +139,7 @@ impl Acks {
         &self,
         mailbox: MailboxKey,
         message: MessageKey,
-        holders: &[NodeId],
+        holders: &[StoreId],
     ) -> Result<(), StoreError> {
         let record = SharedRecord {
             kind: KIND.to_owned(),

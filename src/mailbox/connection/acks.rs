@@ -10,7 +10,7 @@ use super::{Connections, Request};
 use crate::domain::mailbox::{BlobId, MailboxKey};
 use crate::mailbox::acks::{Requester, Unconfirmed};
 use crate::mailbox::nodes::AckResult;
-use crate::mailbox::session::{HERE, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
+use crate::mailbox::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use crate::runtime::backoff::Backoff;
 use crate::store::StoreError;
 
@@ -41,7 +41,7 @@ impl Connections {
         });
     }
 
-    /// Deletes all copies of a message, on every node that may have one.
+    /// Deletes all copies of a message, in every store that may have one.
     async fn delete_all(&self, session: &Session, mailbox: MailboxKey, id: BlobId, ack: PendingAck) {
         if ack.receipts != Receipts::None {
             // Waits until `Delivered` receipts in progress are sent: they come before `ReceivedByRecipient`.
@@ -54,7 +54,7 @@ impl Connections {
         };
         if !unconfirmed.is_empty() {
             // The tombstone prevents delivery of the remaining copies when their nodes are back.
-            self.retry(session, || self.acks.write_tombstone(mailbox, ack.message, &unconfirmed.nodes)).await;
+            self.retry(session, || self.acks.write_tombstone(mailbox, ack.message, &unconfirmed.stores)).await;
         }
         if deleted == 0 {
             self.context.metrics.mailbox.acknowledged_nothing.inc();
@@ -62,20 +62,20 @@ impl Connections {
     }
 
     /// Deletes a message at the holders that delivered it to this session, or have other copies of it. Returns the
-    /// number of deleted copies, and the nodes that did not confirm.
+    /// number of deleted copies, and the stores that did not confirm.
     async fn delete_sent(
         &self,
         session: &Session,
         mailbox: MailboxKey,
         mut ack: PendingAck,
-        holders: &[usize],
+        holders: &[Holder],
     ) -> (u64, Unconfirmed) {
-        let (mut deleted, mut silent) = (0, SmallVec::<[usize; 2]>::new());
+        let (mut deleted, mut silent) = (0, SmallVec::<[Holder; 2]>::new());
         // One after the other: the sender gets receipts from the first that has the message, and none from the others.
         // This node is the first, so that its copy is not delivered again while another node does not answer.
         for holder in holders.iter().copied() {
             let result = match holder {
-                HERE => Some(self.delete_here(session, mailbox, ack).await),
+                Holder::HERE => Some(self.delete_here(session, mailbox, ack).await),
                 _ => self.delete_at(session, holder, ack).await,
             };
             let Some(result) = result else {
@@ -93,7 +93,7 @@ impl Connections {
             session.retry_later(holder, ack);
             let location = session.delivery.lock().location(holder);
             match location {
-                Some(Location::Node(node)) => unconfirmed.nodes.push(node),
+                Some(Location::Store(store)) => unconfirmed.stores.push(store),
                 Some(Location::Federated(..)) => {
                     unconfirmed.in_federation = true;
                     // A node of this cluster may have moved the blob there. It records the acknowledgment and forwards
@@ -109,7 +109,7 @@ impl Connections {
     }
 
     /// Deletes a message that was delivered on another connection or long ago, so its holder is not known here. Returns
-    /// the number of deleted copies and, if no node knew the message, the nodes that may have a copy and did not
+    /// the number of deleted copies and, if no store knew the message, the stores that may have a copy and did not
     /// confirm.
     async fn delete_unknown(
         &self,
@@ -154,7 +154,7 @@ impl Connections {
     }
 
     /// Deletes a message at another holder, and returns the result; `None` if it does not answer.
-    async fn delete_at(&self, session: &Session, holder: usize, ack: PendingAck) -> Option<AckResult> {
+    async fn delete_at(&self, session: &Session, holder: Holder, ack: PendingAck) -> Option<AckResult> {
         self.acks.retry_after_pause(|| self.nodes.acknowledge_at(session, holder, ack), Option::is_some).await
     }
 

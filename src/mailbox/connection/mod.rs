@@ -33,7 +33,7 @@ use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
 use crate::observe::refusals::Refused;
 use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Step};
+use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::address::AddressKey;
 use crate::security::noise::Responder;
 use crate::store::{NewBlob, Put, StoreError};
@@ -110,6 +110,10 @@ impl Protocol for MailboxProtocol {
         }
     }
 
+    fn on_transfer(&mut self) {
+        self.on_ping();
+    }
+
     fn on_tick(&mut self) -> Step {
         self.pipeline.shrink();
         let (limits, is_draining) = (&self.shared.context.limits, self.shared.context.is_draining());
@@ -120,6 +124,11 @@ impl Protocol for MailboxProtocol {
             None if !self.greeted && self.opened.elapsed() >= limits.handshake_timeout => self.reject("timeout"),
             _ => Step::Continue,
         }
+    }
+
+    fn rest(&self) -> Option<Rest> {
+        let (context, session) = (&self.shared.context, self.session.get().filter(|_| self.pipeline.is_idle())?);
+        Some(context.alarm.rest(context.limits.idle_timeout.saturating_sub(session.idle())))
     }
 
     fn message_limit(&self, configured: usize) -> usize {
@@ -262,12 +271,18 @@ impl Connections {
         metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
         match put {
             Ok(Put::Stored(blob)) => {
-                metrics.blobs.inc();
+                self.context.count_blobs(1, 0);
                 metrics.stored.inc();
                 let stored = smallvec![(mailbox, BlobPosition { rank, id: blob })];
                 Outcome { answer: Some(acknowledgment(id, Status::Stored)), stored }
             }
-            Ok(Put::Duplicate(_) | Put::Tombstone) => {
+            // The first put may have succeeded although its answer was lost, and then nobody has announced the blob.
+            Ok(Put::Duplicate(blob)) => {
+                metrics.duplicates.inc();
+                let stored = smallvec![(mailbox, BlobPosition { rank, id: blob })];
+                Outcome { answer: Some(acknowledgment(id, Status::Stored)), stored }
+            }
+            Ok(Put::Tombstone) => {
                 metrics.duplicates.inc();
                 Outcome::answer(acknowledgment(id, Status::Stored))
             }

@@ -6,6 +6,7 @@ use std::collections::HashSet;
 use bytes::Bytes;
 
 use super::Delivery;
+use crate::cluster::index::Topic;
 use crate::cluster::proto::{MailHint, MailHinted, MailHints, frame::Body, reply};
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::nodes::{NODE_TIMEOUT, convert};
@@ -34,7 +35,8 @@ impl Delivery {
             Vec::new()
         });
         let question = Body::MailHints(MailHints { mailbox: convert::mailbox(&session.blobs) });
-        for (_, answer) in self.context.cluster.ask_all(&question, NODE_TIMEOUT).await {
+        let nodes = self.context.cluster.index.nodes_with(Topic::Blobs | Topic::Tombstones, session.blobs.into()).await;
+        for (_, answer) in self.context.cluster.ask_stores_of(&nodes, &question, NODE_TIMEOUT).await {
             if let Ok(reply::Body::MailHinted(hinted)) = answer {
                 hints.extend(hinted.hints);
             }

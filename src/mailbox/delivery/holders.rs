@@ -11,7 +11,7 @@ use crate::cluster::links::AskError;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, MessageKey};
 use crate::mailbox::acks::KnownMessages;
-use crate::mailbox::session::{HERE, PendingAck, PendingAcks, Receipts, Session};
+use crate::mailbox::session::{Holder, PendingAck, PendingAcks, Receipts, Session};
 use crate::runtime::time;
 use crate::store::{StoreError, StoredBlob};
 use crate::wire::vauchi::payload::Status;
@@ -26,7 +26,7 @@ impl Delivery {
     pub(super) async fn known_messages(
         &self,
         to: Recipient<'_>,
-        batch: &[(usize, StoredBlob)],
+        batch: &[(Holder, StoredBlob)],
     ) -> Result<KnownMessages, StoreError> {
         let now = time::now();
         let old = batch.iter().map(|(_, blob)| blob.position.id).filter(|id| is_old(*id, to.session.opened, now));
@@ -39,7 +39,7 @@ impl Delivery {
     pub(super) fn delete_copy(
         self: &Arc<Self>,
         to: Recipient<'_>,
-        holder: usize,
+        holder: Holder,
         message: MessageKey,
         receipts: Receipts,
     ) {
@@ -49,14 +49,14 @@ impl Delivery {
         self.context.supervisor.spawn_quiet(async move {
             // If this fails, the copy is deleted when the next delivery finds it.
             match holder {
-                HERE => drop(this.store.acknowledge(mailbox, message).await),
+                Holder::HERE => drop(this.store.acknowledge(mailbox, message).await),
                 _ => drop(this.nodes.acknowledge_at(&session, holder, ack).await),
             }
         });
     }
 
     /// Marks blobs as delivered at the nodes that store them. Each node then sends receipts to the senders.
-    pub(super) async fn mark_delivered(self: &Arc<Self>, to: Recipient<'_>, mut sent: Vec<(usize, MessageKey)>) {
+    pub(super) async fn mark_delivered(self: &Arc<Self>, to: Recipient<'_>, mut sent: Vec<(Holder, MessageKey)>) {
         // The sort is stable: blobs of one holder keep their order.
         sent.sort_by_key(|(holder, _)| *holder);
         // Acknowledgments wait for this lock, so that a sender gets `Delivered` before `ReceivedByRecipient`.
@@ -65,7 +65,7 @@ impl Delivery {
         join_all(of_holder.map(async |part| {
             let messages: Vec<_> = part.iter().map(|(_, message)| *message).collect();
             match part.first() {
-                Some((HERE, _)) => match self.store.mark_delivered(to.mailbox, messages).await {
+                Some((Holder::HERE, _)) => match self.store.mark_delivered(to.mailbox, messages).await {
                     Ok(receipts) => self.nodes.send_receipts(&receipts, Status::Delivered),
                     // The blob is marked with its acknowledgment, or when it is sent again. While the disk is full, the
                     // blobs behind it are still delivered, and none is delivered twice.
@@ -84,7 +84,7 @@ impl Delivery {
     }
 
     /// Retries the delivery marks that a holder has not confirmed; false if it did not answer.
-    pub(super) async fn flush_marks(&self, session: &Session, holder: usize) -> bool {
+    pub(super) async fn flush_marks(&self, session: &Session, holder: Holder) -> bool {
         if !session.delivery.lock().pending_acks(holder).is_some_and(|pending| pending.has_marks()) {
             return true;
         }
@@ -96,9 +96,9 @@ impl Delivery {
     /// Marks messages as delivered at another node. Marks that fail are retried before the next page is read from it.
     /// Returns false if the node did not answer or was busy, and must be retried. For other errors, such as a full
     /// disk, it returns true: the node's blobs are still delivered.
-    async fn mark_at(&self, session: &Session, holder: usize, messages: &[MessageKey]) -> bool {
+    async fn mark_at(&self, session: &Session, holder: Holder, messages: &[MessageKey]) -> bool {
         let Err(error) = self.nodes.mark_delivered(session, holder, messages).await else { return true };
-        tracing::debug!(holder, %error, "could not mark blobs as delivered on the node that stores them; will retry");
+        tracing::debug!(?holder, %error, "could not mark blobs as delivered on the node that stores them; will retry");
         if let Some(pending) = session.delivery.lock().pending_acks(holder) {
             pending.add_marks(messages);
         }
@@ -106,7 +106,7 @@ impl Delivery {
     }
 
     /// Retries the acknowledgments that a holder has not confirmed; false if one of them is still not confirmed.
-    pub(super) async fn flush_acks(&self, session: &Session, holder: usize) -> bool {
+    pub(super) async fn flush_acks(&self, session: &Session, holder: Holder) -> bool {
         let acks = session.delivery.lock().pending_acks(holder).map(PendingAcks::take).unwrap_or_default();
         let results = join_all(acks.iter().map(|ack| self.nodes.acknowledge_at(session, holder, *ack))).await;
         let unconfirmed = acks.iter().zip(&results).filter(|(_, result)| result.is_none());
@@ -115,7 +115,7 @@ impl Delivery {
     }
 
     /// Skips a node that failed. Its blobs are delivered after a retry delay, or earlier if it reports blobs itself.
-    pub(super) fn leave_out(self: &Arc<Self>, to: Recipient<'_>, holder: usize) {
+    pub(super) fn leave_out(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) {
         self.context.metrics.mailbox.failed_pulls.inc();
         let failed = {
             let mut state = to.session.delivery.lock();

@@ -2,31 +2,33 @@
 
 use std::collections::VecDeque;
 
+use crate::mailbox::session::Holder;
 use crate::store::{Page, PageLimit, StoredBlob};
 
-/// Merge of the pages that the holders of one mailbox returned. Holders are numbered from 0.
+/// Merge of the pages that the holders of one mailbox returned.
 pub struct Merge {
     holders: Vec<Pages>,
 }
 
 /// Pages of one holder.
 struct Pages {
+    holder: Holder,
     blobs: VecDeque<StoredBlob>,
     more: bool,
 }
 
 impl Merge {
-    pub fn new(holders: usize) -> Self {
-        Self { holders: (0..holders).map(|_| Pages { blobs: VecDeque::new(), more: true }).collect() }
+    pub fn new(holders: &[Holder]) -> Self {
+        Self { holders: holders.iter().map(|&holder| Pages { holder, blobs: VecDeque::new(), more: true }).collect() }
     }
 
     /// Returns the holders whose next page is needed.
-    pub fn missing(&self) -> impl Iterator<Item = usize> {
-        self.holders.iter().enumerate().filter(|(_, pages)| pages.more && pages.blobs.is_empty()).map(|(n, _)| n)
+    pub fn missing(&self) -> impl Iterator<Item = Holder> {
+        self.holders.iter().filter(|pages| pages.more && pages.blobs.is_empty()).map(|pages| pages.holder)
     }
 
-    pub fn add(&mut self, holder: usize, page: Page) {
-        if let Some(pages) = self.holders.get_mut(holder) {
+    pub fn add(&mut self, holder: Holder, page: Page) {
+        if let Some(pages) = self.holders.iter_mut().find(|pages| pages.holder == holder) {
             // A holder that announces more but returns an empty page has no more blobs.
             pages.more = page.more && !page.blobs.is_empty();
             pages.blobs.extend(page.blobs);
@@ -34,23 +36,20 @@ impl Merge {
     }
 
     /// Expects no more pages of a holder.
-    pub fn leave_out(&mut self, holder: usize) {
-        if let Some(pages) = self.holders.get_mut(holder) {
-            pages.more = false;
-        }
+    pub fn leave_out(&mut self, holder: Holder) {
+        self.add(holder, Page::default());
     }
 
     /// Returns the next blobs, each with its holder: at most `limit`, and none that a missing page might have to
     /// precede. Empty if no blobs are left or a page is missing.
-    pub fn batch(&mut self, limit: PageLimit) -> Vec<(usize, StoredBlob)> {
+    pub fn batch(&mut self, limit: PageLimit) -> Vec<(Holder, StoredBlob)> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         while batch.len() < limit.blobs && bytes < limit.bytes && self.missing().next().is_none() {
-            let heads = self.holders.iter().enumerate();
-            let first = heads.filter_map(|(n, pages)| Some((pages.blobs.front()?.position, n))).min();
-            let Some((_, holder)) = first else { break };
-            if let Some(blob) = self.holders[holder].blobs.pop_front() {
+            let heads = self.holders.iter_mut().filter_map(|pages| Some((pages.blobs.front()?.position, pages)));
+            let Some((_, first)) = heads.min_by_key(|(position, _)| *position) else { break };
+            if let Some(blob) = first.blobs.pop_front() {
                 bytes += blob.header.len() + blob.body.len();
-                batch.push((holder, blob));
+                batch.push((first.holder, blob));
             }
         }
         batch
@@ -78,13 +77,15 @@ mod tests {
         ) {
             let limit = PageLimit { blobs, bytes: usize::MAX };
             let all: usize = holders.iter().map(std::collections::BTreeSet::len).sum();
-            let (mut merge, mut out) = (Merge::new(holders.len()), Vec::new());
+            let named: Vec<_> = (0..holders.len()).map(Holder::other).collect();
+            let (mut merge, mut out) = (Merge::new(&named), Vec::new());
             loop {
                 let missing: Vec<_> = merge.missing().collect();
                 prop_assert!(missing.is_empty() || merge.batch(limit).is_empty());
                 for holder in missing {
-                    let left = &mut holders[holder];
-                    let taken: Vec<_> = (0..page).filter_map(|_| left.pop_first()).map(|s| blob(s, holder)).collect();
+                    let at = named.binary_search(&holder).unwrap();
+                    let left = &mut holders[at];
+                    let taken: Vec<_> = (0..page).filter_map(|_| left.pop_first()).map(|s| blob(s, at)).collect();
                     merge.add(holder, Page { blobs: taken, more: !left.is_empty() });
                 }
                 let batch = merge.batch(limit);
@@ -101,16 +102,17 @@ mod tests {
 
     #[test]
     fn a_holder_that_is_left_out_delays_no_other_and_its_blobs_are_still_merged() {
-        let mut merge = Merge::new(2);
-        merge.add(0, Page { blobs: vec![blob(1, 0), blob(3, 0)], more: true });
-        merge.add(1, Page { blobs: vec![blob(2, 1)], more: true });
+        let [one, two] = [0, 1].map(Holder::other);
+        let mut merge = Merge::new(&[one, two]);
+        merge.add(one, Page { blobs: vec![blob(1, 0), blob(3, 0)], more: true });
+        merge.add(two, Page { blobs: vec![blob(2, 1)], more: true });
         let all = PageLimit { blobs: 10, bytes: 1000 };
-        assert_eq!(merge.batch(all).iter().map(|(holder, _)| *holder).collect::<Vec<_>>(), [0, 1]);
-        assert_eq!(merge.missing().collect::<Vec<_>>(), [1]);
+        assert_eq!(merge.batch(all).iter().map(|(holder, _)| *holder).collect::<Vec<_>>(), [one, two]);
+        assert_eq!(merge.missing().collect::<Vec<_>>(), [two]);
         assert!(merge.batch(all).is_empty());
-        merge.leave_out(1);
+        merge.leave_out(two);
         assert_eq!(merge.batch(all).len(), 1);
-        merge.add(0, Page { blobs: Vec::new(), more: true });
+        merge.add(one, Page { blobs: Vec::new(), more: true });
         assert_eq!(merge.missing().count(), 0);
     }
 }

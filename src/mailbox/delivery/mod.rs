@@ -1,12 +1,13 @@
 //! Delivery of blobs to connected recipients.
 //!
-//! A session has a delivery task only while there may be blobs for it. Its cursors record how far each *holder* (a node
-//! that stores blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
+//! A session has a delivery task only while there may be blobs for it. Its cursors record how far each *holder* (a store
+//! with blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
 //! order, and again only on the next connection, until it is acknowledged.
 
 mod hints;
 mod holders;
 mod merge;
+mod missed;
 #[cfg(test)]
 mod tests;
 
@@ -15,12 +16,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use smallvec::SmallVec;
+use tokio::sync::Notify;
 
 use super::acks::Acks;
 use super::context::Context;
 use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
 use super::nodes::Nodes;
-use super::session::{DedupResult, HERE, Location, MailboxKind, Receipts, Registry, Session, frame_as};
+use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session, frame_as};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::runtime::backoff::Backoff;
 use crate::store::{Page, PageLimit, StoreError, StoredBlob};
@@ -38,13 +40,17 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_
 /// fits the half of a default outbox that deliveries may use.
 const PAGE: PageLimit = PageLimit { blobs: 64, bytes: 128 << 10 };
 
-/// Delivers blobs of all nodes to the sessions of this one.
+/// Delivers blobs of all stores to the sessions of this one.
 pub struct Delivery {
     context: Arc<Context>,
     sessions: Arc<Registry>,
     store: Arc<LocalStore>,
     nodes: Arc<Nodes>,
     acks: Arc<Acks>,
+    /// Wakes the search for blobs that were stored and not announced.
+    missed: Notify,
+    /// Wakes the deliveries that wait to try the store again.
+    store_recovered: Notify,
 }
 
 /// A session, and the one of its mailboxes that is delivered.
@@ -76,7 +82,15 @@ impl Delivery {
         acks: &Arc<Acks>,
     ) -> Arc<Self> {
         let (context, sessions, store) = (context.clone(), sessions.clone(), store.clone());
-        Arc::new(Self { context, sessions, store, nodes: nodes.clone(), acks: acks.clone() })
+        Arc::new(Self {
+            context,
+            sessions,
+            store,
+            nodes: nodes.clone(),
+            acks: acks.clone(),
+            missed: Notify::new(),
+            store_recovered: Notify::new(),
+        })
     }
 
     /// Wakes all sessions of a mailbox, on every node, because a blob was stored here. `out_of_order`: the blob was
@@ -86,7 +100,7 @@ impl Delivery {
         self.nodes.announce_blob(mailbox, position, out_of_order);
     }
 
-    /// Wakes this node's sessions of a mailbox: another node, or this one (`None`), stores blobs of it. `position`: of
+    /// Wakes this node's sessions of a mailbox: another store, or its own (`None`), has blobs of it. `position`: of
     /// the blob that has just arrived there.
     pub fn wake_all(
         self: &Arc<Self>,
@@ -137,7 +151,10 @@ impl Delivery {
                 Err(Stop::Store(error)) => {
                     self.context.store_failed("delivery", &error);
                     session.delivery.lock().repeat_pass();
-                    let is_stopping = !self.context.supervisor.sleep(backoff.next(rand::random())).await;
+                    let is_stopping = tokio::select! {
+                        goes_on = self.context.supervisor.sleep(backoff.next(rand::random())) => !goes_on,
+                        () = self.store_recovered.notified() => false,
+                    };
                     if is_stopping || session.channel.outbox.is_closed() {
                         return;
                     }
@@ -182,13 +199,13 @@ impl Delivery {
     async fn deliver_out_of_order(
         self: &Arc<Self>,
         to: Recipient<'_>,
-        holder: usize,
+        holder: Holder,
         position: BlobPosition,
     ) -> Result<(), Stop> {
         let Recipient { session, kind, mailbox } = to;
         let is_paused = session.delivery.lock().is_paused(holder);
         let found = match holder {
-            HERE => Some(self.store.blobs.get(mailbox, position, self.context.moment()).await?),
+            Holder::HERE => Some(self.store.blobs.get(mailbox, position, self.context.moment()).await?),
             _ if is_paused => None,
             _ => self.nodes.pull_at(session, holder, mailbox, position).await,
         };
@@ -206,22 +223,21 @@ impl Delivery {
     }
 
     /// Reads one page at a time from each holder, and the next one only when the last is written to the socket.
-    async fn deliver_pages(self: &Arc<Self>, to: Recipient<'_>, holders: &[usize]) -> Result<(), Stop> {
-        let mut merge = Merge::new(holders.len());
+    async fn deliver_pages(self: &Arc<Self>, to: Recipient<'_>, holders: &[Holder]) -> Result<(), Stop> {
+        let mut merge = Merge::new(holders);
         while to.session.may_read(to.kind).await {
-            let missing: SmallVec<[usize; 2]> = merge.missing().collect();
-            let pages = missing.iter().map(|n| self.read_page(to, holders[*n]));
-            for (n, page) in missing.iter().zip(join_all(pages).await) {
+            let missing: SmallVec<[Holder; 2]> = merge.missing().collect();
+            let pages = missing.iter().map(|holder| self.read_page(to, *holder));
+            for (holder, page) in missing.iter().zip(join_all(pages).await) {
                 match page? {
-                    Some(page) => merge.add(*n, page),
-                    None => merge.leave_out(*n),
+                    Some(page) => merge.add(*holder, page),
+                    None => merge.leave_out(*holder),
                 }
             }
             let batch = merge.batch(PAGE);
             if batch.is_empty() {
                 break;
             }
-            let batch: Vec<_> = batch.into_iter().map(|(n, blob)| (holders[n], blob)).collect();
             self.send_batch(to, &batch).await?;
             let mut state = to.session.delivery.lock();
             batch.iter().for_each(|(holder, blob)| state.advance(to.kind, *holder, blob.position));
@@ -230,10 +246,10 @@ impl Delivery {
     }
 
     /// Reads the next page after the session's cursor from a holder; `None` if another node did not answer.
-    async fn read_page(self: &Arc<Self>, to: Recipient<'_>, holder: usize) -> Result<Option<Page>, StoreError> {
+    async fn read_page(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) -> Result<Option<Page>, StoreError> {
         let Recipient { session, kind, mailbox } = to;
         let after = session.delivery.lock().cursor(kind, holder);
-        if holder == HERE {
+        if holder == Holder::HERE {
             return self.store.blobs.page(mailbox, after, PAGE, self.context.moment()).await.map(Some);
         }
         if session.delivery.lock().is_paused(holder) {
@@ -254,12 +270,12 @@ impl Delivery {
 
     /// Sends a batch of blobs, waits until it is written to the socket, and marks the blobs as delivered, which sends
     /// receipts to their senders.
-    async fn send_batch(self: &Arc<Self>, to: Recipient<'_>, batch: &[(usize, StoredBlob)]) -> Result<(), Stop> {
+    async fn send_batch(self: &Arc<Self>, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
         let Recipient { session, kind, .. } = to;
         let known = self.known_messages(to, batch).await?;
         // With a single holder its cursor suffices to recognize repeats.
         let remember = kind == MailboxKind::Devices || self.nodes.has_remotes();
-        let mut sent: Vec<(usize, MessageKey)> = Vec::with_capacity(batch.len());
+        let mut sent: Vec<(Holder, MessageKey)> = Vec::with_capacity(batch.len());
         for (holder, blob) in batch {
             if !session.may_read_now(kind) {
                 return Ok(());

@@ -35,7 +35,7 @@ mod tests {
 
     use crate::domain::clock::Millis;
     use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
-    use crate::mailbox::context::tests::context;
+    use crate::mailbox::context::tests::{context, sharing};
     use crate::mailbox::parts::Parts;
     use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, Records};
 
@@ -56,5 +56,22 @@ mod tests {
         assert_eq!(put("second", now).await, Put::Refused(QuotaExceeded::Mailbox));
         store.sweep().await;
         assert!(matches!(put("second", now).await, Put::Stored(_)));
+    }
+
+    #[tokio::test]
+    async fn a_node_does_not_sweep_while_another_of_its_store_does() {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let [a, b] = ["a", "b"].map(|node| Parts::new(sharing(node, records.clone()), &blobs, &records).store);
+        let (message, from) = (MessageKey::of("s", "m", "1"), SenderKey([1; 16]));
+        let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
+        let blob = NewBlob { mailbox: MailboxKey::blobs("m"), message, rank: 0, from, header, receipt, body };
+        let long_ago = Moment { now: Millis(1), horizon: Millis(0) };
+        assert!(matches!(blobs.put(blob, Quota::UNLIMITED, long_ago).await, Ok(Put::Stored(_))));
+        let _sweeping = a.sweep_lease.acquire().await.unwrap();
+        b.sweep().await;
+        assert_eq!(blobs.usage().await.unwrap().blobs, 1);
+        a.sweep().await;
+        assert_eq!(blobs.usage().await.unwrap().blobs, 0);
     }
 }

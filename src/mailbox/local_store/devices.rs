@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::LocalStore;
 use crate::domain::mailbox::MailboxKey;
 use crate::runtime::time;
-use crate::store::{Record, StoreError};
+use crate::store::{Record, RecordKind, StoreError};
 
 /// Maximum number of devices per client that have messages at one time.
 const MAX_DEVICES: usize = 64;
@@ -16,7 +16,7 @@ const MAX_DEVICES: usize = 64;
 /// Time by which a record outlasts the device's messages, so that it need not be rewritten for every message.
 const MARGIN: Duration = Duration::from_secs(24 * 3600);
 
-const PREFIX: &str = "device/";
+const PREFIX: &str = RecordKind::Device.prefix();
 
 impl LocalStore {
     /// Records that a client has messages for a device; false if it has messages for too many devices.

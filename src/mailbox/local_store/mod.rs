@@ -1,8 +1,10 @@
-//! This node's own mailbox store, with its metrics, device records and retention times.
+//! This node's mailbox store, with its metrics, device records and retention times. Other nodes may share it.
 
 mod clock_check;
 mod devices;
 mod largest;
+mod lease;
+mod listing;
 mod metadata;
 mod out_of_order;
 
@@ -14,9 +16,15 @@ use bytes::Bytes;
 use super::context::Context;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::store::{Acked, ForwardingEntry, MAX_MESSAGES, Mailboxes, MessageState, Records, SWEEP_STEP, StoreError};
+use crate::observe::problems::Kind;
+use crate::store::{
+    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Records, StoreError,
+};
 
 pub use largest::{LargestMailboxes, LargestScan, MAX_LARGEST};
+pub use lease::{Lease, LeaseGuard};
+pub use listing::LISTING;
+use listing::Listing;
 pub use metadata::{BlobHeader, DeviceHeader, Receipt};
 use out_of_order::OutOfOrderBlobs;
 
@@ -36,12 +44,16 @@ pub struct LocalStore {
     context: Arc<Context>,
     records: Arc<dyn Records>,
     out_of_order: OutOfOrderBlobs,
+    sweep_lease: Arc<Lease>,
+    listing: Listing,
 }
 
 impl LocalStore {
     pub fn new(context: &Arc<Context>, blobs: &Arc<dyn Mailboxes>, records: &Arc<dyn Records>) -> Arc<Self> {
         let (context, blobs, records) = (context.clone(), blobs.clone(), records.clone());
-        Arc::new(Self { blobs, context, records, out_of_order: OutOfOrderBlobs::default() })
+        let sweep_lease = Lease::new("sweep", &context, &records);
+        let (out_of_order, listing) = (OutOfOrderBlobs::default(), Listing::default());
+        Arc::new(Self { blobs, context, records, out_of_order, sweep_lease, listing })
     }
 
     /// Marks blobs as delivered. Returns the receipt data of those that were not marked before.
@@ -60,7 +72,7 @@ impl LocalStore {
         let acked = self.blobs.ack(mailbox, vec![message], at, memory).await?.into_iter().flatten().next();
         if matches!(acked, Some(Acked::Blob { .. })) {
             self.context.metrics.mailbox.acknowledged.inc();
-            self.context.metrics.mailbox.blobs.dec();
+            self.context.count_blobs(0, 1);
         }
         Ok(acked)
     }
@@ -71,12 +83,17 @@ impl LocalStore {
         let (at, memory) = (self.context.moment(), self.context.config.dedup_memory);
         let purged = self.blobs.purge(mailbox, until, at, memory).await?;
         self.context.metrics.mailbox.purged.inc_by(purged);
-        self.context.metrics.mailbox.blobs.dec_by(i64::try_from(purged).unwrap_or(i64::MAX));
+        self.context.count_blobs(0, purged);
         Ok(purged)
     }
 
-    pub async fn has_blobs(&self, mailbox: MailboxKey) -> Result<bool, StoreError> {
-        Ok(self.blobs.mailbox_usage(mailbox).await?.blobs > 0)
+    /// Returns those of these mailboxes that hold blobs.
+    pub async fn with_blobs(&self, mailboxes: &[MailboxKey]) -> Result<Vec<MailboxKey>, StoreError> {
+        let mut found = Vec::new();
+        for some in mailboxes.chunks(MAX_PAGE_BLOBS) {
+            found.extend(self.blobs.with_blobs(some.to_vec()).await?);
+        }
+        Ok(found)
     }
 
     /// Returns the first blobs of a mailbox that were moved to other stores.
@@ -116,22 +133,30 @@ impl LocalStore {
         }
     }
 
-    /// Deletes all expired blobs and tombstones, step by step, unless the clock of this node is in doubt.
+    /// Deletes all expired blobs and tombstones, step by step, unless the clock of this node is in doubt, or another node
+    /// of the store is at it.
     pub async fn sweep(&self) {
         let is_doubtful = self.is_clock_doubtful().await;
         self.blobs.set_clock_check((!is_doubtful).then(|| self.context.moment().now));
+        let detail = "the clock differs from those of other nodes by more than an hour, so expired blobs stay";
+        self.context.metrics.problems.set(Kind::ClockWrong, "", is_doubtful.then_some(detail));
         if is_doubtful {
             return tracing::error!(
                 "the clocks of this node and of others differ by more than an hour; expired blobs stay on disk until the \
                  clocks agree. Check the time synchronization of all nodes"
             );
         }
+        let _lease = match self.sweep_lease.try_acquire().await {
+            Ok(Some(lease)) => lease,
+            Ok(None) => return,
+            Err(error) => return self.context.loop_failed(SWEEP, "sweep", &error),
+        };
         loop {
             let begun = Instant::now();
-            match self.blobs.sweep(self.context.moment(), SWEEP_STEP).await {
+            match self.blobs.sweep(self.context.moment(), self.blobs.sweep_step()).await {
                 Ok(swept) => {
                     self.context.metrics.mailbox.expired.inc_by(swept.blobs as u64);
-                    if swept.blobs + swept.tombstones < SWEEP_STEP {
+                    if swept.blobs + swept.tombstones < self.blobs.sweep_step() {
                         break;
                     }
                 }

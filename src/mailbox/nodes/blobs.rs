@@ -1,44 +1,52 @@
 //! Blobs whose recipient is connected to another node: the node that stores them announces them, and that of the
 //! recipient reads them page by page.
 
+use std::sync::Arc;
+
+use futures::future::join_all;
 use smallvec::SmallVec;
 
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
 use super::{Nodes, Remote, convert};
+use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
 use crate::cluster::proto::{MailHolds, MailWaiting, PullPage, PullRequest, frame::Body, reply};
-use crate::domain::ids::NodeId;
+use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::mailbox::session::{Location, Session};
+use crate::mailbox::session::{Holder, Location, Session};
 use crate::store::{Page, PageLimit, StoredBlob};
 
 impl Nodes {
     /// Notifies the subscribers of a mailbox that a blob was stored on this node.
-    pub fn announce_blob(&self, mailbox: MailboxKey, position: BlobPosition, out_of_order: bool) {
+    pub fn announce_blob(self: &Arc<Self>, mailbox: MailboxKey, position: BlobPosition, out_of_order: bool) {
         if out_of_order || position.rank > 0 {
             self.store.add_out_of_order(mailbox, position);
         }
-        let (runs, callers) = (self.subscriptions.of(&mailbox), self.callers.of(&mailbox));
-        let subscribers = runs.into_iter().map(Remote::Node).chain(callers.into_iter().map(Remote::Caller));
-        for subscriber in subscribers {
+        self.store.list(Topic::Blobs, mailbox);
+        let notify = move |this: &Self, subscriber: Remote| {
             let waiting = MailWaiting {
                 mailbox: convert::mailbox(&mailbox),
                 place: Some(convert::position(position)),
                 late: out_of_order,
             };
-            self.notify_once(&subscriber, &self.context.cluster.me.node, mailbox, waiting);
-        }
+            this.notify_once(&subscriber, &this.context.cluster.store, mailbox, waiting);
+        };
+        self.subscriptions.of(&mailbox).into_iter().for_each(|run| notify(self, Remote::Node(run)));
+        self.callers.of(&mailbox).into_iter().for_each(|caller| notify(self, Remote::Caller(caller)));
+        self.tell_subscribers(mailbox, move |this, runs| {
+            runs.into_iter().for_each(|run| notify(this, Remote::Node(run)));
+        });
     }
 
-    /// Notifies the callers that subscribed to a mailbox which node stores blobs of it.
-    pub fn notify_callers(&self, holder: &NodeId, mailbox: MailboxKey, waiting: &MailWaiting) {
+    /// Notifies the callers that subscribed to a mailbox which store has blobs of it.
+    pub fn notify_callers(&self, holder: &StoreId, mailbox: MailboxKey, waiting: &MailWaiting) {
         for caller in self.callers.of(&mailbox) {
             self.notify_once(&Remote::Caller(caller), holder, mailbox, waiting.clone());
         }
     }
 
-    /// Notifies a subscriber that a node stores blobs of a mailbox, with the positions of out-of-order arrivals.
-    pub fn notify(&self, to: &Remote, holder: &NodeId, mailbox: MailboxKey, out_of_order: &[BlobPosition]) {
+    /// Notifies a subscriber that a store has blobs of a mailbox, with the positions of out-of-order arrivals.
+    pub fn notify(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, out_of_order: &[BlobPosition]) {
         let waiting = MailWaiting { mailbox: convert::mailbox(&mailbox), ..MailWaiting::default() };
         if out_of_order.is_empty() {
             return self.notify_once(to, holder, mailbox, waiting);
@@ -49,7 +57,7 @@ impl Nodes {
         }
     }
 
-    fn notify_once(&self, to: &Remote, holder: &NodeId, mailbox: MailboxKey, waiting: MailWaiting) {
+    fn notify_once(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, waiting: MailWaiting) {
         // Messages ordered by version, and blobs moved from another store, may sort before blobs already delivered.
         let out_of_order =
             waiting.place.as_ref().and_then(convert::position_from).filter(|at| waiting.late || at.rank > 0);
@@ -61,19 +69,25 @@ impl Nodes {
         }
     }
 
-    /// Finds out which other nodes of this cluster store blobs for a new session, so that these are delivered in one
-    /// order with this node's own. Nodes that do not answer in time report their blobs later.
+    /// Finds out which other stores of this cluster have blobs for a new session, so that these are delivered in one
+    /// order with those of this node's store. Nodes that do not answer in time report their blobs later.
     pub async fn find_holders(&self, session: &Session) {
         let own: SmallVec<[MailboxKey; 2]> = [Some(session.blobs), session.device].into_iter().flatten().collect();
         let mailboxes = convert::mailboxes(&own);
         let question = Body::MailHolds(MailHolds { mailboxes: mailboxes.clone() });
-        for (run, reply) in self.context.cluster.ask_all(&question, NODE_TIMEOUT).await {
+
+        // All nodes that write to a store must find the subscription before that store is asked or read.
+        let cluster = &self.context.cluster;
+        let listed =
+            join_all(own.iter().map(|mailbox| cluster.index.nodes_with(Topic::Blobs, (*mailbox).into()))).await;
+        self.confirm_subscriptions().await;
+        for (store, reply) in cluster.ask_stores_of(&listed.concat(), &question, NODE_TIMEOUT).await {
             let held = match reply {
                 Ok(reply::Body::MailHeld(held)) => held.mailboxes,
-                // The node may store blobs: reading from it will show.
+                // The store may have blobs: reading from it will show.
                 _ => mailboxes.clone(),
             };
-            let location = Location::Node(run.node);
+            let location = Location::Store(store);
             let mut delivery = session.delivery.lock();
             for mailbox in convert::mailboxes_from(&held) {
                 delivery.add_holder(Some(&location), session.kind_of(&mailbox));
@@ -85,7 +99,7 @@ impl Nodes {
     pub async fn pull(
         &self,
         session: &Session,
-        holder: usize,
+        holder: Holder,
         mailbox: MailboxKey,
         after: Option<BlobPosition>,
         limit: PageLimit,
@@ -106,7 +120,7 @@ impl Nodes {
     pub async fn pull_at(
         &self,
         session: &Session,
-        holder: usize,
+        holder: Holder,
         mailbox: MailboxKey,
         position: BlobPosition,
     ) -> Option<Option<StoredBlob>> {
@@ -115,12 +129,14 @@ impl Nodes {
         Some(page.blobs.into_iter().find_map(convert::blob_from))
     }
 
-    async fn pull_page(&self, session: &Session, holder: usize, request: PullRequest) -> Option<PullPage> {
+    async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Option<PullPage> {
         // Until the holder has confirmed all purges, it may store blobs that were purged while it was away.
-        let (from, node) = self.holder(session, holder).filter(|(from, _)| self.pending.has_purges(from))?;
+        let (from, store) = self.holder(session, holder).filter(|(from, _)| self.pending.has_purges(from))?;
         let page = match &from {
             Remote::Node(run) => self.context.cluster.links.pull(run, request, NODE_TIMEOUT).await,
-            Remote::Cluster(cluster) => self.context.federation()?.pull(cluster, &node, request, CLUSTER_TIMEOUT).await,
+            Remote::Cluster(cluster) => {
+                self.context.federation()?.pull(cluster, &store, request, CLUSTER_TIMEOUT).await
+            }
             Remote::Caller(_) => return None,
         };
         match page {
@@ -129,7 +145,7 @@ impl Nodes {
                 Some(page)
             }
             Err(error) => {
-                tracing::debug!(?from, %node, %error, "could not read blobs from another node; will retry");
+                tracing::debug!(?from, %store, %error, "could not read blobs from another node; will retry");
                 None
             }
         }

@@ -8,10 +8,10 @@ use smallvec::SmallVec;
 use super::{Nodes, Remote, convert};
 use crate::cluster::links::{AskError, LinkRefused};
 use crate::cluster::proto::{MailAck, MailMark, frame::Body, reply};
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::mailbox::ClusterName;
-use crate::mailbox::session::{Location, PendingAck, Receipts, Session};
+use crate::mailbox::session::{Holder, Location, PendingAck, Receipts, Session};
 
 /// Time-out for another node of this cluster. Its blobs are delivered later.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -22,56 +22,56 @@ pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(4);
 impl Nodes {
     /// Sends a frame to another node, a federated cluster as a whole, or a caller.
     pub fn send(&self, to: &Remote, body: Body) -> Result<(), LinkRefused> {
-        self.send_about(to, &self.context.cluster.me.node, body)
+        self.send_about(to, &self.context.cluster.store, body)
     }
 
-    /// Sends a frame about a node of this cluster. Only callers are told which one: to all others, a frame is about its
-    /// sender.
-    pub fn send_about(&self, to: &Remote, node: &NodeId, body: Body) -> Result<(), LinkRefused> {
+    /// Sends a frame about a store of this cluster. Only callers are told which one: to all others, a frame is about that
+    /// of its sender.
+    pub fn send_about(&self, to: &Remote, store: &StoreId, body: Body) -> Result<(), LinkRefused> {
         let federation = || self.context.federation().ok_or(LinkRefused::Gone);
         match to {
             Remote::Node(run) => self.context.cluster.links.send(run, body),
             Remote::Cluster(cluster) => federation()?.send(cluster, None, body),
-            Remote::Caller(caller) => federation()?.notify(*caller, node, body),
+            Remote::Caller(caller) => federation()?.notify(*caller, store, body),
         }
     }
 
     /// Sends a request to another node, or to a federated cluster as a whole.
     pub async fn ask(&self, to: &Remote, body: Body) -> Result<reply::Body, AskError> {
-        self.ask_node(to, None, body).await
+        self.ask_store(to, None, body).await
     }
 
-    /// Sends a request. `node`: the node of a federated cluster that it is for.
-    async fn ask_node(&self, to: &Remote, node: Option<&NodeId>, body: Body) -> Result<reply::Body, AskError> {
+    /// Sends a request. `store`: the store of a federated cluster that it is for.
+    async fn ask_store(&self, to: &Remote, store: Option<&StoreId>, body: Body) -> Result<reply::Body, AskError> {
         match to {
             Remote::Node(run) => self.context.cluster.links.ask(run, body, NODE_TIMEOUT).await,
             Remote::Cluster(cluster) => {
                 let federation = self.context.federation().ok_or(LinkRefused::Gone)?;
-                federation.ask(cluster, node, body, CLUSTER_TIMEOUT).await
+                federation.ask(cluster, store, body, CLUSTER_TIMEOUT).await
             }
             Remote::Caller(_) => Err(LinkRefused::Gone.into()),
         }
     }
 
     /// Returns another holder of a session's blobs, and how to reach it; `None` if it is not live.
-    pub(super) fn holder(&self, session: &Session, holder: usize) -> Option<(Remote, NodeId)> {
+    pub(super) fn holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
         let location = session.delivery.lock().location(holder)?;
         match location {
-            Location::Node(node) => Some((Remote::Node(self.run_of(&node)?), node)),
-            Location::Federated(cluster, node) => Some((Remote::Cluster(cluster), node)),
+            Location::Store(store) => Some((Remote::Node(self.node_of(&store)?), store)),
+            Location::Federated(cluster, store) => Some((Remote::Cluster(cluster), store)),
         }
     }
 
-    async fn ask_holder(&self, session: &Session, holder: usize, body: Body) -> Result<reply::Body, AskError> {
-        let (to, node) = self.holder(session, holder).ok_or(LinkRefused::Gone)?;
-        self.ask_node(&to, Some(&node), body).await
+    async fn ask_holder(&self, session: &Session, holder: Holder, body: Body) -> Result<reply::Body, AskError> {
+        let (to, store) = self.holder(session, holder).ok_or(LinkRefused::Gone)?;
+        self.ask_store(&to, Some(&store), body).await
     }
 
     /// Marks blobs as delivered at another holder, which sends receipts to their senders.
     pub async fn mark_delivered(
         &self,
         session: &Session,
-        holder: usize,
+        holder: Holder,
         messages: &[MessageKey],
     ) -> Result<(), AskError> {
         let mark = MailMark { mailbox: convert::mailbox(&session.blobs), messages: convert::messages(messages) };
@@ -79,12 +79,12 @@ impl Nodes {
     }
 
     /// Deletes a message at another holder, and returns the result; `None` if it does not answer.
-    pub async fn acknowledge_at(&self, session: &Session, holder: usize, pending: PendingAck) -> Option<AckResult> {
+    pub async fn acknowledge_at(&self, session: &Session, holder: Holder, pending: PendingAck) -> Option<AckResult> {
         let body = ack(session.mailbox(pending.kind)?, pending.message, pending.receipts);
         ack_result(self.ask_holder(session, holder, body).await).ok()
     }
 
-    /// Deletes a message at all other live nodes of this cluster.
+    /// Deletes a message in all other stores of this cluster that have a live node.
     pub async fn acknowledge_in_cluster(
         &self,
         mailbox: MailboxKey,
@@ -92,11 +92,11 @@ impl Nodes {
         receipts: Receipts,
     ) -> Confirmed {
         let mut confirmed = Confirmed::default();
-        for (run, reply) in self.context.cluster.ask_all(&ack(mailbox, message, receipts), NODE_TIMEOUT).await {
+        for (store, reply) in self.context.cluster.ask_stores(&ack(mailbox, message, receipts), NODE_TIMEOUT).await {
             match ack_result(reply) {
                 Ok(result) => {
                     confirmed.result = confirmed.result.and(result);
-                    confirmed.nodes.push(run.node);
+                    confirmed.stores.push(store);
                 }
                 Err(error) => confirmed.add_error(error),
             }
@@ -104,7 +104,7 @@ impl Nodes {
         confirmed
     }
 
-    /// Deletes a message at all other live nodes of this cluster and, if none of them knew it, at all federated
+    /// Deletes a message in all other stores of this cluster and, if none of them knew it, at all federated
     /// clusters.
     pub async fn acknowledge_everywhere(
         &self,
@@ -149,11 +149,11 @@ impl AckResult {
     }
 }
 
-/// Nodes and federated clusters that confirmed an acknowledgment, and so have deleted the message.
+/// Stores and federated clusters that confirmed an acknowledgment, and so have deleted the message.
 #[derive(Debug, Default)]
 pub struct Confirmed {
     pub result: AckResult,
-    pub nodes: SmallVec<[NodeId; 4]>,
+    pub stores: SmallVec<[StoreId; 4]>,
     pub clusters: SmallVec<[ClusterName; 1]>,
     /// Why a node of this cluster did not confirm. Errors without any answer ([`AskError::is_silence`]) take
     /// precedence.
@@ -161,9 +161,9 @@ pub struct Confirmed {
 }
 
 impl Confirmed {
-    /// Succeeds if all these nodes of this cluster confirmed the acknowledgment.
-    pub fn by_all(self, nodes: &[NodeRun]) -> Result<(), AskError> {
-        match nodes.iter().all(|run| self.nodes.contains(&run.node)) {
+    /// Succeeds if all these stores of this cluster confirmed the acknowledgment.
+    pub fn by_all(self, stores: &[(StoreId, NodeRun)]) -> Result<(), AskError> {
+        match stores.iter().all(|(store, _)| self.stores.contains(store)) {
             true => Ok(()),
             false => Err(self.error.unwrap_or(LinkRefused::Gone.into())),
         }

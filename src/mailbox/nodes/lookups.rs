@@ -7,6 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Nodes, Remote, convert};
+use crate::cluster::proto::{MailInterest, frame::Body};
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::session::SHARDS;
 
@@ -46,6 +47,11 @@ impl Lookups {
         self.changed.notify_one();
     }
 
+    fn add_all_of(&self, subscribers: impl Iterator<Item = Remote>) {
+        self.state.lock().all_of.extend(subscribers);
+        self.changed.notify_one();
+    }
+
     fn len(&self) -> usize {
         let state = self.state.lock();
         state.some.len() + state.all_of.len()
@@ -70,6 +76,17 @@ impl State {
 }
 
 impl Nodes {
+    /// Has all subscriptions of all nodes and callers looked up again.
+    pub fn look_up_for_all(&self) {
+        let nodes = self.others().into_iter().map(Remote::Node);
+        self.lookups.add_all_of(nodes.chain(self.callers.subscribers().into_iter().map(Remote::Caller)));
+    }
+
+    /// Has all subscriptions of callers looked up again.
+    pub fn look_up_for_callers(&self) {
+        self.lookups.add_all_of(self.callers.subscribers().into_iter().map(Remote::Caller));
+    }
+
     pub async fn run_lookups(&self) {
         loop {
             let lookup = self.lookups.next().await;
@@ -77,6 +94,11 @@ impl Nodes {
             match lookup {
                 Lookup::Some(subscriber, mailboxes, fresh) => {
                     self.look_up(&subscriber, convert::mailboxes_from(&mailboxes), fresh).await;
+                }
+                Lookup::All(subscriber) if self.has_index(&subscriber) => {
+                    // Only that node knows its mailboxes. If the link is down, it sends them on the next one.
+                    let again = MailInterest { again: true, ..MailInterest::default() };
+                    self.send(&subscriber, Body::MailInterest(again)).unwrap_or_default();
                 }
                 Lookup::All(subscriber) => {
                     for shard in 0..SHARDS {
@@ -96,17 +118,16 @@ impl Nodes {
     /// Notifies a subscriber for which of these mailboxes this node stores blobs. Adds recent out-of-order arrivals,
     /// unless its sessions have received nothing yet (`fresh`).
     async fn look_up(&self, subscriber: &Remote, mailboxes: impl Iterator<Item = MailboxKey>, fresh: bool) {
-        for mailbox in mailboxes {
-            let has_blobs = self.store.has_blobs(mailbox).await.unwrap_or_else(|error| {
-                // The node may store blobs. A subscriber that asks for them gets an error and retries.
-                self.context.store_failed("lookup", &error);
-                true
-            });
-            if has_blobs {
-                // The link may have been down when these arrived.
-                let out_of_order = if fresh { Vec::new() } else { self.store.out_of_order_blobs(mailbox).await };
-                self.notify(subscriber, &self.context.cluster.me.node, mailbox, &out_of_order);
-            }
+        let mailboxes: Vec<_> = mailboxes.collect();
+        let with_blobs = self.store.with_blobs(&mailboxes).await.unwrap_or_else(|error| {
+            // The store may have blobs. A subscriber that asks for them gets an error and retries.
+            self.context.store_failed("lookup", &error);
+            mailboxes
+        });
+        for mailbox in with_blobs {
+            // The link may have been down when these arrived.
+            let out_of_order = if fresh { Vec::new() } else { self.store.out_of_order_blobs(mailbox).await };
+            self.notify(subscriber, &self.context.cluster.store, mailbox, &out_of_order);
         }
     }
 }

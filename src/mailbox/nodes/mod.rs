@@ -1,12 +1,18 @@
-//! Mailboxes across nodes: blobs stay on the node that stored them, and their recipients may connect to any node.
+//! Mailboxes across nodes: blobs stay in the store of the node that received them, and their recipients
+//! may connect to any node.
 //!
-//! A node with a session of a mailbox subscribes to it at every other node, and again whenever a link is new. Each node
-//! keeps the subscription, reports at once whether it stores blobs of the mailbox, and reports again whenever one
-//! arrives. So a node that stores a blob knows its subscribers without a query, and no blob is missed: either the store
-//! sees the subscription, or the subscription's look-up sees the blob.
+//! A node with a session of a mailbox lists its subscription in the [index](crate::cluster::index), and then asks the
+//! nodes that are listed for blobs of it. A node that stores a blob lists that, and then notifies the subscribers. So no
+//! blob is missed: one of the two finds the other. Over each new link a node has all its mailboxes looked up, because a
+//! notification may be lost.
+//!
+//! Nodes of older releases have no index. Subscriptions are sent to each of them, and theirs are kept here.
+//!
+//! Requests for blobs go to one node of a store. Nodes that share a store still notify each other, and each reads the
+//! store itself.
 //!
 //! Nodes subscribe at federated clusters too, as *callers* of the node that answers there. That node repeats the
-//! subscription inside its cluster as its own, and returns which of its nodes store blobs. Requests to any node of a
+//! subscription inside its cluster as its own, and returns which of its stores have blobs. Requests to any store of a
 //! federated cluster go through the node that answers there.
 
 mod blobs;
@@ -19,13 +25,16 @@ mod subscribe;
 mod subscriptions;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::session::Registry;
 use crate::cluster::federation_api::Caller;
+use crate::cluster::index::Topic;
 pub use crate::cluster::remote::Remote;
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeId, NodeRun, StoreId};
+use crate::domain::mailbox::MailboxKey;
 
 pub use client::{AckResult, Confirmed, NODE_TIMEOUT, ack, ack_result};
 use lookups::Lookups;
@@ -40,6 +49,8 @@ pub struct Nodes {
     store: Arc<LocalStore>,
     subscriptions: Subscriptions<NodeRun>,
     callers: Subscriptions<Caller>,
+    /// Whether subscriptions of callers have ended that may still be listed in the index.
+    has_void_listings: AtomicBool,
     lookups: Lookups,
     /// Resyncs and notifications that wait to be sent.
     pub pending: Pending,
@@ -53,6 +64,7 @@ impl Nodes {
             store: store.clone(),
             subscriptions: Subscriptions::new(),
             callers: Subscriptions::new(),
+            has_void_listings: AtomicBool::new(false),
             lookups: Lookups::default(),
             pending: Pending::default(),
         })
@@ -62,17 +74,58 @@ impl Nodes {
         self.context.cluster.view.borrow().others().map(|member| member.run.clone()).collect()
     }
 
+    /// Whether this is a live node that lists its subscriptions in the index.
+    fn has_index(&self, remote: &Remote) -> bool {
+        let Remote::Node(run) = remote else { return false };
+        self.context.cluster.view.borrow().members.get(&run.node).is_some_and(|member| member.info.has_index)
+    }
+
+    /// Calls `tell` with the other nodes that may have subscribed to a mailbox in the index, now or when its owner has
+    /// answered.
+    fn tell_subscribers(
+        self: &Arc<Self>,
+        mailbox: MailboxKey,
+        tell: impl FnOnce(&Self, Vec<NodeRun>) + Send + 'static,
+    ) {
+        if self.context.cluster.view.borrow().members.len() == 1 {
+            return tell(self, Vec::new());
+        }
+        let this = self.clone();
+        self.context.cluster.index.tell(Topic::Subscriptions, mailbox.into(), move |nodes| tell(&this, nodes));
+    }
+
     pub fn run_of(&self, node: &NodeId) -> Option<NodeRun> {
         self.context.cluster.view.borrow().members.get(node).map(|member| member.run.clone())
     }
 
-    /// Returns all that this node can ask: the other nodes of its cluster, and the federated clusters.
-    pub fn remotes(&self) -> impl Iterator<Item = Remote> + use<> {
-        let clusters = self.context.cluster.federation.linked_clusters().into_iter().map(Remote::Cluster);
-        self.others().into_iter().map(Remote::Node).chain(clusters)
+    /// Returns the other stores of this cluster, each with the live node that is asked for it.
+    pub fn other_stores(&self) -> Vec<(StoreId, NodeRun)> {
+        let view = self.context.cluster.view.borrow();
+        view.other_stores().map(|member| (member.store.clone(), member.run.clone())).collect()
     }
 
-    /// Whether a message may be stored anywhere but on this node.
+    /// Returns the live node that is asked for a store.
+    pub fn node_of(&self, store: &StoreId) -> Option<NodeRun> {
+        self.context.cluster.view.borrow().node_of(store).map(|member| member.run.clone())
+    }
+
+    /// Returns the store of a node; `None` if the node is not in the view.
+    pub fn store_of(&self, node: &NodeId) -> Option<StoreId> {
+        self.context.cluster.view.borrow().members.get(node).map(|member| member.store.clone())
+    }
+
+    /// Whether this is a node with the store of this one.
+    pub fn is_sibling(&self, remote: &Remote) -> bool {
+        matches!(remote, Remote::Node(run) if self.store_of(&run.node).as_ref() == Some(&self.context.cluster.store))
+    }
+
+    /// Returns all that this node can ask for blobs: a node of each other store, and the federated clusters.
+    pub fn remotes(&self) -> impl Iterator<Item = Remote> + use<> {
+        let clusters = self.context.cluster.federation.linked_clusters().into_iter().map(Remote::Cluster);
+        self.other_stores().into_iter().map(|(_, run)| Remote::Node(run)).chain(clusters)
+    }
+
+    /// Whether another node may have stored a message, or moved it here.
     pub fn has_remotes(&self) -> bool {
         self.context.cluster.view.borrow().members.len() > 1
             || !self.context.cluster.federation.linked_clusters().is_empty()

@@ -1,6 +1,6 @@
 //! Resyncs and notifications that wait to be sent, outside the ordered frames of the links.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,15 +10,15 @@ use tokio::sync::Notify;
 
 use super::Remote;
 use crate::cluster::resync::Resync;
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Maximum number of notifications that wait for a full link, and of positions in them. A recipient whose notification
 /// is dropped gets the blob with the next one or, if the blob sorts before its cursor, on its next connection.
 const MAX_NOTIFICATIONS: usize = 1 << 16;
 
-/// Subscriber, storing node and mailbox, with the positions of out-of-order arrivals.
-type Notifications = HashMap<(Remote, NodeId, MailboxKey), SmallVec<[BlobPosition; 1]>>;
+/// Subscriber, store and mailbox, with the positions of out-of-order arrivals.
+type Notifications = HashMap<(Remote, StoreId, MailboxKey), SmallVec<[BlobPosition; 1]>>;
 
 #[derive(Debug, Default)]
 pub struct Pending {
@@ -26,6 +26,8 @@ pub struct Pending {
     pub resync: Resync<Remote>,
     /// Whether each remote has confirmed all purges from before its latest link.
     has_purges: Mutex<HashMap<Remote, Arc<AtomicBool>>>,
+    /// The nodes that have repeated all their purges here since their latest stream began.
+    has_sent_purges: Mutex<HashSet<NodeRun>>,
     /// The notifications that wait, and the number of positions in them.
     notifications: Mutex<(Notifications, usize)>,
     changed: Notify,
@@ -48,6 +50,21 @@ impl Pending {
         self.purges_confirmed(to).load(Ordering::Relaxed)
     }
 
+    /// A stream from a node begins, on which it repeats its purges, or the node is gone.
+    pub fn forget_purges_of(&self, from: &NodeRun) {
+        self.has_sent_purges.lock().remove(from);
+    }
+
+    /// A node has begun to send its subscriptions anew, which it does after all its purges are confirmed.
+    pub fn purges_received(&self, from: &NodeRun) {
+        self.has_sent_purges.lock().insert(from.clone());
+    }
+
+    /// Whether this node has applied all purges that another has known for long.
+    pub fn has_purges_of(&self, node: &NodeRun) -> bool {
+        self.has_sent_purges.lock().contains(node)
+    }
+
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
         self.has_purges.lock().retain(|to, _| match to {
             Remote::Node(run) => is_live(run),
@@ -61,7 +78,13 @@ impl Pending {
 
     /// Queues a notification: `holder` stores blobs of the mailbox. `out_of_order`: the position of one that arrived
     /// out of order. False if the queue is full.
-    pub fn notify(&self, to: Remote, holder: &NodeId, mailbox: MailboxKey, out_of_order: Option<BlobPosition>) -> bool {
+    pub fn notify(
+        &self,
+        to: Remote,
+        holder: &StoreId,
+        mailbox: MailboxKey,
+        out_of_order: Option<BlobPosition>,
+    ) -> bool {
         let mut waiting = self.notifications.lock();
         let (notifications, positions) = &mut *waiting;
         if notifications.len() >= MAX_NOTIFICATIONS {
@@ -102,14 +125,14 @@ mod tests {
     #[tokio::test]
     async fn a_pending_notification_has_each_out_of_order_position_once_up_to_a_limit() {
         let (pending, mailbox) = (Pending::default(), MailboxKey::blobs("x"));
-        let notify = |out_of_order| pending.notify(Remote::Node(run()), &run().node, mailbox, out_of_order);
+        let notify = |out_of_order| pending.notify(Remote::Node(run()), &(&run().node).into(), mailbox, out_of_order);
         assert!([Some(1), None, Some(2), Some(1)].into_iter().all(|stamp| notify(stamp.map(position))));
         let named: Vec<_> = pending.next().await.into_values().collect();
         assert_eq!(named.iter().map(|positions| &positions[..]).collect::<Vec<_>>(), [[position(1), position(2)]]);
         let fit = (0..=MAX_NOTIFICATIONS as u64).filter(|n| {
             pending.notify(
                 Remote::Node(run()),
-                &run().node,
+                &(&run().node).into(),
                 MailboxKey::blobs(&(n % 1000).to_string()),
                 Some(position(*n)),
             )

@@ -1,10 +1,15 @@
-//! Sends this node's subscriptions to other nodes and federated clusters, and keeps theirs.
+//! Lists this node's subscriptions in the index, sends them to older nodes and federated clusters, and keeps theirs.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use futures::StreamExt;
 
-use super::{Nodes, Remote, convert};
+use super::{NODE_TIMEOUT, Nodes, Remote, convert};
 use crate::cluster::convert::principal as principal_to_wire;
 use crate::cluster::federation_api::Caller;
+use crate::cluster::index::Topic;
 use crate::cluster::links::{AskError, LinkRefused};
 use crate::cluster::proto::{Bound, MailInterest, frame::Body, reply};
 use crate::domain::ids::NodeRun;
@@ -19,7 +24,7 @@ const FRAME_MAILBOXES: usize = 1024;
 const UNCONFIRMED: usize = 1 << 13;
 
 impl Nodes {
-    /// Subscribes to a mailbox at all other nodes and clusters, because a session of it has begun. Call this under the
+    /// Subscribes to a mailbox in this cluster and all others, because a session of it has begun. Call this under the
     /// lock of the [registry](crate::mailbox::session::Registry).
     pub fn subscribe(&self, mailbox: &MailboxKey) {
         self.announce(mailbox, MailInterest { asks: true, ..MailInterest::default() });
@@ -34,10 +39,34 @@ impl Nodes {
         self.announce_to_federation(mailbox, MailInterest { over: true, ..MailInterest::default() });
     }
 
-    /// Sends a change of this node's subscription, for its own sessions and those of its callers, to all other nodes of
-    /// this cluster.
+    /// Sends a change of this node's subscription, for its own sessions and those of its callers, to the index and to
+    /// the nodes without one.
     fn announce(&self, mailbox: &MailboxKey, change: MailInterest) {
-        self.announce_to(self.others().into_iter().map(Remote::Node), mailbox, change);
+        let cluster = &self.context.cluster;
+        match change.over {
+            true => cluster.index.remove(Topic::Subscriptions, (*mailbox).into()),
+            false => cluster.index.insert(Topic::Subscriptions, (*mailbox).into()),
+        }
+        let view = cluster.nodes();
+        let older = view.others().filter(|member| !member.info.has_index);
+        self.announce_to(older.map(|member| Remote::Node(member.run.clone())), mailbox, change);
+    }
+
+    /// Has the stores of this cluster report their blobs of a mailbox to which a caller has subscribed.
+    fn find_holders_for(self: &Arc<Self>, caller: Caller, mailbox: MailboxKey, fresh: bool) {
+        let this = self.clone();
+        self.context.cluster.index.tell(Topic::Blobs, mailbox.into(), move |mut nodes| {
+            let view = this.context.cluster.nodes();
+            let shared = view.other_stores_of(&[]).map(|member| member.run.clone());
+            let shared: Vec<_> = shared.filter(|run| !nodes.contains(run)).collect();
+            nodes.extend(shared);
+            let once = MailInterest { once: true, fresh, ..MailInterest::default() };
+            this.announce_to(nodes.into_iter().map(Remote::Node), &mailbox, once);
+            // Another node of this store may have written a blob before the subscription was listed.
+            if view.siblings().next().is_some() {
+                this.lookups.add(Remote::Caller(caller), convert::mailbox(&mailbox), fresh);
+            }
+        });
     }
 
     /// Sends a change of the subscription for this node's own sessions to all federated clusters.
@@ -56,13 +85,33 @@ impl Nodes {
         }
     }
 
+    /// Waits until the unsettled nodes with shared stores have all frames that were sent so far. A blob that one of them
+    /// stores is then announced, or found by the next read. A node with a store for itself needs no such wait: the
+    /// question for its blobs follows the subscription on the same link.
+    pub(super) async fn confirm_subscriptions(&self) {
+        let view = self.context.cluster.nodes();
+        if view.others().all(|member| member.info.shared_store.is_none()) {
+            return;
+        }
+        let unsettled = self.context.cluster.index.unsettled(Topic::Subscriptions);
+        let sharing = view.others().filter(|m| m.info.shared_store.is_some() && unsettled.contains(&m.run));
+        let question = Body::MailInterest(MailInterest::default());
+        let mut answers = self.context.cluster.links.ask_each(sharing, &question, NODE_TIMEOUT);
+        while let Some((run, answer)) = answers.next().await {
+            if answer.is_err() {
+                // A resync ends with look-ups by that node.
+                self.pending.resync.request(Remote::Node(run));
+            }
+        }
+    }
+
     /// Sends all subscriptions anew, no more at a time than the link can queue. Another node gets those of this node's
-    /// callers too.
+    /// callers too; if it has an index, it only looks them up.
     pub async fn send_subscriptions(&self, to: &Remote) -> Result<(), LinkRefused> {
         // This is a request and not a notification, because a node that is still starting drops frames.
         let anew = MailInterest { anew: true, ..MailInterest::default() };
         confirmed(self.ask(to, Body::MailInterest(anew)).await)?;
-        let mut sent = 0;
+        let (mut sent, once) = (0, self.has_index(to));
         for shard in 0..SHARDS {
             // The lock keeps these frames in one order with the changes that sessions cause.
             self.sessions.locked_shard(shard, |mut mailboxes| {
@@ -72,7 +121,7 @@ impl Nodes {
                 sent += mailboxes.len();
                 mailboxes.chunks(FRAME_MAILBOXES).try_for_each(|mailboxes| {
                     let mailboxes = convert::mailboxes(mailboxes);
-                    self.send(to, Body::MailInterest(MailInterest { mailboxes, ..MailInterest::default() }))
+                    self.send(to, Body::MailInterest(MailInterest { mailboxes, once, ..MailInterest::default() }))
                 })
             })?;
             if sent >= UNCONFIRMED {
@@ -87,8 +136,12 @@ impl Nodes {
     pub fn node_subscribes(&self, from: &NodeRun, interest: MailInterest) {
         if interest.anew {
             self.subscriptions.reset(from);
+            self.pending.purges_received(from);
         }
-        for mailbox in convert::mailboxes_from(&interest.mailboxes) {
+        if interest.again {
+            self.pending.resync.request(Remote::Node(from.clone()));
+        }
+        for mailbox in convert::mailboxes_from(&interest.mailboxes).filter(|_| !interest.once) {
             if interest.over {
                 self.subscriptions.remove(from, &mailbox);
             } else if !self.subscriptions.add(from, mailbox) {
@@ -101,9 +154,10 @@ impl Nodes {
     }
 
     /// Handles a change of a caller's subscriptions, and repeats it inside this cluster.
-    pub fn caller_subscribes(&self, caller: Caller, interest: MailInterest) {
+    pub fn caller_subscribes(self: &Arc<Self>, caller: Caller, interest: MailInterest) {
         if interest.anew {
             self.callers.reset(&caller);
+            self.has_void_listings.store(true, Ordering::Relaxed);
         }
         for mailbox in convert::mailboxes_from(&interest.mailboxes) {
             // The registry's lock keeps subscriptions of callers and of this node's own sessions in one order.
@@ -118,6 +172,7 @@ impl Nodes {
                 let is_kept = self.callers.add(&caller, mailbox);
                 if is_kept {
                     self.announce(&mailbox, MailInterest { fresh: interest.fresh, ..MailInterest::default() });
+                    self.find_holders_for(caller, mailbox, interest.fresh);
                 }
                 is_kept
             });
@@ -133,8 +188,10 @@ impl Nodes {
     /// Ends all subscriptions of a caller that has disconnected.
     pub fn caller_left(&self, caller: Caller) {
         self.callers.keep(|other| *other != caller);
-        // This node repeated the caller's subscriptions as its own, so it sends the other nodes all subscriptions anew.
-        self.others().into_iter().for_each(|run| self.pending.resync.request(Remote::Node(run)));
+        // This node repeated the caller's subscriptions as its own, so it sends the older nodes all subscriptions anew.
+        let older = self.others().into_iter().map(Remote::Node).filter(|node| !self.has_index(node));
+        older.for_each(|node| self.pending.resync.request(node));
+        self.has_void_listings.store(true, Ordering::Relaxed);
     }
 
     /// Notifies the callers that subscribed to a mailbox which key owns its name.
@@ -144,7 +201,7 @@ impl Nodes {
         for caller in self.callers.of(&MailboxKey::blobs(routing_id)) {
             let bound = Bound { principal: Some(principal_to_wire(principal)), key: key.clone(), bound_at: 0 };
             // A caller that cannot be reached asks for owners again when its link is back.
-            federation.notify(caller, &self.context.cluster.me.node, Body::Bound(bound)).unwrap_or_default();
+            federation.notify(caller, &self.context.cluster.store, Body::Bound(bound)).unwrap_or_default();
         }
     }
 
@@ -153,9 +210,23 @@ impl Nodes {
         self.pending.keep(is_live);
     }
 
-    pub fn sweep(&self) {
+    /// Removes subscriptions that have ended with their link, here and in the index.
+    pub async fn sweep(&self) {
         let left = self.subscriptions.sweep() + self.callers.sweep();
         self.context.metrics.mailbox.subscriptions.set(left as i64);
+        if !self.has_void_listings.swap(false, Ordering::Relaxed) {
+            return;
+        }
+        let index = &self.context.cluster.index;
+        let begun = index.stamp();
+        for shard in 0..SHARDS {
+            self.sessions.locked_shard(shard, |mut mailboxes| {
+                mailboxes.extend(self.callers.in_shard(shard, |_| true));
+                mailboxes.into_iter().for_each(|mailbox| index.insert(Topic::Subscriptions, mailbox.into()));
+            });
+            tokio::task::yield_now().await;
+        }
+        index.remove_all(Topic::Subscriptions, begun).await;
     }
 }
 

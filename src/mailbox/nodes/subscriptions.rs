@@ -111,6 +111,10 @@ impl<N: Clone + PartialEq> Subscriptions<N> {
         numbers.iter().filter_map(|number| nodes.run_of(*number).cloned()).collect()
     }
 
+    pub fn subscribers(&self) -> Vec<N> {
+        self.nodes.read().by_number.values().map(|node| node.run.clone()).collect()
+    }
+
     /// Returns the mailboxes of one shard to which such a node has subscribed.
     pub fn in_shard(&self, shard: usize, is_such: impl Fn(&N) -> bool) -> Vec<MailboxKey> {
         let (nodes, shard) = (self.nodes.read(), self.shards[shard].lock());

@@ -28,9 +28,11 @@ pub fn encode(blob: &TransferBlob, hops: u8, at: Moment) -> MailMoving {
         ends_ms: ends.0,
         hops: hops.into(),
         sha256: Bytes::new(),
-        // Set only for transfers inside a cluster, by callers that know them.
+        // The caller sets these, which the checksum does not cover.
         client_id: String::new(),
         device_id: String::new(),
+        shared_store: String::new(),
+        leaving: false,
     };
     moving.sha256 = Bytes::copy_from_slice(&sum(&moving));
     moving
@@ -49,14 +51,11 @@ pub fn decode(moving: MailMoving, most_hops: u8, from: Origin, at: Moment, last:
     let mut position = convert::position_from(moving.place.as_ref()?)?;
     let hops = u8::try_from(moving.hops).ok().filter(|hops| *hops <= most_hops)?;
     // Less than a lifetime after 1970, this node's clock is not set yet, and every blob is ahead of it.
-    let is_checked = from == Origin::Cluster || at.horizon == Millis(0);
+    let is_checked = from != Origin::Node || at.horizon == Millis(0);
     if is_checked && position.id.time().0 > at.now.0.saturating_add(MAX_LEAD_MILLIS) {
         return None;
     }
-    if position.id.time() > at.now {
-        *last = last.next(at.now)?;
-        position.id = BlobId::new(*last, position.id.message());
-    }
+    position.id = not_ahead(position.id, at.now, last)?;
     // A blob that expires no earlier than others of its age needs no expiry of its own.
     let ends = Some(Millis(moving.ends_ms)).filter(|ends| *ends < at.expiry_of(position.id.time()));
     Some(TransferBlob {
@@ -70,6 +69,15 @@ pub fn decode(moving: MailMoving, most_hops: u8, from: Origin, at: Moment, last:
         receipt: moving.receipt,
         body: moving.body,
     })
+}
+
+/// Returns the id, or one of the current time, after `last`, if its time is ahead. `None` past the year 10889.
+pub fn not_ahead(id: BlobId, now: Millis, last: &mut Stamp) -> Option<BlobId> {
+    if id.time() <= now {
+        return Some(id);
+    }
+    *last = last.next(now)?;
+    Some(BlobId::new(*last, id.message()))
 }
 
 fn sum(moving: &MailMoving) -> [u8; 32] {

@@ -1,14 +1,15 @@
-//! Evacuates a node: moves all its blobs to the other nodes of its cluster, and those that these refuse to federated
-//! clusters.
+//! Evacuates a node: moves all blobs of its store to the other stores of its cluster, and those that these refuse to
+//! federated clusters. A store that another node keeps in service is left as it is.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::run::Goal;
-use super::{Offload, codec};
+use super::select::Scope;
+use super::{Devices, Offload};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved};
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::{MailboxKey, MessageKey};
@@ -26,22 +27,26 @@ const IN_CLUSTER: Bytes = Bytes::new();
 impl Offload {
     /// See [`MailboxService::evacuate`](crate::mailbox::MailboxService::evacuate).
     pub async fn evacuate(self: &Arc<Self>, report: &mut (dyn FnMut(u64) + Send)) -> Result<u64, StoreError> {
-        let mut targets: Vec<_> = {
-            let view = self.context.cluster.view.borrow();
-            view.others().filter(|member| !member.info.draining).map(|member| member.run.clone()).collect()
-        };
+        let view = self.context.cluster.nodes();
+        if view.siblings().any(|member| !member.info.draining) {
+            report(0);
+            return Ok(0);
+        }
+        let mut targets: Vec<_> =
+            view.others().filter(|member| !member.info.draining).map(|member| member.run.clone()).collect();
+        let is_last = targets.is_empty();
         // The permit prevents offers to federated clusters meanwhile. Blobs already offered are skipped until the
         // outcome of their offer is known, unless the cluster is away: then no answer may come before this node is
         // gone.
         let permit = self.permit.clone().acquire_owned().await;
+        let _lease = self.lease.acquire().await?;
         self.reconcile_soon();
         let (offered, unanswerable) = (self.journal.offered().await?, self.unanswerable_offers().await?);
         let may_move = |blob: &TransferBlob| {
             let (mailbox, message) = (blob.mailbox, blob.position.id.message());
             !offered.contains(mailbox, message) || unanswerable.contains(&(mailbox, message))
         };
-        // Expired blobs need not be moved.
-        self.store.sweep().await;
+        self.count_for_evacuation().await?;
         let devices = self.store.devices().await?;
         let mut after = None;
         while !targets.is_empty() {
@@ -66,12 +71,26 @@ impl Offload {
             }
         }
         drop(permit);
-        if self.store.blobs.usage().await?.blobs > 0 {
-            self.run(Goal::Fast(0.0), &mut |_| {}).await?;
+        // This node cannot wait until a refusal is forgotten.
+        self.targets.lock().forget_refusals();
+        // Messages between devices go last: a cluster of an older release refuses them, and then takes nothing for a while.
+        for scope in [Scope::Blobs].into_iter().chain(is_last.then_some(Scope::Everything)) {
+            let before = self.store.blobs.usage().await?.blobs;
+            if before > 0 {
+                self.run_in(scope, Goal::Fast(0.0), &mut |moved| report(before.saturating_sub(moved.blobs))).await?;
+            }
         }
         let left = self.store.blobs.usage().await?.blobs;
         report(left);
         Ok(left)
+    }
+
+    /// See [`MailboxService::count_for_evacuation`](crate::mailbox::MailboxService::count_for_evacuation).
+    pub async fn count_for_evacuation(&self) -> Result<u64, StoreError> {
+        drop(self.receiving.write().await);
+        // Expired blobs need not be moved.
+        self.store.sweep().await;
+        Ok(self.store.blobs.usage().await?.blobs)
     }
 
     /// Returns the messages that were offered to federated clusters which cannot be reached. Such a cluster may have
@@ -95,16 +114,10 @@ impl Offload {
         &self,
         to: &NodeRun,
         blobs: &[TransferBlob],
-        devices: &HashMap<MailboxKey, (String, String)>,
+        devices: &Devices,
     ) -> Result<(Vec<TransferBlob>, bool), StoreError> {
         let at = self.context.moment();
-        let moving = blobs.iter().map(|blob| {
-            let mut moving = codec::encode(blob, blob.hops, at);
-            if let Some((client, device)) = devices.get(&blob.mailbox) {
-                (moving.client_id, moving.device_id) = (client.clone(), device.clone());
-            }
-            moving
-        });
+        let moving = blobs.iter().map(|blob| self.encode(blob, blob.hops, devices, at));
         let answers = self.context.cluster.links.move_to(to, moving.collect(), NODE_TIMEOUT).await;
         let answers = answers.unwrap_or_else(|error| {
             tracing::debug!(node = %to.node, %error, "could not transfer blobs to a node; trying the next");
@@ -133,7 +146,7 @@ impl Offload {
             self.nodes.acknowledge_in_cluster(moving.mailbox, moving.id.message(), Receipts::None).await;
         }
         self.context.metrics.offload.blobs_evacuated.inc_by(count as u64);
-        self.context.metrics.mailbox.blobs.dec_by(i64::try_from(count).unwrap_or(i64::MAX));
+        self.context.count_blobs(0, count as u64);
         Ok((refused, accepts))
     }
 }

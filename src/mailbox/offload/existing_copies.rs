@@ -1,4 +1,4 @@
-//! Finds copies of offered messages on other nodes of this cluster. A repeated offer may reach another node than the
+//! Finds copies of offered messages in other stores of this cluster. A repeated offer may reach another node than the
 //! first one; this check prevents a second copy.
 
 use futures::future::try_join_all;
@@ -25,7 +25,7 @@ pub enum ExistingCopies {
 }
 
 impl Offload {
-    /// Asks the other nodes of this cluster for each of these messages; `None` entries yield `Nothing`. A node that
+    /// Asks the other stores of this cluster for each of these messages; `None` entries yield `Nothing`. A node that
     /// does not answer in time counts as one without copies: a second copy may then be stored, but the message is
     /// delivered once.
     pub(super) async fn existing_copies(
@@ -41,7 +41,7 @@ impl Offload {
                 mailboxes: messages.iter().flat_map(|(mailbox, _)| mailbox.0).collect(),
                 messages: messages.iter().map(|(_, message)| convert::message(*message)).collect(),
             };
-            for (_, answer) in self.context.cluster.ask_all(&Body::MailCopies(copies), NODE_TIMEOUT).await {
+            for (_, answer) in self.context.cluster.ask_stores(&Body::MailCopies(copies), NODE_TIMEOUT).await {
                 let Ok(reply::Body::MailStandings(answer)) = answer else { continue };
                 for (number, standing) in numbers.iter().zip(&answer.standings) {
                     existing[*number] = existing[*number].max(ExistingCopies::of(standing));

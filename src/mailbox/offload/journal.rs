@@ -5,15 +5,13 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use parking_lot::Mutex;
-use tokio::sync::OnceCell;
 
 use crate::domain::mailbox::{BlobId, MailboxKey, MessageKey};
 use crate::mailbox::ClusterName;
 use crate::runtime::time;
-use crate::store::{Record, Records, StoreError};
+use crate::store::{Record, RecordKind, Records, StoreError};
 
-const PREFIX: &[u8] = b"offer/";
+const PREFIX: &[u8] = RecordKind::Offer.prefix().as_bytes();
 
 /// Number of entries that are read at a time.
 const PAGE: usize = 64;
@@ -65,51 +63,34 @@ impl JournalEntry {
 
 /// Messages that are offered to a target, or may be stored there.
 #[derive(Debug, Default)]
-pub struct Offered(Mutex<HashSet<(MailboxKey, MessageKey)>>);
+pub struct Offered(HashSet<(MailboxKey, MessageKey)>);
 
 impl Offered {
-    /// Adds the blobs whose messages are not offered yet, and returns these.
-    pub fn add(&self, items: Vec<Item>) -> Vec<Item> {
-        let mut offered = self.0.lock();
-        items.into_iter().filter(|(mailbox, id)| offered.insert((*mailbox, id.message()))).collect()
-    }
-
-    pub fn remove(&self, items: &[Item]) {
-        let mut offered = self.0.lock();
-        for (mailbox, id) in items {
-            offered.remove(&(*mailbox, id.message()));
-        }
-    }
-
     pub fn contains(&self, mailbox: MailboxKey, message: MessageKey) -> bool {
-        self.0.lock().contains(&(mailbox, message))
+        self.0.contains(&(mailbox, message))
     }
 }
 
-/// The journal, and the offered messages that it lists.
+/// The journal. All nodes of a store share it, so none keeps a part of it in memory.
 pub struct Journal {
     records: Arc<dyn Records>,
-    /// Loaded on first use.
-    offered: OnceCell<Offered>,
 }
 
 impl Journal {
     pub fn new(records: Arc<dyn Records>) -> Self {
-        Self { records, offered: OnceCell::new() }
+        Self { records }
     }
 
-    /// Returns the offered messages. The first call loads those in the journal of an earlier process.
-    pub async fn offered(&self) -> Result<&Offered, StoreError> {
-        let load = async {
-            let (offered, mut after) = (Offered::default(), None);
-            loop {
-                let page = self.page(after.as_ref()).await?;
-                let Some(last) = page.last() else { return Ok(offered) };
-                after = Some(last.key.clone());
-                page.into_iter().for_each(|entry| drop(offered.add(entry.items)));
-            }
-        };
-        self.offered.get_or_try_init(|| load).await
+    /// Reads which messages are offered now. The journal has a few entries for each target.
+    pub async fn offered(&self) -> Result<Offered, StoreError> {
+        let (mut offered, mut after) = (Offered::default(), None);
+        loop {
+            let page = self.page(after.as_ref()).await?;
+            let Some(last) = page.last() else { return Ok(offered) };
+            after = Some(last.key.clone());
+            let items = page.into_iter().flat_map(|entry| entry.items);
+            offered.0.extend(items.map(|(mailbox, id)| (mailbox, id.message())));
+        }
     }
 
     pub async fn page(&self, after: Option<&Bytes>) -> Result<Vec<JournalEntry>, StoreError> {
@@ -129,13 +110,6 @@ impl Journal {
             true => self.records.delete(entry.key.clone(), time::now()).await,
             false => self.records.put(entry.key.clone(), Record::lasting(entry.encode()), time::now()).await,
         }
-    }
-
-    /// Writes the rest of an entry, and drops its other blobs, whose outcome is known, from the offered messages.
-    pub async fn resolve(&self, rest: &JournalEntry, resolved: &[Item]) -> Result<(), StoreError> {
-        self.write(rest).await?;
-        self.offered().await?.remove(resolved);
-        Ok(())
     }
 }
 

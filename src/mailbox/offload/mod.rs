@@ -10,10 +10,13 @@
 //! target again, which recognizes those it has, and messages that were acknowledged meanwhile are acknowledged there.
 //! So no blob is lost, and none is stored twice for longer than the recovery takes.
 //!
-//! A blob moves once: blobs from a federated cluster are never offered again. Nor does it move to two stores: a node
-//! that is being evacuated offers nothing while it hands blobs over to its cluster, and keeps those that it has
-//! offered, unless their target cannot be reached. While a blob is offered, this node refuses other copies of its
+//! A blob moves once: blobs from a federated cluster are offered again only by a node that is being evacuated. Nor does
+//! it move to two stores: such a node offers nothing while it hands blobs over to its cluster, and keeps those that it
+//! has offered, unless their target cannot be reached. While a blob is offered, this node refuses other copies of its
 //! message: otherwise two clusters that offer each other copies would each delete their own.
+//!
+//! Of the nodes that share a store, only the holder of a lease makes and recovers offers. No blob moves between two of
+//! them: the receiver would say that it has the blob, and the sender would delete the only copy.
 //!
 //! | file | content |
 //! |---|---|
@@ -28,14 +31,18 @@
 //! | `reconcile` | background loops that recover offers and exchange acknowledgments with each target at its own pace |
 //! | `recover` | recovers offers whose answer was lost |
 //! | `evacuate` | moves all blobs away from a node that is being removed |
+//! | `entries` | reads and imports the tombstones and forwarding entries of such a node |
+//! | `move_in` | moves all blobs from the store that this node had before into its present one |
 //! | `receive` | accepts blobs from federated clusters, and from evacuated nodes of this cluster |
 //! | `existing_copies` | finds copies of offered blobs on other nodes of this cluster |
 
 mod codec;
+mod entries;
 mod evacuate;
 mod existing_copies;
 mod in_flight;
 mod journal;
+mod move_in;
 mod receive;
 mod reconcile;
 mod recover;
@@ -47,22 +54,25 @@ mod targets;
 mod tests;
 mod unmovable;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, RwLock, Semaphore};
 
 use super::acks::Acks;
 use super::context::Context;
 use super::delivery::Delivery;
-use super::local_store::LocalStore;
+use super::local_store::{Lease, LocalStore};
 use super::nodes::Nodes;
 use super::parts::Parts;
 use super::purges::Purges;
+use crate::cluster::proto::MailMoving;
 use crate::config::FederationConfig;
+use crate::domain::mailbox::MailboxKey;
 use crate::domain::offload::StorageCapacity;
-use crate::store::{Records, StoreError};
+use crate::store::{Moment, Records, StoreError, TransferBlob};
 
 use in_flight::InFlight;
 use journal::Journal;
@@ -70,6 +80,9 @@ pub use receive::Origin;
 pub use run::{Goal, Progress};
 use targets::Targets;
 use unmovable::Unmovable;
+
+/// The client and the device id of each device mailbox.
+type Devices = HashMap<MailboxKey, (String, String)>;
 
 #[derive(Debug, Clone, Copy)]
 struct Settings {
@@ -104,6 +117,10 @@ pub struct Offload {
     in_flight: Arc<InFlight>,
     /// Permit of the one task that may move blobs.
     permit: Arc<Semaphore>,
+    /// Lease of the one node of this store that may move blobs.
+    lease: Arc<Lease>,
+    /// Is read while blobs of others are stored, so that an evacuation of this node can wait for them.
+    receiving: RwLock<()>,
     /// Wakes the recovery of offers.
     recover_now: Notify,
     /// Wakes the exchange of acknowledgments.
@@ -114,6 +131,7 @@ impl Offload {
     pub fn new(config: &FederationConfig, records: Arc<dyn Records>, parts: &Parts) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
         Arc::new(Self {
+            lease: Lease::new("offload", &context, &records),
             context,
             store,
             nodes,
@@ -130,6 +148,7 @@ impl Offload {
             unmovable: Mutex::default(),
             in_flight: Arc::default(),
             permit: Arc::new(Semaphore::new(1)),
+            receiving: RwLock::new(()),
             recover_now: Notify::new(),
             exchange_now: Notify::new(),
         })
@@ -154,15 +173,31 @@ impl Offload {
         loop {
             match self.capacity().await {
                 Ok(here) if here.bytes_above(settings.threshold) > 0 && !self.context.is_draining() => {
-                    if let Err(error) = self.run(Goal::Below(settings.threshold), &mut |_| {}).await {
+                    if let Err(error) = self.run_unless_leased(Goal::Below(settings.threshold)).await {
                         self.context.loop_failed("offload", "offload", &error);
                     }
                 }
                 Ok(_) => {}
                 Err(error) => self.context.store_failed("offload", &error),
             }
-            tokio::time::sleep(CHECK_INTERVAL.min(settings.interval)).await;
+            crate::runtime::time::next_tick(CHECK_INTERVAL.min(settings.interval)).await;
         }
+    }
+
+    /// Begins no run if another node of the store has one.
+    async fn run_unless_leased(self: &Arc<Self>, goal: Goal) -> Result<(), StoreError> {
+        let Some(_lease) = self.lease.try_acquire().await? else { return Ok(()) };
+        self.run(goal, &mut |_| {}).await.map(drop)
+    }
+
+    /// Encodes a blob for a transfer from this node's store.
+    fn encode(&self, blob: &TransferBlob, hops: u8, devices: &Devices, at: Moment) -> MailMoving {
+        let cluster = &self.context.cluster;
+        // Stores on the disks of two clusters may have the same id.
+        let shared_store = if cluster.is_store_shared() { cluster.store.to_string() } else { String::new() };
+        let (client_id, device_id) = devices.get(&blob.mailbox).cloned().unwrap_or_default();
+        let leaving = self.context.is_draining();
+        MailMoving { shared_store, client_id, device_id, leaving, ..codec::encode(blob, hops, at) }
     }
 
     /// Part of the storage quota above which this node moves blobs away; `None` without offload.

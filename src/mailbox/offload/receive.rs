@@ -11,7 +11,7 @@ use super::send::reason;
 use super::{Offload, codec};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
+use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
 use crate::domain::offload::{StorageCapacity, expiry_tolerance};
 use crate::store::{CopyState, Import, StoreError, TransferBlob};
 
@@ -25,6 +25,8 @@ pub enum Origin {
     Node,
     /// A federated cluster.
     Cluster,
+    /// A node of a federated cluster that leaves service, and so cannot keep what this node refuses.
+    LeavingCluster,
 }
 
 /// Outcome for a blob, and the id under which its message is stored here.
@@ -35,6 +37,9 @@ impl Offload {
     /// durable.
     pub async fn receive(&self, moving: Vec<MailMoving>, from: Origin) -> Vec<MailMoved> {
         let ids: Vec<_> = moving.iter().map(|blob| blob.place.clone().unwrap_or_default().id).collect();
+        let is_leaving = from == Origin::Cluster && moving.iter().all(|blob| blob.leaving);
+        let from = if is_leaving { Origin::LeavingCluster } else { from };
+        let _receiving = self.receiving.read().await;
         let outcomes = match self.receive_all(moving, from).await {
             Ok(outcomes) => outcomes,
             Err(error) => {
@@ -58,11 +63,18 @@ impl Offload {
     async fn receive_all(&self, moving: Vec<MailMoving>, from: Origin) -> Result<Vec<Received>, StoreError> {
         let refuse = match from {
             Origin::Node => Some(1.0),
-            Origin::Cluster => self.settings.map(|settings| settings.refuse),
+            Origin::Cluster | Origin::LeavingCluster => self.settings.map(|settings| settings.refuse),
         };
         let Some(refuse) = refuse.filter(|_| !self.context.is_draining()) else {
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
         };
+        if moving.iter().any(|blob| blob.shared_store == self.context.cluster.store.as_str()) {
+            tracing::error!(
+                "refused blobs that come from the store of this node: give each cluster a database or a \
+                 RELAY_POSTGRES_SCHEMA of its own"
+            );
+            return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
+        }
         let (at, mut purged) = (self.context.moment(), HashMap::<MailboxKey, Millis>::new());
         let mut last = Stamp::default();
         let mut taking = Vec::with_capacity(moving.len());
@@ -71,12 +83,13 @@ impl Offload {
             let is_fit = |blob: &TransferBlob| match from {
                 Origin::Node => true,
                 Origin::Cluster => blob.position.rank == 0 && blob.hops == MAX_HOPS,
+                Origin::LeavingCluster => blob.hops == MAX_HOPS,
             };
             let Some(blob) = codec::decode(one, MAX_HOPS, from, at, &mut last).filter(is_fit) else {
                 taking.push(None);
                 continue;
             };
-            let is_device = from == Origin::Node && MailboxKey::device(&device.0, &device.1) == blob.mailbox;
+            let is_device = from != Origin::Cluster && MailboxKey::device(&device.0, &device.1) == blob.mailbox;
             let client = Some(device.0.clone()).filter(|_| is_device);
             if is_device {
                 // The record lets a purge of the client's devices find this mailbox. A client with too many devices had
@@ -93,12 +106,15 @@ impl Offload {
         }
         let existing = match from {
             Origin::Node => Vec::new(),
-            Origin::Cluster => {
+            Origin::Cluster | Origin::LeavingCluster => {
                 let known =
                     taking.iter().map(|one| one.as_ref().map(|(blob, ..)| (blob.mailbox, blob.position.id.message())));
                 self.existing_copies(known).await
             }
         };
+        // This is read after the blobs have arrived. So of two clusters that offer each other a message, at least one
+        // finds its own offer here.
+        let offered = &self.journal.offered().await?;
         let (mut capacity, mut existing) = (self.capacity().await?, existing.into_iter());
         let taken = join_all(taking.into_iter().map(|taking| {
             let existing = existing.next().unwrap_or_default();
@@ -115,6 +131,9 @@ impl Offload {
                     // The purge time is by this node's clock, which may differ from that of the blob's node. So the
                     // blob is only refused; its node gets the purge itself.
                     Some((.., true)) => (MailMoveOutcome::Moving, None),
+                    Some((blob, ..)) if offered.contains(blob.mailbox, blob.position.id.message()) => {
+                        (MailMoveOutcome::Moving, None)
+                    }
                     Some((blob, client, false)) => {
                         self.import(blob, client.as_deref(), fits, existing, from).await.unwrap_or_else(|error| {
                             self.context.store_failed("import", &error);
@@ -137,14 +156,11 @@ impl Offload {
         from: Origin,
     ) -> Result<Received, StoreError> {
         let (mailbox, position) = (blob.mailbox, blob.position);
-        if self.journal.offered().await?.contains(mailbox, position.id.message()) {
-            return Ok((MailMoveOutcome::Moving, None));
-        }
         let at = self.context.moment();
         let ends = blob.expires.unwrap_or_else(|| at.expiry_of(position.id.time()));
         match existing {
             ExistingCopies::Nothing => {}
-            ExistingCopies::Stored(there, id) if self.lasts_as_long(there, ends) => {
+            ExistingCopies::Stored(there, id) if from != Origin::Cluster || self.lasts_as_long(there, ends) => {
                 return Ok((MailMoveOutcome::Taken, Some(id)));
             }
             ExistingCopies::Stored(..) => return Ok((MailMoveOutcome::Sooner, None)),
@@ -164,13 +180,15 @@ impl Offload {
         }
         let quota = match from {
             // Their senders were told that these blobs are stored, so no limit of a mailbox applies.
-            Origin::Node => Quota { total_bytes: self.context.quota.total_bytes, ..Quota::UNLIMITED },
+            Origin::Node | Origin::LeavingCluster => {
+                Quota { total_bytes: self.context.quota.total_bytes, ..Quota::UNLIMITED }
+            }
             Origin::Cluster => self.context.quota,
         };
         let (metrics, bytes) = (&self.context.metrics, charge(blob.body.len()));
         Ok(match self.store.blobs.import(blob, quota, at).await? {
             Import::Stored => {
-                metrics.mailbox.blobs.inc();
+                self.context.count_blobs(1, 0);
                 // A purge may have run just before the blob was stored. One that is recorded after this check finds the
                 // blob itself.
                 if position.id.time() <= self.purges.purged_until(&mailbox, client).await? {
@@ -182,9 +200,13 @@ impl Offload {
                 self.delivery.blob_stored(mailbox, position, true);
                 (MailMoveOutcome::Taken, Some(position.id))
             }
-            Import::Duplicate(here) => (MailMoveOutcome::Taken, Some(here)),
-            // Within a cluster a repeated message does not extend the life of the first copy.
-            Import::ExpiresEarlier(here, _) if from == Origin::Node => (MailMoveOutcome::Taken, Some(here)),
+            Import::Duplicate(here) => {
+                // The node that stored it may have died before it announced it.
+                self.delivery.blob_stored(mailbox, BlobPosition { id: here, ..position }, true);
+                (MailMoveOutcome::Taken, Some(here))
+            }
+            // In an evacuation a repeated message does not extend the life of the first copy.
+            Import::ExpiresEarlier(here, _) if from != Origin::Cluster => (MailMoveOutcome::Taken, Some(here)),
             Import::ExpiresEarlier(here, there) if self.lasts_as_long(there, ends) => {
                 (MailMoveOutcome::Taken, Some(here))
             }
@@ -198,11 +220,11 @@ impl Offload {
     }
 
     /// Deletes a blob that was just stored and must not be here, without a tombstone.
-    async fn remove(&self, mailbox: MailboxKey, message: MessageKey) -> Result<(), StoreError> {
+    pub(super) async fn remove(&self, mailbox: MailboxKey, message: MessageKey) -> Result<(), StoreError> {
         let forgotten = self.store.blobs.ack(mailbox, vec![message], self.context.moment(), Duration::ZERO).await?;
         // If the blob was gone already, its deletion was counted there.
         if forgotten.iter().any(Option::is_some) {
-            self.context.metrics.mailbox.blobs.dec();
+            self.context.count_blobs(0, 1);
         }
         Ok(())
     }

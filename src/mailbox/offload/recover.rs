@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::Offload;
 use super::journal::{Item, JournalEntry};
 use crate::mailbox::ClusterName;
+use crate::mailbox::local_store::LeaseGuard;
 use crate::mailbox::nodes::convert;
 use crate::store::{MessageState, StoreError};
 
@@ -13,7 +14,6 @@ impl Offload {
     /// Returns the reachable federated clusters with offers of unknown outcome. Drops offers to clusters that are no
     /// longer configured.
     pub(super) async fn open_targets(&self) -> Result<BTreeSet<ClusterName>, StoreError> {
-        self.journal.offered().await?;
         let (mut after, mut open, mut targets) = (None, 0, BTreeSet::new());
         loop {
             let page = self.journal.page(after.as_ref()).await?;
@@ -25,10 +25,12 @@ impl Offload {
                 }
                 let federation = self.context.federation();
                 if federation.is_some_and(|federation| !federation.knows(&entry.target)) {
+                    // The node that has the lease may know the cluster, and wait for its answer.
+                    let Some(_lease) = self.lease.try_acquire().await? else { continue };
                     // No answer will come. Blobs that are still here may go to other clusters.
                     let blobs = entry.items.len();
                     tracing::warn!(cluster = %entry.target, blobs, "dropped offer to a removed cluster");
-                    self.journal.resolve(&JournalEntry { items: Vec::new(), ..entry.clone() }, &entry.items).await?;
+                    self.journal.write(&JournalEntry { items: Vec::new(), ..entry }).await?;
                 } else {
                     open += 1;
                     targets.insert(entry.target);
@@ -44,6 +46,8 @@ impl Offload {
     /// Recovers all journal entries of a target until it stops answering. Blobs that are still here are offered to it
     /// again; messages that were acknowledged here are acknowledged there.
     pub(super) async fn recover(&self, target: &ClusterName) -> Result<(), StoreError> {
+        // An entry may be in flight at another node of this store.
+        let lease = self.lease.acquire().await?;
         let mut after = None;
         loop {
             let page = self.journal.page(after.as_ref()).await?;
@@ -53,7 +57,7 @@ impl Offload {
                 let Some(guard) = self.in_flight.begin(&entry, Instant::now()) else { continue };
                 // Reads the entry again: the task that made it may have received the answer meanwhile.
                 let Some(entry) = self.journal.get(&entry.key).await? else { continue };
-                let answers = self.recover_entry(entry).await?;
+                let answers = self.recover_entry(entry, &lease).await?;
                 drop(guard);
                 if !answers {
                     return Ok(());
@@ -63,15 +67,18 @@ impl Offload {
     }
 
     /// Recovers one entry as far as the target answers; false if it stops answering.
-    async fn recover_entry(&self, entry: JournalEntry) -> Result<bool, StoreError> {
+    async fn recover_entry(&self, entry: JournalEntry, lease: &LeaseGuard) -> Result<bool, StoreError> {
         let (store, mut blobs, mut acknowledged) = (&self.store.blobs, Vec::new(), Vec::<Item>::new());
+        let mut vanished = Vec::new();
         for (mailbox, id) in entry.items.iter().copied() {
             let at = self.context.moment();
             let state = store.message_states(mailbox, vec![id.message()], at).await?.into_iter().next();
             match state {
-                Some(MessageState::Live(position)) => {
-                    blobs.extend(store.get_for_transfer(mailbox, position, at).await?);
-                }
+                Some(MessageState::Live(position)) => match store.get_for_transfer(mailbox, position, at).await? {
+                    Some(blob) => blobs.push(blob),
+                    // It may have been acknowledged between the two reads. The next recovery finds its tombstone.
+                    None => vanished.push((mailbox, id)),
+                },
                 Some(MessageState::Tombstone) => acknowledged.push((mailbox, id)),
                 // A message that expired here may still be stored at the target, which had another copy of it before.
                 Some(MessageState::Forwarded | MessageState::Absent) | None => {}
@@ -79,18 +86,14 @@ impl Offload {
         }
         let mut open: Vec<Item> = blobs.iter().map(|blob| (blob.mailbox, blob.position.id)).collect();
         let (unconfirmed, is_silent) = self.forward_acks(&entry.target, acknowledged).await;
-        open.extend(unconfirmed);
+        open.extend(unconfirmed.into_iter().chain(vanished));
         let mut answers = !is_silent;
-        // The stored blob may be another copy of the message than the one that was offered.
-        let is_open =
-            |(mailbox, id): &Item| open.iter().any(|(of, other)| of == mailbox && other.message() == id.message());
-        let resolved: Vec<_> = entry.items.iter().filter(|item| !is_open(item)).copied().collect();
         let entry = JournalEntry { items: open, ..entry };
-        self.journal.resolve(&entry, &resolved).await?;
+        self.journal.write(&entry).await?;
         if answers && !blobs.is_empty() {
             let count = blobs.len();
             tracing::info!(cluster = %entry.target, blobs = count, "repeating an offer of blobs whose answer was lost");
-            let sent = self.offer(entry, blobs).await?;
+            let sent = self.offer(entry, blobs, lease).await?;
             tracing::debug!(?sent, "recovered an offer of blobs");
             answers = !sent.broken_off;
         }

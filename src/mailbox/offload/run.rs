@@ -10,10 +10,11 @@ use futures::{FutureExt, StreamExt};
 
 use super::Offload;
 use super::journal::Item;
-use super::select::{BATCH, Batch, Refusers, Selection, may_move};
+use super::select::{BATCH, Batch, Refusers, Scope, Selection, may_move};
 use super::send::Sent;
 use crate::domain::mailbox::charge;
 use crate::mailbox::ClusterName;
+use crate::mailbox::local_store::LeaseGuard;
 use crate::store::StoreError;
 
 /// Minimum pause between two batches. The pause is as long as the last batch took, to leave the disk to other work.
@@ -92,9 +93,19 @@ impl Offload {
         goal: Goal,
         report: &mut (dyn FnMut(&Progress) + Send),
     ) -> Result<Progress, StoreError> {
+        self.run_in(Scope::Unmoved, goal, report).await
+    }
+
+    pub(super) async fn run_in(
+        self: &Arc<Self>,
+        scope: Scope,
+        goal: Goal,
+        report: &mut (dyn FnMut(&Progress) + Send),
+    ) -> Result<Progress, StoreError> {
         let permit = self.permit.clone().acquire_owned().await;
+        let lease = self.lease.acquire().await?;
         let (mut progress, mut batches) = (Progress::default(), Batches::new());
-        let (mut selection, mut in_flight) = (Selection::new(goal.in_flight()), 0);
+        let (mut selection, mut in_flight) = (Selection::new(scope, goal.in_flight()), 0);
         loop {
             let here = self.capacity().await?;
             progress.left = here.bytes_above(goal.part());
@@ -104,7 +115,7 @@ impl Offload {
                 selection.here = matches!(goal, Goal::Below(_)).then(|| here.minus(in_flight));
                 let Some(batch) = self.next_batch(&mut selection, progress.left - in_flight).await? else { break };
                 in_flight += batch.bytes();
-                batches.push(self.clone().send(batch).boxed());
+                batches.push(self.clone().send(batch, lease.clone()).boxed());
             }
             if batches.is_empty() {
                 break;
@@ -142,10 +153,10 @@ impl Offload {
 
     /// Offers a batch; `None` if the node stops before its outcome is known. Its journal entry is then recovered after
     /// the restart: blobs are deleted only for answers of the target.
-    async fn send(self: Arc<Self>, batch: Batch) -> Option<Finished> {
+    async fn send(self: Arc<Self>, batch: Batch, lease: LeaseGuard) -> Option<Finished> {
         let (target, bytes) = (batch.entry.target.clone(), batch.bytes());
         let stop = self.context.supervisor.token();
-        let sent = stop.run_until_cancelled(self.offer(batch.entry, batch.blobs)).await?;
+        let sent = stop.run_until_cancelled(self.offer(batch.entry, batch.blobs, &lease)).await?;
         drop(batch.guard);
         Some(Finished { target, bytes, refusers: batch.refusers, sent })
     }

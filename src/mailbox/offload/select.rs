@@ -8,19 +8,31 @@ use smallvec::SmallVec;
 use super::Offload;
 use super::in_flight::{OfferGuard, TargetLoad};
 use super::journal::{Item, JournalEntry};
-use crate::domain::mailbox::{BlobPosition, charge};
+use crate::domain::mailbox::charge;
 use crate::domain::offload::{StorageCapacity, most_free};
 use crate::mailbox::ClusterName;
 use crate::mailbox::local_store::BlobHeader;
-use crate::store::{AgeCursor, PageLimit, StoreError, TransferBlob};
+use crate::store::{AgeCursor, MessageState, PageLimit, StoreError, TransferBlob};
 
 pub const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 1 << 20 };
 
 /// Targets that refused a blob during this selection.
 pub type Refusers = SmallVec<[ClusterName; 2]>;
 
+/// Which blobs a run may move.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Scope {
+    /// Those that have never moved between clusters.
+    Unmoved,
+    /// Those that have, too: this node is evacuated.
+    Blobs,
+    /// Messages between devices too: this is the last node of its cluster.
+    Everything,
+}
+
 /// A scan of the blobs, oldest first.
 pub struct Selection {
+    scope: Scope,
     /// Storage use of this node after the transfers in flight; `None` if blobs may also go to targets that are not
     /// emptier.
     pub here: Option<StorageCapacity>,
@@ -61,9 +73,9 @@ impl Batch {
 
 impl Selection {
     /// Starts a selection at the oldest blob, with this many unanswered batches for each target.
-    pub fn new(in_flight: usize) -> Self {
+    pub fn new(scope: Scope, in_flight: usize) -> Self {
         let (closed, waiting) = (BTreeSet::new(), VecDeque::new());
-        Self { here: None, in_flight, after: None, is_done: false, has_offered: false, closed, waiting }
+        Self { scope, here: None, in_flight, after: None, is_done: false, has_offered: false, closed, waiting }
     }
 
     /// Excludes a target that accepts no more blobs.
@@ -77,7 +89,6 @@ impl Offload {
     /// that does not refuse them. `None` if no blobs are left, or the targets that may take them still have to answer
     /// for earlier batches.
     pub(super) async fn next_batch(&self, selection: &mut Selection, bytes: u64) -> Result<Option<Batch>, StoreError> {
-        let offered = self.journal.offered().await?;
         loop {
             if selection.waiting.is_empty() && !self.read_on(selection).await? {
                 return Ok(None);
@@ -88,15 +99,14 @@ impl Offload {
             };
             // This includes blobs whose last offer is still open: if it fails, the next run offers them again.
             selection.has_offered = true;
-            let items = offered.add(chosen.iter().map(|(blob, _)| item(blob)).collect());
+            let offered = self.journal.offered().await?;
+            let items = chosen.iter().map(|(blob, _)| item(blob));
+            let items = items.filter(|(mailbox, id)| !offered.contains(*mailbox, id.message())).collect();
             let entry = JournalEntry::new(target, items);
             let guard = self.in_flight.begin(&entry, Instant::now()).filter(|_| !entry.items.is_empty());
             let Some(guard) = guard else { continue };
             // The entry is durable before the offer is sent: a blob that is stored there too is never forgotten here.
-            if let Err(error) = self.journal.write(&entry).await {
-                offered.remove(&entry.items);
-                return Err(error);
-            }
+            self.journal.write(&entry).await?;
             let (mut blobs, mut refusers) = (Vec::with_capacity(chosen.len()), HashMap::new());
             for (blob, by) in chosen.into_iter().filter(|(blob, _)| entry.items.contains(&item(blob))) {
                 if !by.is_empty() {
@@ -121,7 +131,8 @@ impl Offload {
             let mut by = refusers.remove(&item).unwrap_or_default();
             by.push(target.clone());
             if open.keys().any(|other| !by.contains(other)) {
-                let position = BlobPosition { rank: 0, id: item.1 };
+                let states = self.store.blobs.message_states(item.0, vec![item.1.message()], self.context.moment());
+                let Some(MessageState::Live(position)) = states.await?.pop() else { continue };
                 // Reads the blob again: it may have been delivered or deleted meanwhile.
                 let blob = self.store.blobs.get_for_transfer(item.0, position, self.context.moment()).await?;
                 selection.waiting.extend(blob.map(|blob| (blob, by)));
@@ -148,9 +159,11 @@ impl Offload {
                     Some(_) => {}
                 }
             }
-            let oldest = self.store.blobs.oldest(selection.after, 0, BATCH, self.context.moment()).await?;
+            let (scope, hops) = (selection.scope, if selection.scope == Scope::Unmoved { 0 } else { u8::MAX });
+            let oldest = self.store.blobs.oldest(selection.after, hops, BATCH, self.context.moment()).await?;
             (selection.after, selection.is_done) = (oldest.next, oldest.next.is_none());
-            selection.waiting.extend(oldest.blobs.into_iter().filter(may_move).map(|blob| (blob, Refusers::new())));
+            let blobs = oldest.blobs.into_iter().filter(|blob| scope == Scope::Everything || may_move(blob));
+            selection.waiting.extend(blobs.map(|blob| (blob, Refusers::new())));
         }
         Ok(true)
     }
@@ -231,7 +244,7 @@ fn item(blob: &TransferBlob) -> Item {
 }
 
 /// Whether a blob may move to a federated cluster. Messages between devices may not: they stay where their client's
-/// devices are known.
+/// devices are known, until that cluster closes.
 pub fn may_move(blob: &TransferBlob) -> bool {
     blob.position.rank == 0 && BlobHeader::decode(&blob.header).is_some()
 }

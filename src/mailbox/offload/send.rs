@@ -3,16 +3,18 @@
 use std::time::{Duration, Instant};
 
 use super::journal::{Item, JournalEntry};
-use super::{Offload, codec};
+use super::select::may_move;
+use super::{Devices, Offload};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved};
 use crate::domain::mailbox::{BlobId, charge};
 use crate::mailbox::ClusterName;
+use crate::mailbox::local_store::LeaseGuard;
 use crate::mailbox::nodes::convert;
 use crate::store::{ForwardResult, ForwardedBlob, StoreError, TransferBlob};
 
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Number of moves of a sent blob: those from a federated cluster are not moved again.
+/// Marks a sent blob as moved, however often it was. Clusters of all releases refuse a larger number.
 const HOPS: u8 = 1;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -31,10 +33,16 @@ impl Offload {
     /// Offers blobs to a target, and deletes those that are durable there. The journal entry must be durable before
     /// this call, because the target may store blobs whose answer is lost. The caller marks the offer as [in
     /// flight](super::in_flight::InFlight) meanwhile. After an error of the store, the journal entry is kept.
-    pub(super) async fn offer(&self, entry: JournalEntry, blobs: Vec<TransferBlob>) -> Result<Sent, StoreError> {
+    pub(super) async fn offer(
+        &self,
+        entry: JournalEntry,
+        blobs: Vec<TransferBlob>,
+        lease: &LeaseGuard,
+    ) -> Result<Sent, StoreError> {
         let JournalEntry { key, target, items } = entry;
+        let devices = if blobs.iter().all(may_move) { Devices::new() } else { self.store.devices().await? };
         let at = self.context.moment();
-        let moving = blobs.iter().map(|blob| codec::encode(blob, HOPS, at)).collect();
+        let moving = blobs.iter().map(|blob| self.encode(blob, HOPS, &devices, at)).collect();
         let offered = self.context.federation().map(|federation| federation.offload(&target, moving, OFFER_TIMEOUT));
         let (answers, error) = match offered {
             Some(offered) => offered.await,
@@ -45,6 +53,10 @@ impl Offload {
                 cluster = %target, %error, answered = answers.len(), of = blobs.len(), "offload batch interrupted"
             );
             self.targets.lock().close(&target, Instant::now());
+        }
+        if !lease.is_valid().await? {
+            // Another node may have recovered the entry, and told the target since that this store keeps the blobs.
+            return Ok(Sent { closed: true, broken_off: true, ..Sent::default() });
         }
         let broken_off = error.is_some() || answers.len() < blobs.len();
         let mut sent = Sent { closed: broken_off, broken_off, ..Sent::default() };
@@ -92,11 +104,10 @@ impl Offload {
         open.extend(unconfirmed);
         (sent.blobs, sent.bytes) = (count, bytes);
         let metrics = &self.context.metrics;
-        metrics.mailbox.blobs.dec_by(i64::try_from(count).unwrap_or(i64::MAX));
+        self.context.count_blobs(0, count);
         metrics.offload.blobs_sent.inc_by(count);
         metrics.offload.bytes_sent.inc_by(bytes);
-        let resolved: Vec<_> = items.into_iter().filter(|item| !open.contains(item)).collect();
-        self.journal.resolve(&JournalEntry { key, target, items: open }, &resolved).await?;
+        self.journal.write(&JournalEntry { key, target, items: open }).await?;
         Ok(sent)
     }
 

@@ -45,6 +45,10 @@ impl Targets {
         since.is_some_and(|since| now.duration_since(*since) < REFUSAL_MEMORY)
     }
 
+    pub fn forget_refusals(&mut self) {
+        self.refusals.clear();
+    }
+
     pub fn close(&mut self, target: &ClusterName, now: Instant) {
         self.closed.insert(target.clone(), now);
     }

@@ -9,20 +9,34 @@ use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 
-use super::journal::Item;
+use super::journal::{Item, JournalEntry};
 use super::select::BATCH;
-use super::{Goal, Offload};
+use super::{Goal, Offload, Origin, codec};
 use crate::cluster::federation_api::tests::FakeClient;
+use crate::cluster::proto::MailMoveOutcome;
 use crate::config::{Config, FederationConfig};
-use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
-use crate::mailbox::context::tests::context;
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey};
+use crate::mailbox::ClusterName;
+use crate::mailbox::context::Context;
+use crate::mailbox::context::tests::{context, sharing};
 use crate::mailbox::local_store::BlobHeader;
 use crate::mailbox::parts::Parts;
-use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records, RocksStore};
+use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records, RocksStore, TransferBlob};
 
 /// A node that is federated with that cluster.
 fn node(blobs: &Arc<dyn Mailboxes>, records: Arc<dyn Records>) -> (Parts, Arc<Offload>) {
-    let parts = Parts::new(context(records.clone()), blobs, &records);
+    node_with(context(records.clone()), blobs, records)
+}
+
+/// Two such nodes that share a store.
+fn siblings() -> [(Parts, Arc<Offload>); 2] {
+    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+    let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+    ["a", "b"].map(|node| node_with(sharing(node, records.clone()), &blobs, records.clone()))
+}
+
+fn node_with(context: Context, blobs: &Arc<dyn Mailboxes>, records: Arc<dyn Records>) -> (Parts, Arc<Offload>) {
+    let parts = Parts::new(context, blobs, &records);
     parts.context.cluster.federation.client.fill(Arc::new(FakeClient::linked()));
     let federation = FederationConfig { enabled: true, ..Config::from_pairs([]).unwrap().federation };
     let offload = Offload::new(&federation, records, &parts);
@@ -84,12 +98,49 @@ async fn the_oldest_blobs_are_offered_again_once_the_outcome_of_their_last_offer
     let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
     let (parts, offload) = node(&blobs, Arc::new(MemoryRecords::new(1 << 20)));
     let items = fill(&parts, BATCH.blobs + 1, BlobHeader::encode("s")).await;
-    let offered = offload.journal.offered().await.unwrap();
-    offered.add(items.clone());
+    let open = JournalEntry::new(ClusterName("elsewhere".into()), items.clone());
+    offload.journal.write(&open).await.unwrap();
     let run = async || offload.run(Goal::Below(0.0), &mut |_| {}).await.unwrap();
     run().await;
-    offered.remove(&items);
+    offload.journal.write(&JournalEntry { items: Vec::new(), ..open }).await.unwrap();
     run().await;
     let (mailbox, id) = items[0];
-    assert!(offered.contains(mailbox, id.message()));
+    assert!(offload.journal.offered().await.unwrap().contains(mailbox, id.message()));
+}
+
+/// Stores one blob that may move.
+async fn one_blob(parts: &Parts) -> TransferBlob {
+    let (mailbox, id) = fill(parts, 1, BlobHeader::encode("s")).await[0];
+    let blob = parts.store.blobs.get_for_transfer(mailbox, BlobPosition { rank: 0, id }, parts.context.moment());
+    blob.await.unwrap().unwrap()
+}
+
+#[tokio::test]
+async fn a_node_refuses_blobs_that_come_from_its_own_store() {
+    let [(parts, a), (_, b)] = siblings();
+    let moving = a.encode(&one_blob(&parts).await, 1, &super::Devices::new(), parts.context.moment());
+    for from in [Origin::Node, Origin::Cluster] {
+        assert_eq!(b.receive(vec![moving.clone()], from).await[0].outcome(), MailMoveOutcome::Closed);
+    }
+}
+
+#[tokio::test]
+async fn a_node_refuses_a_copy_of_a_message_that_another_node_of_its_store_has_offered() {
+    let [(parts, a), (_, b)] = siblings();
+    let copy = codec::encode(&one_blob(&parts).await, 1, parts.context.moment());
+    let outcome = async || b.receive(vec![copy.clone()], Origin::Cluster).await[0].outcome();
+    assert_eq!(outcome().await, MailMoveOutcome::Taken);
+    a.run(Goal::Below(0.0), &mut |_| {}).await.unwrap();
+    assert_eq!(outcome().await, MailMoveOutcome::Moving);
+}
+
+#[tokio::test]
+async fn a_node_offers_nothing_while_another_of_its_store_has_the_lease() {
+    let [(parts, a), (_, b)] = siblings();
+    one_blob(&parts).await;
+    let _moving = a.lease.acquire().await.unwrap();
+    b.run_unless_leased(Goal::Below(0.0)).await.unwrap();
+    assert_eq!(a.journal.page(None).await.unwrap(), []);
+    a.run_unless_leased(Goal::Below(0.0)).await.unwrap();
+    assert_eq!(b.journal.page(None).await.unwrap().len(), 1);
 }

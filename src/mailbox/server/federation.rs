@@ -1,4 +1,4 @@
-//! Handles frames and requests of federated clusters. Those for other nodes are forwarded inside this cluster, and
+//! Handles frames and requests of federated clusters. Those for other stores are forwarded inside this cluster, and
 //! never to another one.
 
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use super::{Server, ack_reply, decode_ack, decode_known, done, malformed};
 use crate::cluster::convert::principal_from;
 use crate::cluster::federation_api::{Caller, FederationHandler};
 use crate::cluster::proto::{frame::Body, reply};
-use crate::domain::ids::NodeId;
+use crate::domain::ids::StoreId;
 use crate::mailbox::ClusterName;
 use crate::mailbox::acks::Requester;
 use crate::mailbox::nodes::Remote;
@@ -15,7 +15,7 @@ use crate::mailbox::session::Location;
 use crate::store::StoreError;
 
 impl FederationHandler for Arc<Server> {
-    fn caller_frame(&self, caller: Caller, ask: u64, node: Option<NodeId>, body: Body) {
+    fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body) {
         let (this, federation) = (self.clone(), self.context.cluster.federation.clone());
         let reply = move |body| {
             if let Some(federation) = federation.client.get() {
@@ -27,9 +27,9 @@ impl FederationHandler for Arc<Server> {
             return reply(done(0));
         }
         self.spawn(reply, async move {
-            match node {
-                Some(node) if node == this.context.cluster.me.node => this.answer(body).await,
-                Some(node) => Ok(this.forward(&node, body).await),
+            match store {
+                Some(store) if store == this.context.cluster.store => this.answer(body).await,
+                Some(store) => Ok(this.forward(&store, body).await),
                 None => this.answer_for_all(caller, body).await,
             }
         });
@@ -39,10 +39,10 @@ impl FederationHandler for Arc<Server> {
         self.nodes.caller_left(caller);
     }
 
-    fn cluster_frame(&self, cluster: &ClusterName, about: Option<NodeId>, body: Body) {
+    fn cluster_frame(&self, cluster: &ClusterName, about: Option<StoreId>, body: Body) {
         match (body, about) {
-            (Body::MailWaiting(waiting), Some(node)) => {
-                self.blob_waits(Location::Federated(cluster.clone(), node), &waiting);
+            (Body::MailWaiting(waiting), Some(store)) => {
+                self.blob_waits(Some(&Location::Federated(cluster.clone(), store)), &waiting);
             }
             (Body::MailNotice(notice), _) => {
                 self.nodes.send_receipt_here(&notice);
@@ -67,8 +67,8 @@ impl FederationHandler for Arc<Server> {
 }
 
 impl Server {
-    async fn forward(&self, node: &NodeId, question: Body) -> reply::Body {
-        let Some(run) = self.nodes.run_of(node) else { return reply::Body::Failed("that node is gone".to_owned()) };
+    async fn forward(&self, store: &StoreId, question: Body) -> reply::Body {
+        let Some(run) = self.nodes.node_of(store) else { return reply::Body::Failed("that node is gone".to_owned()) };
         self.nodes.ask(&Remote::Node(run), question).await.unwrap_or_else(reply::Body::from)
     }
 
@@ -91,7 +91,7 @@ impl Server {
                     let by = Requester::federation(&tenant);
                     let unconfirmed = self.acks.unconfirmed(mailbox, &confirmed, by).await?;
                     if !unconfirmed.is_empty() {
-                        self.acks.write_tombstone(mailbox, message, &unconfirmed.nodes).await?;
+                        self.acks.write_tombstone(mailbox, message, &unconfirmed.stores).await?;
                     }
                 }
                 Ok(ack_reply(result))

@@ -27,7 +27,7 @@ use crate::cluster::proto::{
     frame::Body, reply,
 };
 use crate::cluster::view::View;
-use crate::domain::ids::{NodeId, NodeRun};
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, PageLimit, StoreError};
 use crate::wire::vauchi::payload::Status;
@@ -62,8 +62,11 @@ impl FrameHandler for Arc<Server> {
                 links.reply(from, ask, done(0));
             }
             Body::MailWaiting(waiting) => {
-                if let Some(mailbox) = self.blob_waits(Location::Node(from.node.clone()), &waiting) {
-                    self.nodes.notify_callers(&from.node, mailbox, &waiting);
+                // A node that is not in the view yet reports its blobs again once it is.
+                let Some(store) = self.nodes.store_of(&from.node) else { return };
+                let location = (store != self.context.cluster.store).then(|| Location::Store(store.clone()));
+                if let Some(mailbox) = self.blob_waits(location.as_ref(), &waiting) {
+                    self.nodes.notify_callers(&store, mailbox, &waiting);
                 }
             }
             Body::MailNotice(notice) => {
@@ -83,25 +86,39 @@ impl FrameHandler for Arc<Server> {
         }
     }
 
+    fn stream_opened(&self, node: &NodeRun) {
+        self.nodes.pending.forget_purges_of(node);
+    }
+
     fn link_up(&self, node: &NodeRun) {
         self.acks.link_up(node);
         self.nodes.pending.link_up(Remote::Node(node.clone()));
     }
 
-    fn view_changed(&self, _before: &View, now: &View) {
+    fn view_changed(&self, before: &View, now: &View) {
         self.nodes.keep(|run| now.is_live(run));
+        before.others().filter(|m| !now.is_live(&m.run)).for_each(|m| self.nodes.pending.forget_purges_of(&m.run));
         self.acks.view_changed(|run| now.is_live(run));
+        // A node may have died between storing a blob and announcing it, or before it applied a purge.
+        for store in now.stores_that_lost_a_node(before) {
+            if *store == self.context.cluster.store {
+                self.delivery.look_for_missed();
+                self.nodes.look_up_for_callers();
+            } else if let Some(survivor) = now.node_of(store) {
+                self.nodes.pending.link_up(Remote::Node(survivor.run.clone()));
+            }
+        }
     }
 }
 
 impl MailboxHandler for Arc<Server> {
-    fn pull(&self, node: NodeId, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
+    fn pull(&self, store: Option<StoreId>, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
         let this = self.clone();
         async move {
-            if node == this.context.cluster.me.node {
+            let Some(store) = store.filter(|store| *store != this.context.cluster.store) else {
                 return this.answer_pull(&request).await.map_err(|error| error.to_string());
-            }
-            let run = this.nodes.run_of(&node).ok_or_else(|| "that node is gone".to_owned())?;
+            };
+            let run = this.nodes.node_of(&store).ok_or_else(|| "that node is gone".to_owned())?;
             this.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await.map_err(|error| error.to_string())
         }
         .boxed()
@@ -165,11 +182,12 @@ impl Server {
         }
     }
 
-    /// Wakes this node's sessions of a mailbox, because another node stores blobs of it. Returns the mailbox.
-    fn blob_waits(&self, at: Location, waiting: &MailWaiting) -> Option<MailboxKey> {
+    /// Wakes this node's sessions of a mailbox, because another store, or its own (`None`), has blobs of it. Returns
+    /// the mailbox.
+    fn blob_waits(&self, at: Option<&Location>, waiting: &MailWaiting) -> Option<MailboxKey> {
         let mailbox = convert::mailbox_from(&waiting.mailbox)?;
         let position = waiting.place.as_ref().and_then(convert::position_from);
-        self.delivery.wake_all(mailbox, Some(&at), position, waiting.late);
+        self.delivery.wake_all(mailbox, at, position, waiting.late);
         Some(mailbox)
     }
 
@@ -209,12 +227,8 @@ impl Server {
     }
 
     async fn answer_holds(&self, holds: &MailHolds) -> Result<reply::Body, StoreError> {
-        let mut held = Vec::new();
-        for mailbox in convert::mailboxes_from(&holds.mailboxes).take(MAX_MAILBOXES) {
-            if self.store.has_blobs(mailbox).await? {
-                held.push(mailbox);
-            }
-        }
+        let asked: Vec<_> = convert::mailboxes_from(&holds.mailboxes).take(MAX_MAILBOXES).collect();
+        let held = self.store.with_blobs_or_unlist(&asked).await?;
         Ok(reply::Body::MailHeld(MailHeld { mailboxes: convert::mailboxes(&held) }))
     }
 

@@ -37,13 +37,15 @@ impl Server {
                 tokio::time::sleep(RETRY.0).await;
             }
         });
-        let nodes = self.nodes.clone();
-        self.context.run("mailbox lookups", async move { nodes.run_lookups().await });
+        let (nodes, delivery) = (self.nodes.clone(), self.delivery.clone());
+        self.context.run("mailbox lookups", async move {
+            tokio::join!(nodes.run_lookups(), delivery.run_lookups());
+        });
         let nodes = self.nodes.clone();
         self.context.run("mailbox interests", async move {
             loop {
                 tokio::time::sleep(SWEEP).await;
-                nodes.sweep();
+                nodes.sweep().await;
             }
         });
     }

@@ -1,4 +1,4 @@
-//! Delivery cursors of a session: how far each node that stores blobs of its mailboxes has been read.
+//! Delivery cursors of a session: how far each store with blobs of its mailboxes has been read.
 
 use std::collections::HashSet;
 
@@ -6,20 +6,15 @@ use smallvec::SmallVec;
 
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
-use super::{ClusterName, MailboxKind};
-use crate::domain::ids::NodeId;
+use super::{Holder, Location, MailboxKind};
+use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey};
-
-/// Number of this node among the holders.
-pub const HERE: usize = 0;
 
 /// Maximum number of out-of-order arrivals that wait for delivery. Beyond it, a holder of blobs is read again from the
 /// front; a message to a device is delivered on its next connection.
 const MAX_OUT_OF_ORDER: usize = 1024;
 
-/// Delivery state of a session. *Holders*, the nodes that store blobs of its mailboxes, are numbered: 0 is this node,
-/// and the others follow in the order in which they first reported blobs. In [`RecentlySent`], a number takes less
-/// memory than a name.
+/// Delivery state of a session: its [holders](Holder), and how far each was read.
 #[derive(Debug, Default)]
 pub struct DeliveryState {
     running: bool,
@@ -31,7 +26,7 @@ pub struct DeliveryState {
     others: Vec<RemoteHolder>,
     /// Blobs that arrived and may sort before the cursor: messages to the device with a lower version than one already
     /// delivered, and blobs that were moved from another store.
-    out_of_order: Vec<(MailboxKind, usize, BlobPosition)>,
+    out_of_order: Vec<(MailboxKind, Holder, BlobPosition)>,
     sent: RecentlySent,
     /// Messages stored in federated clusters that the client fetches there itself.
     left_to_client: HashSet<MessageKey>,
@@ -47,17 +42,7 @@ struct Cursor {
     has_more: bool,
 }
 
-/// Location of another node that stores blobs. Unlike a [`Remote`](crate::cluster::remote::Remote), it is of no certain
-/// run of the node: the blobs, and the cursor in them, outlast a restart.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Location {
-    /// A node of this cluster.
-    Node(NodeId),
-    /// A node of a federated cluster.
-    Federated(ClusterName, NodeId),
-}
-
-/// Another node that stores blobs of the session's mailboxes.
+/// Another store with blobs of the session's mailboxes.
 #[derive(Debug)]
 struct RemoteHolder {
     location: Location,
@@ -95,11 +80,11 @@ impl DeliveryState {
         self.woken = true;
     }
 
-    /// Records that a node, or this one (`None`), may have blobs for the session. Returns its holder number.
-    pub fn add_holder(&mut self, location: Option<&Location>, kind: MailboxKind) -> usize {
+    /// Records that a store, or that of this node (`None`), may have blobs for the session.
+    pub fn add_holder(&mut self, location: Option<&Location>, kind: MailboxKind) -> Holder {
         let Some(location) = location else {
             self.here[kind as usize].has_more = true;
-            return HERE;
+            return Holder::HERE;
         };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
             let (location, cursors, pending) = (location.clone(), Cursors::default(), PendingAcks::default());
@@ -109,11 +94,11 @@ impl DeliveryState {
         // The node has just reported blobs, so it needs no retry delay.
         self.others[at].is_paused = false;
         self.others[at].cursors[kind as usize].has_more = true;
-        at + 1
+        Holder::other(at)
     }
 
     /// Records an arrival that may sort before the holder's cursor.
-    pub fn add_out_of_order(&mut self, kind: MailboxKind, holder: usize, position: BlobPosition) {
+    pub fn add_out_of_order(&mut self, kind: MailboxKind, holder: Holder, position: BlobPosition) {
         if self.out_of_order.len() < MAX_OUT_OF_ORDER {
             self.out_of_order.push((kind, holder, position));
         } else if kind == MailboxKind::Blobs
@@ -125,8 +110,8 @@ impl DeliveryState {
 
     /// Takes the arrivals that sort before their holder's cursor; the pages after the cursor contain the others.
     /// Arrivals at a node that waits for its retry are kept until then.
-    pub fn take_out_of_order(&mut self, kind: MailboxKind) -> Vec<(usize, BlobPosition)> {
-        let is_due = |(of, holder, _): &(MailboxKind, usize, BlobPosition)| *of == kind && !self.is_paused(*holder);
+    pub fn take_out_of_order(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
+        let is_due = |(of, holder, _): &(MailboxKind, Holder, BlobPosition)| *of == kind && !self.is_paused(*holder);
         let (due, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_due);
         self.out_of_order = left;
         let due = due.into_iter().map(|(_, holder, position)| (holder, position));
@@ -134,32 +119,30 @@ impl DeliveryState {
     }
 
     /// Takes the holders that may have blobs and are not waiting for a retry; the caller reads them now.
-    pub fn take_holders(&mut self, kind: MailboxKind) -> SmallVec<[usize; 2]> {
-        let others = self.others.iter_mut().map(|other| (other.is_paused, &mut other.cursors));
-        let holders = std::iter::once((false, &mut self.here)).chain(others).enumerate();
-        let ready = holders
-            .filter(|(_, (is_paused, _))| !is_paused)
-            .filter_map(|(number, (_, holder))| std::mem::take(&mut holder[kind as usize].has_more).then_some(number));
-        ready.collect()
+    pub fn take_holders(&mut self, kind: MailboxKind) -> SmallVec<[Holder; 2]> {
+        let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.is_paused);
+        let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
+        let ready = std::iter::once((Holder::HERE, &mut self.here)).chain(others);
+        ready.filter_map(|(holder, of)| std::mem::take(&mut of[kind as usize].has_more).then_some(holder)).collect()
     }
 
     /// Records that a read from a holder was interrupted, so it may still have blobs.
-    pub fn interrupted(&mut self, kind: MailboxKind, holder: usize) {
+    pub fn interrupted(&mut self, kind: MailboxKind, holder: Holder) {
         if let Some(cursor) = self.cursor_mut(kind, holder) {
             cursor.has_more = true;
         }
     }
 
     /// Position up to which a holder was read.
-    pub fn cursor(&self, kind: MailboxKind, holder: usize) -> Option<BlobPosition> {
-        let cursors = match holder.checked_sub(1) {
+    pub fn cursor(&self, kind: MailboxKind, holder: Holder) -> Option<BlobPosition> {
+        let cursors = match holder.index() {
             None => &self.here,
             Some(other) => &self.others.get(other)?.cursors,
         };
         cursors[kind as usize].position
     }
 
-    pub fn advance(&mut self, kind: MailboxKind, holder: usize, position: BlobPosition) {
+    pub fn advance(&mut self, kind: MailboxKind, holder: Holder, position: BlobPosition) {
         // The page contained this blob, so it needs no out-of-order delivery.
         if !self.out_of_order.is_empty() {
             self.out_of_order.retain(|out_of_order| *out_of_order != (kind, holder, position));
@@ -170,13 +153,13 @@ impl DeliveryState {
     }
 
     /// Returns the location of a holder; `None` for this node.
-    pub fn location(&self, holder: usize) -> Option<Location> {
-        Some(self.others.get(holder.checked_sub(1)?)?.location.clone())
+    pub fn location(&self, holder: Holder) -> Option<Location> {
+        Some(self.others.get(holder.index()?)?.location.clone())
     }
 
     /// Records a failure of another node, which is skipped until [`DeliveryState::end_pause`] or until it answers.
     /// Returns its number of consecutive failures and the number of the retry delay that begins.
-    pub fn failed(&mut self, holder: usize) -> Option<(u32, u64)> {
+    pub fn failed(&mut self, holder: Holder) -> Option<(u32, u64)> {
         let other = self.other_mut(holder)?;
         other.is_paused = true;
         other.failures = other.failures.saturating_add(1);
@@ -185,48 +168,48 @@ impl DeliveryState {
     }
 
     /// Whether another node failed and waits for its retry.
-    pub fn is_paused(&self, holder: usize) -> bool {
-        holder.checked_sub(1).and_then(|at| self.others.get(at)).is_some_and(|other| other.is_paused)
+    pub fn is_paused(&self, holder: Holder) -> bool {
+        holder.index().and_then(|at| self.others.get(at)).is_some_and(|other| other.is_paused)
     }
 
     /// Ends the retry delay with this number. Returns true, and the node may be retried, unless a later delay has
     /// begun.
-    pub fn end_pause(&mut self, holder: usize, pause: u64) -> bool {
+    pub fn end_pause(&mut self, holder: Holder, pause: u64) -> bool {
         let other = self.other_mut(holder).filter(|other| other.pause == pause);
         other.map(|other| other.is_paused = false).is_some()
     }
 
-    pub fn answered(&mut self, holder: usize) {
+    pub fn answered(&mut self, holder: Holder) {
         if let Some(other) = self.other_mut(holder) {
             (other.failures, other.is_paused) = (0, false);
         }
     }
 
     /// Returns the unconfirmed acknowledgments of a holder; `None` for this node.
-    pub fn pending_acks(&mut self, holder: usize) -> Option<&mut PendingAcks> {
+    pub fn pending_acks(&mut self, holder: Holder) -> Option<&mut PendingAcks> {
         self.other_mut(holder).map(|other| &mut other.pending)
     }
 
-    /// Decides whether to deliver a copy that a holder stores. `others`: positions of further copies, by node (`None`:
-    /// this one).
+    /// Decides whether to deliver a copy that a holder stores. `others`: positions of further copies, by store (`None`:
+    /// that of this node).
     pub fn check(
         &mut self,
         kind: MailboxKind,
         id: BlobId,
-        holder: usize,
-        others: &[(Option<NodeId>, BlobPosition)],
+        holder: Holder,
+        others: &[(Option<StoreId>, BlobPosition)],
     ) -> DedupResult {
         let result = self.sent.check(kind, id, holder);
         if result != DedupResult::New || kind != MailboxKind::Blobs {
             return result;
         }
         // A copy before its holder's cursor was delivered.
-        let sent = others.iter().filter(|(_, other)| other.id.message() == id.message()).find_map(|(node, other)| {
-            let number = self.number(node.as_ref())?;
-            (number != holder && self.cursor(kind, number) >= Some(*other)).then_some((number, other.id))
+        let sent = others.iter().filter(|(_, other)| other.id.message() == id.message()).find_map(|(store, other)| {
+            let from = self.holder_of(store.as_ref())?;
+            (from != holder && self.cursor(kind, from) >= Some(*other)).then_some((from, other.id))
         });
-        let Some((number, other)) = sent else { return DedupResult::New };
-        self.sent.record(kind, other, number);
+        let Some((from, other)) = sent else { return DedupResult::New };
+        self.sent.record(kind, other, from);
         self.sent.record(kind, id, holder);
         DedupResult::Repeat
     }
@@ -237,44 +220,44 @@ impl DeliveryState {
     }
 
     /// Whether a message is skipped because the client fetches it from the holder's cluster itself.
-    pub fn is_left_to_client(&self, message: MessageKey, holder: usize) -> bool {
+    pub fn is_left_to_client(&self, message: MessageKey, holder: Holder) -> bool {
         self.left_to_client.contains(&message) && matches!(self.location(holder), Some(Location::Federated(..)))
     }
 
-    fn number(&self, node: Option<&NodeId>) -> Option<usize> {
-        let Some(node) = node else { return Some(HERE) };
-        let is_it = |other: &RemoteHolder| matches!(&other.location, Location::Node(at) if at == node);
-        self.others.iter().position(is_it).map(|at| at + 1)
+    fn holder_of(&self, store: Option<&StoreId>) -> Option<Holder> {
+        let Some(store) = store else { return Some(Holder::HERE) };
+        let is_it = |other: &RemoteHolder| matches!(&other.location, Location::Store(at) if at == store);
+        self.others.iter().position(is_it).map(Holder::other)
     }
 
-    /// Returns the other nodes that may have delivered a message so long ago that [`RecentlySent`] has dropped it.
-    pub fn may_have_sent(&self, kind: MailboxKind, id: BlobId) -> SmallVec<[usize; 2]> {
+    /// Returns the other holders that may have delivered a message so long ago that [`RecentlySent`] has dropped it.
+    pub fn may_have_sent(&self, kind: MailboxKind, id: BlobId) -> SmallVec<[Holder; 2]> {
         let is_sent = |cursor: Option<BlobPosition>| match kind {
             MailboxKind::Blobs => cursor >= Some(BlobPosition { rank: 0, id }),
             MailboxKind::Devices => cursor.is_some(),
         };
-        (1..=self.others.len()).filter(|holder| is_sent(self.cursor(kind, *holder))).collect()
+        (0..self.others.len()).map(Holder::other).filter(|holder| is_sent(self.cursor(kind, *holder))).collect()
     }
 
-    pub fn record_sent(&mut self, kind: MailboxKind, id: BlobId, holder: usize) {
+    pub fn record_sent(&mut self, kind: MailboxKind, id: BlobId, holder: Holder) {
         self.sent.record(kind, id, holder);
     }
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message.
-    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[usize; 2]> {
+    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
         self.sent.acknowledge(kind, message)
     }
 
-    fn cursor_mut(&mut self, kind: MailboxKind, holder: usize) -> Option<&mut Cursor> {
-        let cursors = match holder.checked_sub(1) {
+    fn cursor_mut(&mut self, kind: MailboxKind, holder: Holder) -> Option<&mut Cursor> {
+        let cursors = match holder.index() {
             None => &mut self.here,
             Some(other) => &mut self.others.get_mut(other)?.cursors,
         };
         Some(&mut cursors[kind as usize])
     }
 
-    fn other_mut(&mut self, holder: usize) -> Option<&mut RemoteHolder> {
-        self.others.get_mut(holder.checked_sub(1)?)
+    fn other_mut(&mut self, holder: Holder) -> Option<&mut RemoteHolder> {
+        self.others.get_mut(holder.index()?)
     }
 }
 
@@ -291,27 +274,27 @@ mod tests {
     #[test]
     fn a_blob_that_arrives_before_the_cursor_is_delivered_unless_a_page_had_it() {
         let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        state.advance(kind, HERE, position(5));
+        state.advance(kind, Holder::HERE, position(5));
         for stamp in [3, 7, 9] {
-            state.add_out_of_order(kind, HERE, position(stamp));
+            state.add_out_of_order(kind, Holder::HERE, position(stamp));
         }
-        state.advance(kind, HERE, position(7));
-        state.advance(kind, HERE, position(10));
+        state.advance(kind, Holder::HERE, position(7));
+        state.advance(kind, Holder::HERE, position(10));
         assert_eq!(state.take_out_of_order(MailboxKind::Devices), []);
-        assert_eq!(state.take_out_of_order(kind), [(HERE, position(3)), (HERE, position(9))]);
+        assert_eq!(state.take_out_of_order(kind), [(Holder::HERE, position(3)), (Holder::HERE, position(9))]);
         assert_eq!(state.take_out_of_order(kind), []);
     }
 
     #[test]
     fn out_of_order_blobs_of_a_failed_node_wait_for_its_retry() {
         let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        let holder = state.add_holder(Some(&Location::Node("a".parse().unwrap())), kind);
+        let holder = state.add_holder(Some(&Location::Store("a".parse().unwrap())), kind);
         state.advance(kind, holder, position(5));
         state.add_out_of_order(kind, holder, position(3));
-        state.add_out_of_order(kind, HERE, position(3));
-        state.advance(kind, HERE, position(5));
+        state.add_out_of_order(kind, Holder::HERE, position(3));
+        state.advance(kind, Holder::HERE, position(5));
         let (_, pause) = state.failed(holder).unwrap();
-        assert_eq!(state.take_out_of_order(kind), [(HERE, position(3))]);
+        assert_eq!(state.take_out_of_order(kind), [(Holder::HERE, position(3))]);
         assert!(state.end_pause(holder, pause));
         assert_eq!(state.take_out_of_order(kind), [(holder, position(3))]);
     }
@@ -319,7 +302,7 @@ mod tests {
     #[test]
     fn each_failure_of_a_node_starts_a_new_retry_delay() {
         let mut state = DeliveryState::default();
-        let location = Location::Node("a".parse().unwrap());
+        let location = Location::Store("a".parse().unwrap());
         let holder = state.add_holder(Some(&location), MailboxKind::Blobs);
         assert_eq!([state.failed(holder), state.failed(holder)], [Some((1, 1)), Some((2, 2))]);
         assert!(!state.end_pause(holder, 1) && state.is_paused(holder));
@@ -334,8 +317,8 @@ mod tests {
     #[test]
     fn a_mailbox_is_read_from_its_start_after_too_many_out_of_order_blobs() {
         let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        state.advance(kind, HERE, position(5000));
-        (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, HERE, position(stamp)));
-        assert_eq!(state.cursor(kind, HERE), None);
+        state.advance(kind, Holder::HERE, position(5000));
+        (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, Holder::HERE, position(stamp)));
+        assert_eq!(state.cursor(kind, Holder::HERE), None);
     }
 }

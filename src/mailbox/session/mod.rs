@@ -3,6 +3,7 @@
 mod access_state;
 mod channel;
 mod cursors;
+mod holder;
 mod pending_acks;
 mod pipeline;
 mod recently_sent;
@@ -10,12 +11,13 @@ mod registry;
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::ClusterName;
+use crate::cluster::index::Listing;
 use crate::domain::clock::Millis;
 use crate::domain::digest;
 use crate::domain::mailbox::{MailboxKey, SenderKey};
@@ -27,7 +29,8 @@ use crate::wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
 pub use channel::{Channel, acknowledgment, frame, frame_as, random_id};
-pub use cursors::{DeliveryState, HERE, Location};
+pub use cursors::DeliveryState;
+pub use holder::{Holder, Location};
 pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Turn};
 pub use recently_sent::DedupResult;
@@ -117,6 +120,8 @@ pub struct Session {
     pub delivered: tokio::sync::Mutex<()>,
     /// Limits how often its acknowledgments may query all nodes.
     pub queries: ConnectionLimiter,
+    /// Lists this node for the client's id, if the session has a routing token and no proof.
+    pub listing: OnceLock<Listing>,
     access: Mutex<AccessState>,
     decided: Notify,
     /// Monotonic time of the last message in either direction.
@@ -147,6 +152,7 @@ impl Session {
             recovery_bucket: DigestKey(identity),
             channel,
             delivery: Mutex::default(),
+            listing: OnceLock::new(),
             delivered: tokio::sync::Mutex::default(),
             queries: ConnectionLimiter::new(QUERIES),
             access: Mutex::default(),
@@ -184,7 +190,7 @@ impl Session {
     }
 
     /// Keeps an acknowledgment that a holder did not confirm, for a retry.
-    pub fn retry_later(&self, holder: usize, ack: PendingAck) {
+    pub fn retry_later(&self, holder: Holder, ack: PendingAck) {
         if let Some(pending) = self.delivery.lock().pending_acks(holder) {
             pending.add(ack);
         }

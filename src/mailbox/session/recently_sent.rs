@@ -1,4 +1,4 @@
-//! The last copies that a session was sent, to recognize repeats of a message that other nodes store too.
+//! The last copies that a session was sent, to recognize repeats of a message that other stores have too.
 
 use std::collections::VecDeque;
 
@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::domain::mailbox::{BlobId, MessageKey};
 
-use super::MailboxKind;
+use super::{Holder, MailboxKind};
 
 /// Maximum number of copies that are remembered: 6 KiB, once a session was sent so many.
 const MAX_SENT: usize = 256;
@@ -20,7 +20,7 @@ pub struct RecentlySent {
 #[derive(Debug)]
 struct Copy {
     id: BlobId,
-    holder: u16,
+    holder: Holder,
     kind: MailboxKind,
     acknowledged: bool,
 }
@@ -37,31 +37,31 @@ pub enum DedupResult {
 
 impl RecentlySent {
     /// Checks a copy that a holder stores. Records it if it is not to be sent.
-    pub fn check(&mut self, kind: MailboxKind, id: BlobId, holder: usize) -> DedupResult {
+    pub fn check(&mut self, kind: MailboxKind, id: BlobId, holder: Holder) -> DedupResult {
         let of_message = |copy: &&Copy| copy.kind == kind && copy.id.message() == id.message();
         let mut known = self.ring.iter().filter(of_message);
-        if known.clone().any(|copy| copy.id == id && usize::from(copy.holder) == holder) {
+        if known.clone().any(|copy| copy.id == id && copy.holder == holder) {
             return DedupResult::Repeat;
         }
         // A holder that stores the message a second time has forgotten the first one, which is allowed.
-        let Some(elsewhere) = known.find(|copy| usize::from(copy.holder) != holder) else { return DedupResult::New };
+        let Some(elsewhere) = known.find(|copy| copy.holder != holder) else { return DedupResult::New };
         let acknowledged = elsewhere.acknowledged;
         self.push(kind, id, holder, acknowledged);
         if acknowledged { DedupResult::Acknowledged } else { DedupResult::Repeat }
     }
 
-    pub fn record(&mut self, kind: MailboxKind, id: BlobId, holder: usize) {
+    pub fn record(&mut self, kind: MailboxKind, id: BlobId, holder: Holder) {
         self.push(kind, id, holder, false);
     }
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message, this node first.
-    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[usize; 2]> {
+    pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
         let copies = self.ring.iter_mut().filter(|copy| copy.kind == kind && copy.id.message() == message);
-        let mut holders = SmallVec::<[usize; 2]>::new();
+        let mut holders = SmallVec::<[Holder; 2]>::new();
         for copy in copies {
             copy.acknowledged = true;
-            if !holders.contains(&usize::from(copy.holder)) {
-                holders.push(usize::from(copy.holder));
+            if !holders.contains(&copy.holder) {
+                holders.push(copy.holder);
             }
         }
         // This node has the lowest number.
@@ -69,11 +69,10 @@ impl RecentlySent {
         holders
     }
 
-    fn push(&mut self, kind: MailboxKind, id: BlobId, holder: usize, acknowledged: bool) {
+    fn push(&mut self, kind: MailboxKind, id: BlobId, holder: Holder, acknowledged: bool) {
         if self.ring.len() >= MAX_SENT {
             self.ring.pop_front();
         }
-        let holder = u16::try_from(holder).unwrap_or(u16::MAX);
         self.ring.push_back(Copy { id, holder, kind, acknowledged });
     }
 }
@@ -90,48 +89,48 @@ mod tests {
     #[test]
     fn a_message_is_sent_once_however_many_nodes_have_copies() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        assert_eq!(sent.check(kind, id(1, "m"), 0), DedupResult::New);
-        sent.record(kind, id(1, "m"), 0);
-        assert_eq!(sent.check(kind, id(1, "m"), 0), DedupResult::Repeat);
-        assert_eq!(sent.check(kind, id(2, "m"), 1), DedupResult::Repeat);
-        assert_eq!(sent.check(MailboxKind::Devices, id(2, "m"), 1), DedupResult::New);
-        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [0, 1]);
-        assert_eq!(sent.check(kind, id(3, "m"), 2), DedupResult::Acknowledged);
+        assert_eq!(sent.check(kind, id(1, "m"), Holder::HERE), DedupResult::New);
+        sent.record(kind, id(1, "m"), Holder::HERE);
+        assert_eq!(sent.check(kind, id(1, "m"), Holder::HERE), DedupResult::Repeat);
+        assert_eq!(sent.check(kind, id(2, "m"), Holder::other(0)), DedupResult::Repeat);
+        assert_eq!(sent.check(MailboxKind::Devices, id(2, "m"), Holder::other(0)), DedupResult::New);
+        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::HERE, Holder::other(0)]);
+        assert_eq!(sent.check(kind, id(3, "m"), Holder::other(1)), DedupResult::Acknowledged);
         assert!(sent.acknowledge(kind, id(1, "n").message()).is_empty());
     }
 
     #[test]
     fn this_node_is_the_first_holder_of_an_acknowledged_message() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        sent.record(kind, id(1, "m"), 1);
-        assert_eq!(sent.check(kind, id(2, "m"), 0), DedupResult::Repeat);
-        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [0, 1]);
+        sent.record(kind, id(1, "m"), Holder::other(0));
+        assert_eq!(sent.check(kind, id(2, "m"), Holder::HERE), DedupResult::Repeat);
+        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::HERE, Holder::other(0)]);
     }
 
     #[test]
     fn a_message_that_its_holder_stores_again_is_sent_again() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        sent.record(kind, id(1, "m"), 0);
+        sent.record(kind, id(1, "m"), Holder::HERE);
         sent.acknowledge(kind, id(1, "m").message());
-        assert_eq!(sent.check(kind, id(9, "m"), 0), DedupResult::New);
+        assert_eq!(sent.check(kind, id(9, "m"), Holder::HERE), DedupResult::New);
     }
 
     #[test]
     fn a_moved_copy_is_sent_once_and_acknowledged_at_all_its_holders() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        sent.record(kind, id(1, "m"), 0);
-        assert_eq!(sent.check(kind, id(1, "m"), 1), DedupResult::Repeat);
-        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [0, 1]);
-        assert_eq!(sent.check(kind, id(1, "m"), 2), DedupResult::Acknowledged);
+        sent.record(kind, id(1, "m"), Holder::HERE);
+        assert_eq!(sent.check(kind, id(1, "m"), Holder::other(0)), DedupResult::Repeat);
+        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::HERE, Holder::other(0)]);
+        assert_eq!(sent.check(kind, id(1, "m"), Holder::other(1)), DedupResult::Acknowledged);
     }
 
     #[test]
     fn the_oldest_entries_are_dropped_above_the_limit() {
         let mut sent = RecentlySent::default();
         for n in 0..=MAX_SENT as u64 {
-            sent.record(MailboxKind::Blobs, id(n, &n.to_string()), 0);
+            sent.record(MailboxKind::Blobs, id(n, &n.to_string()), Holder::HERE);
         }
         assert_eq!(sent.ring.len(), MAX_SENT);
-        assert_eq!(sent.check(MailboxKind::Blobs, id(0, "0"), 0), DedupResult::New);
+        assert_eq!(sent.check(MailboxKind::Blobs, id(0, "0"), Holder::HERE), DedupResult::New);
     }
 }

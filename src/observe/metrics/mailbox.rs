@@ -64,7 +64,7 @@ metrics! {
     failed_pulls: Counter = "mailbox_left_out", "Reads of a mailbox at another node that failed or timed out";
     copies_deleted: Counter = "mailbox_copies_deleted",
         "Copies deleted instead of delivered, because their message has a tombstone";
-    subscriptions: Gauge = "mailbox_interests", "Subscriptions: mailboxes for which other nodes have sessions";
+    subscriptions: Gauge = "mailbox_interests", "Subscriptions of federated clusters, and of nodes of older releases";
     lookups: Gauge = "mailbox_lookups", "Queued look-ups for other nodes: lists of mailboxes, and purges";
 }
 

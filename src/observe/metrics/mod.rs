@@ -38,6 +38,7 @@ mod mailbox;
 mod node;
 mod offload;
 mod p2p;
+mod postgres;
 mod process;
 mod store;
 mod text;
@@ -54,6 +55,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
+use super::problems::Problems;
 use super::refusals::RefusalLog;
 
 pub use admin::{AdminMetrics, Call};
@@ -64,6 +66,7 @@ pub use mailbox::MailboxMetrics;
 pub use node::NodeMetrics;
 pub use offload::OffloadMetrics;
 pub use p2p::P2pMetrics;
+pub use postgres::{DurabilityLevel, PostgresMetrics};
 pub use store::StoreMetrics;
 pub use turn::TurnMetrics;
 pub use vault::VaultMetrics;
@@ -111,6 +114,8 @@ pub struct Metrics {
     started: Instant,
     /// Logs refusals with the setting behind them.
     pub refusals: RefusalLog,
+    /// What is wrong with the node now.
+    pub problems: Problems,
     /// `waystation_dropped_total`: items that a queue dropped or did not accept.
     pub dropped: Family<Dropped, Counter>,
     /// Reloads of files that changed while the node ran.
@@ -133,6 +138,8 @@ pub struct Metrics {
     pub vault: VaultMetrics,
     /// Writes to disk, and free space.
     pub store: StoreMetrics,
+    /// The store in PostgreSQL.
+    pub postgres: PostgresMetrics,
     /// Mailboxes.
     pub mailbox: MailboxMetrics,
     /// libp2p peers.
@@ -173,6 +180,7 @@ impl Metrics {
             offload: OffloadMetrics::register(r),
             vault: VaultMetrics::register(r),
             store: StoreMetrics::register(r),
+            postgres: PostgresMetrics::register(r),
             mailbox,
             p2p: P2pMetrics::register(r),
             turn: TurnMetrics::register(r),
@@ -181,6 +189,7 @@ impl Metrics {
             process,
             started: Instant::now(),
             refusals: RefusalLog::default(),
+            problems: Problems::default(),
         };
         for queue in ["link", "federation"] {
             drop(metrics.dropped.get_or_create(&Dropped { queue, reason: "full" }));

@@ -1,9 +1,10 @@
-//! Metrics of the node as a whole: version, cluster and region, drain state, and expiry of its certificates.
+//! Metrics of the node as a whole: version, cluster and region, store, drain state, problems, and expiry of its certificates.
 
 use prometheus_client::encoding::EncodeLabelSet;
 
 use super::{Family, Gauge};
 use crate::domain::clock::Millis;
+use crate::observe::problems::{Kind, Problem};
 
 /// The labels of `build_info`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -16,6 +17,15 @@ pub struct Build {
     pub region: String,
 }
 
+/// The labels of `store_info`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct Store {
+    /// The id of the store, which all nodes of a database have in common.
+    pub store: String,
+    /// `rocksdb`, `memory` or `postgres`.
+    pub backend: &'static str,
+}
+
 /// The label `certificate`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub struct Certificate {
@@ -23,14 +33,24 @@ pub struct Certificate {
     pub certificate: &'static str,
 }
 
+/// The label `kind`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct ProblemKind {
+    /// The name of a [`Kind`].
+    pub kind: &'static str,
+}
+
 metrics! {
     /// Metrics of the node as a whole.
     pub struct NodeMetrics {}
 
     build_info: Family<Build, Gauge> = "build_info", "The release, cluster and region of the node; always 1";
+    store_info: Family<Store, Gauge> = "store_info", "The id and backend of the store of the node; always 1";
+    moving_in: Gauge = "store_moving_in_blobs", "Blobs in the data directory that have yet to move into PostgreSQL";
     draining: Gauge = "draining", "1 while the node drains";
     drain_start: Gauge = "drain_start_timestamp_seconds",
         "When the drain began, in seconds since 1970; 0 while the node serves";
+    problems: Family<ProblemKind, Gauge> = "problems", "Problems that the node has now, by kind";
     certificate_expiry: Family<Certificate, Gauge> = "certificate_expiry_timestamp_seconds",
         "When the certificate of a port expires, in seconds since 1970";
 }
@@ -42,10 +62,23 @@ impl NodeMetrics {
         self.build_info.get_or_create(&build).set(1);
     }
 
+    /// Sets the labels of `store_info`.
+    pub fn set_store(&self, store: String, backend: &'static str) {
+        self.store_info.get_or_create(&Store { store, backend }).set(1);
+    }
+
     /// Sets when the drain began; `None` while the node serves.
     pub fn set_drain_start(&self, since: Option<Millis>) {
         self.draining.set(since.is_some().into());
         self.drain_start.set(seconds(since.unwrap_or(Millis(0))));
+    }
+
+    /// Counts the problems of each kind, also of those that the node does not have.
+    pub fn set_problems(&self, listed: &[Problem]) {
+        for kind in Kind::ALL.iter().map(|kind| kind.name()) {
+            let count = listed.iter().filter(|problem| problem.kind == kind).count();
+            self.problems.get_or_create(&ProblemKind { kind }).set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
     }
 
     /// Sets when the certificate of a port expires.

@@ -24,10 +24,11 @@ pub struct TurnMetrics {
     pub allocated: Counter,
     /// Binding requests that were answered.
     pub bindings: Counter,
-    /// Clients of other nodes that this one knows.
+    /// Clients that nodes of earlier releases have announced.
     pub remote_clients: Gauge,
     /// Datagrams of clients that were handed over to the node with the client's allocation.
     pub handed_over: Counter,
+    look_ups: Family<Reason, Counter>,
     refused: Family<Reason, Counter>,
     dropped: Family<Reason, Counter>,
     /// To peers and to clients: looked up once, because every datagram counts here.
@@ -58,6 +59,11 @@ impl TurnMetrics {
             508 => "capacity",
             _ => "other",
         });
+    }
+
+    /// Counts a look-up at other nodes: for a `quota`, or of the client that has sent a `request` or `data`.
+    pub fn look_up(&self, reason: &'static str) {
+        count(&self.look_ups, reason);
     }
 
     /// Counts a datagram that was not relayed.
@@ -94,6 +100,7 @@ impl TurnMetrics {
             bindings: Counter::default(),
             remote_clients: Gauge::default(),
             handed_over: Counter::default(),
+            look_ups: Family::default(),
             refused: Family::default(),
             dropped: Family::default(),
             datagrams: both(&datagrams, relayed),
@@ -101,6 +108,7 @@ impl TurnMetrics {
             link_datagrams: both(&link_datagrams, ["to_node", "from_node"]),
             link_refused: Family::default(),
         };
+        start_at_zero(&m.look_ups, &["quota", "request", "data"]);
         start_at_zero(&m.refused, &["credentials", "quota", "rate"]);
         start_at_zero(&m.dropped, &["socket_full", "bandwidth"]);
         start_at_zero(&m.link_refused, &["unknown_key", "seal"]);
@@ -108,7 +116,9 @@ impl TurnMetrics {
         r.register("allocations", "TURN allocations at this node", m.allocations.clone());
         r.register("allocated", "TURN allocations made", m.allocated.clone());
         r.register("bindings", "STUN Binding requests answered", m.bindings.clone());
-        r.register("remote_clients", "TURN allocations at other nodes that this one knows", m.remote_clients.clone());
+        let help = "TURN allocations that nodes of earlier releases have announced to this one";
+        r.register("remote_clients", help, m.remote_clients.clone());
+        r.register("look_ups", "Look-ups of TURN users and clients at other nodes, by reason", m.look_ups.clone());
         let help = "Datagrams of TURN clients handed over to the node with their allocation";
         r.register("handed_over", help, m.handed_over.clone());
         r.register("refused", "TURN requests and connections refused, by reason", m.refused.clone());

@@ -8,7 +8,7 @@ use crate::cluster::proto::{DirectoryEntry, DirectoryPage, DirectoryPull, Direct
 use crate::cluster::{Cluster, FrameHandler};
 use crate::domain::clock::{Epoch, Millis};
 use crate::observe::metrics::P2pMetrics;
-use crate::p2p::replicated::{Account, Replicated, TableFrame};
+use crate::p2p::replicated::{Account, Replicated, Share, TableFrame};
 use crate::runtime::slot::Slot;
 
 use super::limits::{MAX_RELAY_BYTES, MAX_TTL};
@@ -21,7 +21,7 @@ impl Replicated for Profile {
     type Encoded = DirectoryEntry;
 
     const NAME: &'static str = "directory";
-    const KEY_PREFIX: &'static [u8] = b"directory/";
+    const KEY_PREFIX: &'static [u8] = super::KEY_PREFIX;
     const MAX_LIFETIME: Duration = MAX_TTL;
 
     fn slot(cluster: &Cluster) -> &Slot<dyn FrameHandler> {
@@ -64,7 +64,7 @@ impl Replicated for Profile {
         Body::DirectoryPut(DirectoryPut { entries })
     }
 
-    fn pull(after: Epoch) -> Body {
+    fn pull(after: Epoch, _: &Share) -> Body {
         Body::DirectoryPull(DirectoryPull { after: after.0 })
     }
 
@@ -75,7 +75,7 @@ impl Replicated for Profile {
     fn decode_frame(body: Body) -> Option<TableFrame<DirectoryEntry>> {
         match body {
             Body::DirectoryPut(put) => Some(TableFrame::Put(put.entries)),
-            Body::DirectoryPull(pull) => Some(TableFrame::Pull(Epoch(pull.after))),
+            Body::DirectoryPull(pull) => Some(TableFrame::Pull(Epoch(pull.after), Share::ALL)),
             _ => None,
         }
     }

@@ -18,7 +18,7 @@ use libp2p::StreamProtocol;
 use tokio::sync::Semaphore;
 
 use crate::config::{Config, P2pConfig};
-use crate::store::{Records, StoreError};
+use crate::store::{RecordKind, Records, StoreError};
 
 use super::addresses::Addresses;
 use super::context::Context;
@@ -30,6 +30,9 @@ pub use relays::relay_at;
 use limits::MAX_SEARCHES;
 use profile::Profile;
 use relays::Relays;
+
+/// Prefix of the keys of this table in the store.
+pub(super) const KEY_PREFIX: &[u8] = RecordKind::Profile.prefix().as_bytes();
 
 /// The protocol.
 pub const DIRECTORY: StreamProtocol = StreamProtocol::new("/dusk/directory/1.0.0");
@@ -69,7 +72,7 @@ impl Directory {
     ) -> Result<Self, StoreError> {
         let per_minute = (config.p2p.address_rate, config.p2p.peer_rate);
         let inner = Inner {
-            table: ReplicatedTable::open(records, context.clone()).await?,
+            table: ReplicatedTable::open(records, config.p2p.directory_bytes, context.clone()).await?,
             relays: Relays::new(addresses, &config.p2p.directory_relays),
             rates: RateLimiter::start("directory rates", per_minute, config.limits.tracked_addresses, &context),
             requests: Semaphore::new(MAX_REQUESTS),

@@ -6,17 +6,21 @@ use bytes::Bytes;
 use libp2p::PeerId;
 use sha2::{Digest, Sha256};
 
+use crate::cluster::index::Topic;
 use crate::cluster::proto::{RendezvousEntry, RendezvousPage, RendezvousPull, RendezvousPut, frame::Body, reply};
+use crate::cluster::view::View;
 use crate::cluster::{Cluster, FrameHandler};
 use crate::domain::clock::{Epoch, Millis};
+use crate::domain::placement::KeyHash;
 use crate::observe::metrics::P2pMetrics;
-use crate::p2p::replicated::{Account, Replicated, TableFrame};
+use crate::p2p::replicated::{Account, Owners, Replicated, Share, TableFrame};
 use crate::runtime::slot::Slot;
 use crate::wire::p2p::peer_record::FORMATS;
 use crate::wire::p2p::rendezvous::{MAX_NAMESPACE_BYTES, MAX_RECORD_BYTES};
 
 use super::limits::MAX_TTL;
 use super::namespaces::Namespaces;
+use super::owners;
 use super::registration::Registration;
 
 impl Replicated for Registration {
@@ -24,8 +28,17 @@ impl Replicated for Registration {
     type Encoded = RendezvousEntry;
 
     const NAME: &'static str = "rendezvous";
-    const KEY_PREFIX: &'static [u8] = b"rendezvous/";
+    const KEY_PREFIX: &'static [u8] = super::KEY_PREFIX;
     const MAX_LIFETIME: Duration = MAX_TTL;
+    const TOPIC: Option<Topic> = Some(Topic::Registrations);
+
+    fn owners(view: &View) -> Owners {
+        owners::in_view(view)
+    }
+
+    fn belongs_at(&self, node: KeyHash, owners: &Owners) -> bool {
+        owners::belongs_at(self, node, owners)
+    }
 
     fn slot(cluster: &Cluster) -> &Slot<dyn FrameHandler> {
         &cluster.services.rendezvous
@@ -74,8 +87,9 @@ impl Replicated for Registration {
         Body::RendezvousPut(RendezvousPut { entries })
     }
 
-    fn pull(after: Epoch) -> Body {
-        Body::RendezvousPull(RendezvousPull { after: after.0 })
+    fn pull(after: Epoch, share: &Share) -> Body {
+        let owners = share.owners.0.iter().map(|owner| owner.0).collect();
+        Body::RendezvousPull(RendezvousPull { after: after.0, owners, node: share.node.0 })
     }
 
     fn page(entries: Vec<RendezvousEntry>) -> reply::Body {
@@ -85,7 +99,10 @@ impl Replicated for Registration {
     fn decode_frame(body: Body) -> Option<TableFrame<RendezvousEntry>> {
         match body {
             Body::RendezvousPut(put) => Some(TableFrame::Put(put.entries)),
-            Body::RendezvousPull(pull) => Some(TableFrame::Pull(Epoch(pull.after))),
+            Body::RendezvousPull(pull) => {
+                let owners = Owners(pull.owners.into_iter().map(KeyHash).collect());
+                Some(TableFrame::Pull(Epoch(pull.after), Share { owners, node: KeyHash(pull.node) }))
+            }
             _ => None,
         }
     }

@@ -1,11 +1,12 @@
 //! Rendezvous: peers register in a namespace, and others discover them there, at any node.
 //!
-//! Every node has all registrations of the cluster ([`super::replicated`]), so no request waits for another node.
+//! Registrations are a [replicated](super::replicated) table that is divided among the nodes. `owners` says how.
 
 mod codec;
 mod cookie;
 mod limits;
 mod namespaces;
+mod owners;
 mod peer_record;
 mod registration;
 mod serve;
@@ -16,17 +17,22 @@ use governor::clock::DefaultClock;
 use libp2p::StreamProtocol;
 use tokio::sync::Semaphore;
 
+use crate::cluster::Cluster;
 use crate::config::{Config, P2pConfig};
 use crate::observe::metrics::Metrics;
 use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
-use crate::store::{Records, StoreError};
+use crate::store::{RecordKind, Records, StoreError};
 
 use super::context::{Context, SWEEP_INTERVAL};
 use super::replicated::ReplicatedTable;
 
+pub use owners::{node_info, nodes_for};
 pub(super) use registration::Registration;
 
 use limits::MAX_UNCOUNTED_RENEWALS;
+
+/// Prefix of the keys of this table in the store.
+pub(super) const KEY_PREFIX: &[u8] = RecordKind::Registration.prefix().as_bytes();
 
 /// The protocol.
 pub const RENDEZVOUS: StreamProtocol = StreamProtocol::new("/rendezvous/1.0.0");
@@ -34,6 +40,9 @@ pub const RENDEZVOUS: StreamProtocol = StreamProtocol::new("/rendezvous/1.0.0");
 /// Maximum size of all responses that are being sent, in KiB. Over it, requests get no response, and clients have to
 /// retry.
 const MAX_RESPONSES_KIB: usize = 64 << 10;
+
+/// Most pages that a node awaits from others. So many of the largest fill half of a link's queue.
+const MAX_REMOTE_PAGES: usize = 4;
 
 /// The registrations of a node; clones share them.
 #[derive(Clone)]
@@ -49,6 +58,8 @@ struct Inner {
     renewals: KeyedLimiter<DigestKey>,
     /// Limits the memory of responses, in KiB.
     responses: Semaphore,
+    remote_pages: Semaphore,
+    cluster: Cluster,
     metrics: Arc<Metrics>,
 }
 
@@ -61,10 +72,12 @@ impl Rendezvous {
         let (per_address, tracked) = (config.p2p.address_rate, config.limits.tracked_addresses);
         let inner = Arc::new(Inner {
             config: config.p2p.clone(),
-            table: ReplicatedTable::open(records, context.clone()).await?,
+            table: ReplicatedTable::open(records, config.p2p.registrations_bytes, context.clone()).await?,
             requests: AddressLimiter::new(per_address, tracked, DefaultClock::default()),
             renewals: KeyedLimiter::new(MAX_UNCOUNTED_RENEWALS, tracked, DefaultClock::default()),
             responses: Semaphore::new(MAX_RESPONSES_KIB),
+            remote_pages: Semaphore::new(MAX_REMOTE_PAGES),
+            cluster: context.cluster.clone(),
             metrics: context.metrics.clone(),
         });
         let swept = inner.clone();
@@ -72,6 +85,8 @@ impl Rendezvous {
             swept.requests.sweep();
             swept.renewals.sweep();
         });
-        Ok(Self { inner })
+        let this = Self { inner };
+        context.cluster.services.rendezvous_owner.fill(Arc::new(this.clone()));
+        Ok(this)
     }
 }

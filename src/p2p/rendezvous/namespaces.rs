@@ -14,7 +14,6 @@ use crate::p2p::streams::RecordFormat;
 use crate::wire::p2p::peer_record::{FORMATS, LEGACY, STANDARD};
 
 use super::cookie::{Cookie, SETTLING_MILLIS};
-use super::limits::MAX_TTL;
 use super::registration::Registration;
 
 /// Maximum size of a page. Clients read no more than 1 MiB.
@@ -93,13 +92,17 @@ impl RegistrationTable {
         if replaced.is_none() && self.usage(&new.peer).entries >= config.peer_max_registrations {
             return Err("peer_full");
         }
-        let namespace = self.index.namespaces.get(&new.namespace);
-        let in_namespace = namespace.map_or(0, |known| known.registrations.iter().map(BTreeMap::len).sum());
         let adds_one = !new.is_tombstone() && replaced.is_none_or(|replaced| replaced.is_tombstone());
-        if adds_one && in_namespace >= config.namespace_max_registrations {
+        if adds_one && self.count(&new.namespace) >= config.namespace_max_registrations {
             return Err("namespace_full");
         }
         self.check_memory(new, config.registrations_bytes)
+    }
+
+    /// The number of registrations in a namespace, without tombstones.
+    #[must_use]
+    pub fn count(&self, namespace: &str) -> usize {
+        self.index.namespaces.get(namespace).map_or(0, |known| known.registrations.iter().map(BTreeMap::len).sum())
     }
 
     /// The tombstone that replaces the registration under `key`, and lasts as long. If there is no registration here,
@@ -119,16 +122,7 @@ impl RegistrationTable {
         if let Some(registration) = self.get(key).filter(|registration| !registration.is_tombstone()) {
             return Ok(Registration { record: Bytes::new(), stamp, ..(**registration).clone() });
         }
-        let mut tombstone = Registration {
-            namespace: key.0.clone(),
-            peer: key.1,
-            record: Bytes::new(),
-            ttl: MAX_TTL.as_secs(),
-            expires: now.plus(MAX_TTL),
-            stamp,
-            format: STANDARD,
-            account,
-        };
+        let mut tombstone = Registration { stamp, account, ..Registration::longest_tombstone(key, now) };
         tombstone.account = self.check_limits(&tombstone, config)?;
         Ok(tombstone)
     }

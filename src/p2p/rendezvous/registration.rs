@@ -9,6 +9,9 @@ use libp2p::PeerId;
 use crate::domain::clock::{Epoch, Millis};
 use crate::p2p::replicated::Account;
 use crate::p2p::replicated::table::Entry;
+use crate::wire::p2p::peer_record::STANDARD;
+
+use super::limits::MAX_TTL;
 
 /// Memory that a registration is charged besides its record and namespace, in bytes: its entries in the indexes.
 const OVERHEAD_BYTES: usize = 768;
@@ -30,6 +33,21 @@ pub struct Registration {
 }
 
 impl Registration {
+    /// A tombstone that outlasts every registration under `key`. It has no stamp and no account yet.
+    #[must_use]
+    pub fn longest_tombstone(key: &(Arc<str>, PeerId), now: Millis) -> Self {
+        Self {
+            namespace: key.0.clone(),
+            peer: key.1,
+            record: Bytes::new(),
+            ttl: MAX_TTL.as_secs(),
+            expires: now.plus(MAX_TTL),
+            stamp: Epoch::default(),
+            format: STANDARD,
+            account: None,
+        }
+    }
+
     /// Whether less than half of its lifetime is left. Peers renew it then.
     #[must_use]
     pub fn is_due(&self, now: Millis) -> bool {

@@ -6,18 +6,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use libp2p::Stream;
 
+use crate::cluster::proto::RendezvousDiscover;
+use crate::domain::clock::Epoch;
 use crate::observe::refusals::Refused;
 use crate::p2p::framing;
 use crate::p2p::rate_limiter::peer_key;
 use crate::p2p::replicated::Account;
-use crate::p2p::streams::Connection;
+use crate::p2p::replicated::table::Entry;
+use crate::p2p::streams::{Connection, RecordFormat};
 use crate::runtime::time;
 use crate::wire::p2p::rendezvous::{
-    Found, MAX_REQUEST_BYTES, Request, RequestError, Status, discover_error, discovered, read, registered,
+    MAX_REQUEST_BYTES, Request, RequestError, Status, discover_error, read, registered,
 };
 
 use super::cookie::{Cookie, CookieError};
-use super::limits::{DEFAULT_TTL, MAX_PAGE_LENGTH, MAX_TTL, MIN_TTL};
+use super::limits::{DEFAULT_TTL, MAX_TTL, MIN_TTL};
 use super::registration::Registration;
 use super::{Rendezvous, peer_record};
 
@@ -111,21 +114,23 @@ impl Rendezvous {
         let format = peer_record::check(&record, &connection.peer).map_err(labelled)?;
         connection.record_format_probe.set(format);
         let inner = &self.inner;
-        let registration = {
+        let mut registration = Registration {
+            stamp: Epoch::default(),
+            namespace: namespace.into(),
+            peer: connection.peer,
+            record: Bytes::copy_from_slice(&record),
+            ttl,
+            expires: time::now().plus(Duration::from_secs(ttl)),
+            format,
+            account: connection.address.map(Account::from),
+        };
+        {
+            let _turn = connection.registering.lock().await;
+            let at_owners = self.check_at_owners(&registration).await;
             // Checked and added under one lock, or two concurrent requests could both take the last room.
             let mut table = inner.table.lock();
-            let key = (namespace.into(), connection.peer);
-            let mut registration = Registration {
-                stamp: inner.table.next_stamp(&mut table, &key),
-                namespace: key.0,
-                peer: connection.peer,
-                record: Bytes::copy_from_slice(&record),
-                ttl,
-                expires: time::now().plus(Duration::from_secs(ttl)),
-                format,
-                account: connection.address.map(Account::from),
-            };
-            let account = table.check_limits(&registration, &inner.config);
+            registration.stamp = inner.table.next_stamp(&mut table, &registration.key());
+            let account = at_owners.and_then(|()| table.check_limits(&registration, &inner.config));
             if account == Err("peer_full") {
                 inner.metrics.refusals.log(Refused::Registration, "peer_registrations", None);
             }
@@ -133,8 +138,7 @@ impl Rendezvous {
             if !table.insert(registration.clone()) {
                 return Err(labelled(Status::InternalError));
             }
-            registration
-        };
+        }
         inner.table.replicate(&registration).await.map_err(|_| labelled(Status::InternalError))?;
         connection.record_registration(time::monotonic().plus(Duration::from_secs(ttl)));
         tracing::debug!("peer {} registered under namespace '{namespace}'", connection.peer);
@@ -153,8 +157,10 @@ impl Rendezvous {
     async fn unregister(&self, connection: &Connection, namespace: &str) {
         let inner = &self.inner;
         let tombstone = {
+            let (_turn, key) = (connection.registering.lock().await, (namespace.into(), connection.peer));
+            // This brings the registration here. Its tombstone then takes its place, whatever limit is reached.
+            self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await.unwrap_or_default();
             let mut table = inner.table.lock();
-            let key = (namespace.into(), connection.peer);
             let stamp = inner.table.next_stamp(&mut table, &key);
             let account = connection.address.map(Account::from);
             let tombstone = table.tombstone(&key, stamp, account, &inner.config, time::now()).ok();
@@ -177,28 +183,24 @@ impl Rendezvous {
         if namespace.is_none() && !self.inner.config.lists_all {
             return Err(Status::NotAuthorized);
         }
-        let cookie = match cookie.map(|bytes| Cookie::decode(bytes, namespace)).transpose() {
-            Ok(cookie) => cookie,
-            Err(CookieError::Unknown) => None,
-            Err(CookieError::OtherNamespace) => return Err(Status::InvalidCookie),
-        };
-        let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(MAX_PAGE_LENGTH);
+        let cookie = cookie.unwrap_or_default();
+        if Cookie::decode(cookie, namespace) == Err(CookieError::OtherNamespace) {
+            return Err(Status::InvalidCookie);
+        }
         let signs = connection.record_format().await;
-        let (page, cookie) = {
-            let table = self.inner.table.lock();
-            let format = table.format_for(&connection.peer, signs, namespace);
-            // A cookie for records in another format is ignored, because the peer could not read those.
-            let cookie = cookie.and_then(|(cookie, known)| (known == format).then_some(cookie));
-            let (page, cookie) = table.discover(namespace, format, cookie, limit.min(MAX_PAGE_LENGTH), time::now());
-            (page, cookie.encode(namespace, format))
+        let question = RendezvousDiscover {
+            namespace: namespace.map(str::to_owned),
+            peer: connection.peer.to_bytes().into(),
+            form: if let RecordFormat::Known(format) = signs { u32::try_from(format).ok() } else { None },
+            unsigned: signs == RecordFormat::Unsigned,
+            cookie: Bytes::copy_from_slice(cookie),
+            limit: limit.and_then(|limit| u32::try_from(limit).ok()).unwrap_or(u32::MAX),
         };
-        tracing::debug!("served {} registrations to peer {}", page.len(), connection.peer);
-        let found = page.into_iter().map(|registration| Found {
-            namespace: registration.namespace.to_string(),
-            record: registration.record.clone(),
-            ttl: registration.ttl,
-        });
-        Ok(discovered(found.collect(), cookie))
+        let response = match namespace {
+            Some(namespace) => self.discover_at_owners(namespace, &question).await.ok_or(Status::Unavailable)?,
+            None => self.discover_here(&question).response,
+        };
+        Ok(response.into())
     }
 }
 
@@ -232,8 +234,8 @@ mod tests {
         assert!(table.is_fetching(&other));
         // It says so again when the first attempt is about to fail.
         table.frame(&other, 0, Registration::put(Vec::new()));
-        assert!(table.begins_anew(&other, false) && table.is_fetching(&other));
-        assert!(!table.begins_anew(&other, false) && !table.is_fetching(&other));
+        assert!(table.begins_anew(&other) && table.is_fetching(&other));
+        assert!(!table.begins_anew(&other) && !table.is_fetching(&other));
     }
 
     #[tokio::test]

@@ -1,4 +1,4 @@
-//! How the entries of a replicated table are encoded, for other nodes and for disk.
+//! Which nodes get the entries of a replicated table, and how they are encoded for these and for disk.
 
 use std::time::Duration;
 
@@ -7,15 +7,19 @@ use prost::Message;
 
 use crate::cluster::Cluster;
 use crate::cluster::FrameHandler;
+use crate::cluster::index::Topic;
 use crate::cluster::proto::{frame::Body, reply};
+use crate::cluster::view::View;
 use crate::domain::clock::Epoch;
+use crate::domain::placement::KeyHash;
 use crate::observe::metrics::P2pMetrics;
 use crate::runtime::slot::Slot;
 use crate::store::{Record, Write};
 
+use super::owners::{Owners, Share};
 use super::table::{Entry, Index};
 
-/// An entry that is replicated to every node.
+/// An entry that is replicated to other nodes: to all, unless it has owners.
 pub trait Replicated: Entry + Sized {
     /// The index that finds entries otherwise than by key.
     type Index: Index<Self>;
@@ -30,6 +34,25 @@ pub trait Replicated: Entry + Sized {
 
     /// The longest lifetime of an entry.
     const MAX_LIFETIME: Duration;
+
+    /// The topic for which a node is settled once it has fetched its share, if the table can be divided.
+    const TOPIC: Option<Topic> = None;
+
+    /// The nodes among which the table is divided.
+    #[must_use]
+    fn owners(_view: &View) -> Owners {
+        Owners::default()
+    }
+
+    /// Whether a node must have this entry of a divided table.
+    fn belongs_at(&self, _node: KeyHash, _owners: &Owners) -> bool {
+        true
+    }
+
+    /// Whether the entry is part of a node's share.
+    fn is_in(&self, share: &Share) -> bool {
+        !share.owners.is_divided() || self.belongs_at(share.node, &share.owners)
+    }
 
     /// The slot for the receiver of frames about these entries.
     fn slot(cluster: &Cluster) -> &Slot<dyn FrameHandler>;
@@ -49,8 +72,8 @@ pub trait Replicated: Entry + Sized {
     /// A frame that sends entries to another node.
     fn put(entries: Vec<Self::Encoded>) -> Body;
 
-    /// A request for the entries after this stamp.
-    fn pull(after: Epoch) -> Body;
+    /// A request for the entries of a share after this stamp.
+    fn pull(after: Epoch, share: &Share) -> Body;
 
     /// The reply to such a request.
     fn page(entries: Vec<Self::Encoded>) -> reply::Body;
@@ -67,10 +90,10 @@ pub trait Replicated: Entry + Sized {
 
 /// A frame from another node.
 pub enum TableFrame<T> {
-    /// Entries to store. An empty list says that the table of the other node has just started.
+    /// Entries to store. An empty list asks to fetch: the table of the other node has started, or has other owners.
     Put(Vec<T>),
-    /// A request for the entries after this stamp.
-    Pull(Epoch),
+    /// A request for the entries of a share after this stamp.
+    Pull(Epoch, Share),
 }
 
 /// The write that stores an entry.

@@ -1,13 +1,15 @@
-//! Replicated tables: every node keeps all entries of the cluster in memory and on disk, so that a look-up never waits
-//! for another node.
+//! Replicated tables: each node keeps its *share* of the entries in memory and on disk. That is all of them, unless the
+//! table is divided among owner nodes.
 //!
-//! The node that accepts an entry makes it durable and sends it to the other nodes, which store it too. The client's
-//! answer waits for the local disk only. Over each new link both nodes fetch all entries of the other, which brings a
-//! new node up to date and repairs what an old one missed.
+//! The node that accepts an entry makes it durable and sends it to the nodes of whose share it is, which store it too.
+//! The client's answer waits for the local disk only. Over each new link, and when the owners change, nodes fetch their
+//! shares from each other, which brings a new node up to date and repairs what an old one missed. A node keeps an entry
+//! that is no longer of its share until it expires.
 
 mod account;
 mod clock_skew;
 mod codec;
+mod owners;
 mod resend;
 mod sync;
 pub mod table;
@@ -33,9 +35,11 @@ pub use account::Account;
 pub use codec::{Replicated, TableFrame};
 #[cfg(test)]
 pub use codec::{from_record, to_write};
+pub use owners::{Owners, Share};
 
 use clock_skew::max_stamp;
 use resend::RETRY;
+use sync::Fetching;
 use table::Table;
 use writer::Writer;
 
@@ -46,7 +50,7 @@ const MAX_EXPIRED: usize = 1_000;
 /// The table of the entries `E`.
 pub type TableOf<E> = Table<E, <E as Replicated>::Index>;
 
-/// A table of entries that is replicated to every node; clones share it.
+/// A table of entries that is replicated to other nodes; clones share it.
 pub struct ReplicatedTable<E: Replicated> {
     inner: Arc<Inner<E>>,
 }
@@ -60,8 +64,9 @@ impl<E: Replicated> Clone for ReplicatedTable<E> {
 struct Inner<E: Replicated> {
     table: Arc<Mutex<TableOf<E>>>,
     writer: Writer<E::Key>,
-    /// Nodes whose entries are being fetched, and whether to begin anew if that fails.
-    fetching: Mutex<HashMap<NodeRun, bool>>,
+    /// The memory beyond which a divided table takes no new entries from other nodes.
+    max_bytes: usize,
+    fetching: Mutex<Fetching>,
     /// Nodes that missed entries because their link was full, with the stamp from which to resend.
     missed: Mutex<HashMap<NodeRun, Epoch>>,
     resync: Resync<NodeRun>,
@@ -72,11 +77,11 @@ struct Inner<E: Replicated> {
 
 impl<E: Replicated> ReplicatedTable<E> {
     /// Loads the entries from the store. Until the node stops, receives entries from other nodes and removes expired
-    /// ones.
+    /// ones. `max_bytes` is the limit for entries of clients.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn open(records: Arc<dyn Records>, context: Context) -> Result<Self, StoreError> {
+    pub async fn open(records: Arc<dyn Records>, max_bytes: usize, context: Context) -> Result<Self, StoreError> {
         let mut table = TableOf::<E>::default();
         let mut after = None;
         loop {
@@ -96,7 +101,10 @@ impl<E: Replicated> ReplicatedTable<E> {
         });
         let (fetching, missed, resync) = Default::default();
         let rejections = Mutex::new(LogLimiter::once_a_minute());
-        let this = Self { inner: Arc::new(Inner { table, writer, fetching, missed, resync, rejections, context }) };
+        // The rest is room for the shares of nodes that are lost.
+        let max_bytes = max_bytes.saturating_mul(2);
+        let this =
+            Self { inner: Arc::new(Inner { table, writer, max_bytes, fetching, missed, resync, rejections, context }) };
         this.start();
         Ok(this)
     }
@@ -106,10 +114,7 @@ impl<E: Replicated> ReplicatedTable<E> {
         E::slot(&context.cluster).fill(Arc::new(self.clone()));
         // Links that were established before this table started. The other nodes could not fetch its entries yet, and
         // may have given up, so they are told. If the link is down, they fetch them when it is up.
-        for other in context.cluster.nodes().others() {
-            self.fetch(&other.run);
-            context.cluster.links.send(&other.run, E::put(Vec::new())).unwrap_or_default();
-        }
+        self.exchange_shares();
         let (this, stop) = (self.clone(), context.supervisor.token());
         context.supervisor.spawn(E::NAME, async move {
             this.inner.writer.run(&stop).await;

@@ -35,9 +35,10 @@ impl<E: Replicated> ReplicatedTable<E> {
         loop {
             // Older entries may be missed between two pages.
             since = self.inner.missed.lock().remove(&to).map_or(since, |missed| missed.min(since));
-            let page = self.lock().page(Epoch(since.0.saturating_sub(1)), entries);
-            // A node that has left the view fetches all entries when it is back.
-            let Some(last) = page.last().filter(|_| cluster.nodes().is_live(&to)) else { return true };
+            // A node that has left the view fetches all its entries when it is back.
+            let Some(share) = self.share_of(&to) else { return true };
+            let page = self.lock().page(Epoch(since.0.saturating_sub(1)), entries, |entry| entry.is_in(&share));
+            let Some(last) = page.last() else { return true };
             let put = E::put(page.iter().map(|entry| entry.encode()).collect());
             if cluster.links.send(&to, put).is_err() {
                 self.add_missed(&to, since);
@@ -103,7 +104,7 @@ mod tests {
         b.services.rendezvous.fill(Arc::new(Receiver(stamps)));
         context.cluster = a.clone();
         let (metrics, records) = (context.metrics.clone(), Arc::new(MemoryRecords::new(1 << 20)));
-        let table = ReplicatedTable::<Registration>::open(records, context).await.unwrap();
+        let table = ReplicatedTable::<Registration>::open(records, usize::MAX, context).await.unwrap();
         let missed = [2, 1, 3].map(Epoch);
         let replicate = async {
             for entry in missed.map(registration) {

@@ -225,12 +225,12 @@ impl<E: Entry, I: Index<E>> Table<E, I> {
         }
     }
 
-    /// A page of the entries after `stamp`, in order, tombstones included. It has `length` entries, plus any others
-    /// with the stamp of the last one.
+    /// A page of the wanted entries after `stamp`, in order, tombstones included. It has `length` entries, plus any
+    /// others with the stamp of the last one.
     #[must_use]
-    pub fn page(&self, stamp: Epoch, length: usize) -> Vec<Arc<E>> {
+    pub fn page(&self, stamp: Epoch, length: usize, is_wanted: impl Fn(&E) -> bool) -> Vec<Arc<E>> {
         let mut page = Vec::new();
-        for entry in newer(&self.entries, stamp) {
+        for entry in newer(&self.entries, stamp).filter(|entry| is_wanted(entry)) {
             if page.len() >= length && page.last().is_some_and(|last: &Arc<E>| last.stamp() < entry.stamp()) {
                 break;
             }

@@ -65,6 +65,8 @@ pub struct Connection {
     is_outbound: bool,
     /// Finds out in which format the peer signs peer records.
     pub record_format_probe: RecordFormatProbe,
+    /// Keeps the order of the peer's registrations and their removals while other nodes are asked.
+    pub registering: tokio::sync::Mutex<()>,
     /// Number of gossipsub streams that this relay has opened on it.
     pub gossip_streams: AtomicU8,
     /// When the peer last answered a ping, or connected, on the monotonic clock.
@@ -105,6 +107,7 @@ impl Connection {
             relayed,
             is_outbound: false,
             record_format_probe: RecordFormatProbe::default(),
+            registering: tokio::sync::Mutex::default(),
             gossip_streams: AtomicU8::new(0),
             answered: AtomicU64::new(now),
             used: AtomicU64::new(now),

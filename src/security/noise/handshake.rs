@@ -12,29 +12,36 @@ use super::{HANDSHAKE_BYTES, KEY_BYTES, MAX_MESSAGE_BYTES, NoiseError, PATTERN};
 #[derive(Debug, Clone)]
 pub struct Responder {
     key: Arc<StaticKey>,
-    secondary: Option<Arc<StaticKey>>,
-    former: Option<Arc<StaticKey>>,
+    /// Further keys in the order in which they are tried, each with whether it is of the secondary secret.
+    others: Arc<Vec<(StaticKey, bool)>>,
 }
 
 impl Responder {
     /// Returns a responder for clients that know the public half of `key`.
     #[must_use]
     pub fn new(key: StaticKey) -> Self {
-        Self { key: Arc::new(key), secondary: None, former: None }
+        Self { key: Arc::new(key), others: Arc::default() }
     }
 
     /// Also accepts clients that know the public half of this second key, because clients keep the key that they were
     /// once given.
     #[must_use]
     pub fn with_secondary(self, key: StaticKey) -> Self {
-        Self { secondary: Some(Arc::new(key)), ..self }
+        self.with(key, true)
     }
 
-    /// Also accepts clients that know the public half of the key that the relay had before it had a cluster secret.
+    /// Also accepts clients that know the public half of a key that the relay had before its settings changed.
     /// They do not count as users of the secondary key, whose last user the operator waits for.
     #[must_use]
     pub fn with_former(self, key: StaticKey) -> Self {
-        Self { former: Some(Arc::new(key)), ..self }
+        self.with(key, false)
+    }
+
+    fn with(mut self, key: StaticKey, is_secondary: bool) -> Self {
+        if key != *self.key && self.others.iter().all(|(other, _)| *other != key) {
+            Arc::make_mut(&mut self.others).push((key, is_secondary));
+        }
+        self
     }
 
     /// Returns the key that new clients are given.
@@ -54,19 +61,18 @@ impl Responder {
         if !(HANDSHAKE_BYTES..=MAX_MESSAGE_BYTES).contains(&message.len()) {
             return Err(NoiseError::Handshake);
         }
-        let mut responded = respond_with(&self.key, message);
-        if matches!(responded, Err(NoiseError::Handshake))
-            && let Some(secondary) = &self.secondary
-        {
-            responded = respond_with(secondary, message);
-            if let Ok((_, transport)) = &mut responded {
-                transport.by_secondary = true;
+        let others = self.others.iter().map(|(key, is_secondary)| (key, *is_secondary));
+        for (key, is_secondary) in std::iter::once((&*self.key, false)).chain(others) {
+            match respond_with(key, message) {
+                Ok((answer, mut transport)) => {
+                    transport.by_secondary = is_secondary;
+                    return Ok((answer, transport));
+                }
+                Err(NoiseError::Handshake) => {}
+                Err(error) => return Err(error),
             }
         }
-        match (responded, &self.former) {
-            (Err(NoiseError::Handshake), Some(former)) => respond_with(former, message),
-            (responded, _) => responded,
-        }
+        Err(NoiseError::Handshake)
     }
 }
 

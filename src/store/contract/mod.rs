@@ -2,3 +2,18 @@
 
 mod mailboxes;
 mod records;
+
+use std::path::Path;
+
+use crate::config::PostgresConfig;
+use crate::domain::digest;
+use crate::observe::metrics::PostgresMetrics;
+use crate::store::PostgresStore;
+use crate::store::tests::postgres;
+
+/// Opens the schema that belongs to the directory of a test.
+async fn open_postgres(directory: &Path) -> PostgresStore {
+    let schema = format!("test_{}", hex::encode(&digest(&[directory.as_os_str().as_encoded_bytes()])[..8]));
+    let config = PostgresConfig { url: postgres::shared().url().parse().unwrap(), schema, connections: 6 };
+    PostgresStore::open(&config, PostgresMetrics::default()).await.unwrap()
+}

@@ -10,6 +10,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
+use super::open_postgres;
 use crate::domain::clock::Millis;
 use crate::store::{
     Applied, MAX_CHANGE_WRITES, MAX_KEY_BYTES, MAX_PAGE_RECORDS, MAX_VALUE_BYTES, MemoryRecords, Record, Records,
@@ -26,8 +27,16 @@ trait Backend {
     const DURABLE: bool;
     /// Number of random scripts to run: fewer where opening a store syncs files.
     const SCRIPTS: u32;
+    /// Whether several nodes may have one store open.
+    const SHARED: bool = false;
 
-    fn open(directory: &Path) -> Arc<dyn Records>;
+    async fn open(directory: &Path) -> Arc<dyn Records>;
+
+    /// Opens one store for two callers: as two nodes, if the backend allows that.
+    async fn open_twice(directory: &Path) -> [Arc<dyn Records>; 2] {
+        let first = Self::open(directory).await;
+        [first.clone(), if Self::SHARED { Self::open(directory).await } else { first }]
+    }
 }
 
 struct Memory;
@@ -36,7 +45,7 @@ impl Backend for Memory {
     const DURABLE: bool = false;
     const SCRIPTS: u32 = 256;
 
-    fn open(_: &Path) -> Arc<dyn Records> {
+    async fn open(_: &Path) -> Arc<dyn Records> {
         Arc::new(MemoryRecords::new(64 << 20))
     }
 }
@@ -47,8 +56,20 @@ impl Backend for Rocks {
     const DURABLE: bool = true;
     const SCRIPTS: u32 = 24;
 
-    fn open(directory: &Path) -> Arc<dyn Records> {
+    async fn open(directory: &Path) -> Arc<dyn Records> {
         Arc::new(RocksStore::open(directory).unwrap())
+    }
+}
+
+struct Postgres;
+
+impl Backend for Postgres {
+    const DURABLE: bool = true;
+    const SCRIPTS: u32 = 32;
+    const SHARED: bool = true;
+
+    async fn open(directory: &Path) -> Arc<dyn Records> {
+        Arc::new(open_postgres(directory).await)
     }
 }
 
@@ -155,7 +176,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 async fn run<B: Backend>(steps: &[Step]) {
     let directory = TempDir::new().unwrap();
-    let mut store = B::open(directory.path());
+    let mut store = B::open(directory.path()).await;
     let mut model = Model::default();
     for step in steps {
         match step {
@@ -176,7 +197,7 @@ async fn run<B: Backend>(steps: &[Step]) {
             }
             Step::Reopen if B::DURABLE => {
                 drop(store);
-                store = B::open(directory.path());
+                store = B::open(directory.path()).await;
             }
             Step::Reopen => {}
         }
@@ -188,16 +209,16 @@ async fn run<B: Backend>(steps: &[Step]) {
 
 /// Runs random scripts, and compares each result with the model's.
 fn random_scripts_match_the_model<B: Backend>() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let config = ProptestConfig { cases: B::SCRIPTS, failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(steps in vec(step(), 1..40))| runtime.block_on(run::<B>(&steps)));
 }
 
 async fn of_concurrent_puts_of_a_new_key_one_succeeds<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
-    let callers = (0..200_u32).map(|caller| {
-        let store = store.clone();
+    let stores = B::open_twice(directory.path()).await;
+    let callers = (0..200).map(|caller| {
+        let store = stores[caller % 2].clone();
         tokio::spawn(async move {
             let value = caller.to_string();
             store.put_new("nonce".into(), Record::lasting(value.clone()), NOW).await.unwrap().then_some(value)
@@ -205,12 +226,39 @@ async fn of_concurrent_puts_of_a_new_key_one_succeeds<B: Backend>() {
     });
     let winners: Vec<_> = join_all(callers).await.into_iter().filter_map(|caller| caller.unwrap()).collect();
     assert_eq!(winners.len(), 1);
-    assert_eq!(store.get(b"nonce", NOW).await.unwrap().unwrap().value, winners[0]);
+    assert_eq!(stores[0].get(b"nonce", NOW).await.unwrap().unwrap().value, winners[0]);
+}
+
+async fn concurrent_changes_of_several_keys_lose_no_update<B: Backend>() {
+    let directory = TempDir::new().unwrap();
+    let stores = B::open_twice(directory.path()).await;
+    let callers = (0..4).map(async |caller| {
+        // The callers name the keys in opposite orders.
+        let (store, keys) = (&stores[caller % 2], if caller < 2 { ["a", "b"] } else { ["b", "a"] });
+        for _ in 0..20 {
+            loop {
+                let expected = store.get(b"a", NOW).await.unwrap().map(|record| record.value);
+                let record = Record::lasting(vec![expected.as_ref().map_or(0, |count| count[0]) + 1]);
+                let count = |key: &'static str| Write::PutIf {
+                    key: key.into(),
+                    expected: expected.clone(),
+                    record: record.clone(),
+                };
+                if store.apply(keys.map(count).to_vec(), NOW).await.unwrap() == Applied::Done {
+                    break;
+                }
+            }
+        }
+    });
+    join_all(callers).await;
+    for key in [b"a", b"b"] {
+        assert_eq!(stores[0].get(key, NOW).await.unwrap(), Some(Record::lasting(vec![80])));
+    }
 }
 
 async fn an_expired_record_is_absent_at_once<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let claim = Record::until("claim", LATER);
     store.put("k".into(), claim.clone(), NOW).await.unwrap();
     assert_eq!(store.get(b"k", Millis(LATER.0 - 1)).await.unwrap(), Some(claim));
@@ -221,7 +269,7 @@ async fn an_expired_record_is_absent_at_once<B: Backend>() {
 
 async fn a_sweep_deletes_only_expired_records<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     for i in 0..600_u32 {
         store.put(format!("old/{i}").into(), Record::until("x", LATER), NOW).await.unwrap();
     }
@@ -238,7 +286,7 @@ async fn a_sweep_deletes_only_expired_records<B: Backend>() {
 
 async fn a_renewed_record_outlives_its_first_expiry<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let renewed = Record::until("x", MUCH_LATER);
     store.put("k".into(), Record::until("x", LATER), NOW).await.unwrap();
     store.put("k".into(), renewed.clone(), NOW).await.unwrap();
@@ -249,7 +297,7 @@ async fn a_renewed_record_outlives_its_first_expiry<B: Backend>() {
 
 async fn oversized_keys_values_and_changes_are_rejected<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let put = |key: usize, value: usize| Write::Put {
         key: vec![b'k'; key].into(),
         record: Record::lasting(vec![b'v'; value]),
@@ -265,7 +313,7 @@ async fn oversized_keys_values_and_changes_are_rejected<B: Backend>() {
 
 async fn a_large_scan_returns_pages<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let keys: Vec<Bytes> = (0..40_u32).map(|i| format!("p/{i:02}").into()).collect();
     for key in &keys {
         store.put(key.clone(), Record::lasting(vec![0; MAX_VALUE_BYTES]), NOW).await.unwrap();
@@ -306,6 +354,7 @@ macro_rules! contract {
         $(
             contract!($name, $backend, [
                 of_concurrent_puts_of_a_new_key_one_succeeds,
+                concurrent_changes_of_several_keys_lose_no_update,
                 an_expired_record_is_absent_at_once,
                 a_sweep_deletes_only_expired_records,
                 a_renewed_record_outlives_its_first_expiry,
@@ -316,4 +365,4 @@ macro_rules! contract {
     };
 }
 
-contract!(memory: Memory, rocks: Rocks);
+contract!(memory: Memory, rocks: Rocks, postgres: Postgres);

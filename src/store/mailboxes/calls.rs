@@ -9,17 +9,17 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::changes::{self, BlobAttributes, EncodedBlob, PutAttempt};
+use super::entries::Message;
 use super::layout::encode_blob;
 use super::moves::ImportAttempt;
 use super::{
-    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_BODY_BYTES,
-    MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_PAGE_BLOBS, MAX_RECEIPT_BYTES, MAX_TOMBSTONES, MAX_USAGE_ENTRIES,
-    Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoredBlob, Sweep, TransferBlob,
-    UsageCursor, UsagePage, check_messages, moves, reads,
+    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_PAGE_BLOBS, MAX_TOMBSTONES,
+    MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoredBlob, Sweep,
+    TombstonePage, TransferBlob, UsageCursor, UsagePage, check_destination, check_mailboxes, check_messages,
+    check_sizes, imported_entries, is_clock_behind, moves, reads,
 };
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, Usage};
-use crate::domain::offload::expiry_tolerance;
 use crate::store::StoreError;
 use crate::store::backend::{Backend, ExpiryCursor, Outcome, Size};
 use crate::store::stage::{Scan, Stage};
@@ -38,6 +38,9 @@ const ENTRY_WRITES: usize = 5;
 
 /// An entry of an index by expiry.
 type Expired<T> = (Millis, MailboxKey, T);
+
+/// A tombstone with its expiry.
+type Tombstone = (MailboxKey, MessageKey, Millis);
 
 #[async_trait]
 impl<B: Backend> Mailboxes for B {
@@ -161,6 +164,11 @@ impl<B: Backend> Mailboxes for B {
         self.read(move |database| reads::mailbox_usage(database, mailbox)).await
     }
 
+    async fn with_blobs(&self, mailboxes: Vec<MailboxKey>) -> Result<Vec<MailboxKey>, StoreError> {
+        check_mailboxes(&mailboxes)?;
+        self.read(move |database| reads::with_blobs(database, mailboxes)).await
+    }
+
     async fn usage(&self) -> Result<Usage, StoreError> {
         self.read(|database| Ok(reads::totals(database)?.used)).await
     }
@@ -177,12 +185,13 @@ impl<B: Backend> Mailboxes for B {
         self.read(move |database| reads::usage_page(database, from, MAX_USAGE_ENTRIES)).await
     }
 
+    async fn tombstone_page(&self, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {
+        self.read(move |database| reads::tombstone_page(database, from)).await
+    }
+
     async fn sweep(&self, at: Moment, limit: usize) -> Result<Sweep, StoreError> {
         let (mut sweep, state) = (Sweep::default(), self.sweep_state());
-        let lead = self.last_time().await?.since(at.now);
-        // Less than a lifetime after 1970, the clock was not set back, but is not set yet.
-        let is_behind = at.horizon > Millis(0) && lead > expiry_tolerance(at.lifetime());
-        state.is_clock_behind.store(is_behind, Ordering::Relaxed);
+        state.is_clock_behind.store(is_clock_behind(self.last_time().await?, at), Ordering::Relaxed);
         while sweep.blobs < limit {
             let step = (limit - sweep.blobs).min(SWEEP_STEP);
             let begun = state.by_age.begin_step();
@@ -277,10 +286,7 @@ impl<B: Backend> Mailboxes for B {
         at: Moment,
     ) -> Result<Vec<ForwardResult>, StoreError> {
         check_messages(&blobs)?;
-        if destination.len() > MAX_DESTINATION_BYTES {
-            let bytes = destination.len();
-            return Err(StoreError::BlobTooLarge { part: "destination", bytes, max: MAX_DESTINATION_BYTES });
-        }
+        check_destination(&destination)?;
         self.commit(deletion_size(blobs.len()), move |stage| moves::forward(stage, &blobs, &destination, at)).await
     }
 
@@ -307,20 +313,34 @@ impl<B: Backend> Mailboxes for B {
         self.read(move |database| moves::forwarding_entries(database, of, after, limit.clamp(1, MAX_PAGE_BLOBS), at))
             .await
     }
-}
 
-/// Checks a blob against the size limits.
-fn check_sizes(header: &[u8], receipt: &[u8], body: &[u8]) -> Result<(), StoreError> {
-    for (part, bytes, max) in [
-        ("body", body.len(), MAX_BODY_BYTES),
-        ("header", header.len(), MAX_HEADER_BYTES),
-        ("receipt", receipt.len(), MAX_RECEIPT_BYTES),
-    ] {
-        if bytes > max {
-            return Err(StoreError::BlobTooLarge { part, bytes, max });
-        }
+    async fn tombstones(
+        &self,
+        after: Option<Tombstone>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Vec<Tombstone>, StoreError> {
+        self.read(move |database| reads::live_tombstones(database, after, limit.clamp(1, MAX_PAGE_BLOBS), at.now)).await
     }
-    Ok(())
+
+    async fn import_tombstones(&self, tombstones: Vec<Tombstone>, at: Moment) -> Result<(), StoreError> {
+        check_messages(&tombstones)?;
+        let entry = |(mailbox, message, expires)| (mailbox, message, Message::Tombstone(expires));
+        let entries: Vec<_> = tombstones.into_iter().map(entry).collect();
+        self.commit(deletion_size(entries.len()), move |stage| imported_entries::import(stage, &entries, at)).await
+    }
+
+    async fn import_forwarding_entries(
+        &self,
+        entries: Vec<(MailboxKey, ForwardingEntry)>,
+        at: Moment,
+    ) -> Result<(), StoreError> {
+        check_messages(&entries)?;
+        entries.iter().try_for_each(|(_, entry)| check_destination(&entry.destination))?;
+        let entry = |(mailbox, entry): (_, ForwardingEntry)| (mailbox, entry.id.message(), Message::Forwarded(entry));
+        let entries: Vec<_> = entries.into_iter().map(entry).collect();
+        self.commit(deletion_size(entries.len()), move |stage| imported_entries::import(stage, &entries, at)).await
+    }
 }
 
 /// Encodes a new blob for the committing thread. Also returns its own expiry time, if any, and the size of its change.

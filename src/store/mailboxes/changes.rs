@@ -348,11 +348,22 @@ pub(super) fn replace_by_tombstone(
 ) -> Result<(), StoreError> {
     delete_message(stage, mailbox, key, &Message::Forwarded(entry))?;
     if now < until {
-        write_entry(stage, mailbox, key, &Message::Tombstone(until));
-        let mut totals = totals(stage)?;
-        totals.tombstones += 1;
-        set_totals(stage, &totals);
+        insert_entry(stage, mailbox, key, &Message::Tombstone(until))?;
     }
+    Ok(())
+}
+
+/// Writes and counts a tombstone or a forwarding entry for a message that has no entry.
+pub(super) fn insert_entry(
+    stage: &mut Stage<'_>,
+    mailbox: MailboxKey,
+    key: MessageKey,
+    entry: &Message,
+) -> Result<(), StoreError> {
+    write_entry(stage, mailbox, key, entry);
+    let mut totals = totals(stage)?;
+    totals.tombstones += 1;
+    set_totals(stage, &totals);
     Ok(())
 }
 

@@ -9,7 +9,9 @@
 //! | `damage` | reads past damaged blobs |
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
 //! | `moves` | blobs that move from one store to another |
+//! | `imported_entries` | tombstones and forwarding entries that come from another store |
 //! | `calls` | implements [`Mailboxes`] for every backend |
+//! | `limits` | checks the arguments of calls against the limits, and the clock against the ids |
 //! | `check` | consistency check, for verifying a backup |
 //! | `upgrade` | rebuilds the entries that older formats wrote differently |
 
@@ -19,7 +21,9 @@ mod check;
 mod counts;
 mod damage;
 mod entries;
+mod imported_entries;
 mod layout;
+mod limits;
 mod moves;
 mod reads;
 #[cfg(test)]
@@ -40,6 +44,7 @@ use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota
 pub use calls::SWEEP_STEP;
 pub(super) use check::Audit;
 pub use entries::ForwardingEntry;
+pub(super) use limits::{check_destination, check_mailboxes, check_messages, check_sizes, is_clock_behind};
 pub use moves::{
     AgeCursor, CopyState, ForwardResult, ForwardedBlob, Import, MAX_DESTINATION_BYTES, OldestPage, TransferBlob,
 };
@@ -152,13 +157,6 @@ pub struct PageLimit {
     pub bytes: usize,
 }
 
-impl PageLimit {
-    /// Whether a page that holds this much is complete.
-    fn is_reached(self, blobs: usize, bytes: usize) -> bool {
-        blobs >= self.blobs.clamp(1, MAX_PAGE_BLOBS) || (blobs > 0 && bytes >= self.bytes.min(MAX_PAGE_BLOB_BYTES))
-    }
-}
-
 /// A part of a mailbox, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Page {
@@ -218,9 +216,18 @@ pub struct UsagePage {
     pub next: Option<UsageCursor>,
 }
 
-/// A position in the list of all mailboxes.
+/// Some of the mailboxes that have tombstones or forwarding entries.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct TombstonePage {
+    /// The mailboxes of this part. One may appear several times.
+    pub mailboxes: Vec<MailboxKey>,
+    /// Where the next part begins; `None` after the last.
+    pub next: Option<UsageCursor>,
+}
+
+/// A position in a list of mailboxes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UsageCursor(Bytes);
+pub struct UsageCursor(pub(super) Bytes);
 
 /// Blobs by mailbox, in order. The contract that every backend keeps is in [`super`].
 #[async_trait]
@@ -299,6 +306,10 @@ pub trait Mailboxes: Send + Sync {
     /// Returns how much a mailbox holds, including expired blobs that are not swept yet.
     async fn mailbox_usage(&self, mailbox: MailboxKey) -> Result<Usage, StoreError>;
 
+    /// Returns those of these mailboxes (at most [`MAX_PAGE_BLOBS`]) that hold blobs, in their order and in one read.
+    /// Expired blobs count until they are swept.
+    async fn with_blobs(&self, mailboxes: Vec<MailboxKey>) -> Result<Vec<MailboxKey>, StoreError>;
+
     /// Returns how much all mailboxes hold, including expired blobs that are not swept yet.
     async fn usage(&self) -> Result<Usage, StoreError>;
 
@@ -313,13 +324,22 @@ pub trait Mailboxes: Send + Sync {
     /// others appear or go.
     async fn usage_page(&self, from: Option<UsageCursor>) -> Result<UsagePage, StoreError>;
 
+    /// Returns a part of the mailboxes with tombstones or forwarding entries, expired ones included, after reading at
+    /// most [`MAX_USAGE_ENTRIES`] of these. No entry is missed that stays as it is from the first call to the last.
+    async fn tombstone_page(&self, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError>;
+
     /// Deletes at most `limit` entries: expired blobs, the oldest first, then tombstones and forwarding entries that
     /// have expired. A sum below `limit` means that nothing is left to sweep. Do not call it before the clock is right:
     /// it also compares the clock with the ids of blobs, to find out whether that was set back.
     ///
-    /// Works in steps of [`SWEEP_STEP`]: after an error, some of them may be deleted. A caller that sweeps one step at
+    /// Works in [steps](Mailboxes::sweep_step): after an error, some may be deleted. A caller that sweeps one step at
     /// a time, and then pauses for a few times as long as the step took, does not slow others down noticeably.
     async fn sweep(&self, at: Moment, limit: usize) -> Result<Sweep, StoreError>;
+
+    /// The `limit` at which a sweep takes one step. It is larger where each step costs round trips.
+    fn sweep_step(&self) -> usize {
+        SWEEP_STEP
+    }
 
     /// Records when the callers' clock agreed with others; `None`: it is in doubt. While it is, or if it has jumped
     /// ahead since then, no expired blob is deleted to make room for a new one, and no expired record of the same
@@ -385,12 +405,30 @@ pub trait Mailboxes: Send + Sync {
         limit: usize,
         at: Moment,
     ) -> Result<Vec<(MailboxKey, ForwardingEntry)>, StoreError>;
-}
 
-/// Checks the number of messages in a call against the limit.
-fn check_messages<T>(messages: &[T]) -> Result<(), StoreError> {
-    match messages.len() {
-        0..=MAX_MESSAGES => Ok(()),
-        messages => Err(StoreError::TooManyMessages { messages, max: MAX_MESSAGES }),
-    }
+    /// Returns at most `limit` live tombstones with their expiry, after one of them, in an order of the backend's own.
+    /// Only an empty answer is the end.
+    async fn tombstones(
+        &self,
+        after: Option<(MailboxKey, MessageKey, Millis)>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Vec<(MailboxKey, MessageKey, Millis)>, StoreError>;
+
+    /// Imports tombstones (at most [`MAX_MESSAGES`]) with their expiry. Each deletes a stored blob of its message, and
+    /// is noted as an acknowledgment in a forwarding entry. A repetition is harmless.
+    async fn import_tombstones(
+        &self,
+        tombstones: Vec<(MailboxKey, MessageKey, Millis)>,
+        at: Moment,
+    ) -> Result<(), StoreError>;
+
+    /// Imports forwarding entries (at most [`MAX_MESSAGES`]). One with a pending acknowledgment replaces a stored blob
+    /// of its message by a tombstone; any other yields to a blob, tombstone or entry that is there. A repetition is
+    /// harmless.
+    async fn import_forwarding_entries(
+        &self,
+        entries: Vec<(MailboxKey, ForwardingEntry)>,
+        at: Moment,
+    ) -> Result<(), StoreError>;
 }

@@ -62,7 +62,7 @@ pub struct OldestPage {
 
 /// A position in the list of all blobs by age.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AgeCursor(BlobId, MailboxKey);
+pub struct AgeCursor(pub(in crate::store) BlobId, pub(in crate::store) MailboxKey);
 
 /// The result of importing a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

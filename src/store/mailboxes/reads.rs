@@ -9,7 +9,9 @@ use super::layout::{
     decode_message_key, decode_tombstone_expiry_key, decode_totals, message_key, sender_usage_key,
     tombstone_expiry_key,
 };
-use super::{MessageState, Moment, Page, PageLimit, StoredBlob, UsageCursor, UsagePage};
+use super::{
+    MAX_USAGE_ENTRIES, MessageState, Moment, Page, PageLimit, StoredBlob, TombstonePage, UsageCursor, UsagePage,
+};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Usage};
 use crate::store::StoreError;
@@ -118,6 +120,12 @@ pub(super) fn mailbox_usage(database: &dyn Lookup, mailbox: MailboxKey) -> Resul
     Ok(stored.map(|value| decode_mailbox_usage(&value)).transpose()?.unwrap_or_default().total)
 }
 
+/// Returns those of the mailboxes that hold blobs.
+pub(super) fn with_blobs(database: &dyn Lookup, mailboxes: Vec<MailboxKey>) -> Result<Vec<MailboxKey>, StoreError> {
+    let holds = |mailbox| mailbox_usage(database, mailbox).map(|usage| (usage.blobs > 0).then_some(mailbox));
+    mailboxes.into_iter().filter_map(|mailbox| holds(mailbox).transpose()).collect()
+}
+
 /// Returns the counts of the whole store.
 pub(super) fn totals(database: &dyn Lookup) -> Result<Totals, StoreError> {
     let stored = database.get(Family::Usage, TOTALS)?;
@@ -141,6 +149,20 @@ pub(super) fn usage_page(
         if let Ok(mailbox) = key.try_into() {
             part.mailboxes.push((MailboxKey(mailbox), decode_mailbox_usage(value)?.total));
         }
+        Ok(true)
+    })?;
+    Ok(part)
+}
+
+/// See [`Mailboxes::tombstone_page`](super::Mailboxes::tombstone_page).
+pub(super) fn tombstone_page(database: &dyn Scan, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {
+    let (start, mut part) = (from.map(|cursor| cursor.0).unwrap_or_default(), TombstonePage::default());
+    database.scan(Family::TombstonesByExpiry, &start, None, &mut |key, _| {
+        if part.mailboxes.len() == MAX_USAGE_ENTRIES {
+            part.next = Some(UsageCursor(Bytes::copy_from_slice(key)));
+            return Ok(false);
+        }
+        part.mailboxes.push(decode_tombstone_expiry_key(key)?.1);
         Ok(true)
     })?;
     Ok(part)
@@ -236,6 +258,28 @@ pub(super) fn expired_tombstones(
             found.push((until, mailbox, message));
         }
         Ok(more)
+    })?;
+    Ok(found)
+}
+
+/// Returns at most `limit` tombstones that are live at `now`, after one of them, the first to expire first.
+pub(super) fn live_tombstones(
+    database: &dyn Scan,
+    after: Option<(MailboxKey, MessageKey, Millis)>,
+    limit: usize,
+    now: Millis,
+) -> Result<Vec<(MailboxKey, MessageKey, Millis)>, StoreError> {
+    let first_live = now.0.saturating_add(1).to_be_bytes().to_vec();
+    let next =
+        after.map(|(mailbox, message, until)| [&tombstone_expiry_key(until, mailbox, message)[..], &[0]].concat());
+    let mut found = Vec::new();
+    database.scan(Family::TombstonesByExpiry, &next.unwrap_or_default().max(first_live), None, &mut |key, _| {
+        let (until, mailbox, message) = decode_tombstone_expiry_key(key)?;
+        // The index has forwarding entries too.
+        if stored_message(database, mailbox, message)? == Some(Message::Tombstone(until)) {
+            found.push((mailbox, message, until));
+        }
+        Ok(found.len() < limit)
     })?;
     Ok(found)
 }

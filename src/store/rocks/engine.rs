@@ -23,6 +23,7 @@ use super::database::Database;
 use super::options::RocksOptions;
 use super::wal_list::{self, WalList};
 use super::{open, reserve};
+use crate::observe::log_limiter;
 use crate::observe::metrics::StoreMetrics;
 use crate::runtime::backoff::Backoff;
 use crate::store::StoreError;
@@ -34,6 +35,9 @@ const MAX_RETRY: Duration = Duration::from_secs(30);
 
 /// Longest wait for reads in progress before the files are closed.
 const MAX_READ: Duration = Duration::from_secs(10);
+
+/// Time after which a write that has not ended counts as a failure of the disk. Clients have given up by then.
+const MAX_WRITE: Duration = Duration::from_secs(10);
 
 /// Disk space needed to reopen the files, besides flushing the logs: a new manifest and the start of a new log.
 const OPEN_BYTES: u64 = 4 << 20;
@@ -69,6 +73,8 @@ pub(super) struct RocksEngine {
 /// Whether writes can succeed.
 struct Health {
     failure: Option<Failure>,
+    /// When the write in progress began.
+    writing_since: Option<Instant>,
     /// Reset when a write succeeds.
     backoff: Backoff,
     /// When compaction may move blobs.
@@ -95,7 +101,7 @@ impl RocksEngine {
     pub(super) fn open(path: &Path, options: RocksOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
         let database = ArcSwapOption::from_pointee(open::open(path, &options)?);
         let backoff = Backoff::new(options.retry, MAX_RETRY.max(options.retry));
-        let health = Mutex::new(Health { failure: None, backoff, next_moves: Instant::now() });
+        let health = Mutex::new(Health { failure: None, writing_since: None, backoff, next_moves: Instant::now() });
         let wal_list = Mutex::new(WalList::new(path));
         let next_compaction = Mutex::new(Instant::now());
         let engine = Self { path: path.to_owned(), options, database, health, wal_list, next_compaction, metrics };
@@ -182,8 +188,10 @@ impl RocksEngine {
     fn use_disk(&self, work: impl FnOnce(&Database, u64) -> Result<(), StoreError>) {
         if let (Some(database), Ok(free)) = (self.database(), reserve::free_bytes(&self.path))
             && let Err(error) = work(&database, free)
+            && let Some(left_out) = log_limiter::once_a_minute("free space of blobs")
         {
-            tracing::warn!(%error, path = %self.path.display(), "cannot free the space of deleted blobs, will retry");
+            let path = self.path.display();
+            tracing::warn!(%error, %path, left_out, "cannot free the space of deleted blobs, will retry");
         }
     }
 
@@ -192,6 +200,14 @@ impl RocksEngine {
         let health = self.health.lock();
         let detail = health.failure.as_ref().map_or("its files are being opened again", |failure| &failure.detail);
         StoreError::Failing { detail: detail.to_owned() }
+    }
+
+    /// Why writes fail or hang; `None` while they do not.
+    pub(super) fn write_failure(&self) -> Option<String> {
+        let health = self.health.lock();
+        let hangs = health.writing_since.is_some_and(|since| since.elapsed() >= MAX_WRITE);
+        let failed = health.failure.as_ref().map(|failure| failure.detail.clone());
+        failed.or_else(|| hangs.then(|| format!("a write has taken more than {} seconds", MAX_WRITE.as_secs())))
     }
 
     fn reopen(&self) -> Result<(), String> {
@@ -263,7 +279,13 @@ impl Engine for RocksEngine {
                 Ok(())
             }
             Err(detail) => {
-                tracing::warn!(detail, "cannot reopen the store after a failed write, will retry; check the disk");
+                if let Some(left_out) = log_limiter::once_a_minute("reopen store") {
+                    tracing::warn!(
+                        detail,
+                        left_out,
+                        "cannot reopen the store after a failed write, will retry; check the disk"
+                    );
+                }
                 self.health.lock().fail(detail);
                 Err(self.failing())
             }
@@ -271,14 +293,17 @@ impl Engine for RocksEngine {
     }
 
     fn write(&self, changes: &Changes) -> Result<(), StoreError> {
+        self.health.lock().writing_since = Some(Instant::now());
         let written = self.use_database(|database| {
             database.write(changes)?;
             self.save_logs(database, WalList::after_write);
             Ok(())
         });
+        let mut health = self.health.lock();
+        health.writing_since = None;
         match &written {
-            Ok(()) => self.health.lock().backoff.reset(),
-            Err(StoreError::Write { detail }) => self.health.lock().fail(detail.clone()),
+            Ok(()) => health.backoff.reset(),
+            Err(StoreError::Write { detail }) => health.fail(detail.clone()),
             Err(_) => {}
         }
         written
@@ -333,6 +358,18 @@ mod tests {
         let refused = store.put("after".into(), Record::lasting("v"), NOW).await;
         assert_eq!(refused, Err(StoreError::Failing { detail: "input/output error".to_owned() }));
         assert!(store.get(b"before", NOW).await.unwrap().is_some());
+    }
+
+    #[tokio::test]
+    async fn a_store_without_writes_recovers_and_one_whose_write_hangs_is_failing() {
+        let directory = TempDir::new().unwrap();
+        let store = store_with_one_record(directory.path(), AT_ONCE).await;
+        store.engine.health.lock().fail("input/output error".to_owned());
+        assert_eq!(store.write_failure().as_deref(), Some("input/output error"));
+        store.recover().await;
+        assert_eq!(store.write_failure(), None);
+        store.engine.health.lock().writing_since = Instant::now().checked_sub(MAX_WRITE);
+        assert!(store.write_failure().is_some());
     }
 
     #[tokio::test]

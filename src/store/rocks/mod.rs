@@ -12,6 +12,7 @@
 //! | `garbage` | frees the disk space of deleted blobs |
 //! | `records`, `codec` | implements [`Records`](super::Records); their encoding |
 //! | `backup`, `verify` | copies the store at one moment; checks a copy |
+//! | `copies` | recognises a store that was copied in part, or over another |
 //!
 //! **Where reads run.** A record is read on the caller's thread. Nearly all reads find their key in a memtable or the
 //! block cache, or learn from a bloom filter that it does not exist, in a few microseconds, which is less than a hop to
@@ -21,6 +22,7 @@
 mod backup;
 mod codec;
 mod commit;
+mod copies;
 mod database;
 mod engine;
 mod garbage;
@@ -46,7 +48,11 @@ use super::stage::{Scan, Stage};
 use crate::observe::metrics::StoreMetrics;
 
 pub use options::RocksOptions;
-pub use verify::{Verification, verify};
+pub use verify::Verification;
+
+pub(super) use copies::{LOCK, MANIFEST, current_manifest, holds_data, signs_of_bad_copy};
+pub(super) use open::CURRENT;
+pub(super) use verify::{MAX_DAMAGE, verify};
 
 /// A persistent store in one directory, open in one process at a time.
 ///
@@ -95,6 +101,21 @@ impl RocksStore {
     #[must_use]
     pub fn reserve_bytes(&self) -> u64 {
         self.reserve.bytes()
+    }
+
+    /// Why the store accepts no writes; `None` while it does.
+    #[must_use]
+    pub fn write_failure(&self) -> Option<String> {
+        self.engine.write_failure()
+    }
+
+    /// Reopens the files after a failed write, if an attempt is due. Every write does so too; this call is for a store
+    /// without writes.
+    pub async fn recover(&self) {
+        if self.write_failure().is_some() {
+            // The error is the one that `write_failure` returns.
+            drop(self.committer.commit(Size { writes: 0, bytes: 0 }, |_| Ok(Outcome::Rollback(()))).await);
+        }
     }
 
     /// Checks whether another program has deleted write-ahead logs of the open store, and saves their changes. Every

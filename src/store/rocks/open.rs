@@ -30,7 +30,7 @@ pub(super) const UPGRADING: &[u8] = b"on the way to 4";
 const FORMAT_KEY: &[u8] = b"format";
 
 /// RocksDB's file that marks a directory as a database.
-pub(super) const CURRENT: &str = "CURRENT";
+pub const CURRENT: &str = "CURRENT";
 
 /// Prefixes of files that an interrupted first start may leave without `CURRENT`, or that the file system creates.
 const IGNORED_PREFIXES: [&str; 6] = ["LOCK", "LOG", "IDENTITY", "MANIFEST-", "OPTIONS-", "lost+found"];
@@ -83,7 +83,7 @@ pub(super) fn upgrade(database: &Database, path: &Path, rebuilds: &[Rebuild]) ->
     Ok(())
 }
 
-/// Opens the store in `path` read-only. RocksDB still writes its own log file beside it.
+/// Opens the store in `path` read-only.
 pub(super) fn open_read_only(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
     let database = open_any_format_read_only(path, own)?;
     require_logs(&wal_list::absent(path), path, &database)?;

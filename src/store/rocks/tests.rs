@@ -6,6 +6,7 @@ mod logs;
 mod lookups;
 mod reserve;
 mod sweep;
+mod tombstones;
 mod upgrade;
 
 use bytes::Bytes;

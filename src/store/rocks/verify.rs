@@ -2,7 +2,6 @@
 //! decodes every entry, and compares the counts with the entries that they count. It changes nothing.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -16,18 +15,15 @@ use crate::store::stage::{Family, Scan};
 const REPORT_INTERVAL: (u64, u64) = (4096, 4 << 20);
 
 /// Most problems that are reported.
-const MAX_DAMAGE: usize = 20;
+pub const MAX_DAMAGE: usize = 20;
 
 /// The block cache can be small, because everything is read once.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// Longest pause between two stretches of reading.
-const MAX_PAUSE: Duration = Duration::from_millis(100);
-
 /// The result of verifying a store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Verification {
-    /// The first [`MAX_DAMAGE`] problems, one line each.
+    /// The first 20 problems, one line each.
     pub damage: Vec<String>,
     /// Entries read.
     pub entries: u64,
@@ -51,8 +47,7 @@ impl Verification {
     }
 }
 
-/// Reads the whole store in `path`. `report` gets the progress, and returns whether to continue. The function pauses
-/// for as long as it works, so that others can use the disk. It blocks.
+/// Reads the whole store in `path`. `report` gets the progress, and returns whether to continue. It blocks.
 ///
 /// # Errors
 /// [`StoreError::NotAStore`], [`StoreError::Open`], and [`StoreError::Stopped`] if `report` returns false. Damage to an
@@ -73,7 +68,7 @@ pub fn verify(path: &Path, mut report: impl FnMut(&Verification) -> bool) -> Res
         Err(error) => return Err(error),
     };
     found.expected = Family::ALL.iter().map(|family| database.estimate(*family)).sum();
-    let (mut audit, mut reported, mut working) = (Audit::default(), (0, 0), Instant::now());
+    let (mut audit, mut reported) = (Audit::default(), (0, 0));
     for family in Family::ALL {
         let before = found.entries;
         let read = database.scan(*family, &[], None, &mut |key, value| {
@@ -89,8 +84,6 @@ pub fn verify(path: &Path, mut report: impl FnMut(&Verification) -> bool) -> Res
                 if !report(&found) {
                     return Err(StoreError::Stopped);
                 }
-                std::thread::sleep(working.elapsed().min(MAX_PAUSE));
-                working = Instant::now();
             }
             Ok(true)
         });

@@ -29,6 +29,8 @@ pub fn link(number: u8) -> SocketAddr {
 /// A node in the view of the cluster, with the text of its link.
 pub fn member(number: u8, link: Option<String>) -> Member {
     let mut info = NodeInfo::new(format!("10.0.0.{number}:7400"), "here".parse().unwrap());
+    // These nodes announce their clients, as those of earlier releases do.
+    info.has_index = false;
     info.extras = link.map(|link| (LINK_INFO_KEY.to_owned(), link)).into_iter().collect();
     Member::new(run(number), ([10, 0, 0, number], 7401).into(), info)
 }

@@ -9,7 +9,7 @@ use crate::cluster::federation_api::{Caller, ClusterName, FederationHandler};
 use crate::cluster::proto::{self, Deliver, frame::Body};
 use crate::cluster::remote::Remote;
 use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeId, RequestId, VaultId};
+use crate::domain::ids::{RequestId, StoreId, VaultId};
 use crate::observe::refusals::Refused;
 use crate::runtime::time;
 use crate::vault::frames::{self, ReceivedRecord};
@@ -29,7 +29,7 @@ enum Outcome {
 }
 
 impl FederationHandler for Parts {
-    fn caller_frame(&self, caller: Caller, ask: u64, _: Option<NodeId>, body: Body) {
+    fn caller_frame(&self, caller: Caller, ask: u64, _: Option<StoreId>, body: Body) {
         let (context, pairing) = (self.context.clone(), self.pairing.clone());
         match body {
             Body::Deliver(deliver) => self.receive_request(caller, *deliver),
@@ -53,7 +53,7 @@ impl FederationHandler for Parts {
         }
     }
 
-    fn cluster_frame(&self, cluster: &ClusterName, _: Option<NodeId>, body: Body) {
+    fn cluster_frame(&self, cluster: &ClusterName, _: Option<StoreId>, body: Body) {
         let (vault, request, id, outcome) = match body {
             Body::Accepted(accepted) => {
                 (accepted.vault_id, accepted.request_id, accepted.record_id, Outcome::Accepted(accepted.remaining))

@@ -8,6 +8,7 @@ use futures::stream::FuturesUnordered;
 
 use crate::cluster::convert;
 use crate::cluster::federation_api::{Caller, ClusterAnswer, ClusterName};
+use crate::cluster::index::Topic;
 use crate::cluster::links::AskError;
 use crate::cluster::presence::Located;
 use crate::cluster::proto::{self, Locate, frame::Body, reply};
@@ -118,6 +119,8 @@ impl Federation {
 
     async fn locate_for(&self, caller: Caller, ask: u64, principal: &Principal) {
         let presence = &self.cluster.presence;
+        // A look-up that finds no vault confirms the listing, so a later registration is announced here.
+        let listing = self.cluster.index.list(Topic::Watchers, principal.hash());
         for is_last in [false, true] {
             let registrations = self.callers.lock().registrations();
             let liveness = match presence.session(principal) {
@@ -140,6 +143,7 @@ impl Federation {
                     continue;
                 }
                 callers.watch(caller, &VaultId::from(&*principal.name), time::monotonic());
+                callers.keep_listed(listing, time::monotonic());
             }
             let standing = liveness.map_or(proto::Standing::Unspecified, convert::liveness).into();
             let located = proto::Located { standing, ..proto::Located::default() };

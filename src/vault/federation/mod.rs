@@ -112,7 +112,7 @@ impl Federation {
     /// Sends a frame to a calling cluster. Fails at once if the link is full or closed.
     fn send_to_caller(&self, caller: Caller, body: Body) -> Result<(), LinkRefused> {
         let client = self.cluster.federation.client.get();
-        client.ok_or(LinkRefused::Gone)?.notify(caller, &self.cluster.me.node, body)
+        client.ok_or(LinkRefused::Gone)?.notify(caller, &self.cluster.store, body)
     }
 
     fn reply(&self, caller: Caller, ask: u64, body: reply::Body) {

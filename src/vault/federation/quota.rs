@@ -8,6 +8,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use crate::cluster::federation_api::Caller;
+use crate::cluster::index::Listing;
 use crate::cluster::quota::{Limits, Quota, Tenant};
 use crate::domain::clock::Millis;
 use crate::domain::ids::VaultId;
@@ -38,6 +39,8 @@ pub struct Callers {
     watchers: HashMap<VaultId, (Millis, SmallVec<[Caller; 1]>)>,
     /// The vaults of `watchers`, in the order of the lookups. Vaults that have registered since stay in it.
     watched: VecDeque<(Millis, VaultId)>,
+    /// Keep this node listed for the vaults of `watchers`, so that it hears of their registrations.
+    listings: VecDeque<(Millis, Listing)>,
     /// Number of registrations of vaults so far.
     registrations: u64,
 }
@@ -53,7 +56,8 @@ impl Callers {
     pub fn new(limit: usize) -> Self {
         let limits = Limits { tenant: limit / TENANT_DIVISOR, group: limit / GROUP_DIVISOR, all: limit };
         let quota = Quota::new(limits);
-        Self { quota, callers: HashMap::new(), watchers: HashMap::new(), watched: VecDeque::new(), registrations: 0 }
+        let (callers, watchers, watched, listings) = Default::default();
+        Self { quota, callers, watchers, watched, listings, registrations: 0 }
     }
 
     pub fn open(&self) -> usize {
@@ -111,6 +115,16 @@ impl Callers {
         if !watchers.contains(&caller) && watchers.len() < MAX_WATCHERS {
             watchers.push(caller);
         }
+    }
+
+    /// Keeps the listing for a vault as long as a caller is told of it.
+    pub fn keep_listed(&mut self, listing: Listing, now: Millis) {
+        while self.listings.front().is_some_and(|(at, _)| at.plus(WATCH_TIMEOUT) <= now)
+            || self.listings.len() >= MAX_WATCHED_VAULTS
+        {
+            self.listings.pop_front();
+        }
+        self.listings.push_back((now, listing));
     }
 
     /// Number of registrations of vaults so far. A lookup during which it changes may have missed one.

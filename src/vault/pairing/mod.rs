@@ -38,6 +38,7 @@ use serde_json::json;
 use crate::domain::clock::Millis;
 use crate::domain::ids::VaultId;
 use crate::domain::limits::MAX_ID_BYTES;
+use crate::observe::log_limiter;
 use crate::security::address::AddressKey;
 use crate::store::StoreError;
 use crate::wire::dcp::claim::Claim;
@@ -90,7 +91,9 @@ impl PairingResponse {
 
 impl From<PairingError> for PairingResponse {
     fn from(error: PairingError) -> Self {
-        tracing::error!(%error, "pairing request failed; the client is asked to try again");
+        if let Some(left_out) = log_limiter::once_a_minute("pairing request") {
+            tracing::error!(%error, left_out, "pairing request failed; the client is asked to try again");
+        }
         Self {
             status: 503,
             body: Bytes::from_static(br#"{"success":false,"error":"Pairing is unavailable; try again"}"#),

@@ -157,6 +157,11 @@ impl AgentEndpoints {
         }
     }
 
+    /// Whether the vault has yet to answer this pair.
+    pub fn is_pending(&self, id: SessionId) -> bool {
+        self.endpoints.get(&id).is_some_and(|endpoint| matches!(endpoint.stage, Stage::Looking(_) | Stage::Asked(..)))
+    }
+
     /// Gives up a pair that the vault has not answered within [`PAIR_TIMEOUT`].
     pub fn expire(&mut self, id: SessionId, context: &mut Context<'_>) {
         let Some(endpoint) = self.endpoints.get(&id) else { return };

@@ -76,6 +76,11 @@ impl AgentSession {
         self.id.is_some_and(|id| self.mode.with(|table, _| table.agents.has(id)))
     }
 
+    /// Whether the agent has a pending pair, which may time out.
+    pub fn is_pairing(&self) -> bool {
+        self.id.is_some_and(|id| self.mode.with(|table, _| table.agents.is_pending(id)))
+    }
+
     /// Whether session mode is on and `kind` is one of its frames, other than `pair`.
     pub fn accepts(&self, kind: &str) -> bool {
         self.mode.context.settings.session_mode && matches!(kind, "message" | "close" | "ping")

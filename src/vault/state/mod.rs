@@ -6,7 +6,7 @@
 //! - if the home dies, the origin waits until the vault reconnects to any node, and sends the request there;
 //! - if the origin dies, the home keeps the answer for a poll or a repeat of the request.
 //!
-//! When a vault registers at a node, that node asks all others for their records of the vault ([`handover`]). So a
+//! When a vault registers at a node, that node asks all that know the vault for their records ([`handover`]). So a
 //! request follows its vault, and is delivered again each time the vault reconnects before it has answered.
 //!
 //! Inputs are `handle_…` functions, one for each event. Other functions that change the state are commands of this
@@ -39,6 +39,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use crate::cluster::federation_api::ClusterName;
@@ -206,11 +207,15 @@ pub struct VaultState {
     retry_answers_at: Option<Millis>,
     /// Timers requested by [`Effect::SetTimer`] that have not fired yet.
     timers: u32,
-    records: HashMap<RequestId, SmallVec<[Box<Record>; 1]>>,
+    records: HashMap<RequestId, SmallVec<[Box<Record>; 1]>, RandomState>,
     open: usize,
+    /// No open record expires before this time, by the wall clock.
+    next_expiry: Millis,
     last_order: u64,
     deliveries: u64,
     last_used: Millis,
+    /// Whether this node is listed in the index for kept answers of the vault.
+    pub lists_answers: bool,
 }
 
 impl VaultState {
@@ -234,11 +239,13 @@ impl VaultState {
             timer_at: None,
             retry_answers_at: None,
             timers: 0,
-            records: HashMap::new(),
+            records: HashMap::default(),
             open: 0,
+            next_expiry: Millis(u64::MAX),
             last_order: 0,
             deliveries: 0,
             last_used: Millis::default(),
+            lists_answers: false,
         }
     }
 
@@ -291,6 +298,7 @@ impl VaultState {
         context.metrics.vault.records.inc();
         if record.is_open() {
             self.open += 1;
+            self.next_expiry = self.next_expiry.min(record.expires);
             context.usage.add_open(&mut record, context.bounds.pending_bytes);
             context.metrics.vault.pending.inc();
             context.metrics.vault.undelivered.inc();
@@ -318,6 +326,10 @@ impl VaultState {
             }
         }
         Some(record)
+    }
+
+    pub fn has_records(&self) -> bool {
+        !self.records.is_empty()
     }
 
     /// Whether this state may be dropped: the vault is not at home here, and nothing is kept for it. `now` is from the

@@ -1,6 +1,7 @@
 //! Outcomes of requests: acceptance, refusal, and the vault's answer, which is kept for polls and repeats. Each outcome
 //! is sent to the agent, and to the other nodes that have the request.
 
+use std::num::NonZeroU32;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -45,9 +46,17 @@ impl VaultState {
         context: &mut Context<'_>,
     ) {
         let vault = self.vault.clone();
+        if let Some(remaining) = remaining {
+            self.limit.observe(remaining);
+        }
         if let Some(record) = self.find_mut(request, id) {
             accept(&vault, record, remaining, context);
         }
+    }
+
+    /// How many requests the vault's limit of this `rate` still allows, as far as this node knows.
+    pub fn remaining_requests(&self, rate: NonZeroU32) -> u32 {
+        self.limit.remaining(rate)
     }
 
     /// The vault's home has refused a request of this node, or given it up.

@@ -222,6 +222,13 @@ impl VaultState {
         gets_heartbeats && self.last_activity.plus(HEARTBEAT_TIMEOUT) < now
     }
 
+    /// Returns the time from `now` until the vault's sockets may be [silent](Self::is_silent); `None` if that has passed.
+    pub fn next_heartbeat_check(&self, now: Millis) -> Option<std::time::Duration> {
+        Some(self.last_activity.plus(HEARTBEAT_TIMEOUT))
+            .filter(|timeout| now <= *timeout)
+            .map(|timeout| timeout.since(now))
+    }
+
     /// Whether this node keeps requests for a vault that has disconnected (reconnect grace).
     pub fn is_waiting(&self) -> bool {
         self.waiting_until.is_some()

@@ -14,12 +14,15 @@ use super::{Context, VaultState};
 impl VaultState {
     /// Gives up every unanswered request that has expired, and tells its agent.
     pub fn expire(&mut self, context: &mut Context<'_>) {
-        if self.open > 0 {
-            let now = context.now;
+        let now = context.now;
+        // A busy vault has far more kept answers than open requests, so they are not searched at every sweep.
+        if self.open > 0 && self.next_expiry <= now {
             for (request, id) in self.open_requests(|record| record.expires <= now) {
                 self.report_timeouts(&request, id, context);
                 self.give_up(&request, id, &Refusal::Expired, context);
             }
+            let open = self.records.values().flatten().filter(|record| record.is_open());
+            self.next_expiry = open.map(|record| record.expires).min().unwrap_or(Millis(u64::MAX));
         }
     }
 

@@ -62,7 +62,7 @@ impl EnvelopeError {
 }
 
 /// An envelope before its checks. An error frame needs its request id.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Unchecked<'a> {
     version: Member<'a>,
@@ -84,11 +84,17 @@ impl<'a> Unchecked<'a> {
         serde_json::from_slice(json).ok()
     }
 
+    /// An envelope whose members are these strings, in the order of the checks.
+    pub(super) fn of_strings(strings: [&'a str; 6]) -> Self {
+        let [version, vault_id, request_id, action_type, encrypted_payload, expires_at] = strings.map(Member::from);
+        Self { version, vault_id, request_id, action_type, encrypted_payload, expires_at }
+    }
+
     /// The request id, if it is a non-empty string and can be sent back.
     #[must_use]
-    pub fn request_id(&self) -> Option<&str> {
+    pub fn request_id(&self) -> Option<Cow<'a, str>> {
         match &self.request_id {
-            Member::Text(text) => Some(text),
+            Member::Text(text) => Some(text.clone()),
             _ => None,
         }
     }
@@ -156,6 +162,12 @@ enum Member<'a> {
     Other,
 }
 
+impl<'a> From<&'a str> for Member<'a> {
+    fn from(text: &'a str) -> Self {
+        if text.is_empty() { Self::Falsy } else { Self::Text(Cow::Borrowed(text)) }
+    }
+}
+
 impl<'de: 'a, 'a> Deserialize<'de> for Member<'a> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         struct AnyMember;
@@ -188,7 +200,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Member<'a> {
             }
 
             fn visit_borrowed_str<E>(self, text: &'de str) -> Result<Member<'de>, E> {
-                Ok(if text.is_empty() { Member::Falsy } else { Member::Text(Cow::Borrowed(text)) })
+                Ok(text.into())
             }
 
             fn visit_str<E>(self, text: &str) -> Result<Member<'de>, E> {
@@ -222,12 +234,22 @@ impl RecordId {
     /// Returns the id of the request `json` from `address`.
     #[must_use]
     pub fn of(json: &str, address: IpAddr) -> Self {
+        Self::hash(address, |hash| compact(json.as_bytes(), |part| hash.update(part)))
+    }
+
+    /// The same for a request that is known to have no white space between its tokens.
+    #[must_use]
+    pub fn of_compact(json: &str, address: IpAddr) -> Self {
+        Self::hash(address, |hash| hash.update(json.as_bytes()))
+    }
+
+    fn hash(address: IpAddr, add_request: impl FnOnce(&mut digest::Context)) -> Self {
         let mut hash = digest::Context::new(&digest::SHA256);
         match address {
             IpAddr::V4(v4) => hash.update(&v4.octets()),
             IpAddr::V6(v6) => hash.update(&v6.octets()),
         }
-        compact(json.as_bytes(), |part| hash.update(part));
+        add_request(&mut hash);
         let mut id = [0; 16];
         id.copy_from_slice(&hash.finish().as_ref()[..16]);
         Self(id)

@@ -4,6 +4,7 @@
 //! written into one buffer of the right size.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -42,17 +43,34 @@ impl<'a> Frame<'a> {
 /// Writes a frame. `payload` must be JSON text.
 #[must_use]
 pub fn write(kind: &str, payload: &str, now: Millis) -> Utf8Bytes {
+    write_with(kind, payload.len(), |text| text.push_str(payload), now)
+}
+
+/// Writes a frame whose payload `push_payload` appends. The buffer has room for a payload of `bytes`.
+fn write_with(kind: &str, bytes: usize, push_payload: impl FnOnce(&mut String), now: Millis) -> Utf8Bytes {
     const FIXED: usize = r#"{"type":"","payload":,"timestamp":"2026-01-02T03:04:05.678Z"}"#.len();
-    let mut text = String::with_capacity(FIXED + kind.len() + payload.len());
+    let mut text = String::with_capacity(FIXED + kind.len() + bytes);
     text.push_str(r#"{"type":""#);
     text.push_str(kind);
     text.push_str(r#"","payload":"#);
-    text.push_str(payload);
+    push_payload(&mut text);
     text.push_str(r#","timestamp":""#);
-    // The timestamp is ASCII, so the conversion cannot fail.
-    text.push_str(std::str::from_utf8(&time::to_bytes(now)).unwrap_or_default());
+    push_time(&mut text, now);
     text.push_str("\"}");
     text.into()
+}
+
+/// Appends a timestamp. A busy thread writes a hundred frames in a millisecond, so it keeps the last one.
+fn push_time(out: &mut String, now: Millis) {
+    thread_local! {
+        static LAST: RefCell<(Millis, String)> = RefCell::new((Millis(0), time::format(Millis(0))));
+    }
+    LAST.with_borrow_mut(|(at, text)| {
+        if *at != now {
+            (*at, *text) = (now, time::format(now));
+        }
+        out.push_str(text);
+    });
 }
 
 /// Returns the payload of a frame made by [`write`]. Clients that use HTTP get only this part.
@@ -119,13 +137,12 @@ pub fn registered(vault_id: &str, now: Millis) -> Utf8Bytes {
 }
 
 fn acknowledgment(name: &str, value: &str, rest: &str, now: Millis) -> Utf8Bytes {
-    let mut payload = String::with_capacity(value.len() + 48);
-    payload.push('{');
-    push_string(&mut payload, name);
-    payload.push(':');
-    push_string(&mut payload, value);
-    payload.push_str(rest);
-    write("ack", &payload, now)
+    let push_payload = |text: &mut String| {
+        text.extend(["{\"", name, "\":"]);
+        push_string(text, value);
+        text.push_str(rest);
+    };
+    write_with("ack", r#"{"":"""#.len() + name.len() + value.len() + rest.len(), push_payload, now)
 }
 
 /// The response to a heartbeat.

@@ -18,6 +18,7 @@ pub mod registration;
 pub mod session;
 pub mod stored_claim;
 pub mod time;
+pub mod usual;
 
 /// Returns an example with one field set.
 #[cfg(test)]

@@ -52,7 +52,8 @@ pub fn to_bytes(at: Millis) -> [u8; TIMESTAMP_BYTES] {
 /// Returns `at` as a string in the format of [`to_bytes`].
 #[must_use]
 pub fn format(at: Millis) -> String {
-    to_bytes(at).iter().map(|byte| char::from(*byte)).collect()
+    // The timestamp is ASCII, so the conversion cannot fail.
+    std::str::from_utf8(&to_bytes(at)).unwrap_or_default().to_owned()
 }
 
 /// Fills `digits` with the decimal digits of `number`, which must not be negative, right-aligned.

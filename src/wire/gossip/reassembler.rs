@@ -1,10 +1,10 @@
 //! Reassembles long gossip payloads from their parts.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use super::Part;
+use super::{MAX_PAYLOAD_BYTES, Part};
 
 /// Most incomplete payloads that are kept.
 const MAX_INCOMPLETE: usize = 64;
@@ -12,7 +12,7 @@ const MAX_INCOMPLETE: usize = 64;
 /// Most incomplete payloads that are kept for one address.
 const MAX_INCOMPLETE_PER_SENDER: usize = 4;
 
-/// Time-out for the second part of a payload.
+/// Time-out for the other parts of a payload.
 const REASSEMBLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reassembles payloads from their parts. The number of incomplete payloads and their age are limited; when there is no
@@ -28,7 +28,10 @@ pub struct Reassembler {
 struct IncompletePayload {
     from: SocketAddr,
     since: Instant,
-    part: Part,
+    message: [u8; 4],
+    count: u8,
+    /// The parts that have arrived, by index.
+    parts: BTreeMap<u8, Vec<u8>>,
 }
 
 impl Reassembler {
@@ -38,24 +41,26 @@ impl Reassembler {
         if part.parts == 1 {
             return Some(part.payload);
         }
-        let same = |known: &IncompletePayload| {
-            known.from == from && known.part.message == part.message && known.part.parts == part.parts
-        };
+        let same =
+            |known: &IncompletePayload| (known.from, known.message, known.count) == (from, part.message, part.parts);
         let Some(at) = self.incomplete.iter().position(same) else {
-            self.insert(IncompletePayload { from, since: now, part });
+            let parts = BTreeMap::from([(part.index, part.payload)]);
+            self.insert(IncompletePayload { from, since: now, message: part.message, count: part.parts, parts });
             return None;
         };
-        if self.incomplete.get(at).is_some_and(|known| known.part.index == part.index) {
+        let known = self.incomplete.get_mut(at)?;
+        known.parts.insert(part.index, part.payload);
+        if known.parts.values().map(Vec::len).sum::<usize>() > MAX_PAYLOAD_BYTES {
+            self.drop_payload(at);
             return None;
         }
-        let other = self.incomplete.remove(at)?.part;
-        let (first, second) = if other.index < part.index { (other, part) } else { (part, other) };
-        let mut whole = first.payload;
-        whole.extend_from_slice(&second.payload);
-        Some(whole)
+        if known.parts.len() < usize::from(known.count) {
+            return None;
+        }
+        Some(self.incomplete.remove(at)?.parts.into_values().collect::<Vec<_>>().concat())
     }
 
-    /// Returns how many parts were dropped since the last call, because the other part did not arrive or there was no
+    /// Returns how many payloads were dropped since the last call, because a part did not arrive or there was no
     /// room.
     pub fn take_dropped(&mut self) -> u64 {
         std::mem::take(&mut self.dropped)
@@ -67,7 +72,7 @@ impl Reassembler {
             .front()
             .is_some_and(|known| now.saturating_duration_since(known.since) >= REASSEMBLY_TIMEOUT)
         {
-            self.drop_part(0);
+            self.drop_payload(0);
         }
     }
 
@@ -76,14 +81,14 @@ impl Reassembler {
             self.incomplete.iter().enumerate().filter(|(_, known)| known.from == new.from).map(|(i, _)| i);
         let oldest = of_sender.next();
         if let Some(oldest) = oldest.filter(|_| 1 + of_sender.count() >= MAX_INCOMPLETE_PER_SENDER) {
-            self.drop_part(oldest);
+            self.drop_payload(oldest);
         } else if self.incomplete.len() >= MAX_INCOMPLETE {
-            self.drop_part(0);
+            self.drop_payload(0);
         }
         self.incomplete.push_back(new);
     }
 
-    fn drop_part(&mut self, at: usize) {
+    fn drop_payload(&mut self, at: usize) {
         self.dropped += u64::from(self.incomplete.remove(at).is_some());
     }
 }
@@ -108,6 +113,16 @@ mod tests {
         assert_eq!(reassembler.add(from(1), half(2, 1), now), None);
         assert_eq!(reassembler.add(from(1), half(1, 0), now), None, "a part that comes twice does not finish it");
         assert_eq!(reassembler.add(from(1), half(1, 1), now), Some(vec![0, 0, 0, 1, 1, 1]));
+    }
+
+    #[test]
+    fn parts_that_add_up_to_more_than_a_payload_are_dropped() {
+        let (mut reassembler, now) = (Reassembler::default(), Instant::now());
+        for index in 0..2 {
+            let part = Part { parts: 3, payload: vec![0; MAX_PAYLOAD_BYTES], ..half(1, index) };
+            assert_eq!(reassembler.add(from(1), part, now), None);
+        }
+        assert_eq!((reassembler.incomplete.len(), reassembler.take_dropped()), (0, 1));
     }
 
     #[test]

@@ -46,9 +46,11 @@ async fn an_evacuation_without_a_target_reports_the_remaining_blobs_and_ends() {
     let node = TestNode::start(&[("RELAY_DRAIN_TIMEOUT_SECS", "10")]).await;
     fill(&node, 0, 2).await;
     let address = node.node().admin;
-    let watched = tokio::spawn(async move { printed(address, &["drain", "--evacuate", "--watch"]).await });
+    let watched = tokio::spawn(async move { run(address, &["drain", "--evacuate", "--watch"]).await });
     let output = watched.await.unwrap();
     left(&node).await;
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    let output = String::from_utf8(output.stdout).unwrap();
     assert!(output.contains("the node has left service") && output.contains("2 blobs stay"), "{output}");
 }
 

@@ -7,3 +7,6 @@ mod cli; // output and exit codes of the command
 mod clusters; // federated clusters
 mod drain; // drains, and how to undo them
 mod evacuate; // blobs that an operator moves
+mod leaving; // records of nodes and regions that leave for good, and work that is left undone
+mod problems; // the list of what is wrong
+mod restore; // backups that are whole, or refused

@@ -1,10 +1,13 @@
 //! A vault's name belongs to the first key that proves itself: on every node, and after nodes or disks are lost.
+//!
+//! Tests without `on_both_backends` are about bindings that differ between nodes, which a shared store rules out.
 
 use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 use waystation::domain::principal::Principal;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, halves, heal, kill, live_nodes_are, split};
 use crate::support::vault::key;
 use crate::support::{Process, TestAgent, TestNode, TestVault, VAULT, on_disk, post, registration, until, until_async};
@@ -35,6 +38,7 @@ fn addresses(nodes: &[TestNode]) -> Vec<SocketAddr> {
     nodes.iter().map(|node| node.public).collect()
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn of_two_first_claims_at_once_exactly_one_is_granted() {
     let nodes = TestNode::cluster(3, &[]).await;
@@ -45,7 +49,7 @@ async fn of_two_first_claims_at_once_exactly_one_is_granted() {
     let public_key = key(owners_key).public_key().0;
     for node in &nodes {
         until_async("the node finds the owner", async || {
-            let known = node.node().cluster.claims.owner_of(&Principal::vault(VAULT)).await;
+            let known = node.node().cluster.claims.owner_of(&Principal::vault(VAULT)).await.unwrap();
             known.as_deref() == Some(public_key.as_slice())
         })
         .await;
@@ -56,6 +60,7 @@ async fn of_two_first_claims_at_once_exactly_one_is_granted() {
     belongs_to(addresses(&nodes), owners_key, others_key).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_binding_survives_the_loss_of_any_one_node_with_its_disk() {
     let survives = async |lost: usize| {
@@ -67,6 +72,7 @@ async fn the_binding_survives_the_loss_of_any_one_node_with_its_disk() {
     tokio::join!(survives(0), survives(1), survives(2));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_binding_survives_the_loss_of_one_node_after_another() {
     let mut nodes = TestNode::cluster(3, &[]).await;
@@ -80,6 +86,7 @@ async fn the_binding_survives_the_loss_of_one_node_after_another() {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_binding_survives_a_restart_of_all_nodes() {
     let disks: Vec<_> = (0..3).map(|_| tempfile::tempdir().unwrap()).collect();
@@ -103,6 +110,7 @@ async fn the_binding_survives_a_restart_of_all_nodes() {
     belongs_to(processes.iter().map(|process| process.public), 1, 2).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_registration_is_accepted_once_in_the_whole_cluster() {
     let nodes = TestNode::cluster(3, &[]).await;
@@ -180,6 +188,7 @@ async fn the_owner_of_a_name_can_poll_at_a_node_that_bound_it_to_another_key() {
     assert_eq!(poll(30_000).await["last_message_id"], "req_1");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_stopped_node_releases_its_store() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,10 +1,13 @@
 //! Mailboxes of federated clusters: blobs that one cluster stores reach recipients in another.
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::federation::{FEDERATION_SECRET, federated_clusters, federation_link_is, two_clusters};
 use crate::support::mailbox::{device_message, proven_id};
 use crate::support::metrics::metric_is;
-use crate::support::{TestMailbox, id, until};
+use crate::support::offload::blobs;
+use crate::support::{TestMailbox, id, offload, until};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_stored_in_one_region_reaches_a_recipient_in_another_and_its_sender_gets_receipts() {
     let regions = federated_clusters(&[1, 1], &[FEDERATION_SECRET]).await;
@@ -19,9 +22,10 @@ async fn a_blob_stored_in_one_region_reaches_a_recipient_in_another_and_its_send
         recipient.acknowledge(&blob, "ReceivedByRecipient").await;
         sender.expect_status(message, "ReceivedByRecipient").await;
     }
-    assert_eq!(us.node().metrics.mailbox.blobs.get(), 0);
+    assert_eq!(blobs(us), 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_recipient_gets_the_blobs_of_all_nodes_in_all_regions_in_order() {
     let regions = federated_clusters(&[2, 2], &[]).await;
@@ -49,10 +53,11 @@ async fn a_recipient_gets_the_blobs_of_all_nodes_in_all_regions_in_order() {
     }
     recipient.settle().await;
     for node in &nodes {
-        until("all are deleted", || node.node().metrics.mailbox.blobs.get() == 0).await;
+        until("all are deleted", || offload::blobs(node) == 0).await;
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_stored_at_a_node_without_a_link_wakes_a_recipient_in_another_region() {
     let regions = federated_clusters(&[2, 1], &[]).await;
@@ -66,6 +71,7 @@ async fn a_blob_stored_at_a_node_without_a_link_wakes_a_recipient_in_another_reg
     sender.expect_status("m", "ReceivedByRecipient").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_purge_reaches_other_regions_also_after_they_were_down() {
     let (us, eu) = two_clusters(&[], [&[], &[]]).await;
@@ -74,13 +80,14 @@ async fn a_purge_reaches_other_regions_also_after_they_were_down() {
     let mut recipient = TestMailbox::plain(eu.public, &id('b')).await;
     recipient.expect_blob(b"x").await;
     recipient.purge_everywhere(1, 0).await;
-    until("the purge is obeyed", || us.node().metrics.mailbox.blobs.get() == 0).await;
+    until("the purge is obeyed", || offload::blobs(&us) == 0).await;
     let mut device = TestMailbox::device(us.public, &id('b'), &id('2')).await;
     device.send_message("d", &device_message(&id('b'), &id('2'), &id('1'), 1)).await;
     device.expect_status("d", "Stored").await;
     recipient.purge_everywhere(0, 1).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_stored_while_a_link_was_down_arrive_after_it_reconnects() {
     let mut regions = federated_clusters(&[2, 1], &[]).await;
@@ -100,9 +107,10 @@ async fn blobs_stored_while_a_link_was_down_arrive_after_it_reconnects() {
     let blob = recipient.expect_blob(b"x").await;
     recipient.acknowledge(&blob, "ReceivedByRecipient").await;
     recipient.settle().await;
-    until("it is deleted", || other.node().metrics.mailbox.blobs.get() == 0).await;
+    until("it is deleted", || offload::blobs(&other) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_mailbox_claimed_in_one_region_is_read_only_with_proof_in_every_other() {
     let regions = federated_clusters(&[2, 2], &[]).await;

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 use waystation::mailbox::Goal;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{
     FEDERATION_SECRET, NO_PEERS, federated_clusters, federated_clusters_with, two_clusters,
@@ -16,6 +17,7 @@ use crate::support::offload::{
 };
 use crate::support::{TestMailbox, TestNode, id, until};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_oldest_blobs_above_the_threshold_move_and_clients_still_get_all() {
     let regions =
@@ -45,6 +47,7 @@ async fn the_oldest_blobs_above_the_threshold_move_and_clients_still_get_all() {
     until("nothing is left", || blobs(us) + blobs(eu) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_connected_recipient_gets_offloaded_blobs_that_are_older_than_its_cursor_once() {
     // The second cluster does not report its sessions to the first.
@@ -65,17 +68,21 @@ async fn a_connected_recipient_gets_offloaded_blobs_that_are_older_than_its_curs
     assert_eq!(blobs(eu), 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_delivered_blob_that_moves_is_not_delivered_again_and_its_acknowledgment_is_forwarded() {
     let regions = federated_clusters_with(&[2, 1], &[STORAGE], &[vec![ZERO_THRESHOLD], vec![HUGE_STORAGE]]).await;
     let (us, other, eu) = (&regions[0][0], &regions[0][1], &regions[1][0]);
     let federation = FakeFederation::losing_offers(us);
+    // The other node would move the blobs of a shared store.
+    let others_federation = FakeFederation::losing_offers(other);
     let mut here = TestMailbox::plain(us.public, &id('b')).await;
     let mut other_node = TestMailbox::plain(other.public, &id('b')).await;
     fill(us, 0, 3).await;
     let (seen, also) = (read(&mut here, 3).await, read(&mut other_node, 3).await);
     assert_eq!(seen, also);
     federation.repair();
+    others_federation.repair();
     until("they have moved", || blobs(us) == 0 && blobs(eu) == 3).await;
     here.settle().await;
     other_node.settle().await;
@@ -91,6 +98,7 @@ async fn a_delivered_blob_that_moves_is_not_delivered_again_and_its_acknowledgme
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_moves_only_once_between_clusters_that_call_each_other() {
     let regions = federated_clusters(&[1, 1], &[STORAGE]).await;
@@ -119,6 +127,7 @@ async fn moved(node: &TestNode, goal: Goal) -> u64 {
     node.node().mailbox.offload(goal, |_| {}).await.unwrap().blobs
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn two_equally_full_clusters_move_no_blobs() {
     let regions = federated_clusters(&[1, 1], &[STORAGE]).await;
@@ -132,6 +141,7 @@ async fn two_equally_full_clusters_move_no_blobs() {
     assert_eq!((blobs(us), blobs(eu)), (30, 30));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_move_only_to_a_clearly_emptier_cluster_and_do_not_return() {
     let regions = federated_clusters(&[1, 1], &[STORAGE]).await;
@@ -148,6 +158,7 @@ async fn blobs_move_only_to_a_clearly_emptier_cluster_and_do_not_return() {
     assert_eq!(blobs(us) + blobs(eu), 45);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_nearly_full_cluster_refuses_offers_and_no_blob_is_lost() {
     let full =
@@ -167,6 +178,7 @@ async fn a_nearly_full_cluster_refuses_offers_and_no_blob_is_lost() {
     until("nothing is left", || blobs(us) + blobs(eu) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_mailbox_that_is_full_at_the_target_delays_no_other() {
     let each = [vec![ZERO_THRESHOLD], vec![("RELAY_MAX_BLOBS_PER_USER", "4"), HUGE_STORAGE]];
@@ -181,6 +193,7 @@ async fn a_mailbox_that_is_full_at_the_target_delays_no_other() {
     assert_eq!(numbers(&seen), (0..6).collect::<Vec<_>>());
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_purge_deletes_moved_blobs_also_after_their_cluster_was_down() {
     let (us, eu) = two_clusters(&[STORAGE], [&[ZERO_THRESHOLD], &[HUGE_STORAGE]]).await;
@@ -196,6 +209,7 @@ async fn a_purge_deletes_moved_blobs_also_after_their_cluster_was_down() {
     assert_eq!(blobs(&us), 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_client_that_accepts_hints_gets_them_after_its_blobs_instead_of_moved_ones() {
     let there = vec![("RELAY_PUBLIC_URL", "wss://there.example"), HUGE_STORAGE];

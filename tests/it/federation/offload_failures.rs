@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use waystation::cluster::proto::frame::Body;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{FEDERATION_SECRET, is_federated, two_clusters};
 use crate::support::metrics::{count, metric_is};
@@ -41,6 +42,7 @@ async fn are_delivered_once(us: &TestNode, eu: &TestNode) {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn offers_whose_answers_were_lost_are_recovered_and_no_blob_stays_twice() {
     let (us, eu, federation) = six_at_both().await;
@@ -59,6 +61,7 @@ async fn offers_whose_answers_were_lost_are_recovered_and_no_blob_stays_twice() 
     until("nothing is left", || blobs(&eu) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_partial_answer_to_an_offer_counts_and_the_rest_is_recovered() {
     let (us, eu) = two().await;
@@ -71,6 +74,7 @@ async fn a_partial_answer_to_an_offer_counts_and_the_rest_is_recovered() {
     are_delivered_once(&us, &eu).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn damaged_blobs_and_those_that_moved_before_are_refused_and_kept() {
     let (us, eu) = two().await;
@@ -99,6 +103,7 @@ async fn damaged_blobs_and_those_that_moved_before_are_refused_and_kept() {
     are_delivered_once(&us, &eu).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_are_offered_again_if_their_target_loses_its_disk() {
     let (us, eu, federation) = six_at_both().await;
@@ -121,6 +126,7 @@ async fn blobs_are_offered_again_if_their_target_loses_its_disk() {
     assert_eq!(read(&mut recipient, 6).await.len(), 6);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_acknowledged_while_its_cluster_is_down_is_not_delivered_again() {
     let (us, eu) = two().await;
@@ -157,6 +163,7 @@ fn fail_for_one(federation: &FakeFederation) {
     });
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_acknowledgment_that_cannot_be_forwarded_delays_no_other() {
     let (us, eu) = two().await;
@@ -172,6 +179,7 @@ async fn an_acknowledgment_that_cannot_be_forwarded_delays_no_other() {
     until("it gets that one as well", || blobs(&eu) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_journal_entry_keeps_only_the_message_whose_acknowledgment_cannot_be_forwarded() {
     let (us, eu, federation) = six_at_both().await;
@@ -182,11 +190,13 @@ async fn a_journal_entry_keeps_only_the_message_whose_acknowledgment_cannot_be_f
     federation.ask_only(|_| true);
     federation.repair();
     until("it gets the other acknowledgments", || blobs(&eu) == 1).await;
-    assert_eq!(journal_entries(&us), 1);
+    // The metric leaves out an entry while it is being recovered.
+    until("the entry is kept", || journal_entries(&us) == 1).await;
     federation.fail(|_| false);
     until("it gets that one as well", || blobs(&eu) == 0 && journal_entries(&us) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_acknowledgment_that_cannot_be_forwarded_outlasts_the_offer_of_the_other_blobs() {
     let (us, eu, federation) = six_at_both().await;
@@ -242,6 +252,7 @@ impl Region {
 /// Enough that moving them takes several batches.
 const MANY: usize = 2_400;
 
+#[apply(on_both_backends)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_blob_is_stored_once_though_either_cluster_is_killed_during_an_offload() {
     let (here, there) = (free_port(), free_port());

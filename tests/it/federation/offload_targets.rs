@@ -1,5 +1,7 @@
 //! Offload of blobs where several clusters or nodes may store them: each blob goes to one, and a target that is slow or
 //! refuses delays no other.
+//!
+//! Tests without `on_both_backends` are about blobs that only one node of a cluster has, which a shared store rules out.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -10,6 +12,7 @@ use waystation::mailbox::Goal;
 use waystation::runtime::time::now;
 
 use crate::support::admin::{LONG_DRAIN, admin};
+use crate::support::backends::{apply, is_store_shared, on_both_backends};
 use crate::support::cluster::all_meet;
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{
@@ -59,6 +62,7 @@ async fn knows_capacities(node: &TestNode, count: usize) {
     .await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_that_the_emptiest_cluster_refuses_go_to_the_next() {
     let (us, eu, ap) = three(vec![FOUR]).await;
@@ -71,6 +75,7 @@ async fn blobs_that_the_emptiest_cluster_refuses_go_to_the_next() {
     assert_eq!(numbers(&read(&mut recipient, 6).await), [0, 1, 2, 3, 4, 5]);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_that_all_clusters_refuse_are_kept() {
     let (us, eu, ap) = three_with(vec![FOUR], STORAGE).await;
@@ -106,6 +111,7 @@ async fn a_blob_that_a_full_node_refuses_moves_to_another_node_of_its_cluster() 
     until("the other node has it", || (blobs(&us), blobs(&roomy)) == (0, 1)).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_cluster_that_does_not_answer_an_offer_delays_no_other() {
     let (us, eu, ap) = three(Vec::new()).await;
@@ -118,6 +124,7 @@ async fn a_cluster_that_does_not_answer_an_offer_delays_no_other() {
     until("what came later is elsewhere", || blobs(&ap) >= 3 && blobs(&us) + blobs(&ap) == 6).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_silent_cluster_does_not_delay_the_recovery_of_offers_to_another() {
     let (us, eu, ap) = three(Vec::new()).await;
@@ -136,6 +143,7 @@ async fn a_silent_cluster_does_not_delay_the_recovery_of_offers_to_another() {
     assert_eq!((blobs(&eu), blobs(&ap)), (1, 1));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_node_stops_although_a_cluster_never_answers_its_offer() {
     let (us, eu) = two_clusters(&[STORAGE], [&[], &[NO_PEERS]]).await;
@@ -179,6 +187,7 @@ async fn offered(goal: Goal) -> usize {
     federation.unanswered()
 }
 
+#[apply(on_both_backends)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cluster_gets_a_limited_number_of_batches_before_it_answers() {
     let (paced, fast) = tokio::join!(offered(Goal::Below(0.0)), offered(Goal::Fast(0.0)));
@@ -197,6 +206,7 @@ async fn repeated_after(millis: u64, settings: &[(&str, &str)]) -> (TestNode, Te
     (us, eu)
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_is_kept_if_its_copy_at_the_target_expires_much_sooner() {
     // A thousandth of this is 200 ms.
@@ -210,6 +220,7 @@ async fn a_blob_is_kept_if_its_copy_at_the_target_expires_much_sooner() {
     until("both are acknowledged", || blobs(&us) + blobs(&eu) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_is_deleted_if_its_copy_at_the_target_expires_slightly_sooner() {
     let (us, eu) = repeated_after(0, &[]).await;
@@ -217,6 +228,7 @@ async fn a_blob_is_deleted_if_its_copy_at_the_target_expires_slightly_sooner() {
     assert_eq!(us.node().metrics.offload.blobs_sent.get(), 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_offer_that_is_repeated_to_another_node_of_a_cluster_is_not_stored_twice() {
     let (regions, proxies) = federated_clusters_by_proxy(&[1, 2], &[STORAGE]).await;
@@ -231,7 +243,7 @@ async fn an_offer_that_is_repeated_to_another_node_of_a_cluster_is_not_stored_tw
     until("the other node answers", || other_cluster(us).up && other_cluster(us).relay_id != before).await;
     federation.repair();
     until("they are settled", || blobs(us) == 0).await;
-    assert_eq!((blobs(first), blobs(second)), (6, 0));
+    assert_eq!((blobs(first), blobs(second)), (6, if is_store_shared() { 6 } else { 0 }));
     let mut recipient = TestMailbox::plain(us.public, &id('b')).await;
     let seen = read(&mut recipient, 6).await;
     recipient.settle().await;

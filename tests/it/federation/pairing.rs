@@ -4,6 +4,7 @@ use serde_json::json;
 use waystation::cluster::proto::{frame::Body, reply};
 use waystation::runtime::time::now;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_cluster::{FakeCluster, located};
 use crate::support::federation::federated_clusters;
 use crate::support::pairing::{CLAIMS, INVITE, claim, claim_status, submit_claim};
@@ -35,6 +36,7 @@ async fn decided(vault: &mut TestVault, node: &TestNode, (claim_id, phrase): &(S
     assert_eq!(status.await, json!({"status": ended, "agent_id": "vps_1", "vault_id": VAULT}));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_vault_in_another_region_decides_on_a_claim_and_the_agent_can_poll_every_node() {
     let regions = federated_clusters(&[2, 2], &[]).await;
@@ -46,6 +48,7 @@ async fn a_vault_in_another_region_decides_on_a_claim_and_the_agent_can_poll_eve
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_claim_waits_in_the_region_where_its_vault_last_registered() {
     let regions = federated_clusters(&[1, 2], &[]).await;
@@ -58,6 +61,7 @@ async fn a_claim_waits_in_the_region_where_its_vault_last_registered() {
     decided(&mut vault, &us[0], &claimed, "approve").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_older_agent_that_names_no_vault_is_found_by_its_invite_in_another_region() {
     let regions = federated_clusters(&[1, 1], &[]).await;
@@ -69,6 +73,7 @@ async fn an_older_agent_that_names_no_vault_is_found_by_its_invite_in_another_re
     decided(&mut vault, &us[0], &claimed, "approve").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_agent_gets_an_error_at_once_if_the_relay_of_its_vault_does_not_support_claims() {
     let (node, [mut link]) = FakeCluster::linked_node([&mut FakeCluster::listen().await]).await;

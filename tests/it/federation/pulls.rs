@@ -8,6 +8,7 @@ use waystation::cluster::proto::{self, MailPlace, PullPage, PullRequest, frame::
 use waystation::domain::mailbox::{BlobId, MailboxKey};
 use waystation::federation::proto::{Mail, frame};
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_cluster::{FakeLink, patient_node, pull_unread};
 use crate::support::federation::is_federated;
 use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, id, in_time, until_async};
@@ -25,14 +26,14 @@ async fn filled(count: u8, bytes: usize) -> (TestNode, Vec<BlobId>) {
         sender.store(&number.to_string(), &id('b'), &vec![number; bytes]).await;
     }
     let all = PullRequest { blobs: 1024, bytes: 1 << 20, ..asked() };
-    let page = page(pull_unread(&node, node_id(&node), all).await.unwrap()).await;
+    let page = page(pull_unread(&node, store_id(&node), all).await.unwrap()).await;
     let ids = page.blobs.iter().map(|blob| place_of(blob).id);
     let ids = ids.map(|id| BlobId::from_bytes(id[..].try_into().unwrap()).unwrap()).collect();
     (node, ids)
 }
 
-fn node_id(node: &TestNode) -> &waystation::domain::ids::NodeId {
-    &node.node().cluster.me.node
+fn store_id(node: &TestNode) -> &waystation::domain::ids::StoreId {
+    &node.node().cluster.store
 }
 
 fn asked() -> PullRequest {
@@ -47,42 +48,46 @@ async fn page(mut answer: Streaming<PullPage>) -> PullPage {
     in_time("a page", answer.message()).await.unwrap().unwrap()
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_page_for_a_caller_ends_with_the_blob_that_reaches_a_mebibyte() {
     let (node, _) = filled(8, 200_000).await;
     let ask = |bytes| PullRequest { blobs: 1024, bytes, ..asked() };
-    let many = page(pull_unread(&node, node_id(&node), ask(u32::MAX)).await.unwrap()).await;
+    let many = page(pull_unread(&node, store_id(&node), ask(u32::MAX)).await.unwrap()).await;
     assert_eq!((many.blobs.len(), many.more), (6, true), "the sixth brings it past 1 MiB");
-    let few = page(pull_unread(&node, node_id(&node), ask(300_000)).await.unwrap()).await;
+    let few = page(pull_unread(&node, store_id(&node), ask(300_000)).await.unwrap()).await;
     assert_eq!((few.blobs.len(), few.more), (2, true), "less may be asked for");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_caller_gets_at_most_sixteen_blobs_by_position_at_a_time() {
     let (node, ids) = filled(20, 10).await;
     assert_eq!(ids.len(), 20);
     let at = ids.iter().map(|id| MailPlace { rank: 0, id: id.to_bytes().to_vec().into() }).collect();
-    let answered = page(pull_unread(&node, node_id(&node), PullRequest { at, ..asked() }).await.unwrap()).await;
+    let answered = page(pull_unread(&node, store_id(&node), PullRequest { at, ..asked() }).await.unwrap()).await;
     let places: Vec<_> = answered.blobs.iter().map(|blob| place_of(blob).id.to_vec()).collect();
     assert_eq!(places, ids[..16].iter().map(|id| id.to_bytes().to_vec()).collect::<Vec<_>>());
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_page_by_positions_ends_with_the_blob_that_reaches_the_requested_size() {
     let (node, ids) = filled(5, 1_000).await;
     let at: Vec<_> = ids.iter().map(|id| MailPlace { rank: 0, id: id.to_bytes().to_vec().into() }).collect();
     let ask = |bytes| PullRequest { at: at.clone(), bytes, ..asked() };
-    let some = page(pull_unread(&node, node_id(&node), ask(1_500)).await.unwrap()).await;
+    let some = page(pull_unread(&node, store_id(&node), ask(1_500)).await.unwrap()).await;
     assert_eq!((some.blobs.len(), some.more), (2, true));
-    let all = page(pull_unread(&node, node_id(&node), ask(0)).await.unwrap()).await;
+    let all = page(pull_unread(&node, store_id(&node), ask(0)).await.unwrap()).await;
     assert_eq!((all.blobs.len(), all.more), (5, false));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn unread_pages_count_against_the_quota_of_a_caller_until_it_reads_them_or_disconnects() {
     const QUOTA: usize = 128;
     let (node, _) = filled(2, 100_000).await;
-    let ask = || pull_unread(&node, node_id(&node), PullRequest { blobs: 1024, bytes: u32::MAX, ..asked() });
+    let ask = || pull_unread(&node, store_id(&node), PullRequest { blobs: 1024, bytes: u32::MAX, ..asked() });
     let quota_free = async || until_async("a page is sent", async || ask().await.is_ok()).await;
     // Each page has about 200 kB, of which a connection accepts 64 KiB that nobody reads.
     let mut unread = Vec::new();
@@ -100,6 +105,7 @@ async fn unread_pages_count_against_the_quota_of_a_caller_until_it_reads_them_or
     quota_free().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_node_that_needs_many_pages_at_once_stays_within_its_quota_at_another_cluster() {
     /// More than the quota. A connection accepts only a few of them before they are read.
@@ -110,12 +116,14 @@ async fn a_node_that_needs_many_pages_at_once_stays_within_its_quota_at_another_
     is_federated(&caller, 1).await;
     let (client, cluster) = (caller.node().cluster.federation.client.get().unwrap(), ClusterName(url.into()));
     let blobs = (0..PAGES).map(|_| {
-        let page = client.pull(&cluster, node_id(&called), PullRequest { blobs: 1, bytes: 1, ..asked() }, LONG_TIMEOUT);
+        let page =
+            client.pull(&cluster, store_id(&called), PullRequest { blobs: 1, bytes: 1, ..asked() }, LONG_TIMEOUT);
         page.map_ok(|page| page.blobs.len())
     });
     assert_eq!(join_all(blobs).await, vec![Ok(1); PAGES]);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn frames_of_a_caller_with_too_long_names_are_refused() {
     let (node, _) = filled(0, 0).await;

@@ -5,11 +5,13 @@ use serde_json::json;
 use waystation::cluster::proto::frame::Body;
 use waystation::mailbox::Goal;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{NO_PEERS, two_clusters};
 use crate::support::offload::{HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, blobs, fill, read};
 use crate::support::{TestMailbox, id, until};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn moved_messages_are_acknowledged_at_a_cluster_that_a_purge_does_not_reach() {
     let (us, eu) = two_clusters(&[STORAGE], [&[ZERO_THRESHOLD], &[HUGE_STORAGE]]).await;
@@ -23,6 +25,7 @@ async fn moved_messages_are_acknowledged_at_a_cluster_that_a_purge_does_not_reac
     until("the other cluster is notified", || blobs(&eu) == 0).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_that_arrives_from_another_cluster_during_a_purge_is_deleted() {
     const MAILBOXES: usize = 100;

@@ -90,6 +90,20 @@ async fn nodes_without_a_configured_relay_id_use_that_of_their_certificate() {
 }
 
 #[tokio::test]
+async fn nodes_of_a_cluster_that_had_a_shared_secret_give_up_their_ids_for_that_of_their_certificate() {
+    let (authority, folder) = (Authority::new(), tempfile::tempdir().unwrap());
+    let called = called(&TlsFiles::new(&authority, &["called"]), &[]).await;
+    let shared = TlsFiles::new(&authority, &["eu.example"]);
+    let first = node("eu", "127.0.0.1:0", &called.url, &shared, &[]).await;
+    is_federated(&first, 1).await;
+    std::fs::write(folder.path().join("relay_id"), "from-the-time-of-the-secret").unwrap();
+    let (files, settings) = (shared.settings(PREFIX), federation_settings("eu", "127.0.0.1:0", &called.url));
+    let on_disk = crate::support::on_disk(folder.path());
+    let second = first.join(&[&settings[..], &as_settings(&files), &on_disk].concat()).await;
+    is_federated(&second, 1).await;
+}
+
+#[tokio::test]
 async fn a_certificate_of_another_authority_is_refused_by_both_sides() {
     let (ours, theirs) = (Authority::new(), Authority::new());
     let stranger = TlsFiles::with(&theirs.certify_until(&[CALLER], 2199), &ours.pem());

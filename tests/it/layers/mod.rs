@@ -38,10 +38,11 @@ const ALSO: [(&str, &str); 7] = [
 ];
 
 /// Outside crates, and the beginnings of the only paths that name them.
-const RESTRICTED_CRATES: [(&str, &[&str]); 5] = [
+const RESTRICTED_CRATES: [(&str, &[&str]); 6] = [
     ("chitchat", &["cluster/membership", "cluster/gossip"]),
     ("tonic", &["cluster/", "federation/", "edge/admin", "cli/admin"]),
     ("rocksdb", &["store/rocks"]),
+    ("tokio_postgres", &["store/postgres"]),
     ("axum", &["edge/"]),
     ("libp2p", &["p2p"]),
 ];

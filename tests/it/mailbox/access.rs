@@ -2,9 +2,11 @@
 
 use serde_json::json;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{device_message, proof, proven_id, with};
 use crate::support::{TestMailbox, TestNode, id, until};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_claimed_mailbox_is_read_acknowledged_and_purged_by_its_owner_only() {
     let node = TestNode::start(&[]).await;
@@ -28,6 +30,7 @@ async fn a_claimed_mailbox_is_read_acknowledged_and_purged_by_its_owner_only() {
     assert_eq!(owner.purge().await, 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn only_the_owner_of_a_name_gets_receipts_for_its_messages() {
     let node = TestNode::start(&[]).await;
@@ -42,6 +45,7 @@ async fn only_the_owner_of_a_name_gets_receipts_for_its_messages() {
     impostor.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_session_without_proof_loses_access_when_the_owner_proves_its_key() {
     let node = TestNode::start(&[]).await;
@@ -61,6 +65,7 @@ async fn a_session_without_proof_loses_access_when_the_owner_proves_its_key() {
     assert_eq!(owner.purge().await, 2);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_captured_handshake_is_refused() {
     let node = TestNode::start(&[]).await;
@@ -70,6 +75,7 @@ async fn a_captured_handshake_is_refused() {
     assert_eq!(node.node().metrics.mailbox.handshake_errors.get(), 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_invalid_proof_ends_the_connection_and_an_incomplete_one_is_ignored() {
     let node = TestNode::start(&[]).await;
@@ -90,6 +96,7 @@ async fn an_invalid_proof_ends_the_connection_and_an_incomplete_one_is_ignored()
     assert_eq!(claims.is_owned(&principal).await, Ok(false));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_token_belongs_to_the_first_client_that_proved_a_key_with_it() {
     let node = TestNode::start(&[]).await;
@@ -108,6 +115,7 @@ async fn a_token_belongs_to_the_first_client_that_proved_a_key_with_it() {
     assert_eq!(owner.purge().await, 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_token_that_is_a_claimed_id_is_refused() {
     let node = TestNode::start(&[]).await;
@@ -118,6 +126,7 @@ async fn a_token_that_is_a_claimed_id_is_refused() {
     TestMailbox::attempt(node.public, &stranger).await.ended().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_routing_token_equal_to_another_clients_id_is_lost_to_that_client() {
     let node = TestNode::start(&[]).await;
@@ -131,6 +140,7 @@ async fn a_routing_token_equal_to_another_clients_id_is_lost_to_that_client() {
     assert_eq!(owner.purge().await, 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_claim_is_valid_on_all_nodes() {
     let nodes = TestNode::cluster(2, &[]).await;

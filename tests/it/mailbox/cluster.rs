@@ -1,10 +1,13 @@
 //! Mailboxes of a cluster: blobs that one node stores reach recipients on all others.
+//!
+//! Tests without `on_both_backends` are about blobs that only one node of a cluster has, which a shared store rules out.
 
 use serde_json::json;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{SECRET, all_meet, heal, kill, others_know, split};
 use crate::support::mailbox::{device_message, store_backlog};
-use crate::support::{TestMailbox, TestNode, id, until};
+use crate::support::{TestMailbox, TestNode, id, offload, until};
 
 /// Stores one blob after the other, each on the next node. Returns their bodies in this order.
 async fn store_in_turn(nodes: &[TestNode], recipient: &str, count: usize) -> Vec<Vec<u8>> {
@@ -19,6 +22,7 @@ async fn store_in_turn(nodes: &[TestNode], recipient: &str, count: usize) -> Vec
     bodies
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_stored_on_one_node_reaches_a_recipient_on_another_and_its_sender_gets_receipts() {
     let nodes = TestNode::cluster(3, &[SECRET]).await;
@@ -35,6 +39,7 @@ async fn a_blob_stored_on_one_node_reaches_a_recipient_on_another_and_its_sender
     assert_eq!(again.purge().await, 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_sender_that_has_moved_gets_receipts_at_its_new_node() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -51,6 +56,7 @@ async fn a_sender_that_has_moved_gets_receipts_at_its_new_node() {
     sender.expect_status("m", "ReceivedByRecipient").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_recipient_gets_the_blobs_of_all_nodes_in_order_and_its_acknowledgments_delete_them() {
     let nodes = TestNode::cluster(3, &[]).await;
@@ -71,10 +77,11 @@ async fn a_recipient_gets_the_blobs_of_all_nodes_in_order_and_its_acknowledgment
     last.expect_blobs(&bodies[6..]).await;
     last.purge_everywhere(3, 0).await;
     for node in &nodes {
-        until("the purge is obeyed", || node.node().metrics.mailbox.blobs.get() == 0).await;
+        until("the purge is obeyed", || offload::blobs(node) == 0).await;
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_backlog_of_many_pages_is_delivered_once_and_in_order_while_more_arrives() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -164,6 +171,7 @@ async fn an_acknowledgment_for_an_unreachable_node_deletes_the_blob_when_it_retu
     recipient.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_acknowledged_while_its_node_is_unreachable_is_not_delivered_again() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -183,9 +191,10 @@ async fn a_blob_acknowledged_while_its_node_is_unreachable_is_not_delivered_agai
     let mut recipient = TestMailbox::plain(nodes[0].public, &id('b')).await;
     recipient.expect_blob(b"y").await;
     recipient.settle().await;
-    until("only the other is left", || nodes[1].node().metrics.mailbox.blobs.get() == 1).await;
+    until("only the other is left", || offload::blobs(&nodes[1]) == 1).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_message_that_two_nodes_store_is_delivered_once_and_deleted_on_both() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -199,14 +208,16 @@ async fn a_message_that_two_nodes_store_is_delivered_once_and_deleted_on_both() 
     recipient.acknowledge(&blob, "ReceivedByRecipient").await;
     recipient.settle().await;
     for node in &nodes {
-        until("both are deleted", || node.node().metrics.mailbox.blobs.get() == 0).await;
+        until("both are deleted", || offload::blobs(node) == 0).await;
     }
 }
 
 /// Stores a message at a node, and disconnects.
 async fn send_briefly(node: &TestNode, message: &str) {
     let mut sender = TestMailbox::plain(node.public, &id('a')).await;
-    sender.store(message, &id('b'), b"x").await;
+    sender.update(message, &id('b'), b"x").await;
+    // A receipt that the sender has got at another node may still be on its way to this one.
+    while sender.expect_type("Acknowledgment").await["payload"]["status"] != "Stored" {}
     sender.close().await;
 }
 
@@ -219,6 +230,7 @@ async fn receive(recipient: &mut TestMailbox, sender: &mut TestMailbox, message:
     recipient.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_sender_of_a_message_that_two_nodes_store_gets_each_receipt_once() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -231,10 +243,11 @@ async fn the_sender_of_a_message_that_two_nodes_store_gets_each_receipt_once() {
     sender.store("n", &id('b'), b"x").await;
     receive(&mut recipient, &mut sender, "n").await;
     send_briefly(&nodes[1], "n").await;
-    until("the copy is deleted", || nodes[1].node().metrics.mailbox.blobs.get() == 0).await;
+    until("the copy is deleted", || offload::blobs(&nodes[1]) == 0).await;
     sender.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn messages_between_devices_of_a_client_are_delivered_across_nodes_at_once_and_later() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -252,6 +265,8 @@ async fn messages_between_devices_of_a_client_are_delivered_across_nodes_at_once
         let ack = json!({"type": "DeviceSyncAck", "message_id": delivered["message_id"], "synced_version": version});
         laptop.send_message("a", &ack).await;
     }
+    // Otherwise the next connection may read before the last acknowledgment is written.
+    laptop.settle().await;
     laptop.close().await;
     phone.send_message("later", &message(7)).await;
     phone.expect_status("later", "Stored").await;
@@ -260,6 +275,7 @@ async fn messages_between_devices_of_a_client_are_delivered_across_nodes_at_once
     laptop.purge_everywhere(0, 1).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_recipient_gets_its_blobs_at_another_node_when_its_own_dies() {
     let mut nodes = TestNode::cluster(3, &[]).await;
@@ -278,7 +294,7 @@ async fn a_recipient_gets_its_blobs_at_another_node_when_its_own_dies() {
         recipient.acknowledge(&blob, "Delivered").await;
     }
     recipient.settle().await;
-    until("both are deleted", || nodes[0].node().metrics.mailbox.blobs.get() == 0).await;
+    until("both are deleted", || offload::blobs(&nodes[0]) == 0).await;
 }
 
 #[tokio::test]

@@ -1,4 +1,6 @@
 //! Blobs that a node hands over to the others of its cluster before it is removed.
+//!
+//! Each node has a store of its own here. `postgres/` has the tests for nodes that share one.
 
 use std::sync::Arc;
 
@@ -6,7 +8,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use waystation::cluster::links::MailboxHandler;
 use waystation::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving, PullPage, PullRequest};
-use waystation::domain::ids::NodeId;
+use waystation::domain::ids::StoreId;
 
 use crate::support::cluster::{all_meet, heal, split};
 use crate::support::mailbox::expect_only_new;
@@ -52,7 +54,7 @@ async fn an_evacuated_blob_acknowledged_while_its_new_node_is_unreachable_is_not
 struct FullMailboxes;
 
 impl MailboxHandler for FullMailboxes {
-    fn pull(&self, _: NodeId, _: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
+    fn pull(&self, _: Option<StoreId>, _: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
         async { Ok(PullPage::default()) }.boxed()
     }
 

@@ -1,10 +1,13 @@
 //! Acknowledgments on a later connection than the one that delivered a message, while the node that stores it is away.
 //! The others write tombstones for them, up to a quota.
+//!
+//! Tests without `on_both_backends` are about blobs that only one node of a cluster has, which a shared store rules out.
 
 use tempfile::TempDir;
 use waystation::domain::mailbox::{BlobId, MessageKey, Stamp};
 use waystation::runtime::time::now;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, heal, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::mailbox::{deliver_from_second, expect_only_new};
@@ -127,6 +130,7 @@ async fn forged_acknowledgments_write_few_tombstones_and_none_while_all_nodes_ar
     expect_only_new(&nodes).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_acknowledged_on_a_later_connection_while_its_cluster_is_down_is_not_delivered_again() {
     let (regions, proxies) = federated_clusters_by_proxy(&[1, 1], &[]).await;

@@ -4,10 +4,12 @@ use std::ops::Range;
 
 use serde_json::json;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{device_message, frame};
 use crate::support::metrics::count;
-use crate::support::{ELSEWHERE, TestMailbox, TestNode, get, id, until};
+use crate::support::{ELSEWHERE, TestMailbox, TestNode, get, id, offload, until};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_frame_above_the_limit_is_dropped_and_one_far_above_it_closes_the_connection() {
     let node = TestNode::start(&[("RELAY_MAX_MESSAGE_SIZE", "2048")]).await;
@@ -31,6 +33,7 @@ async fn a_frame_above_the_limit_is_dropped_and_one_far_above_it_closes_the_conn
     assert_eq!(client.closed().await.0, 1009);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_blobs_of_a_mailbox_are_limited_until_one_is_deleted() {
     let node = TestNode::start(&[("RELAY_MAX_BLOBS_PER_USER", "3"), ("RELAY_MAX_SENDER_SHARE", "1")]).await;
@@ -54,6 +57,7 @@ async fn the_blobs_of_a_mailbox_are_limited_until_one_is_deleted() {
     client.store("3", &id('b'), b"x").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_bytes_of_a_mailbox_and_of_a_node_are_limited() {
     for (name, bytes) in [("RELAY_MAX_STORAGE_PER_USER", "400000"), ("RELAY_MAX_STORAGE_BYTES", "1048576")] {
@@ -71,6 +75,7 @@ async fn the_bytes_of_a_mailbox_and_of_a_node_are_limited() {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_share_of_one_sender_in_a_mailbox_is_limited() {
     let node = TestNode::start(&[("RELAY_MAX_BLOBS_PER_USER", "4")]).await;
@@ -109,6 +114,7 @@ async fn a_friend_has_room(node: &TestNode) {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn all_keys_of_an_address_share_one_quota() {
     let node = TestNode::start(&[EIGHT]).await;
@@ -118,6 +124,7 @@ async fn all_keys_of_an_address_share_one_quota() {
     a_friend_has_room(&node).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn one_address_can_send_any_number_of_blobs_to_a_recipient_that_reads() {
     let node = TestNode::start(&[EIGHT]).await;
@@ -128,10 +135,11 @@ async fn one_address_can_send_any_number_of_blobs_to_a_recipient_that_reads() {
             let blob = reader.expect_blob(b"x").await;
             reader.acknowledge(&blob, "ReceivedByRecipient").await;
         }
-        until("all are read", || node.node().metrics.mailbox.blobs.get() == 0).await;
+        until("all are read", || offload::blobs(&node) == 0).await;
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn too_long_names_are_refused() {
     let node = TestNode::start(&[]).await;
@@ -147,6 +155,7 @@ async fn too_long_names_are_refused() {
     client.expect_status("3", "Failed").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_devices_of_a_client_with_messages_are_limited() {
     let node = TestNode::start(&[]).await;
@@ -164,6 +173,7 @@ async fn the_devices_of_a_client_with_messages_are_limited() {
     assert_eq!(client.expect_type("PurgeResponse").await["payload"]["device_sync_deleted"], 65);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn the_messages_for_one_device_are_limited() {
     let node = TestNode::start(&[("RELAY_MAX_MESSAGES_PER_DEVICE", "2")]).await;
@@ -194,6 +204,7 @@ async fn the_messages_for_one_device_are_limited() {
     phone.expect_status("3", "Stored").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn messages_have_a_rate_limit_and_acknowledgments_have_none() {
     let node = TestNode::start(&[("RELAY_RATE_LIMIT", "60")]).await;
@@ -217,6 +228,7 @@ async fn messages_have_a_rate_limit_and_acknowledgments_have_none() {
     assert_eq!(limited.get(), dropped);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn other_names_at_one_address_share_the_rate_of_the_address() {
     let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "40"), ("RELAY_RATE_LIMIT", "20")]).await;
@@ -234,6 +246,7 @@ async fn other_names_at_one_address_share_the_rate_of_the_address() {
     assert!(metrics.stored.get() < 50, "{}", metrics.stored.get());
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_client_may_use_its_own_rate_although_that_of_its_address_is_lower() {
     let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "5"), ("RELAY_RATE_LIMIT", "50")]).await;
@@ -243,6 +256,7 @@ async fn a_client_may_use_its_own_rate_although_that_of_its_address_is_lower() {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn recovery_messages_have_a_rate_limit_of_their_own() {
     let node = TestNode::start(&[("RELAY_RECOVERY_RATE_LIMIT", "3")]).await;
@@ -255,6 +269,7 @@ async fn recovery_messages_have_a_rate_limit_of_their_own() {
     assert_eq!(node.node().metrics.mailbox.rate_limited.get(), 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_expired_blob_is_neither_delivered_nor_kept() {
     let node_that_sweeps = async |interval: &str| {
@@ -270,6 +285,7 @@ async fn an_expired_blob_is_neither_delivered_nor_kept() {
     assert_eq!(never.node().metrics.mailbox.expired.get(), 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_message_can_be_stored_again_after_its_tombstone_has_expired() {
     let node = TestNode::start(&[("RELAY_DEDUP_MEMORY_SECS", "0")]).await;

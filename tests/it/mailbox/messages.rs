@@ -1,12 +1,16 @@
 //! All messages of the mailbox protocol: the answer to each, and notifications to other clients.
+//!
+//! Tests without `on_both_backends` are about records that differ between nodes, which a shared store rules out.
 
 use serde_json::json;
 use waystation::cluster::proto::SharedRecord;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, split};
 use crate::support::mailbox::{device_message, frame, proven_id, with};
 use crate::support::{TestMailbox, TestNode, id, until, until_async};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_is_stored_delivered_and_acknowledged() {
     let node = TestNode::start(&[]).await;
@@ -52,6 +56,7 @@ async fn a_blob_is_stored_delivered_and_acknowledged() {
     assert_eq!(again.purge().await, 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_without_a_sender_is_delivered_with_an_empty_one() {
     let node = TestNode::start(&[]).await;
@@ -62,6 +67,7 @@ async fn a_blob_without_a_sender_is_delivered_with_an_empty_one() {
     assert_eq!(recipient.expect_type("EncryptedUpdate").await["payload"]["sender_id"], "");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_acknowledgment_deletes_its_blob_whatever_the_status() {
     let node = TestNode::start(&[]).await;
@@ -84,6 +90,7 @@ async fn an_acknowledgment_deletes_its_blob_whatever_the_status() {
     assert_eq!(recipient.purge().await, 1, "a status that there is not");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_acknowledgment_counts_only_for_the_mailbox_of_its_connection() {
     let node = TestNode::start(&[]).await;
@@ -98,6 +105,7 @@ async fn an_acknowledgment_counts_only_for_the_mailbox_of_its_connection() {
     assert_eq!(recipient.purge().await, 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_repeated_message_is_stored_once_also_after_it_was_acknowledged() {
     let node = TestNode::start(&[]).await;
@@ -118,6 +126,7 @@ async fn a_repeated_message_is_stored_once_also_after_it_was_acknowledged() {
     assert_eq!(recipient.purge().await, 1, "only the other's");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn messages_without_an_id_are_never_repeats() {
     let node = TestNode::start(&[]).await;
@@ -129,6 +138,7 @@ async fn messages_without_an_id_are_never_repeats() {
     recipient.expect_blob(b"two").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_recipient_that_suppresses_presence_causes_no_receipts() {
     let node = TestNode::start(&[]).await;
@@ -141,6 +151,7 @@ async fn a_recipient_that_suppresses_presence_causes_no_receipts() {
     sender.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_revocation_reaches_the_contact_in_a_blob() {
     let node = TestNode::start(&[]).await;
@@ -161,6 +172,7 @@ async fn a_revocation_reaches_the_contact_in_a_blob() {
     sender.expect_status("ar-2", "Failed").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn messages_between_devices_are_delivered_by_version_and_deleted_when_acknowledged() {
     let node = TestNode::start(&[]).await;
@@ -191,6 +203,7 @@ async fn messages_between_devices_are_delivered_by_version_and_deleted_when_ackn
     first.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn recovery_proofs_are_replaced_found_and_purged() {
     let node = TestNode::start(&[]).await;
@@ -225,6 +238,7 @@ async fn recovery_proofs_are_replaced_found_and_purged() {
     client.expect_status("r-5", "Failed").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn expired_proofs_are_not_counted() {
     let node = TestNode::start(&[("RELAY_CLEANUP_INTERVAL", "1")]).await;
@@ -241,6 +255,7 @@ async fn expired_proofs_are_not_counted() {
     until("one proof is counted", || stored.get() == 1).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn only_the_owner_of_a_recovery_proof_can_replace_or_purge_it() {
     let node = TestNode::start(&[]).await;
@@ -285,6 +300,7 @@ async fn a_recovery_proof_of_its_owner_wins_over_one_stored_during_a_partition()
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn purged_blobs_are_not_delivered_again() {
     let node = TestNode::start(&[]).await;

@@ -10,5 +10,5 @@ mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
 mod returning_nodes; // blobs of nodes that were away
 mod sessions; // how connections begin, deliver and end
-mod torture; // kills at random moments, and full disks
+pub mod torture; // kills at random moments, and full disks
 mod wrong_clocks; // nodes whose clock is or was ahead

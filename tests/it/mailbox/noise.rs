@@ -7,6 +7,7 @@ use tokio_tungstenite::tungstenite::Message;
 use waystation::security::noise::{Initiator, KEY_BYTES, Transport};
 use waystation::wire::vauchi::frame::NOISE_MAGIC;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::frame;
 use crate::support::{Socket, TestMailbox, TestNode, get, id};
 
@@ -48,6 +49,7 @@ fn update(recipient: &str, blob: &[u8]) -> Value {
     json!({"type": "EncryptedUpdate", "recipient_id": recipient, "sender_id": "S", "ciphertext": blob})
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_are_delivered_between_noise_connections() {
     let node = TestNode::start(&[("RELAY_REQUIRE_NOISE_ENCRYPTION", "true")]).await;
@@ -64,6 +66,7 @@ async fn blobs_are_delivered_between_noise_connections() {
     assert_eq!(sender.receive().await["payload"]["message_id"], "m-2");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn plain_clients_are_refused_where_noise_is_required() {
     let node = TestNode::start(&[("RELAY_REQUIRE_NOISE_ENCRYPTION", "true")]).await;
@@ -71,6 +74,7 @@ async fn plain_clients_are_refused_where_noise_is_required() {
     plain.ended().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_blob_too_large_for_noise_waits_for_a_plain_connection_and_delays_no_other() {
     let node = TestNode::start(&[]).await;

@@ -1,5 +1,8 @@
 //! Messages that arrive out of order, behind the recipient's cursor, from a node that cannot be reached at that moment.
+//!
+//! Tests without `on_both_backends` are about blobs that only one node of a cluster has, which a shared store rules out.
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{NO_PEERS, federated_clusters_with};
@@ -49,6 +52,7 @@ async fn out_of_order_messages_are_fetched_again_from_a_node_that_did_not_answer
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn out_of_order_messages_are_announced_again_on_a_new_link() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -62,6 +66,7 @@ async fn out_of_order_messages_are_announced_again_on_a_new_link() {
     devices.laptop.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn blobs_that_move_to_a_node_while_its_link_is_down_reach_a_connected_recipient() {
     let each = [vec![ZERO_THRESHOLD], vec![NO_PEERS, HUGE_STORAGE]];

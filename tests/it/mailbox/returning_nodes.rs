@@ -1,12 +1,16 @@
 //! A node that was away, or did not answer, brings back its blobs, except for those that were deleted meanwhile.
+//!
+//! Tests without `on_both_backends` are about data that only one node of a cluster has, which a shared store rules out.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use waystation::cluster::FrameHandler;
+use waystation::cluster::index::Topic;
 use waystation::domain::mailbox::MailboxKey;
 use waystation::runtime::time::monotonic;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, kill, split};
 use crate::support::mailbox::{deliver_from_second, expect_only_new, store_backlog};
 use crate::support::{Process, TestMailbox, TestNode, id, until, until_async};
@@ -98,18 +102,23 @@ async fn a_client_gets_blobs_and_receipts_once_the_owner_of_its_name_is_known() 
     let mut sender = TestMailbox::plain(nodes[2].public, &id('a')).await;
     sender.store("m", &id('b'), b"x").await;
     // Gossip passes through the third, so both stay in the view, though neither reaches the other.
+    let (node, unknown) = (nodes[0].node(), &nodes[0].node().metrics.mailbox.access_unknown);
+    let view = node.cluster.nodes();
     nodes[0].block(&nodes[1]);
     for node in &nodes[..2] {
         node.links_are(1).await;
     }
+    // As long as the other node counts as settled, it is asked only for the names that it owns.
+    let (index, other) = (&node.cluster.index, &nodes[1].node().cluster.me);
+    until("the other node is asked for all names", || !index.is_settled(Topic::Bindings, other)).await;
     let mut unproven = TestMailbox::plain(nodes[0].public, &id('b')).await;
     unproven.store("n", &id('a'), b"y").await;
     let blob = sender.expect_blob(b"y").await;
     sender.acknowledge(&blob, "ReceivedByRecipient").await;
-    let (node, unknown) = (nodes[0].node(), &nodes[0].node().metrics.mailbox.access_unknown);
-    // If the machine stalls, the two may leave each other's view, and then its access is decided at once.
-    until("its access is undecided", || unknown.get() == 1 || node.cluster.nodes().members.len() < 3).await;
-    if unknown.get() == 1 {
+    // If the machine stalls, the two may leave each other's view for a moment, and then its access is decided at once.
+    let has_stalled = || !Arc::ptr_eq(&view, &node.cluster.nodes());
+    until("its access is undecided", || unknown.get() == 1 || has_stalled()).await;
+    if !has_stalled() {
         // Meanwhile it is sent nothing.
         unproven.settle().await;
     }
@@ -122,6 +131,7 @@ async fn a_client_gets_blobs_and_receipts_once_the_owner_of_its_name_is_known() 
     sender.expect_status("m", "ReceivedByRecipient").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_acknowledgment_is_repeated_until_a_starting_node_has_confirmed_it() {
     let nodes = acknowledged_at_first_only().await;
@@ -143,6 +153,7 @@ async fn a_starting_node_gets_purges_and_subscriptions_once_its_services_run() {
     recipient.expect_blob(b"new").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_acknowledged_blob_of_a_briefly_unreachable_node_is_not_delivered_again() {
     let nodes = TestNode::cluster(2, &[]).await;
@@ -190,6 +201,7 @@ async fn a_node_keeps_the_tombstones_of_nodes_that_have_died() {
     expect_only_new(&nodes).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_paused_node_asks_the_others_for_acknowledgments_before_it_delivers() {
     let nodes = acknowledged_at_first_only().await;

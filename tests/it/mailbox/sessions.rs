@@ -3,9 +3,11 @@
 use serde_json::json;
 use tokio_tungstenite::tungstenite::Message;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{frame, prefixed};
-use crate::support::{Socket, TestMailbox, TestNode, get, id, on_disk, until};
+use crate::support::{Socket, TestMailbox, TestNode, get, id, offload, on_disk, until};
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_invalid_handshake_ends_the_connection() {
     let node = TestNode::start(&[]).await;
@@ -31,6 +33,7 @@ async fn an_invalid_handshake_ends_the_connection() {
     assert_eq!(node.node().metrics.mailbox.sessions_opened.get(), 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn any_path_without_another_route_accepts_mailbox_clients() {
     let node = TestNode::start(&[]).await;
@@ -44,6 +47,7 @@ async fn any_path_without_another_route_accepts_mailbox_clients() {
     assert_eq!(get(node.public, "/anything/here").await.status, 404);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn version_length_and_unknown_members_are_ignored() {
     let node = TestNode::start(&[]).await;
@@ -57,6 +61,7 @@ async fn version_length_and_unknown_members_are_ignored() {
     client.expect_type("HandshakeAck").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_client_without_a_handshake_is_disconnected() {
     let node = TestNode::start(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "3")]).await;
@@ -65,6 +70,7 @@ async fn a_client_without_a_handshake_is_disconnected() {
     assert_eq!(node.node().metrics.mailbox.handshake_errors.get(), 1);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_idle_connection_is_closed() {
     let closes = async |setting| {
@@ -75,6 +81,27 @@ async fn an_idle_connection_is_closed() {
     tokio::join!(closes(("RELAY_IDLE_TIMEOUT", "3")), closes(("RELAY_IDLE_TIMEOUT_MS", "3000")));
 }
 
+#[tokio::test]
+async fn a_client_is_not_idle_while_its_message_is_on_the_way() {
+    use tokio_tungstenite::tungstenite::Message;
+    use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+
+    let node = TestNode::start(&[("RELAY_IDLE_TIMEOUT", "5")]).await;
+    let update = json!({"type": "EncryptedUpdate", "recipient_id": id('b'), "sender_id": "S", "ciphertext": [1]});
+    let mut first = frame("m", &update);
+    let rest = first.split_off(10);
+    let mut slow = TestMailbox::plain(node.public, &id('a')).await;
+    slow.send_raw(Message::Frame(Frame::message(first, OpCode::Data(Data::Binary), false))).await;
+    // Clients that connect later are closed first. The second outlasts a tick of the slow one.
+    for _ in 0..2 {
+        assert_eq!(TestMailbox::plain(node.public, &id('c')).await.closed().await.0, 1000);
+    }
+    slow.send_raw(Message::Frame(Frame::message(rest, OpCode::Data(Data::Continue), true))).await;
+    slow.expect_status("m", "Stored").await;
+}
+
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn malformed_messages_are_ignored_and_counted() {
     let node = TestNode::start(&[]).await;
@@ -98,6 +125,7 @@ async fn malformed_messages_are_ignored_and_counted() {
     assert_eq!(node.node().metrics.mailbox.rejected.get(), 10);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn new_blobs_are_delivered_on_all_connections_of_a_recipient() {
     let node = TestNode::start(&[]).await;
@@ -116,6 +144,7 @@ async fn new_blobs_are_delivered_on_all_connections_of_a_recipient() {
     sender.settle().await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn all_connections_of_a_sender_get_receipts_until_they_close() {
     let node = TestNode::start(&[]).await;
@@ -128,6 +157,7 @@ async fn all_connections_of_a_sender_get_receipts_until_they_close() {
     sender.expect_status("1", "Delivered").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_backlog_of_many_pages_is_delivered_completely_and_in_order() {
     let node = TestNode::start(&[("RELAY_SEND_QUEUE_BYTES", "2000000")]).await;
@@ -151,6 +181,7 @@ async fn a_backlog_of_many_pages_is_delivered_completely_and_in_order() {
     assert_eq!(recipient.purge().await, 0);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_message_is_stored_although_its_sender_disconnects_without_reading_its_backlog() {
     let node = TestNode::start(&[]).await;
@@ -167,6 +198,7 @@ async fn a_message_is_stored_although_its_sender_disconnects_without_reading_its
     contact.expect_blob(b"x").await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn messages_are_handled_in_order_after_their_connection_has_closed() {
     let folder = tempfile::tempdir().unwrap();
@@ -183,6 +215,7 @@ async fn messages_are_handled_in_order_after_their_connection_has_closed() {
     assert_eq!(back.purge().await, 0, "the last message was handled, and the purge was not");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_client_that_does_not_read_is_disconnected_and_its_backlog_is_kept() {
     let node = TestNode::start(&[("RELAY_WRITE_TIMEOUT_SECS", "3")]).await;
@@ -198,11 +231,12 @@ async fn a_client_that_does_not_read_is_disconnected_and_its_backlog_is_kept() {
     recipient.expect_blob(&[200; 100_000]).await;
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn stored_blobs_survive_a_restart_and_acknowledged_ones_do_not_return() {
     let folder = tempfile::tempdir().unwrap();
-    let settings = on_disk(folder.path());
-    let node = TestNode::start(&settings).await;
+    let start = async || TestNode::named("a", "a-restart", "", &on_disk(folder.path())).await;
+    let node = start().await;
     let mut sender = TestMailbox::plain(node.public, &id('a')).await;
     let mut recipient = TestMailbox::plain(node.public, &id('b')).await;
     sender.store("1", &id('b'), b"one").await;
@@ -215,8 +249,8 @@ async fn stored_blobs_survive_a_restart_and_acknowledged_ones_do_not_return() {
     drop((sender, recipient));
     node.stop().await;
 
-    let node = TestNode::start(&settings).await;
-    assert_eq!(node.node().metrics.mailbox.blobs.get(), 1);
+    let node = start().await;
+    assert_eq!(offload::blobs(&node), 1);
     let mut recipient = TestMailbox::plain(node.public, &id('b')).await;
     assert_eq!(recipient.expect_blob(b"two").await, two);
     let mut sender = TestMailbox::plain(node.public, &id('a')).await;
@@ -225,6 +259,7 @@ async fn stored_blobs_survive_a_restart_and_acknowledged_ones_do_not_return() {
     assert_eq!(recipient.purge().await, 1, "repeats are known over the restart");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_draining_node_closes_connections_after_it_has_answered_their_requests() {
     let node = TestNode::start(&[]).await;

@@ -1,4 +1,6 @@
 //! Nodes whose clock is or was ahead: no blob outlives its time, and none goes before it.
+//!
+//! Each node has a store of its own here, because these tests write its files, or set its clock against another store's.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,10 +1,13 @@
 //! The probes `/health` and `/ready`, also while a node joins its cluster.
 
 use serde_json::json;
+use waystation::observe::problems::Kind;
 use waystation::wire::dcp::time;
 
+use crate::support::admin::{LONG_DRAIN, admin};
 use crate::support::{
-    Process, TestAgent, TestNode, VAULT, free_address, get, is_open, on_disk, one_of_each, until_async,
+    Process, TestAgent, TestNode, TestVault, VAULT, free_address, get, in_time, is_open, on_disk, one_of_each,
+    until_async,
 };
 
 #[tokio::test]
@@ -26,6 +29,14 @@ async fn health_has_the_members_that_agents_and_operators_read() {
     }
 }
 
+#[tokio::test]
+async fn ready_has_the_members_of_health() {
+    let node = TestNode::start(&[]).await;
+    let (health, ready) = (get(node.public, "/health").await.expect(200), get(node.public, "/ready").await.expect(200));
+    assert!(health.as_object().unwrap().keys().all(|name| ready.get(name).is_some()), "{ready}");
+    assert_eq!((&ready["status"], &ready["blob_count"]), (&json!("ok"), &json!(0)));
+}
+
 /// An orchestrator restarts a node that does not answer.
 #[tokio::test]
 async fn a_node_whose_disk_hangs_is_alive() {
@@ -39,7 +50,7 @@ async fn a_node_whose_disk_hangs_is_alive() {
 #[tokio::test]
 async fn a_node_is_ready_until_it_drains() {
     let (node, mut vault, mut agent) = one_of_each(&[]).await;
-    assert_eq!(get(node.public, "/ready").await.expect(200), json!({"ready": true}));
+    assert_eq!(get(node.public, "/ready").await.expect(200)["ready"], true);
     agent.ask(VAULT, "req_1").await;
     vault.expect_request("req_1").await;
     let address = node.public;
@@ -47,7 +58,7 @@ async fn a_node_is_ready_until_it_drains() {
     until_async("the node drains", async || get(address, "/health").await.expect(200)["status"] == "draining").await;
     let refused = get(address, "/ready").await;
     assert_eq!(refused.header("connection"), "close", "the next request goes to another node");
-    assert_eq!(refused.expect(503), json!({"ready": false}));
+    assert_eq!(refused.expect(503)["ready"], false);
     vault.respond("req_1", "EjRW").await;
     assert_eq!(agent.expect_response("req_1").await, "EjRW");
     assert_eq!(agent.closed().await, (1012, "service restart".to_owned()));
@@ -55,6 +66,34 @@ async fn a_node_is_ready_until_it_drains() {
     assert_eq!(vault.closed().await, (1012, "service restart".to_owned()));
     vault.ended().await;
     draining.await.unwrap();
+}
+
+#[tokio::test]
+async fn a_node_that_an_operator_drains_serves_new_clients_for_the_delay_unless_it_is_stopped() {
+    let node = TestNode::start(&[("RELAY_DRAIN_DELAY_SECS", "3600")]).await;
+    admin(&node).await.drain(LONG_DRAIN).await.unwrap();
+    assert_eq!(get(node.public, "/ready").await.status, 503);
+    TestVault::registered(node.public, VAULT, 1).await.close().await;
+    in_time("the node stops", node.drain()).await;
+}
+
+#[tokio::test]
+async fn the_health_command_names_each_node_that_has_a_problem() {
+    let start = async || TestNode::start(&[("RELAY_METRICS_ADDR", "127.0.0.1:0")]).await;
+    let nodes = [start().await, start().await];
+    let urls = nodes.each_ref().map(|node| format!("http://{}/problems", node.node().figures.unwrap()));
+    let check = async |wait: &str| {
+        let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
+        command.env_clear().args(["health", "--wait", wait]).args(&urls);
+        in_time("the command ends", command.output()).await.unwrap()
+    };
+    assert_eq!(check("20").await.stdout, b"ok\nok\n");
+    nodes[1].node().metrics.problems.raise(Kind::ClockWrong, "test", "the clock is wrong");
+    let failed = check("0").await;
+    let reasons = String::from_utf8(failed.stderr).unwrap();
+    assert_eq!(failed.status.code(), Some(1));
+    assert!(reasons.contains(&urls[1]) && reasons.contains("clock_wrong") && !reasons.contains(&urls[0]), "{reasons}");
+    assert_eq!(get(nodes[1].public, "/problems").await.status, 404);
 }
 
 #[tokio::test]
@@ -67,10 +106,10 @@ async fn a_joining_node_is_not_ready_and_its_clients_wait() {
         TestNode::named("seeker", "cluster-of-one", &seed, &settings).await
     });
     is_open(address).await;
-    assert_eq!(get(address, "/ready").await.expect(503), json!({"ready": false}));
+    assert_eq!(get(address, "/ready").await.expect(503)["ready"], false);
     assert_eq!(get(address, "/health").await.expect(200)["status"], "ok");
     let agent = TestAgent::connect(address).await;
-    assert_eq!(get(address, "/ready").await.expect(200), json!({"ready": true}), "the agent was let in too early");
+    assert_eq!(get(address, "/ready").await.expect(200)["ready"], true, "the agent was let in too early");
     drop((agent, starting.await.unwrap()));
 }
 
@@ -83,7 +122,7 @@ async fn a_node_whose_name_does_not_resolve_yet_answers_probes_and_can_be_stoppe
     let mut process = Process::launch_with_log(&settings);
     is_open(address).await;
     assert_eq!(get(address, "/health").await.expect(200)["status"], "ok");
-    assert_eq!(get(address, "/ready").await.expect(503), json!({"ready": false}));
+    assert_eq!(get(address, "/ready").await.expect(503)["ready"], false);
     process.sigterm();
     assert!(process.ended().await.success());
 }

@@ -223,7 +223,7 @@ async fn clients_cannot_crowd_out_probes_on_the_second_port() {
     assert_eq!(get(node.public, "/ready").await.status, 503);
     let port = second_port(&node);
     assert_eq!(get(port, "/health").await.expect(200)["connections"], 1);
-    assert_eq!(get(port, "/ready").await.expect(200), json!({"ready": true}));
+    assert_eq!(get(port, "/ready").await.expect(200)["ready"], true);
     let check = async |more: &[&str]| {
         let mut command = tokio::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
         command.env_clear().env("RELAY_METRICS_ADDR", port.to_string()).arg("health").args(more);

@@ -1,5 +1,6 @@
 //! A node as operators and monitoring see it.
 
+mod data_dir; // warnings about its files
 mod health; // probes
 mod metrics; // metrics and their second port
 mod noise_key; // the relay's public key

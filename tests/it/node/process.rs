@@ -134,6 +134,31 @@ async fn clients_leave_files_for_the_store_and_for_probes() {
 }
 
 #[tokio::test]
+async fn defaults_take_no_files_from_a_limit_that_was_set_nor_does_turn_without_a_public_address() {
+    let port = crate::support::free_port().to_string();
+    let stun = [
+        ("RELAY_TURN_EXTERNAL", "false"),
+        ("RELAY_TURN_LISTEN_IPS", "127.0.0.1"),
+        ("RELAY_TURN_UDP_PORT", &port),
+        ("RELAY_TURN_TCP_PORT", &port),
+        ("RELAY_LOG_LEVEL", "info"),
+    ];
+    let set = [crate::support::p2p::P2P, &[("RELAY_MAX_CONNECTIONS", "100")]].concat();
+    for (more, expected) in [(&[][..], "clients=512 peers=0 allocations=0"), (&set[..], "clients=100 peers=412")] {
+        let mut process = Process::start_with_files(1024, &[&stun[..], more].concat()).await;
+        let line = loop {
+            let line = process.log_line().await.expect("the limits are in the log");
+            if line.contains("open files") {
+                break line;
+            }
+        };
+        assert!(line.contains(expected), "{line}");
+        process.sigkill();
+        process.ended().await;
+    }
+}
+
+#[tokio::test]
 async fn the_log_names_limits_that_do_not_fit_the_machine() {
     let (connections, reserve) = ("RELAY_MAX_CONNECTIONS", "RELAY_DISK_RESERVE_BYTES");
     let folder = tempfile::tempdir().unwrap();

@@ -9,4 +9,5 @@ mod joining; // nodes that still look for their cluster
 mod limits; // quotas, rates and time-outs
 mod proxies; // ports behind proxies
 mod rendezvous; // registrations and discovery
+mod rendezvous_owners; // the same when a node has only some registrations
 mod turn_credentials; // credentials for TURN servers

@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use tokio::net::UdpSocket;
 
-use crate::support::cluster::SECRET;
+use crate::support::cluster::{SECRET, all_meet, others_know};
 use crate::support::p2p::{relay, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts, allocate_over_tcp};
@@ -22,13 +22,9 @@ async fn pair(ports: [&TurnPorts; 2], more: &[(&str, &str)]) -> [TestNode; 2] {
         let turn = node.node().turn.clone().unwrap();
         until("the node knows the other's TURN server", || turn.other_server().is_some()).await;
     }
-    [first, second]
-}
-
-/// Waits until a node knows this number of allocations at others.
-async fn knows(node: &TestNode, allocations: i64) {
-    let known = node.node().metrics.turn.remote_clients.clone();
-    until("the node knows the others' clients", || known.get() == allocations).await;
+    let nodes = [first, second];
+    all_meet(&nodes).await;
+    nodes
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +34,7 @@ async fn a_client_that_reaches_another_node_keeps_its_allocation() {
     let (peer, mut client) = (UdpSocket::bind((ELSEWHERE, 0)).await.unwrap(), TurnClient::new(ports[0].clients).await);
     let (relayed, address) = (client.allocate().await.unwrap(), peer.local_addr().unwrap());
     client.permit(address).await.unwrap();
-    knows(&other, 1).await;
+    others_know(&node).await;
 
     client.turn_to(ports[1].clients).await;
     client.permit(address).await.unwrap();
@@ -51,7 +47,6 @@ async fn a_client_that_reaches_another_node_keeps_its_allocation() {
     client.turn_to(ports[1].clients).await;
     client.end().await.unwrap();
     until("the allocation has ended", || node.node().metrics.turn.allocations.get() == 0).await;
-    knows(&other, 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -65,15 +60,13 @@ async fn a_user_has_one_quota_at_two_nodes() {
     ];
     first.allocate().await.unwrap();
     second.allocate().await.unwrap();
-    knows(&node, 1).await;
-    knows(&other, 1).await;
     assert_eq!(third.allocate().await, Err(486));
     second.end().await.unwrap();
     third.allocate().await.unwrap();
     assert_eq!(second.allocate().await, Err(486));
     // Those of a dead node do not count.
     node.kill();
-    knows(&other, 0).await;
+    other.view_is(1).await;
     second.allocate().await.unwrap();
 }
 
@@ -122,12 +115,12 @@ async fn a_node_without_a_public_address_names_another_in_credentials() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_client_of_a_dead_node_allocates_at_another_at_once() {
     let ports = [(); 2].map(|()| TurnPorts::new());
-    let [node, other] = pair(ports.each_ref(), &[]).await;
+    let [node, _other] = pair(ports.each_ref(), &[]).await;
     let (peer, mut client) = (UdpSocket::bind((ELSEWHERE, 0)).await.unwrap(), TurnClient::new(ports[0].clients).await);
     client.allocate().await.unwrap();
-    knows(&other, 1).await;
+    others_know(&node).await;
     node.kill();
-    // The other node still takes it for a client of the dead one.
+    // The other node does not know of the death yet.
     client.turn_to(ports[1].clients).await;
     let relayed = client.allocate().await.unwrap();
     client.permit(peer.local_addr().unwrap()).await.unwrap();
@@ -146,7 +139,8 @@ async fn allocations_of_closed_connections_release_their_ports_and_counts() {
         until("the allocations end with their connections", || turn.allocations() == 0).await;
     }
     assert_eq!(node.node().metrics.turn.allocated.get(), ABANDONED as u64);
-    knows(&other, 0).await;
+    let entries = |node: &TestNode| node.node().metrics.cluster.index_entries.get();
+    until("the user has left the index", || entries(&node) + entries(&other) == 0).await;
     let is_free = |port: u16| std::net::UdpSocket::bind((ports[0].clients.ip(), port)).is_ok();
     until("all relayed ports are closed", || ports[0].relayed_ports().all(is_free)).await;
 }

@@ -49,7 +49,7 @@ async fn a_pending_request_is_a_duplicate_and_does_not_count_against_the_quota()
     post(node.public, REQUEST, &submitted).await.expect(202);
     for _ in 0..5 {
         let reply = post(node.public, REQUEST, &submitted).await;
-        assert_eq!((reply.header("x-ratelimit-limit"), reply.headers.get("x-ratelimit-remaining")), ("3", None));
+        assert_eq!((reply.header("x-ratelimit-limit"), reply.header("x-ratelimit-remaining")), ("3", "1"));
         let expected = json!({"error": {
             "code": "RELAY_DUPLICATE_REQUEST",
             "message": "Duplicate request_id: req_2",
@@ -70,7 +70,7 @@ async fn a_pending_request_is_a_duplicate_and_does_not_count_against_the_quota()
 async fn a_request_to_a_disconnected_vault_is_503() {
     let node = TestNode::start(&[("RELAY_VAULT_RATE_LIMIT", "60")]).await;
     let reply = post(node.public, REQUEST, &envelope(VAULT, "req_1")).await;
-    assert_eq!((reply.header("x-ratelimit-limit"), reply.headers.get("x-ratelimit-remaining")), ("60", None));
+    assert_eq!((reply.header("x-ratelimit-limit"), reply.header("x-ratelimit-remaining")), ("60", "60"));
     let expected = json!({"error": {
         "code": "RELAY_VAULT_NOT_CONNECTED", "message": "Vault vault_demo01 is not connected",
     }});

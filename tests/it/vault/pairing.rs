@@ -10,6 +10,7 @@ use waystation::runtime::time::now;
 use waystation::wire::dcp::invite::Invite;
 use waystation::wire::dcp::time;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::with;
 use crate::support::pairing::{CLAIMS, INVITE, claim, claim_status, submit_claim};
 use crate::support::vault::key;
@@ -18,6 +19,7 @@ use crate::support::{SEED, TestAgent, TestNode, TestVault, VAULT, get, in_time, 
 const PHONE: &str = "mob_0123456789abcdef";
 const PHONES: &str = "/v1/mobile/pairings";
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_agent_with_an_invite_is_approved() {
     let (node, mut vault, _agent) = one_of_each(&[]).await;
@@ -45,6 +47,7 @@ async fn an_agent_with_an_invite_is_approved() {
     assert_eq!(claim_status(node.public, &claim_id).await, expected);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn an_older_agent_that_names_no_vault_is_found_by_its_invite_and_has_the_older_phrase() {
     let (node, mut vault, _agent) = one_of_each(&[]).await;
@@ -59,6 +62,7 @@ async fn an_older_agent_that_names_no_vault_is_found_by_its_invite_and_has_the_o
     assert_eq!(claim_status(node.public, &claim_id).await["status"], "denied");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_registered_vault_gets_an_ack_then_its_requests_then_its_claims() {
     let (node, vault, mut agent) = one_of_each(&[]).await;
@@ -80,6 +84,7 @@ async fn a_registered_vault_gets_an_ack_then_its_requests_then_its_claims() {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn each_check_of_a_claim_has_its_own_error() {
     let node = TestNode::start(&[]).await;
@@ -103,6 +108,7 @@ async fn each_check_of_a_claim_has_its_own_error() {
     assert!(answer["error"].as_str().unwrap().starts_with("Failed to verify signature: "), "{answer}");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn invites_are_registered_for_vaults_that_are_connected() {
     let (node, _vault, _agent) = one_of_each(&[]).await;
@@ -113,6 +119,7 @@ async fn invites_are_registered_for_vaults_that_are_connected() {
     assert!(away["error"].as_str().unwrap().starts_with("vault_id is not connected;"), "{away}");
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn only_the_vault_of_a_claim_can_decide_on_it() {
     let (node, mut vault, _agent) = one_of_each(&[]).await;
@@ -159,6 +166,7 @@ fn approval(invite: &Value) -> Value {
     })
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_phone_approves_an_agent() {
     let node = TestNode::start(&[]).await;
@@ -187,6 +195,7 @@ async fn a_phone_approves_an_agent() {
     assert_eq!(polled("status").await.expect(200), expected);
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn a_phone_denies_an_agent() {
     let node = TestNode::start(&[]).await;
@@ -199,6 +208,7 @@ async fn a_phone_denies_an_agent() {
     assert_eq!(unknown.expect(200), json!({"success": true, "invite_id": "mob_unknown", "status": "denied"}));
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn each_check_of_an_invite_or_approval_has_its_own_error() {
     let node = TestNode::start(&[]).await;
@@ -238,6 +248,7 @@ async fn each_check_of_an_invite_or_approval_has_its_own_error() {
     }
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
 async fn push_tokens_are_accepted_from_their_vaults_and_used_for_their_requests() {
     let service = TcpListener::bind("127.0.0.1:0").await.unwrap();

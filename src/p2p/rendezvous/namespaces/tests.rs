@@ -7,6 +7,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::config::Config;
+use crate::p2p::rendezvous::limits::MAX_TTL;
 use crate::wire::p2p::rendezvous::MAX_RECORD_BYTES;
 
 fn limits() -> P2pConfig {
@@ -190,7 +191,7 @@ fn entries_from_the_future_are_ignored_and_replaced() {
     for peer in [a, b] {
         table.remove_beyond(&("x".into(), peer), latest);
     }
-    assert_eq!(stamps(&table.page(Epoch(0), 9)), [5]);
+    assert_eq!(stamps(&table.page(Epoch(0), 9, |_| true)), [5]);
     assert!(table.insert(registration("x", b, 6)));
 }
 
@@ -228,7 +229,7 @@ fn tombstones_are_sent_to_other_nodes_only() {
     table.insert(registration("x", peer, 1));
     table.insert(Registration { record: Bytes::new(), ..registration("x", peer, 2) });
     assert!(table.discover(Some("x"), 0, None, 9, LATE).0.is_empty());
-    assert_eq!(stamps(&table.page(Epoch(0), 9)), [2]);
+    assert_eq!(stamps(&table.page(Epoch(0), 9, |_| true)), [2]);
     assert!(!table.insert(registration("x", peer, 1)), "it arrives late");
     assert!(table.insert(registration("x", peer, 3)));
 }
@@ -258,7 +259,7 @@ fn a_registration_that_shorter_ones_have_replaced_does_not_return_from_a_node_th
     let replaced = table.expire(registration("x", peer, 3).expires, 9);
     assert_eq!(replaced, [first.key()], "the tombstone is to be written");
     assert!(!table.insert(first.clone()));
-    for entry in table.page(Epoch(0), 9) {
+    for entry in table.page(Epoch(0), 9, |_| true) {
         assert!(away.insert((*entry).clone()));
     }
     for table in [&mut table, &mut away] {
@@ -273,8 +274,8 @@ fn a_page_for_another_node_ends_with_all_entries_of_a_stamp() {
     for stamp in [1, 2, 2, 2, 3] {
         table.insert(registration("x", PeerId::random(), stamp));
     }
-    assert_eq!(stamps(&table.page(Epoch(0), 2)), [1, 2, 2, 2]);
-    assert_eq!(stamps(&table.page(Epoch(2 << 16), 2)), [3]);
+    assert_eq!(stamps(&table.page(Epoch(0), 2, |_| true)), [1, 2, 2, 2]);
+    assert_eq!(stamps(&table.page(Epoch(2 << 16), 2, |_| true)), [3]);
 }
 
 proptest! {
@@ -308,7 +309,7 @@ proptest! {
         for registration in shuffled {
             other.insert(registration);
         }
-        prop_assert_eq!(one.page(Epoch(0), 999), other.page(Epoch(0), 999));
+        prop_assert_eq!(one.page(Epoch(0), 999, |_| true), other.page(Epoch(0), 999, |_| true));
         prop_assert_eq!(one.size(), other.size());
         prop_assert_eq!(one.size().0, model.len());
         for name in names {

@@ -2,15 +2,19 @@
 
 mod model;
 mod promises;
+mod races;
 mod scripts;
 mod sweeps;
 
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
+use super::open_postgres;
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::{Mailboxes, MemoryMailboxes, Moment, RocksStore};
+use crate::domain::mailbox::{MailboxKey, MessageKey, SenderKey};
+use crate::store::{Mailboxes, MemoryMailboxes, Moment, NewBlob, RocksStore};
 
 /// A backend under test.
 trait Backend {
@@ -18,8 +22,16 @@ trait Backend {
     const DURABLE: bool;
     /// Number of random scripts to run: fewer where opening a store syncs files.
     const SCRIPTS: u32;
+    /// Whether several nodes may have one store open.
+    const SHARED: bool = false;
 
-    fn open(directory: &Path) -> Arc<dyn Mailboxes>;
+    async fn open(directory: &Path) -> Arc<dyn Mailboxes>;
+
+    /// Opens one store for two callers: as two nodes, if the backend allows that.
+    async fn open_twice(directory: &Path) -> [Arc<dyn Mailboxes>; 2] {
+        let first = Self::open(directory).await;
+        [first.clone(), if Self::SHARED { Self::open(directory).await } else { first }]
+    }
 }
 
 struct Memory;
@@ -28,7 +40,7 @@ impl Backend for Memory {
     const DURABLE: bool = false;
     const SCRIPTS: u32 = 512;
 
-    fn open(_: &Path) -> Arc<dyn Mailboxes> {
+    async fn open(_: &Path) -> Arc<dyn Mailboxes> {
         Arc::new(MemoryMailboxes::new())
     }
 }
@@ -39,8 +51,20 @@ impl Backend for Rocks {
     const DURABLE: bool = true;
     const SCRIPTS: u32 = 32;
 
-    fn open(directory: &Path) -> Arc<dyn Mailboxes> {
+    async fn open(directory: &Path) -> Arc<dyn Mailboxes> {
         Arc::new(RocksStore::open(directory).unwrap())
+    }
+}
+
+struct Postgres;
+
+impl Backend for Postgres {
+    const DURABLE: bool = true;
+    const SCRIPTS: u32 = 48;
+    const SHARED: bool = true;
+
+    async fn open(directory: &Path) -> Arc<dyn Mailboxes> {
+        Arc::new(open_postgres(directory).await)
     }
 }
 
@@ -50,6 +74,12 @@ fn mailbox(name: &str) -> MailboxKey {
 
 fn message(id: usize) -> MessageKey {
     MessageKey::of("sender", "recipient", &id.to_string())
+}
+
+/// A blob for scripts, with little data.
+fn blob(mailbox: MailboxKey, message: MessageKey, from: u8, rank: u64, body: Bytes) -> NewBlob {
+    let (header, receipt) = (Bytes::from(vec![from; 2]), Bytes::from(vec![b'r', from]));
+    NewBlob { mailbox, message, rank, from: SenderKey([from; 16]), header, receipt, body }
 }
 
 /// A time at which no blob has expired that was stored after 1970 began.
@@ -79,10 +109,16 @@ macro_rules! contract {
     ($($name:ident: $backend:ty),* $(,)?) => {
         $(
             contract!($name, $backend, [
-                promises::of_concurrent_puts_of_one_message_one_stores_it,
-                promises::quotas_hold_for_concurrent_puts,
-                promises::a_message_is_marked_delivered_once,
-                promises::a_reader_that_continues_after_its_last_position_misses_no_blob,
+                races::of_concurrent_puts_of_one_message_one_stores_it,
+                races::quotas_hold_for_concurrent_puts,
+                races::a_message_is_marked_delivered_once,
+                races::a_reader_that_continues_after_its_last_position_misses_no_blob,
+                races::puts_to_a_mailbox_are_stored_in_the_order_in_which_they_start,
+                races::counts_stay_right_under_concurrent_changes_of_all_kinds,
+                races::concurrent_sweeps_delete_everything_once,
+                promises::ranks_and_expiries_keep_their_order_up_to_the_largest_number,
+                promises::usage_pages_list_every_mailbox_once,
+                promises::tombstone_pages_list_the_mailboxes_with_tombstones,
                 promises::expired_blobs_make_room_in_a_full_mailbox,
                 promises::expired_blobs_make_no_room_while_the_clock_may_be_ahead,
                 promises::ids_grow_over_a_restart_even_if_the_clock_steps_back,
@@ -103,4 +139,4 @@ macro_rules! contract {
     };
 }
 
-contract!(memory: Memory, rocks: Rocks);
+contract!(memory: Memory, rocks: Rocks, postgres: Postgres);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{
-    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Stamp, Usage,
+    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, Usage,
 };
 use crate::domain::offload::expiry_tolerance;
 use crate::store::{
@@ -24,8 +24,6 @@ pub(super) struct Model {
     last_stamp: u64,
     is_clock_behind: bool,
     sweep_cursor: u64,
-    blob_cursor: Option<(Millis, (MailboxKey, BlobPosition))>,
-    tombstone_cursor: Option<(Millis, (MailboxKey, MessageKey))>,
 }
 
 #[derive(Debug, Clone)]
@@ -54,6 +52,24 @@ impl Model {
             Put::Duplicate(_) | Put::Tombstone | Put::Refused(_) => {}
         }
         put
+    }
+
+    /// Concurrent puts into a shared store, which may skip a stamp for each of them, and give equal stamps to different
+    /// mailboxes. Takes the stamps of its `answers` as far as they are allowed.
+    pub(super) fn put_shared(&mut self, blobs: &[NewBlob], answers: &[Put], at: Moment) -> Vec<Put> {
+        let (before, mut largest, mut of_mailbox) = (self.last_stamp, self.last_stamp, BTreeMap::new());
+        let most = before.max(at.now.0 << 12) + blobs.len() as u64;
+        let put = |(blob, answer): (&NewBlob, &Put)| {
+            let Put::Stored(id) = answer else { return self.put(blob.clone(), Quota::UNLIMITED, at) };
+            let last = of_mailbox.entry(blob.mailbox).or_insert(before);
+            self.last_stamp = (id.stamp().get().min(most) - 1).max(*last);
+            let put = self.put(blob.clone(), Quota::UNLIMITED, at);
+            (*last, largest) = (self.last_stamp, largest.max(self.last_stamp));
+            put
+        };
+        let puts = blobs.iter().zip(answers).map(put).collect();
+        self.last_stamp = largest;
+        puts
     }
 
     fn try_put(&mut self, new: &NewBlob, quota: Quota, at: Moment) -> Put {
@@ -134,8 +150,7 @@ impl Model {
 
     /// Forgets what sweeps remember: a reopened store may import blobs that it would have refused before.
     pub(super) fn reopened(&mut self) {
-        (self.sweep_cursor, self.blob_cursor, self.tombstone_cursor) = (0, None, None);
-        self.is_clock_behind = false;
+        (self.sweep_cursor, self.is_clock_behind) = (0, false);
     }
 
     pub(super) fn forward(&mut self, blobs: &[ForwardedBlob], destination: &Bytes, at: Moment) -> Vec<ForwardResult> {
@@ -285,7 +300,13 @@ impl Model {
         purged
     }
 
-    pub(super) fn sweep(&mut self, at: Moment, limit: usize) -> Sweep {
+    /// The contract leaves open which entries with an expiry time go first, so `is_gone` tells which the store chose.
+    pub(super) fn sweep(
+        &mut self,
+        at: Moment,
+        limit: usize,
+        is_gone: impl Fn((MailboxKey, MessageKey)) -> bool,
+    ) -> Sweep {
         let lead = Millis(self.last_stamp >> 12).since(at.now);
         self.is_clock_behind = at.horizon > Millis(0) && lead > expiry_tolerance(at.lifetime());
         let mut expired: Vec<_> =
@@ -296,15 +317,17 @@ impl Model {
             self.sweep_cursor = self.sweep_cursor.max(last.id.stamp().get());
         }
         expired.iter().for_each(|key| drop(self.blobs.remove(key)));
-        let ended = self.blobs.iter().filter_map(|(key, blob)| Some((blob.expires?, *key)));
-        let ended = ended.filter(|(expires, _)| *expires <= at.now).collect();
-        let ended = sweep_from(&mut self.blob_cursor, ended, limit - expired.len());
-        ended.iter().for_each(|(_, key)| drop(self.blobs.remove(key)));
+        let ended = self.blobs.iter().filter(|(_, blob)| blob.expires.is_some_and(|expires| expires <= at.now));
+        let mut ended: Vec<_> = ended.map(|(key, _)| *key).collect();
+        ended.sort_by_key(|(mailbox, position)| !is_gone((*mailbox, position.id.message())));
+        ended.truncate(limit - expired.len());
+        ended.iter().for_each(|key| drop(self.blobs.remove(key)));
         let blobs = expired.len() + ended.len();
         let tombstones = self.tombstones.iter().map(|(key, until)| (*until, *key));
         let forwarded = self.forwarded.iter().map(|(key, entry)| (entry.expires, *key));
-        let expired = tombstones.chain(forwarded).filter(|(until, _)| *until <= at.now).collect();
-        let expired = sweep_from(&mut self.tombstone_cursor, expired, limit - blobs);
+        let mut expired: Vec<_> = tombstones.chain(forwarded).filter(|(until, _)| *until <= at.now).collect();
+        expired.sort_by_key(|(_, key)| !is_gone(*key));
+        expired.truncate(limit - blobs);
         expired.iter().for_each(|(_, key)| {
             assert!(self.tombstones.remove(key).is_some() ^ self.forwarded.remove(key).is_some());
         });
@@ -369,27 +392,8 @@ impl Blob {
     }
 }
 
-/// Takes `limit` of these entries: first those from the cursor on, where the last sweep ended.
-fn sweep_from<T: Copy + Ord>(cursor: &mut Option<T>, mut expired: Vec<T>, limit: usize) -> Vec<T> {
-    if limit == 0 {
-        return Vec::new();
-    }
-    expired.sort();
-    let before = expired.partition_point(|entry| cursor.is_some_and(|cursor| *entry < cursor));
-    expired.rotate_left(before);
-    expired.truncate(limit);
-    *cursor = expired.last().copied().filter(|_| expired.len() == limit);
-    expired
-}
-
 /// A blob as another store would offer it.
 pub(super) fn transfer_blob(new: NewBlob, id: BlobId, hops: u8, expires: Option<Millis>) -> TransferBlob {
     let (mailbox, position) = (new.mailbox, BlobPosition { rank: new.rank, id });
     Blob { new, delivered: id.stamp().get() % 2 == 1, hops, expires }.transfer_blob(mailbox, position)
-}
-
-/// A blob for scripts, with little data.
-pub(super) fn blob(mailbox: MailboxKey, message: MessageKey, from: u8, rank: u64, body: Bytes) -> NewBlob {
-    let (header, receipt) = (Bytes::from(vec![from; 2]), Bytes::from(vec![b'r', from]));
-    NewBlob { mailbox, message, rank, from: SenderKey([from; 16]), header, receipt, body }
 }

@@ -3,18 +3,16 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use tempfile::TempDir;
 
-use super::model::{blob, transfer_blob};
-use super::{Backend, at, mailbox, message};
+use super::model::transfer_blob;
+use super::{Backend, at, blob, mailbox, message};
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{
-    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, Quota, QuotaExceeded, SenderKey, Stamp, Usage,
-};
+use crate::domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, Quota, QuotaExceeded, Stamp, Usage};
 use crate::store::{
     Acked, CopyState, ForwardedBlob, Import, MAX_BODY_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_RECEIPT_BYTES,
-    Mailboxes, MessageState, Moment, NewBlob, PageLimit, Put, SWEEP_STEP, StoreError, Sweep, TransferBlob,
+    MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, PageLimit, Put, SWEEP_STEP, StoreError, Sweep,
+    TransferBlob,
 };
 
 pub(super) const NOW: u64 = 1_000;
@@ -50,97 +48,9 @@ pub(super) async fn read_all(store: &dyn Mailboxes, name: &str, limit: PageLimit
     }
 }
 
-pub(super) async fn of_concurrent_puts_of_one_message_one_stores_it<B: Backend>() {
-    let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
-    let callers = (0..100).map(|_| {
-        let store = store.clone();
-        tokio::spawn(async move { store.put(numbered("m", 1), Quota::UNLIMITED, at(NOW)).await.unwrap() })
-    });
-    let answers: Vec<_> = join_all(callers).await.into_iter().map(Result::unwrap).collect();
-    let ids: Vec<_> =
-        answers.iter().filter_map(|put| if let Put::Stored(id) = put { Some(*id) } else { None }).collect();
-    assert_eq!(ids.len(), 1);
-    assert_eq!(answers.iter().filter(|put| **put == Put::Duplicate(ids[0])).count(), 99);
-    assert_eq!(store.mailbox_usage(mailbox("m")).await.unwrap().blobs, 1);
-}
-
-pub(super) async fn quotas_hold_for_concurrent_puts<B: Backend>() {
-    let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
-    let quota = Quota { blobs: Some(50), sender_blobs: Some(20), ..Quota::UNLIMITED };
-    let callers = (0..200).map(|id| {
-        let store = store.clone();
-        let blob = NewBlob { from: SenderKey([id as u8 % 4; 16]), ..numbered("m", id) };
-        tokio::spawn(async move { (id % 4, store.put(blob, quota, at(NOW)).await.unwrap()) })
-    });
-    let mut of_sender = [0; 4];
-    for answer in join_all(callers).await {
-        match answer.unwrap() {
-            (sender, Put::Stored(_)) => of_sender[sender] += 1,
-            (_, Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) => {}
-            (_, other) => panic!("{other:?}"),
-        }
-    }
-    assert_eq!(of_sender.iter().sum::<u64>(), 50, "{of_sender:?}");
-    assert!(of_sender.iter().all(|blobs| *blobs <= 20), "{of_sender:?}");
-}
-
-pub(super) async fn a_message_is_marked_delivered_once<B: Backend>() {
-    let directory = TempDir::new().unwrap();
-    let mut store = B::open(directory.path());
-    stored(&*store, numbered("m", 1), NOW).await;
-    let callers = (0..50).map(|_| {
-        let store = store.clone();
-        tokio::spawn(async move { store.mark_delivered(mailbox("m"), vec![message(1)], at(NOW)).await.unwrap() })
-    });
-    let marked = join_all(callers).await.into_iter().filter(|answer| answer.as_ref().unwrap()[0].is_some()).count();
-    assert_eq!(marked, 1);
-    if B::DURABLE {
-        drop(store);
-        store = B::open(directory.path());
-        assert_eq!(store.mark_delivered(mailbox("m"), vec![message(1)], at(NOW)).await.unwrap(), [None]);
-    }
-}
-
-pub(super) async fn a_reader_that_continues_after_its_last_position_misses_no_blob<B: Backend>() {
-    const BLOBS: usize = 400;
-    let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
-    let writers = (0..4).map(|writer| {
-        let store = store.clone();
-        tokio::spawn(async move {
-            for id in (writer..BLOBS).step_by(4) {
-                // The callers' clocks differ, and run backwards.
-                stored(&*store, numbered("m", id), NOW - id as u64).await;
-            }
-        })
-    });
-    let writers: Vec<_> = writers.collect();
-    let reader = {
-        let store = store.clone();
-        tokio::spawn(async move {
-            let (mut seen, mut after): (Vec<BlobPosition>, _) = (Vec::new(), None);
-            while seen.len() < BLOBS {
-                let limit = PageLimit { blobs: 7, bytes: usize::MAX };
-                let page = store.page(mailbox("m"), after, limit, at(NOW)).await.unwrap();
-                seen.extend(page.blobs.iter().map(|blob| blob.position));
-                after = seen.last().copied();
-                tokio::task::yield_now().await;
-            }
-            seen
-        })
-    };
-    for writer in writers {
-        writer.await.unwrap();
-    }
-    let seen = tokio::time::timeout(Duration::from_secs(60), reader).await.expect("the reader missed a blob").unwrap();
-    assert!(seen.is_sorted_by(|a, b| a < b));
-}
-
 pub(super) async fn expired_blobs_make_room_in_a_full_mailbox<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let quota = Quota { blobs: Some(3), sender_bytes: Some(10 * BLOB_OVERHEAD_BYTES), ..Quota::UNLIMITED };
     for id in 0..3 {
         stored(&*store, numbered("m", id), NOW + id as u64).await;
@@ -156,7 +66,7 @@ pub(super) async fn expired_blobs_make_room_in_a_full_mailbox<B: Backend>() {
 pub(super) async fn expired_blobs_make_no_room_while_the_clock_may_be_ahead<B: Backend>() {
     const DAY: u64 = 86_400_000;
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let quota = Quota { blobs: Some(1), ..Quota::UNLIMITED };
     stored(&*store, numbered("m", 1), NOW).await;
     let put = async |now| store.put(numbered("m", 2), quota, expiring(now, NOW)).await.unwrap();
@@ -169,12 +79,12 @@ pub(super) async fn expired_blobs_make_no_room_while_the_clock_may_be_ahead<B: B
 
 pub(super) async fn ids_grow_over_a_restart_even_if_the_clock_steps_back<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let mut store = B::open(directory.path());
+    let mut store = B::open(directory.path()).await;
     let first = stored(&*store, numbered("m", 1), NOW).await;
     store.ack(mailbox("m"), vec![message(1)], at(NOW), TOMBSTONE_TTL).await.unwrap();
     if B::DURABLE {
         drop(store);
-        store = B::open(directory.path());
+        store = B::open(directory.path()).await;
     }
     let second = stored(&*store, numbered("m", 2), 1).await;
     assert!(second > first, "{second} came after {first}");
@@ -182,7 +92,7 @@ pub(super) async fn ids_grow_over_a_restart_even_if_the_clock_steps_back<B: Back
 
 pub(super) async fn blobs_that_come_after_the_time_was_closed_have_a_later_one<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let first = stored(&*store, numbered("m", 1), NOW).await;
     assert_eq!(store.close_time().await.unwrap(), first.time());
     assert!(stored(&*store, numbered("m", 2), 1).await.time() > first.time());
@@ -190,7 +100,7 @@ pub(super) async fn blobs_that_come_after_the_time_was_closed_have_a_later_one<B
 
 pub(super) async fn a_message_counts_as_new_after_its_tombstone_expires<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let id = stored(&*store, numbered("m", 1), NOW).await;
     let acked = store.ack(mailbox("m"), vec![message(1), message(2)], at(NOW), TOMBSTONE_TTL).await.unwrap();
     assert!(
@@ -211,7 +121,7 @@ pub(super) async fn a_message_counts_as_new_after_its_tombstone_expires<B: Backe
 
 pub(super) async fn a_purge_of_a_forwarded_blob_is_pending_until_forwarding_ends<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     for id in [1, 2] {
         let id = stored(&*store, numbered("m", id), NOW + id as u64).await;
         let blobs = vec![ForwardedBlob { mailbox: mailbox("m"), id, remote_id: id }];
@@ -238,7 +148,7 @@ pub(super) async fn a_purge_of_a_forwarded_blob_is_pending_until_forwarding_ends
 
 pub(super) async fn a_page_holds_at_least_one_blob_however_large<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     for id in 0..3 {
         let body = vec![id as u8; 100_000].into();
         stored(&*store, NewBlob { body, ..numbered("m", id) }, NOW).await;
@@ -253,7 +163,7 @@ pub(super) async fn a_page_holds_at_least_one_blob_however_large<B: Backend>() {
 
 pub(super) async fn oversized_parts_of_a_blob_are_rejected_by_name<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let bytes = |length: usize| Bytes::from(vec![0; length]);
     let largest = NewBlob {
         header: bytes(MAX_HEADER_BYTES),
@@ -280,6 +190,49 @@ pub(super) async fn oversized_parts_of_a_blob_are_rejected_by_name<B: Backend>()
     ));
 }
 
+pub(super) async fn ranks_and_expiries_keep_their_order_up_to_the_largest_number<B: Backend>() {
+    let directory = TempDir::new().unwrap();
+    let store = B::open(directory.path()).await;
+    let ranks = [0, u64::MAX / 2, u64::MAX / 2 + 1, u64::MAX];
+    let mut ids = Vec::new();
+    for (id, rank) in ranks.into_iter().enumerate().rev() {
+        ids.insert(0, stored(&*store, NewBlob { rank, ..numbered("m", id) }, NOW).await);
+    }
+    assert_eq!(read_all(&*store, "m", PageLimit { blobs: 1, ..ALL }, at(NOW)).await, ids);
+    assert_eq!(read_all(&*store, "m", ALL, expiring(u64::MAX, u64::MAX)).await, []);
+    assert_eq!(store.purge(mailbox("m"), Millis(u64::MAX), at(NOW), Duration::MAX).await.unwrap(), 4);
+    assert_eq!(store.sweep(expiring(u64::MAX - 1, u64::MAX - 1), usize::MAX).await.unwrap(), Sweep::default());
+}
+
+pub(super) async fn usage_pages_list_every_mailbox_once<B: Backend>() {
+    let directory = TempDir::new().unwrap();
+    let store = B::open(directory.path()).await;
+    let names: Vec<_> = (0..MAX_USAGE_ENTRIES + 3).map(|number| number.to_string()).collect();
+    futures::future::join_all(names.iter().map(|name| stored(&*store, numbered(name, 1), NOW))).await;
+    let first = store.usage_page(None).await.unwrap();
+    let second = store.usage_page(Some(first.next.unwrap())).await.unwrap();
+    let usage = Usage::default().plus(BLOB_OVERHEAD_BYTES + 1);
+    let mut expected: Vec<_> = names.iter().map(|name| (mailbox(name), usage)).collect();
+    expected.sort_by_key(|(mailbox, _)| *mailbox);
+    assert!([first.mailboxes, second.mailboxes].concat() == expected && second.next.is_none());
+}
+
+pub(super) async fn tombstone_pages_list_the_mailboxes_with_tombstones<B: Backend>() {
+    let directory = TempDir::new().unwrap();
+    let store = B::open(directory.path()).await;
+    let names: Vec<_> = (0..MAX_USAGE_ENTRIES + 3).map(|number| number.to_string()).collect();
+    futures::future::join_all(names.iter().map(|name| stored(&*store, numbered(name, 1), NOW))).await;
+    let acks = names[1..].iter().map(|name| store.ack(mailbox(name), vec![message(1)], at(NOW), TOMBSTONE_TTL));
+    futures::future::try_join_all(acks).await.unwrap();
+    let first = store.tombstone_page(None).await.unwrap();
+    let second = store.tombstone_page(Some(first.next.unwrap())).await.unwrap();
+    let mut listed = [first.mailboxes, second.mailboxes].concat();
+    let mut expected: Vec<_> = names[1..].iter().map(|name| mailbox(name)).collect();
+    listed.sort();
+    expected.sort();
+    assert!(listed == expected && second.next.is_none());
+}
+
 /// A blob from another store, stored there at `time`.
 fn from_other_store(mailbox_name: &str, id: usize, time: u64, expires: Option<u64>) -> TransferBlob {
     let remote_id = BlobId::new(Stamp::new(time << 12).unwrap(), message(id));
@@ -288,7 +241,7 @@ fn from_other_store(mailbox_name: &str, id: usize, time: u64, expires: Option<u6
 
 pub(super) async fn blobs_with_equal_ids_or_stamps_are_all_swept<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let of_one_stamp = (0..SWEEP_STEP + 9).map(|id| from_other_store("m", id, NOW, None));
     // Another store chooses the ids of its blobs.
     let of_one_id = (0..SWEEP_STEP + 9).map(|n| from_other_store(&format!("n{n}"), 0, NOW, None));
@@ -314,7 +267,7 @@ pub(super) async fn blobs_with_equal_ids_or_stamps_are_all_swept<B: Backend>() {
 
 pub(super) async fn a_blob_older_than_a_swept_one_is_not_imported<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let import = async |time, horizon| {
         let blob = from_other_store("m", 1, time, None);
         store.import(blob, Quota::UNLIMITED, expiring(NOW, horizon)).await.unwrap()
@@ -329,7 +282,7 @@ pub(super) async fn a_blob_older_than_a_swept_one_is_not_imported<B: Backend>() 
 
 pub(super) async fn an_expiry_is_not_extended_within_the_tolerance<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let mut store = B::open(directory.path());
+    let mut store = B::open(directory.path()).await;
     // Blobs live for ten seconds; a thousandth of that is ten milliseconds.
     let (time, at) = (20_000, expiring(20_001, 10_001));
     let blob = |expires| TransferBlob { body: vec![7; 5_000].into(), ..from_other_store("m", 1, time, Some(expires)) };
@@ -337,7 +290,7 @@ pub(super) async fn an_expiry_is_not_extended_within_the_tolerance<B: Backend>()
     assert_eq!(store.import(blob(time + 100), Quota::UNLIMITED, at).await.unwrap(), Import::Stored);
     if B::DURABLE {
         drop(store);
-        store = B::open(directory.path());
+        store = B::open(directory.path()).await;
     }
     for _ in 0..3 {
         let again = store.import(blob(time + 110), Quota::UNLIMITED, at).await.unwrap();
@@ -350,7 +303,7 @@ pub(super) async fn an_expiry_is_not_extended_within_the_tolerance<B: Backend>()
 
 pub(super) async fn a_repeated_import_extends_the_expiry_as_far_as_allowed<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let mut store = B::open(directory.path());
+    let mut store = B::open(directory.path()).await;
     // Blobs stored at `NOW` live for 500 ms.
     let at = |now: u64| expiring(now, now - 500);
     let import = async |store: &dyn Mailboxes, time, expires| {
@@ -363,7 +316,7 @@ pub(super) async fn a_repeated_import_extends_the_expiry_as_far_as_allowed<B: Ba
     assert_eq!(import(&*store, NOW, Some(NOW + 200)).await, Import::Duplicate(id));
     if B::DURABLE {
         drop(store);
-        store = B::open(directory.path());
+        store = B::open(directory.path()).await;
     }
     let states =
         async |store: &dyn Mailboxes, now| store.copy_states(vec![(mailbox("m"), message(1))], at(now)).await.unwrap();

@@ -1,5 +1,6 @@
 //! Random sequences of calls, expiry and restarts, compared with the model.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,11 +9,17 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use tempfile::TempDir;
 
-use super::model::{Model, blob, transfer_blob};
-use super::{Backend, mailbox, message};
+use super::model::{Model, transfer_blob};
+use super::{Backend, blob, mailbox, message};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, Stamp};
-use crate::store::{ForwardedBlob, ForwardingEntry, Mailboxes, Moment, NewBlob, PageLimit, TransferBlob};
+use crate::store::{ForwardedBlob, ForwardingEntry, Mailboxes, MessageState, Moment, NewBlob, PageLimit, TransferBlob};
+
+/// Number of different messages.
+const MESSAGES: usize = 5;
+
+/// A time at which all entries are live that are not swept.
+const EARLY: Moment = Moment { now: Millis(0), horizon: Millis(0) };
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -41,7 +48,7 @@ fn a_mailbox() -> impl Strategy<Value = MailboxKey> {
 }
 
 fn a_message() -> impl Strategy<Value = MessageKey> {
-    (0_usize..5).prop_map(message)
+    (0..MESSAGES).prop_map(message)
 }
 
 fn messages() -> impl Strategy<Value = Vec<MessageKey>> {
@@ -119,7 +126,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 async fn run<B: Backend>(steps: &[Step]) {
     let directory = TempDir::new().unwrap();
-    let mut store = B::open(directory.path());
+    let mut store = B::open(directory.path()).await;
     let mut model = Model::default();
     for step in steps {
         let positions = model.positions();
@@ -130,9 +137,13 @@ async fn run<B: Backend>(steps: &[Step]) {
             }
             Step::Together(blobs, at) => {
                 let answers = join_all(blobs.iter().map(|blob| store.put(blob.clone(), Quota::UNLIMITED, at))).await;
-                for (blob, answer) in blobs.into_iter().zip(answers) {
-                    assert_eq!(answer.unwrap(), model.put(blob, Quota::UNLIMITED, at), "{step:?}");
-                }
+                let answers: Vec<_> = answers.into_iter().map(Result::unwrap).collect();
+                let expected = if B::SHARED {
+                    model.put_shared(&blobs, &answers, at)
+                } else {
+                    blobs.into_iter().map(|blob| model.put(blob, Quota::UNLIMITED, at)).collect()
+                };
+                assert_eq!(answers, expected, "{step:?}");
             }
             Step::Page(mailbox, after, limit, at) => {
                 let after: Option<BlobPosition> = after.and_then(position);
@@ -167,7 +178,16 @@ async fn run<B: Backend>(steps: &[Step]) {
                 assert_eq!(purged, model.purge(mailbox, until, at, tombstone_ttl), "{step:?}");
             }
             Step::Sweep(at, limit) => {
-                assert_eq!(store.sweep(at, limit).await.unwrap(), model.sweep(at, limit), "{step:?}");
+                let swept = store.sweep(at, limit).await.unwrap();
+                let (messages, mut states) = ((0..MESSAGES).map(message).collect::<Vec<_>>(), BTreeMap::new());
+                for mailbox in [mailbox("a"), mailbox("b")] {
+                    let found = store.message_states(mailbox, messages.clone(), EARLY).await.unwrap();
+                    states.extend(messages.iter().map(|message| (mailbox, *message)).zip(found));
+                }
+                assert_eq!(swept, model.sweep(at, limit, |key| states[&key] == MessageState::Absent), "{step:?}");
+                for ((mailbox, message), state) in states {
+                    assert_eq!([state], model.message_states(mailbox, &[message], EARLY)[..], "after {step:?}");
+                }
             }
             Step::Import(blob, at) => {
                 assert_eq!(
@@ -212,17 +232,17 @@ async fn run<B: Backend>(steps: &[Step]) {
             Step::Reopen if B::DURABLE => {
                 model.reopened();
                 drop(store);
-                store = B::open(directory.path());
+                store = B::open(directory.path()).await;
             }
             Step::Reopen => {}
         }
         assert_counts(&*store, &model, step).await;
     }
     // Pages show everything that is left, and nothing else.
-    let (all, early) = (PageLimit { blobs: 100, bytes: usize::MAX }, Moment { now: Millis(0), horizon: Millis(0) });
+    let all = PageLimit { blobs: 100, bytes: usize::MAX };
     for mailbox in [mailbox("a"), mailbox("b")] {
-        let page = store.page(mailbox, None, all, early).await.unwrap();
-        assert_eq!(page, model.page(mailbox, None, all, early));
+        let page = store.page(mailbox, None, all, EARLY).await.unwrap();
+        assert_eq!(page, model.page(mailbox, None, all, EARLY));
     }
 }
 
@@ -245,11 +265,14 @@ async fn assert_counts(store: &dyn Mailboxes, model: &Model, step: &Step) {
     for mailbox in [mailbox("a"), mailbox("b")] {
         assert_eq!(store.mailbox_usage(mailbox).await.unwrap(), model.mailbox_usage(mailbox), "after {step:?}");
     }
+    let asked = ["b", "never used", "a"].map(mailbox);
+    let with_blobs: Vec<_> = asked.into_iter().filter(|mailbox| model.mailbox_usage(*mailbox).blobs > 0).collect();
+    assert_eq!(store.with_blobs(asked.to_vec()).await.unwrap(), with_blobs, "after {step:?}");
 }
 
 /// Runs random scripts, and compares each result with the model's.
 pub(super) fn random_scripts_match_the_model<B: Backend>() {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let config = ProptestConfig { cases: B::SCRIPTS, failure_persistence: None, ..ProptestConfig::default() };
     proptest!(config, |(steps in vec(step(), 1..60))| runtime.block_on(run::<B>(&steps)));
 }

@@ -15,7 +15,7 @@ use crate::store::{Mailboxes, MessageState, Sweep};
 pub(super) async fn a_deep_mailbox_is_swept_and_purged_in_steps<B: Backend>() {
     const BLOBS: usize = 1_500;
     let directory = TempDir::new().unwrap();
-    let store: Arc<dyn Mailboxes> = B::open(directory.path());
+    let store: Arc<dyn Mailboxes> = B::open(directory.path()).await;
     let fill = async |name: &str| {
         for first in (0..BLOBS).step_by(20) {
             // So few puts that none waits for room in the queue, so they are stored in this order.
@@ -49,7 +49,7 @@ pub(super) async fn a_deep_mailbox_is_swept_and_purged_in_steps<B: Backend>() {
 
 pub(super) async fn a_tombstone_that_expires_before_one_that_was_swept_is_swept_too<B: Backend>() {
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     for id in 0..3 {
         stored(&*store, numbered("m", id), NOW).await;
     }
@@ -66,7 +66,7 @@ pub(super) async fn a_blob_expires_in_time_although_the_clock_was_years_ahead_be
     /// Also the lifetime of a blob that is stored at this time.
     const DAY: u64 = 86_400_000;
     let directory = TempDir::new().unwrap();
-    let store = B::open(directory.path());
+    let store = B::open(directory.path()).await;
     let first = stored(&*store, numbered("m", 1), 3650 * DAY).await;
     assert_eq!(store.sweep(expiring(DAY, 1), usize::MAX).await.unwrap(), Sweep::default());
     let second = stored(&*store, numbered("m", 2), DAY).await;

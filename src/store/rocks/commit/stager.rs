@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::{Change, Entry};
+use crate::observe::log_limiter;
 use crate::store::StoreError;
 use crate::store::backend::Size;
 use crate::store::stage::{Changes, Engine, Stage};
@@ -133,7 +134,10 @@ impl<'a> Stager<'a> {
             let mut above = mem::take(&mut self.group);
             group.changes.append(&mut above.changes);
             group.bytes_in_queue += above.bytes_in_queue;
-            tracing::error!(%error, changes = group.changes.len(), "cannot write a group of changes to the store");
+            if let Some(left_out) = log_limiter::once_a_minute("write group") {
+                let changes = group.changes.len();
+                tracing::error!(%error, changes, left_out, "cannot write a group of changes to the store");
+            }
             self.stage.reset();
         }
         group

@@ -13,9 +13,10 @@ use crate::observe::metrics::StoreMetrics;
 use crate::store::rocks::database::{Database, Rocks};
 use crate::store::rocks::open::CURRENT;
 use crate::store::rocks::options::options;
+use crate::store::rocks::verify::verify;
 use crate::store::rocks::wal_list;
 use crate::store::stage::Family;
-use crate::store::{Put, RocksOptions, RocksStore, StoreError, verify};
+use crate::store::{Put, RocksOptions, RocksStore, StoreError};
 
 /// With these options RocksDB begins a new log every few blobs.
 const SMALL: RocksOptions = RocksOptions { write_buffer_bytes: 1 << 20, ..RocksOptions::DEFAULT };

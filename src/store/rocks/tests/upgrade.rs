@@ -9,9 +9,10 @@ use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, SenderKey,
 use crate::store::mailboxes::REBUILDS;
 use crate::store::rocks::database::Database;
 use crate::store::rocks::open::{OLDER_FORMATS, UPGRADING, open, open_any_format, upgrade};
+use crate::store::rocks::verify::verify;
 use crate::store::stage::Family;
 use crate::store::{
-    Import, Mailboxes, PageLimit, Put, Record, Records, RocksOptions, RocksStore, StoreError, TransferBlob, verify,
+    Import, Mailboxes, PageLimit, Put, Record, Records, RocksOptions, RocksStore, StoreError, TransferBlob,
 };
 
 const CURRENT: &[u8] = b"4";

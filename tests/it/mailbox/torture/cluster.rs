@@ -10,9 +10,7 @@
 //!   have stored it. If one copy was delivered or acknowledged and its node is dead, the other copy is delivered, too.
 //!   After an acknowledgment, neither comes again once that node is back.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -21,72 +19,18 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::check::check;
-use super::live_nodes::LiveNodes;
 use super::load::{RECIPIENTS, Round};
 use super::model::Model;
-use super::{UNLIMITED, variable};
+use super::variable;
+use super::victims::Victims;
 
-use crate::support::cluster::live_nodes_are;
-use crate::support::metrics::metric_is;
-use crate::support::{LONG_TIMEOUT, Process, RestartableNode, within};
+use crate::support::{LONG_TIMEOUT, within};
 
 /// Rounds of two kills each, unless `TORTURE_ROUNDS` is set.
 const ROUNDS: u64 = 2;
 
 /// Range for the number of messages that are stored between two events.
 const STORED: std::ops::Range<usize> = 20..300;
-
-/// A cluster whose nodes are killed and started again.
-struct Victims {
-    nodes: Vec<RestartableNode>,
-    processes: Vec<Option<Process>>,
-    live: LiveNodes,
-}
-
-impl Victims {
-    async fn start() -> Self {
-        let nodes = RestartableNode::cluster(UNLIMITED);
-        let processes = RestartableNode::start_all(&nodes).await.into_iter().map(Some).collect();
-        let this = Self { live: LiveNodes::new(nodes.len()), nodes, processes };
-        for node in 0..this.nodes.len() {
-            this.live.add(node, this.address(node));
-        }
-        this.all_meet().await;
-        this
-    }
-
-    fn address(&self, node: usize) -> SocketAddr {
-        self.processes[node].as_ref().unwrap().public
-    }
-
-    fn addresses(&self) -> Vec<SocketAddr> {
-        (0..self.nodes.len()).map(|node| self.address(node)).collect()
-    }
-
-    async fn all_meet(&self) {
-        live_nodes_are(self.addresses(), 3).await;
-        for address in self.addresses() {
-            metric_is(address, "waystation_links_up", |links| links == 2.0).await;
-        }
-    }
-
-    async fn kill(&mut self, node: usize) {
-        let mut process = self.processes[node].take().unwrap();
-        self.live.remove(node);
-        process.sigkill();
-        process.ended().await;
-    }
-
-    /// Starts a node again. Every other time, it is killed once more while it recovers.
-    async fn bring_back(&mut self, node: usize, rng: &mut StdRng) {
-        if rng.random() {
-            let after = Duration::from_millis(rng.random_range(0..200));
-            Process::start_and_kill(&self.nodes[node].settings(), after).await;
-        }
-        self.processes[node] = Some(self.nodes[node].start().await);
-        self.live.add(node, self.address(node));
-    }
-}
 
 /// Kills two of the nodes in turn: three times in ten, the second while the first is away.
 async fn kill_two(victims: &mut Victims, round: &Round, clients: &mut JoinSet<Result<(), String>>, rng: &mut StdRng) {
@@ -118,7 +62,7 @@ async fn killing_two_of_three_nodes_loses_no_blob_and_returns_no_deleted_one() {
     eprintln!("TORTURE_ROUNDS={rounds} TORTURE_SEED={seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let model = Arc::new(Mutex::new(Model::default()));
-    let mut victims = Victims::start().await;
+    let mut victims = Victims::start(&[]).await;
     for number in 0..rounds {
         let (nodes, over) = (victims.live.clone(), CancellationToken::new());
         let round = Round { nodes, number, model: model.clone(), over };

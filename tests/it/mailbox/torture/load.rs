@@ -2,7 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -21,6 +21,9 @@ use crate::support::{LONG_TIMEOUT, id, within};
 const SENDERS: usize = 3;
 
 pub const RECIPIENTS: usize = 3;
+
+/// After this time the relay answers a purge without the nodes that are slow, so the answer proves no deletion.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Most messages of a sender without an answer: as many as share a commit, and some that wait for it.
 const IN_FLIGHT: usize = 80;
@@ -202,7 +205,7 @@ impl Round {
         let (mut seen, mut purged) = (HashSet::new(), HashSet::new());
         // Messages whose deletion each request proves once it is answered.
         let mut requests: VecDeque<Vec<String>> = VecDeque::new();
-        let mut acknowledged = Vec::new();
+        let (mut acknowledged, mut purge_sent) = (Vec::new(), Instant::now());
         let mut stay = rng.random_range(50..1000);
         while seen.len() < stay || !requests.is_empty() {
             let received = tokio::select! {
@@ -225,7 +228,9 @@ impl Round {
                     let mut model = self.model.lock();
                     model.purged(recipient);
                     purged.extend(proven.iter().cloned());
-                    model.deleted(proven);
+                    if purge_sent.elapsed() < PURGE_TIMEOUT {
+                        model.deleted(proven);
+                    }
                 }
                 Received::Blob { id, body } => {
                     let label = label_of(&body)?;
@@ -246,6 +251,7 @@ impl Round {
                     } else if seen.len() < stay && requests.is_empty() && rng.random_bool(0.01) {
                         let certain = self.model.lock().purges(recipient);
                         requests.push_back(std::mem::take(&mut acknowledged).into_iter().chain(certain).collect());
+                        purge_sent = Instant::now();
                         client.purge().await?;
                     }
                 }

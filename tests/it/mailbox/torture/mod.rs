@@ -1,14 +1,16 @@
 //! Mailboxes lose nothing that was stored, and deliver nothing that was deleted, while nodes are killed at random
-//! moments and disks fill up.
+//! moments, join and leave, and disks fill up.
 //!
 //! `make torture` kills nodes for fifty rounds. `TORTURE_ROUNDS` sets their number, and `TORTURE_SEED` repeats a run.
 
 mod check; // compares the mailboxes with the model
 mod cluster; // kills two of a cluster's three nodes in turn
 mod full_disk; // fills the disk of a node
-mod live_nodes; // the nodes that clients can connect to
-mod load; // senders and recipients
+pub mod live_nodes; // the nodes that clients can connect to
+pub mod load; // senders and recipients
+mod members; // has nodes join and leave
 mod model; // expected contents of the mailboxes
+pub mod victims; // a cluster whose nodes are killed
 
 use std::path::Path;
 use std::sync::Arc;
@@ -32,7 +34,8 @@ const ROUNDS: u64 = 3;
 /// Range for the number of messages that are stored in a round before the kill.
 const STORED: std::ops::Range<usize> = 20..800;
 
-fn variable(name: &str, default: u64) -> u64 {
+/// The number in an environment variable.
+pub fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} is not a number")))
 }
 

@@ -1,0 +1,124 @@
+//! A cluster of processes on loopback that run all services.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::path::Path;
+use std::process::Command;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use libp2p::Multiaddr;
+
+use crate::calls::server::SECRET;
+use crate::servers::{Server, local};
+
+/// Time for which requests wait for a vault that has left. It is short, so that the frames at its end count for the
+/// operation that has caused them.
+pub const GRACE: Duration = Duration::from_secs(1);
+
+/// Ports on which the nodes listen. They lie below those that the system assigns, because the links of the first nodes
+/// could take such a port before a later node opens it.
+const PORTS: Range<u16> = 20_000..30_000;
+
+/// The first relayed port of TURN, and how many each node has.
+const FIRST_RELAYED: usize = 10_000;
+const RELAYED_PORTS: usize = 50;
+
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The settings of all nodes. No limit of a rate is reached.
+const SETTINGS: [(&str, &str); 14] = [
+    ("RELAY_CLUSTER_SECRET", "a secret that only these nodes know"),
+    ("RELAY_ADMIN_ADDR", "127.0.0.1:0"),
+    ("RELAY_LOG_LEVEL", "error"),
+    ("RELAY_RATE_LIMIT", "10000000"),
+    ("RELAY_RECOVERY_RATE_LIMIT", "10000000"),
+    ("RELAY_ADDRESS_RATE_LIMIT", "100000000"),
+    ("RELAY_P2P_ADDRESS_RATE_LIMIT", "100000000"),
+    ("RELAY_P2P_PEER_MAX_REGISTRATIONS", "1000000"),
+    ("RELAY_TURN_ADDRESS_RATE_LIMIT", "100000000"),
+    ("RELAY_TURN_SECRET", SECRET),
+    ("RELAY_TURN_LISTEN_IPS", "127.0.0.1"),
+    ("RELAY_TURN_PUBLIC_IP", "127.0.0.1"),
+    // Connections and allocations need open files.
+    ("RELAY_MAX_CONNECTIONS", "1000"),
+    ("RELAY_P2P_MAX_CONNECTIONS", "1000"),
+];
+
+pub struct Node {
+    pub server: Server,
+    /// Where libp2p peers reach it.
+    pub p2p: Multiaddr,
+    /// Where TURN clients reach it.
+    pub turn: SocketAddr,
+}
+
+/// Nodes that are killed when this is dropped.
+pub struct Cluster {
+    pub nodes: Vec<Node>,
+}
+
+impl Cluster {
+    /// Starts the nodes, and waits until they have settled.
+    pub fn start(binary: &Path, count: usize) -> anyhow::Result<Self> {
+        let mut ports = PORTS.filter(|port| is_free(*port));
+        let mut port = || ports.next().context("no port is free");
+        let (mut nodes, mut seed) = (Vec::new(), None);
+        for number in 0..count {
+            let [public, grpc, gossip, p2p, turn] = [port()?, port()?, port()?, port()?, port()?];
+            let (p2p, relayed) = (format!("/ip4/127.0.0.1/tcp/{p2p}"), FIRST_RELAYED + number * RELAYED_PORTS);
+            let mut program = Command::new(binary);
+            program.arg("serve").envs(SETTINGS).envs([
+                ("RELAY_LISTEN_ADDR", local(public)),
+                ("RELAY_GRPC_ADDR", local(grpc)),
+                ("RELAY_GOSSIP_ADDR", local(gossip)),
+                ("RELAY_CLUSTER_SEEDS", seed.map(local).unwrap_or_default()),
+                ("RELAY_VAULT_RECONNECT_GRACE_SECS", GRACE.as_secs().to_string()),
+                ("RELAY_P2P_LISTEN", p2p.clone()),
+                ("RELAY_TURN_UDP_PORT", turn.to_string()),
+                ("RELAY_TURN_TCP_PORT", turn.to_string()),
+                ("RELAY_TURN_PORT_RANGE_START", relayed.to_string()),
+                ("RELAY_TURN_PORT_RANGE_END", (relayed + RELAYED_PORTS - 1).to_string()),
+            ]);
+            seed.get_or_insert(gossip);
+            let server = Server::run("a node", program, public)?;
+            nodes.push(Node { server, p2p: p2p.parse()?, turn: (Ipv4Addr::LOCALHOST, turn).into() });
+        }
+        let cluster = Self { nodes };
+        cluster.await_settled()?;
+        Ok(cluster)
+    }
+
+    /// Whether all links are up, and no node has to ask others than the owners of a key.
+    pub fn is_settled(&self) -> anyhow::Result<bool> {
+        for Node { server, .. } in &self.nodes {
+            let is_linked = server.metric("waystation_links_up")? == (self.nodes.len() - 1) as f64;
+            // Earlier releases lack this metric.
+            if !is_linked || server.metric("waystation_cluster_unsettled_nodes").is_ok_and(|nodes| nodes > 0.0) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    pub fn await_settled(&self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        // A node that is still starting may not serve its metrics.
+        while !self.is_settled().unwrap_or(false) {
+            ensure!(Instant::now() < deadline, "{} nodes have not settled in {SETTLE_TIMEOUT:?}", self.nodes.len());
+            sleep(Duration::from_millis(250));
+        }
+        Ok(())
+    }
+
+    /// The sum of a metric over all nodes.
+    pub fn sum(&self, metric: &str) -> anyhow::Result<f64> {
+        self.nodes.iter().map(|node| node.server.metric(metric)).sum()
+    }
+}
+
+fn is_free(port: u16) -> bool {
+    let address = (Ipv4Addr::LOCALHOST, port);
+    TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+}

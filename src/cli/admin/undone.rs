@@ -1,0 +1,78 @@
+//! The rule for exit codes: a command that has left work undone says what is left, and exits with 1, whatever the format
+//! of its output. The last report of each command that may end early passes through [`check`].
+
+use super::print::bytes;
+use crate::edge::admin::proto::{DrainStatusResponse, ListMailboxesResponse, OffloadProgress};
+
+/// The last report of a command.
+pub(super) trait Report {
+    /// Describes the work that is left, and what to do about it.
+    fn undone(&self) -> Option<String>;
+}
+
+/// Fails if the report has work left.
+pub(super) fn check(report: &impl Report) -> anyhow::Result<()> {
+    report.undone().map_or(Ok(()), |undone| Err(anyhow::Error::msg(undone)))
+}
+
+impl Report for DrainStatusResponse {
+    fn undone(&self) -> Option<String> {
+        const ADVICE: &str = "Keep its data, and evacuate it again";
+        if !self.evacuates {
+            return None;
+        }
+        if self.blobs_left > 0 || self.records_left > 0 {
+            let left = left(self);
+            return Some(format!(
+                "the node is out of service, and {left} are still on its disk or in its database: no other node or \
+                 cluster has confirmed them. {ADVICE}"
+            ));
+        }
+        self.unfinished.then(|| {
+            format!("the evacuation has not ended: the drain timed out, or the store fails (see the log). {ADVICE}")
+        })
+    }
+}
+
+impl Report for OffloadProgress {
+    fn undone(&self) -> Option<String> {
+        let left = bytes(self.bytes_left);
+        (self.bytes_left > 0).then(|| format!("{left} have not moved: see `waystation admin peers` for who has room"))
+    }
+}
+
+impl Report for ListMailboxesResponse {
+    fn undone(&self) -> Option<String> {
+        (self.counted_ms == 0).then(|| "the node is still counting its mailboxes".to_owned())
+    }
+}
+
+/// Lists what an evacuation has yet to hand over.
+pub(super) fn left(status: &DrainStatusResponse) -> String {
+    let mut kinds: Vec<_> = status.records_left_by_kind.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
+    kinds.sort_unstable();
+    if kinds.is_empty() && status.records_left > 0 {
+        // Older releases name no kinds.
+        kinds.push(("records", status.records_left));
+    }
+    if status.blobs_left > 0 || kinds.is_empty() {
+        kinds.insert(0, ("blobs", status.blobs_left));
+    }
+    kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_evacuation_fails_if_anything_is_left_or_it_was_cut_short() {
+        let done = DrainStatusResponse { evacuates: true, ..DrainStatusResponse::default() };
+        assert_eq!(done.undone(), None);
+        assert!(DrainStatusResponse { unfinished: true, ..done.clone() }.undone().is_some());
+        let older = DrainStatusResponse { blobs_left: 2, records_left: 3, ..done };
+        assert!(older.undone().unwrap().contains("2 blobs, 3 records are still"));
+        let named = DrainStatusResponse { records_left_by_kind: [("nonces".to_owned(), 3)].into(), ..older };
+        assert_eq!(left(&DrainStatusResponse { blobs_left: 0, ..named }), "3 nonces");
+    }
+}

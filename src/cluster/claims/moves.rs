@@ -1,0 +1,46 @@
+//! Moves bindings into the store of this node: from the one that it had before, and from evacuated nodes.
+
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::bindings::{self, Binding};
+use super::owner::bound;
+use super::{Claims, MAX_BINDS};
+use crate::cluster::proto::frame::Body;
+use crate::domain::principal::Principal;
+use crate::runtime::time;
+use crate::store::{Record, StoreError};
+
+impl Claims {
+    /// See [`Cluster::move_in`](crate::cluster::Cluster::move_in).
+    pub(in crate::cluster) async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
+        let Some((principal, binding)) = bindings::parse(key, record) else { return Ok(false) };
+        let merged = self.inner.bindings.merge(&principal, binding).await?;
+        if merged.changed {
+            // While this node was away, others may have given the name to a newer key, or to clients without one.
+            let view = self.inner.view.borrow().clone();
+            self.ask_all(view.others(), &Body::Bound(bound(&principal, &merged.binding))).await;
+        }
+        Ok(true)
+    }
+
+    /// Merges a binding of an evacuated node. It is durable on return, also if this node is not one of its owners: the
+    /// two nodes' views may differ, or an owner has failed.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn take_over(&self, principal: &Principal, binding: Binding) -> Result<(), StoreError> {
+        self.inner.clock.lock().observe(time::now(), binding.bound_at);
+        if self.adopt(principal, binding.clone()).await?.is_none() {
+            self.inner.bindings.merge(principal, binding).await?;
+            self.send_later(principal);
+        }
+        Ok(())
+    }
+
+    /// Waits for the names that this node is binding, and binds no more until the result is dropped. Claims of new names
+    /// go to other nodes meanwhile, or are retried.
+    pub async fn stop_binding(&self) -> Option<OwnedSemaphorePermit> {
+        let all = u32::try_from(MAX_BINDS).ok()?;
+        self.inner.bind_permits.clone().acquire_many_owned(all).await.ok()
+    }
+}

@@ -1,0 +1,115 @@
+//! Lists this node in the index for the mailboxes of which its own store has blobs or tombstones.
+//!
+//! A mailbox is inserted after each write that gives it a blob. It leaves the index when a visit finds it empty, or with
+//! the next reading of the store, so acknowledgments cost nothing here. A node that has never seen another lists nothing.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use super::LocalStore;
+use crate::cluster::index::Topic;
+use crate::domain::mailbox::MailboxKey;
+use crate::runtime::backoff::Backoff;
+use crate::store::StoreError;
+
+/// Name of the task that reads the store.
+pub const LISTING: &str = "mailbox index";
+
+/// Retry delays, from first to longest, while the store fails.
+const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(30));
+
+/// Shortest interval between two readings of the store, however often it is swept.
+const MIN_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub struct Listing {
+    is_on: AtomicBool,
+    read_again: Notify,
+}
+
+impl LocalStore {
+    /// Lists a mailbox, after a write that has given it a blob or a tombstone.
+    pub fn list(&self, topic: Topic, mailbox: MailboxKey) {
+        if self.listing.is_on.load(Ordering::SeqCst) {
+            self.context.cluster.index.insert(topic, mailbox.into());
+        }
+    }
+
+    /// Like [`LocalStore::with_blobs`]. The other mailboxes are no longer listed for their blobs, but still for the
+    /// tombstones that those may have left.
+    pub async fn with_blobs_or_unlist(&self, mailboxes: &[MailboxKey]) -> Result<Vec<MailboxKey>, StoreError> {
+        let index = &self.context.cluster.index;
+        let begun = index.stamp();
+        let held = self.with_blobs(mailboxes).await?;
+        for empty in mailboxes.iter().filter(|mailbox| !held.contains(mailbox)) {
+            index.move_to(Topic::Blobs, Topic::Tombstones, (*empty).into(), begun);
+        }
+        Ok(held)
+    }
+
+    /// Has the store read again, because writes that seemed to fail may have succeeded.
+    pub fn list_again(&self) {
+        self.listing.read_again.notify_one();
+    }
+
+    /// Reads the store into the index once there is another node, and then as often as it is swept.
+    pub async fn keep_listed(&self) {
+        let cluster = &self.context.cluster;
+        if cluster.is_store_shared() {
+            cluster.index.set_loaded(Topic::Blobs | Topic::Tombstones);
+            return std::future::pending().await;
+        }
+        if cluster.view.clone().wait_for(|view| view.members.len() > 1).await.is_err() {
+            return std::future::pending().await;
+        }
+        self.listing.is_on.store(true, Ordering::SeqCst);
+        let (mut backoff, mut is_loaded) = (Backoff::new(RETRY.0, RETRY.1), false);
+        loop {
+            let pause = match self.list_all(is_loaded).await {
+                Ok(()) => {
+                    is_loaded = true;
+                    self.context.config.cleanup_interval.max(MIN_INTERVAL)
+                }
+                Err(error) => {
+                    self.context.loop_failed(LISTING, "index", &error);
+                    backoff.next(rand::random())
+                }
+            };
+            drop(tokio::time::timeout(pause, self.listing.read_again.notified()).await);
+        }
+    }
+
+    /// Blobs are read before tombstones, so a mailbox whose last blob is deleted meanwhile is found at least once. The
+    /// first reading does not pause, because all nodes ask this one until it has ended.
+    async fn list_all(&self, may_pause: bool) -> Result<(), StoreError> {
+        let index = &self.context.cluster.index;
+        let begun = index.stamp();
+        for topic in [Topic::Blobs, Topic::Tombstones] {
+            let mut from = None;
+            loop {
+                let step = Instant::now();
+                let mailboxes: Vec<_>;
+                (mailboxes, from) = if topic == Topic::Blobs {
+                    let page = self.blobs.usage_page(from).await?;
+                    let held = page.mailboxes.into_iter().filter(|(_, held)| held.blobs > 0);
+                    (held.map(|(mailbox, _)| mailbox).collect(), page.next)
+                } else {
+                    self.blobs.tombstone_page(from).await.map(|page| (page.mailboxes, page.next))?
+                };
+                mailboxes.into_iter().for_each(|mailbox| index.insert(topic, mailbox.into()));
+                if from.is_none() {
+                    break;
+                }
+                if may_pause {
+                    tokio::time::sleep(step.elapsed() * super::PAUSE_FACTOR).await;
+                }
+            }
+        }
+        index.remove_all(Topic::Blobs, begun).await;
+        index.remove_all(Topic::Tombstones, begun).await;
+        index.set_loaded(Topic::Blobs | Topic::Tombstones);
+        Ok(())
+    }
+}

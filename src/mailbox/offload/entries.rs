@@ -1,0 +1,81 @@
+//! Reads the tombstones and forwarding entries of a node that is evacuated, and imports those of another.
+
+use bytes::Bytes;
+
+use super::Offload;
+use crate::cluster::index::Topic;
+use crate::cluster::proto::MailEntry;
+use crate::domain::clock::Millis;
+use crate::domain::mailbox::{MailboxKey, MessageKey};
+use crate::mailbox::ClusterName;
+use crate::mailbox::nodes::convert;
+use crate::store::{ForwardingEntry, MAX_MESSAGES, StoreError};
+
+impl Offload {
+    /// See [`MailboxService::tombstones`](crate::mailbox::MailboxService::tombstones).
+    pub async fn tombstones(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
+        let page = self.store.blobs.tombstones(after.and_then(decode), MAX_MESSAGES, self.context.moment()).await?;
+        Ok(page.into_iter().map(|(mailbox, message, expires)| encode(mailbox, message, expires)).collect())
+    }
+
+    /// See [`MailboxService::forwarding_entries`](crate::mailbox::MailboxService::forwarding_entries).
+    pub async fn forwarding_entries(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
+        let after = after.and_then(decode).map(|(mailbox, message, _)| (mailbox, message));
+        let page = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;
+        let encode = |(mailbox, entry): (_, ForwardingEntry)| MailEntry {
+            there: Bytes::copy_from_slice(&entry.id.to_bytes()),
+            ack_pending: entry.ack_pending,
+            destination: entry.destination,
+            ..encode(mailbox, entry.id.message(), entry.expires)
+        };
+        Ok(page.into_iter().map(encode).collect())
+    }
+
+    /// See [`MailboxService::blobs_moved_to`](crate::mailbox::MailboxService::blobs_moved_to).
+    pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
+        let (destination, mut count, mut page) = (convert::destination(cluster), 0, Vec::new());
+        loop {
+            page = self.forwarding_entries(page.last()).await?;
+            if page.is_empty() {
+                return Ok(count);
+            }
+            count += page.iter().filter(|entry| entry.destination == destination && !entry.ack_pending).count() as u64;
+        }
+    }
+
+    /// See [`MailboxService::import_entries`](crate::mailbox::MailboxService::import_entries).
+    pub async fn import_entries(&self, entries: &[MailEntry]) -> Result<(), StoreError> {
+        for some in entries.chunks(MAX_MESSAGES) {
+            let (at, mut tombstones, mut forwarded) = (self.context.moment(), Vec::new(), Vec::new());
+            for entry in some {
+                let Some((mailbox, message, expires)) = decode(entry) else { continue };
+                match convert::blob_id_from(&entry.there) {
+                    None => tombstones.push((mailbox, message, expires)),
+                    Some(id) => {
+                        let (ack_pending, destination) = (entry.ack_pending, entry.destination.clone());
+                        forwarded.push((mailbox, ForwardingEntry { expires, id, ack_pending, destination }));
+                    }
+                }
+            }
+            if !tombstones.is_empty() {
+                self.store.blobs.import_tombstones(tombstones, at).await?;
+            }
+            if !forwarded.is_empty() {
+                self.store.blobs.import_forwarding_entries(forwarded, at).await?;
+            }
+            some.iter().filter_map(decode).for_each(|(mailbox, ..)| self.store.list(Topic::Tombstones, mailbox));
+            // An acknowledgment may have deleted a blob.
+            self.store.count().await;
+        }
+        Ok(())
+    }
+}
+
+fn encode(mailbox: MailboxKey, message: MessageKey, expires: Millis) -> MailEntry {
+    let (mailbox, message) = (convert::mailbox(&mailbox), convert::message(message));
+    MailEntry { mailbox, message, expires_ms: expires.0, ..MailEntry::default() }
+}
+
+fn decode(entry: &MailEntry) -> Option<(MailboxKey, MessageKey, Millis)> {
+    Some((convert::mailbox_from(&entry.mailbox)?, convert::message_from(entry.message)?, Millis(entry.expires_ms)))
+}

@@ -1,0 +1,67 @@
+//! Moves all blobs from the store that this node had before into its present one.
+//!
+//! A blob is deleted in the former store only once the present one has it durably, or knows that it is acknowledged,
+//! purged or expired. So the move may end at any moment, and a repeat finds what is left.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+
+use super::{Offload, codec};
+use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, Stamp};
+use crate::store::{Import, Mailboxes, PageLimit, StoreError, TransferBlob};
+
+const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
+
+impl Offload {
+    /// See [`MailboxService::move_blobs_in`](crate::mailbox::MailboxService::move_blobs_in).
+    pub async fn move_in(
+        &self,
+        former: &dyn Mailboxes,
+        report: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<(), StoreError> {
+        let (devices, mut after, mut last) = (self.store.devices().await?, None, Stamp::default());
+        loop {
+            let mut oldest = former.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
+            let (now, mut moved) = (self.context.moment().now, HashMap::<MailboxKey, Vec<MessageKey>>::new());
+            for TransferBlob { mailbox, position, .. } in &mut oldest.blobs {
+                position.id = codec::not_ahead(position.id, now, &mut last).unwrap_or(position.id);
+                moved.entry(*mailbox).or_default().push(position.id.message());
+            }
+            let count = oldest.blobs.len() as u64;
+            let client = |blob: &TransferBlob| devices.get(&blob.mailbox).map(|(client, _)| client.as_str());
+            try_join_all(oldest.blobs.into_iter().map(|blob| self.move_one_in(client(&blob), blob))).await?;
+            // Without a tombstone: the messages are not acknowledged.
+            let delete = |(mailbox, messages)| former.ack(mailbox, messages, self.context.moment(), Duration::ZERO);
+            try_join_all(moved.into_iter().map(delete)).await?;
+            report(count);
+            after = oldest.next;
+            if after.is_none() {
+                return self.acks.forget_former_store().await;
+            }
+        }
+    }
+
+    /// `client`: the owner of the device, for a device mailbox.
+    async fn move_one_in(&self, client: Option<&str>, blob: TransferBlob) -> Result<(), StoreError> {
+        let (mailbox, position) = (blob.mailbox, blob.position);
+        let is_purged =
+            async || Ok::<_, StoreError>(position.id.time() <= self.purges.purged_until(&mailbox, client).await?);
+        if is_purged().await? {
+            return Ok(());
+        }
+        // Its sender was told that the blob is stored, so no quota applies.
+        match self.store.blobs.import(blob, Quota::UNLIMITED, self.context.moment()).await? {
+            // A purge may have run just before the blob was stored.
+            Import::Stored if is_purged().await? => self.remove(mailbox, position.id.message()).await?,
+            // An earlier attempt may have ended before it announced the blob.
+            Import::Stored | Import::Duplicate(_) | Import::ExpiresEarlier(..) => {
+                self.delivery.blob_stored(mailbox, position, true);
+            }
+            Import::Tombstone | Import::Expired => {}
+            Import::Refused(full) => return Err(StoreError::Write { detail: format!("no room ({full:?})") }),
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,89 @@
+//! Checks the data directory at a start, and logs what in it the operator would not expect.
+
+use std::path::Path;
+
+use crate::config::{Config, StorageBackend};
+use crate::domain::ids::NodeId;
+use crate::security::file;
+use crate::store::StoreError;
+use crate::store::backup::{self, BackupError, FirstStart, REPLACED};
+use crate::store::data_dir::{LAST_NODE_ID, NODE_ID, P2P_KEY, RELAY_ID, STORE};
+
+/// Most bytes that are read of a file with a node id.
+const MAX_ID_BYTES: u64 = 256;
+
+/// Refuses a data directory whose names and sizes show that it is not what the operator has meant. Call it before
+/// anything is written there: a new id would hide that the file with the old one is missing.
+///
+/// # Errors
+/// [`BackupError`].
+pub fn check(config: &Config) -> Result<(), BackupError> {
+    match config.storage {
+        StorageBackend::RocksDb => backup::check_data_dir(&config.data_dir, &config.admin.backups),
+        StorageBackend::Memory => Ok(()),
+    }
+}
+
+/// Does the rest before the store is opened. It reads all of a restored backup, so the ports are open meanwhile.
+///
+/// # Errors
+/// [`BackupError`].
+pub async fn prepare(config: &Config, node: &NodeId) -> Result<(), BackupError> {
+    if config.storage == StorageBackend::Memory {
+        return Ok(());
+    }
+    let (data_dir, backups, node) = (config.data_dir.clone(), config.admin.backups.clone(), node.clone());
+    let preparing = tokio::task::spawn_blocking(move || {
+        match backup::accept_copy(&data_dir)? {
+            FirstStart::NoList => {}
+            FirstStart::Whole => tracing::info!("starting from a backup: all its files match their checksums"),
+            FirstStart::UsedSince => {
+                tracing::warn!("deleted the list of a backup's files from the data directory: the store is newer");
+            }
+        }
+        log_other_stores(&data_dir, &backups);
+        note_node_id(&data_dir, &node);
+        Ok::<_, BackupError>(())
+    });
+    preparing.await.map_err(|_| StoreError::Stopped)?
+}
+
+/// Names the stores in the data directory that the node does not open. Backups, and the files that a restore has
+/// replaced, are expected there unless the node is about to begin with an empty store.
+fn log_other_stores(data_dir: &Path, backups: &Path) {
+    let is_new = !data_dir.join(STORE).read_dir().is_ok_and(|mut files| files.next().is_some());
+    let is_replaced = |path: &Path| path.file_name().is_some_and(|name| name.to_string_lossy().starts_with(REPLACED));
+    let found = backup::stores_in(data_dir, (!is_new).then_some(backups));
+    for path in found.iter().filter(|path| is_new || !is_replaced(path)) {
+        let which = if is_new { "a new, empty store" } else { "its own store" };
+        tracing::warn!(
+            path = %path.display(),
+            "the data directory holds another store, and the node starts on {which}: to use the other, stop the node \
+             and run `waystation restore BACKUP`"
+        );
+    }
+}
+
+/// Warns if the directory was last used under another node id, as a cloned volume is, and records the present one.
+fn note_node_id(data_dir: &Path, node: &NodeId) {
+    let read = |name| {
+        let bytes = file::read_up_to(&data_dir.join(name), MAX_ID_BYTES).ok()?;
+        str::from_utf8(&bytes).ok()?.trim().parse::<NodeId>().ok()
+    };
+    let recorded = read(LAST_NODE_ID);
+    if recorded.as_ref() == Some(node) {
+        return;
+    }
+    let kept: Vec<_> = [P2P_KEY, RELAY_ID].into_iter().filter(|name| data_dir.join(name).exists()).collect();
+    // Earlier releases kept only an id that they had made themselves.
+    if let Some(last) = recorded.or_else(|| read(NODE_ID)).filter(|last| last != node && !kept.is_empty()) {
+        tracing::warn!(
+            %last, %node, files = ?kept,
+            "the data directory was last used by another node, whose libp2p peer id and relay id this node keeps: if \
+             it is a copy and that node still runs, stop this one and delete these files, so that it gets its own"
+        );
+    }
+    if let Err(error) = file::write_private(data_dir, LAST_NODE_ID, ".last_node_id", node.as_str().as_bytes()) {
+        tracing::warn!(%error, "cannot write {LAST_NODE_ID} in the data directory: check the disk");
+    }
+}

@@ -1,0 +1,121 @@
+//! Stores the rows of an evacuated node of this cluster, and places those of a federated cluster that closes.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::FutureExt;
+use futures::future::{BoxFuture, try_join_all};
+
+use super::kinds::Kind;
+use super::send::keep_newer;
+use super::{Evacuation, rows};
+use crate::cluster::claims::bindings::Binding;
+use crate::cluster::convert;
+use crate::cluster::links::RowHandler;
+use crate::cluster::proto::row::Row;
+use crate::cluster::proto::{Done, MoveRows, StoredRecord, reply};
+use crate::domain::clock::{Epoch, Millis};
+use crate::p2p;
+use crate::runtime::time;
+use crate::store::{Record, StoreError};
+
+/// Most rows in one frame: four times as many as this release sends.
+const MAX_ROWS: usize = 1024;
+
+/// Versions of replicated records are epochs, whose lowest 16 bits are a counter.
+const COUNTER_BITS: u32 = 16;
+
+const UNKNOWN: &str = "it does not know this kind of record: upgrade it";
+
+impl RowHandler for Arc<Evacuation> {
+    fn store_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body> {
+        let this = self.clone();
+        async move { this.store(decode(moved)?).await }.map(to_reply).boxed()
+    }
+
+    fn place_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body> {
+        let this = self.clone();
+        async move { this.place(decode(moved)?).await }.map(to_reply).boxed()
+    }
+}
+
+impl Evacuation {
+    /// Has the nodes of this cluster store the rows of a federated one.
+    async fn place(&self, rows: Vec<Row>) -> Result<(), String> {
+        let mut by_kind = BTreeMap::<Kind, Vec<Row>>::new();
+        for row in rows.into_iter().filter_map(rows::crossing) {
+            by_kind.entry(rows::kind_of(&row)).or_default().push(self.yielding(row));
+        }
+        for (kind, rows) in by_kind {
+            let (Some(rule), mut nodes) = (kind.rule(), self.nodes_in_service()) else { continue };
+            if !rows::has_older_frame(kind) {
+                keep_newer(&mut nodes);
+            }
+            if self.deliver(rows, rule.placement, &mut nodes).await > 0 {
+                return Err(format!("no node of its cluster has stored the {}", rule.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// Dates a row of another cluster so that it loses against any of this one: no cluster takes a name from its owner
+    /// in another.
+    fn yielding(&self, mut row: Row) -> Row {
+        match &mut row {
+            // The older binding wins.
+            Row::Binding(bound) => bound.bound_at = self.cluster.claims.next_epoch(Epoch::default()).0,
+            // The larger version wins. The shift keeps the order of the other cluster's own versions.
+            Row::Replicated(record) => record.version >>= COUNTER_BITS,
+            Row::Record(_) | Row::Entry(_) => {}
+        }
+        row
+    }
+
+    /// Merges rows into the store of this node. They are durable on success.
+    pub(super) async fn store(&self, rows: Vec<Row>) -> Result<(), String> {
+        let _storing = self.storing.read().await;
+        if !self.is_in_service() {
+            return Err("it is leaving service too".to_owned());
+        }
+        let (mut entries, mut stored) = (Vec::new(), Vec::new());
+        for row in rows {
+            let kind = rows::kind_of(&row);
+            match row {
+                Row::Entry(entry) => entries.push(entry),
+                Row::Replicated(record) => {
+                    stored.push(async move { self.cluster.records.merge(&record).await }.boxed())
+                }
+                Row::Binding(bound) => {
+                    let name = convert::principal_from(bound.principal.as_ref()).ok_or(UNKNOWN)?;
+                    let binding = Binding { key: bound.key, bound_at: Epoch(bound.bound_at) };
+                    stored.push(async move { self.cluster.claims.take_over(&name, binding).await }.boxed());
+                }
+                Row::Record(_) if kind == Kind::Unknown => return Err(UNKNOWN.to_owned()),
+                Row::Record(record) => stored.push(self.store_record(kind, record).boxed()),
+            }
+        }
+        try_join_all(stored).await.map_err(|error| error.to_string())?;
+        self.mailbox.import_entries(&entries).await.map_err(|error| error.to_string())
+    }
+
+    /// A record of a kind without a rule for conflicts yields to one that is here.
+    async fn store_record(&self, kind: Kind, stored: StoredRecord) -> Result<(), StoreError> {
+        let (key, record) = (stored.key, Record { value: stored.value, expires: stored.expires_ms.map(Millis) });
+        if !self.mailbox.move_record_in(&key, &record).await? {
+            self.records_of(kind).put_new(key.clone(), record.clone(), time::now()).await?;
+            p2p::load_table_record(&self.cluster, &key, record.value);
+        }
+        Ok(())
+    }
+}
+
+fn decode(moved: MoveRows) -> Result<Vec<Row>, String> {
+    if moved.rows.len() > MAX_ROWS {
+        return Err(format!("it takes at most {MAX_ROWS} rows at once"));
+    }
+    moved.rows.into_iter().map(|row| row.row.ok_or_else(|| UNKNOWN.to_owned())).collect()
+}
+
+fn to_reply(stored: Result<(), String>) -> reply::Body {
+    stored.map_or_else(reply::Body::Failed, |()| reply::Body::Done(Done::default()))
+}

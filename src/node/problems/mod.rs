@@ -1,0 +1,83 @@
+//! Looks for the causes of problems that no event announces, and passes the node's list on: to the metric, the log and
+//! the other nodes.
+//!
+//! The checks share the wake-up of the load report. They read memory, apart from the free space of the disk, and
+//! nothing is sent while the list stays the same.
+
+mod lost_nodes;
+pub mod store;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use self::lost_nodes::LostNodes;
+use self::store::{StoreCheck, Writability};
+use super::load::REPORT_INTERVAL;
+use crate::cluster::membership::Membership;
+use crate::config::Config;
+use crate::federation::Federation;
+use crate::observe::metrics::Metrics;
+use crate::observe::problems::{Kind, Problem};
+use crate::runtime::time;
+
+/// Keeps the list of problems current.
+pub struct ProblemReport {
+    store: StoreCheck,
+    membership: Membership,
+    federation: Option<Federation>,
+    metrics: Arc<Metrics>,
+    /// How long the blobs of a node outlast it.
+    blob_lifetime: Duration,
+}
+
+impl ProblemReport {
+    pub fn new(config: &Config, store: StoreCheck, membership: Membership, federation: Option<Federation>) -> Self {
+        let blob_lifetime = if store.stores.disk.is_some() { config.mailbox.ttl } else { Duration::ZERO };
+        Self { metrics: store.metrics.clone(), store, membership, federation, blob_lifetime }
+    }
+
+    /// Runs forever.
+    pub async fn run(self) {
+        let (mut lost, mut writability) = (LostNodes::new(self.blob_lifetime), Writability::default());
+        let (problems, mut reported) = (&self.metrics.problems, Vec::new());
+        self.metrics.node.set_problems(&reported);
+        loop {
+            let now = Instant::now();
+            if let Some(is_unwritable) = writability.observe(self.store.check(), now) {
+                self.announce(is_unwritable).await;
+            }
+            let view = self.membership.view();
+            let missed = lost.observe(self.membership.absent_nodes(), |node| view.members.contains_key(node), now);
+            problems.replace(Kind::NodeLost, missed);
+            let alone = "no node answers at the seeds, so this one serves alone";
+            problems.set(Kind::NodeAlone, "", self.membership.misses_its_seeds().then_some(alone));
+            self.federation.iter().for_each(Federation::report_problems);
+            let listed = problems.list();
+            if listed != reported {
+                log_new(&reported, &listed);
+                self.metrics.node.set_problems(&listed);
+                self.membership.publish_problems(&listed).await;
+                reported = listed;
+            }
+            time::next_tick(REPORT_INTERVAL).await;
+        }
+    }
+
+    async fn announce(&self, is_unwritable: bool) {
+        self.membership.set_unwritable(is_unwritable).await;
+        match is_unwritable {
+            true => tracing::warn!("this node cannot write to its store, and leaves its names to the nodes that can"),
+            false => tracing::info!("this node writes to its store again, and takes its names back"),
+        }
+    }
+}
+
+/// Logs the problems that are new in the list, unless their causes are logged.
+fn log_new(before: &[Problem], now: &[Problem]) {
+    let is_new = |new: &&Problem| !before.iter().any(|old| old.kind == new.kind && old.subject == new.subject);
+    for problem in now.iter().filter(is_new) {
+        if let Some(kind) = Kind::named(&problem.kind).filter(|kind| kind.warns()) {
+            tracing::warn!(problem = kind.name(), "{}. {}", problem.detail, kind.advice());
+        }
+    }
+}

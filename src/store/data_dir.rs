@@ -1,0 +1,25 @@
+//! The names in a data directory, and so in a backup. An id or a key that is not in [`IDENTITY_FILES`] is in no backup.
+
+/// The directory of the RocksDB store.
+pub const STORE: &str = "store";
+
+/// The node's id in its cluster, unless a setting gives it.
+pub const NODE_ID: &str = "node_id";
+
+/// The node id of the last start, whatever gave it.
+pub const LAST_NODE_ID: &str = "last_node_id";
+
+/// The id by which federated clusters know the node.
+pub const RELAY_ID: &str = "relay_id";
+
+/// The node's own Noise key. Vauchi's relay uses the same name.
+pub const NOISE_KEY: &str = "relay_noise_key.bin";
+
+/// The Noise keys that clients were given, whatever gave them to the node.
+pub const USED_NOISE_KEYS: &str = "used_noise_keys";
+
+/// The libp2p key.
+pub const P2P_KEY: &str = "p2p_keypair";
+
+/// The files beside the store that a backup has, and that a restore replaces.
+pub const IDENTITY_FILES: [&str; 6] = [NODE_ID, LAST_NODE_ID, RELAY_ID, NOISE_KEY, USED_NOISE_KEYS, P2P_KEY];

@@ -1,0 +1,140 @@
+//! A call of one function of the schema, as an unnamed statement: it takes one round trip, and leaves nothing in the
+//! session.
+
+use std::error::Error;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use futures::TryStreamExt;
+use tokio::time::timeout;
+use tokio_postgres::Row;
+use tokio_postgres::types::{IsNull, ToSql, Type, accepts, to_sql_checked};
+
+use super::failure::Failure;
+use crate::domain::mailbox::MailboxKey;
+use crate::store::postgres::connect::Connection;
+
+/// A Rust type that is sent as a type of PostgreSQL.
+pub trait Argument: ToSql + Send + Sync {
+    /// The type of one value.
+    const TYPE: Type;
+    /// The type of an array of such values.
+    const ARRAY: Type;
+}
+
+macro_rules! arguments {
+    ($($rust:ty: $type:ident, $array:ident;)*) => {
+        $(impl Argument for $rust {
+            const TYPE: Type = Type::$type;
+            const ARRAY: Type = Type::$array;
+        })*
+    };
+}
+
+arguments! {
+    bool: BOOL, BOOL_ARRAY;
+    i16: INT2, INT2_ARRAY;
+    i32: INT4, INT4_ARRAY;
+    i64: INT8, INT8_ARRAY;
+    &str: TEXT, TEXT_ARRAY;
+    &[u8]: BYTEA, BYTEA_ARRAY;
+    Vec<u8>: BYTEA, BYTEA_ARRAY;
+    MailboxKey: BYTEA, BYTEA_ARRAY;
+}
+
+impl<T: Argument> Argument for Option<T> {
+    const TYPE: Type = T::TYPE;
+    const ARRAY: Type = T::ARRAY;
+}
+
+impl ToSql for MailboxKey {
+    fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
+        self.0.as_slice().to_sql(kind, out)
+    }
+
+    accepts!(BYTEA);
+    to_sql_checked!();
+}
+
+/// A function and its arguments.
+#[derive(Clone)]
+pub struct Call<'a> {
+    function: &'static str,
+    /// Whether `function` is a table with the rest of a query instead.
+    is_query: bool,
+    arguments: Vec<(Arc<dyn ToSql + Send + Sync + 'a>, Type)>,
+}
+
+impl<'a> Call<'a> {
+    pub fn new(function: &'static str) -> Self {
+        Self { function, is_query: false, arguments: Vec::new() }
+    }
+
+    /// A read of one table of the schema: `query` is all that follows `SELECT * FROM`.
+    pub fn select(query: &'static str) -> Self {
+        Self { is_query: true, ..Self::new(query) }
+    }
+
+    /// Adds an argument.
+    pub fn value<T: Argument + 'a>(mut self, value: T) -> Self {
+        self.arguments.push((Arc::new(value), T::TYPE));
+        self
+    }
+
+    /// Adds an argument that is an array.
+    pub fn array<T: Argument + 'a>(self, values: impl IntoIterator<Item = T>) -> Self {
+        self.array_or_null(Some(values))
+    }
+
+    /// Adds an argument that is an array, or NULL.
+    pub fn array_or_null<T: Argument + 'a>(mut self, values: Option<impl IntoIterator<Item = T>>) -> Self {
+        self.arguments.push((Arc::new(values.map(Vec::from_iter)), T::ARRAY));
+        self
+    }
+
+    /// Puts the arguments that every write begins with before the others: see `begin_batch_v1`.
+    pub(super) fn in_batch(self, store_id: &'a str, writer: i64, batch: i64) -> Self {
+        let mut call = Self::new(self.function).value(store_id).value(writer).value(batch);
+        call.arguments.extend(self.arguments);
+        call
+    }
+
+    /// Runs it in `schema`, which is quoted.
+    pub(super) async fn run(
+        &self,
+        connection: &Connection,
+        schema: &str,
+        patience: Duration,
+    ) -> Result<Vec<Row>, Failure> {
+        let places: Vec<_> = (1..=self.arguments.len()).map(|number| format!("${number}")).collect();
+        let sql = match self.is_query {
+            true => format!("SELECT * FROM {schema}.{}", self.function),
+            false => format!("SELECT * FROM {schema}.{}({})", self.function, places.join(", ")),
+        };
+        let arguments = self.arguments.iter().map(|(value, kind)| (&**value as &(dyn ToSql + Sync), kind.clone()));
+        let arguments: Vec<_> = arguments.collect();
+        query(connection, &sql, &arguments, patience).await
+    }
+}
+
+/// Runs a statement, unless the server is silent for longer than `patience`. Returns only after the last row and the
+/// commit that follows it.
+///
+/// It never asks the server to cancel: a commit whose wait for the standby is cancelled reports success.
+pub(super) async fn query(
+    connection: &Connection,
+    sql: &str,
+    arguments: &[(&(dyn ToSql + Sync), Type)],
+    patience: Duration,
+) -> Result<Vec<Row>, Failure> {
+    let silent = |_| Failure::silent(patience);
+    let sent = connection.client().query_typed_raw(sql, arguments.to_vec());
+    let mut stream = pin!(timeout(patience, sent).await.map_err(silent)??);
+    let mut rows = Vec::new();
+    while let Some(row) = timeout(patience, stream.try_next()).await.map_err(silent)?? {
+        rows.push(row);
+    }
+    Ok(rows)
+}

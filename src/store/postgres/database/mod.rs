@@ -1,0 +1,189 @@
+//! The connections of a node to its database, and the calls that wait for them.
+//!
+//! Writes go through *lanes*: each has a queue and one connection, with one batch in flight. A mailbox always takes the
+//! same lane, which keeps its puts in order. Reads share one queue and the other connections, so that they do not wait
+//! for commits.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `call` | a call of a function of the schema, with a deadline |
+//! | `queue` | bounded queues, in which calls join batches |
+//! | `worker` | sends batches on one connection, and repeats them |
+//! | `monitor`, `status` | checks the database every second; its findings |
+//! | `health` | whether calls are sent, wait or fail |
+//! | `target` | migrates the schema, and checks that this node can use it |
+//! | `failure` | causes of failures, with advice |
+
+mod call;
+mod failure;
+mod health;
+mod monitor;
+mod queue;
+mod status;
+mod target;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::task::AbortOnDropHandle;
+
+use self::failure::Kind;
+use self::health::{Access, Health};
+use self::monitor::Monitor;
+use self::queue::Queue;
+use self::status::Report;
+use self::target::Target;
+use self::worker::Worker;
+use crate::config::PostgresConfig;
+use crate::domain::mailbox::MailboxKey;
+use crate::observe::metrics::{PostgresMetrics, Reason};
+use crate::runtime::backoff::Backoff;
+use crate::store::StoreError;
+use crate::store::postgres::connect::Connection;
+
+pub use call::Call;
+pub use failure::Failure;
+pub use queue::{BATCH_BYTES, BATCH_ITEMS, Request};
+#[cfg(test)]
+pub use queue::{QUEUE_BYTES, QUEUE_CALLS};
+pub use status::{Durability, PostgresStatus};
+
+/// The time for which a node that starts waits for its database.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+type Answer<T> = BoxFuture<'static, Result<T, StoreError>>;
+
+/// The lane of a write.
+#[derive(Debug, Clone, Copy)]
+pub enum Lane {
+    /// Records have a lane of their own if there are several, so that no handshake waits behind blobs.
+    Records,
+    /// The lane of a mailbox.
+    Of(MailboxKey),
+    /// Any lane of mailboxes, for a write that needs no order.
+    Any,
+}
+
+/// Dropping it ends the monitor at once, and the other tasks when they have sent the writes that wait.
+pub struct Database {
+    shared: Arc<Shared>,
+    lanes: Vec<Arc<Queue>>,
+    reads: Arc<Queue>,
+    status: watch::Receiver<PostgresStatus>,
+    _monitor: AbortOnDropHandle<()>,
+}
+
+/// The data that all tasks use.
+struct Shared {
+    target: Target,
+    store_id: String,
+    health: Health,
+    metrics: PostgresMetrics,
+}
+
+impl Database {
+    /// Connects, migrates and checks. Repeats that for [`OPEN_TIMEOUT`] after failures that may pass.
+    pub async fn open(config: &PostgresConfig, metrics: PostgresMetrics) -> Result<Self, Failure> {
+        let target = Target::new(config)?;
+        let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
+        let (deadline, mut is_logged) = (Instant::now() + OPEN_TIMEOUT, false);
+        let (connection, store_id, report) = loop {
+            match first_contact(&target).await {
+                Err(failure) if failure.kind.is_transient() && Instant::now() < deadline => {
+                    if !std::mem::replace(&mut is_logged, true) {
+                        let seconds = OPEN_TIMEOUT.as_secs();
+                        tracing::warn!("waiting up to {seconds} seconds for PostgreSQL: {}", failure.detail);
+                    }
+                    sleep(backoff.next(rand::random())).await;
+                }
+                contact => break contact?,
+            }
+        };
+        for reason in Kind::REASONS {
+            drop(metrics.failures.get_or_create(&Reason { reason }));
+        }
+        let shared = Arc::new(Shared { target, store_id, health: Health::default(), metrics });
+        let monitor = Monitor::new(shared.clone(), connection, report);
+        Ok(Self::start(shared, monitor, config.connections))
+    }
+
+    /// Gives one connection to the monitor, and the larger half of the others to writes.
+    fn start(shared: Arc<Shared>, monitor: Monitor, connections: usize) -> Self {
+        let queue = || Arc::new(Queue::new(shared.metrics.queued.clone()));
+        let (lanes, reads): (Vec<_>, _) = ((0..(connections / 2).max(1)).map(|_| queue()).collect(), queue());
+        for lane in &lanes {
+            tokio::spawn(Worker::new(shared.clone(), Access::Write).run(lane.clone()));
+        }
+        for _ in 0..connections.saturating_sub(lanes.len() + 1).max(1) {
+            tokio::spawn(Worker::new(shared.clone(), Access::Read).run(reads.clone()));
+        }
+        let status = monitor.status();
+        Self { shared, lanes, reads, status, _monitor: AbortOnDropHandle::new(tokio::spawn(monitor.run())) }
+    }
+
+    pub fn store_id(&self) -> &str {
+        &self.shared.store_id
+    }
+
+    pub fn outage(&self) -> Option<String> {
+        let outage = self.shared.health.outage().filter(|outage| outage.wait_until <= Instant::now());
+        outage.map(|outage| outage.cause.detail)
+    }
+
+    pub fn status(&self) -> watch::Receiver<PostgresStatus> {
+        self.status.clone()
+    }
+
+    pub fn read<R: Request>(&self, request: R) -> Answer<R::Answer> {
+        self.ask(&self.reads, Access::Read, request)
+    }
+
+    /// The write joins its lane at once, and stays if the future is dropped. The answer comes when it is durable.
+    pub fn write<R: Request>(&self, lane: Lane, request: R) -> Answer<R::Answer> {
+        let others = self.lanes.len() - 1;
+        let index = match lane {
+            Lane::Of(MailboxKey([a, b, ..])) if others > 0 => 1 + usize::from(u16::from_be_bytes([a, b])) % others,
+            Lane::Any if others > 0 => rand::random_range(1..=others),
+            Lane::Records | Lane::Of(_) | Lane::Any => 0,
+        };
+        self.ask(&self.lanes[index], Access::Write, request)
+    }
+
+    fn ask<R: Request>(&self, queue: &Queue, access: Access, request: R) -> Answer<R::Answer> {
+        let queued = self.shared.health.admit(access).and_then(|()| queue.push(request));
+        let answer = queued.inspect_err(|failure| self.shared.count_failure(failure, 1));
+        Box::pin(async move { Ok(answer?.await.map_err(|_| StoreError::Stopped)??) })
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.lanes.iter().chain([&self.reads]).for_each(|queue| queue.close());
+    }
+}
+
+impl Shared {
+    /// Opens a connection to the store that this node began with.
+    async fn connect(&self) -> Result<Connection, Failure> {
+        let connection = self.target.connector.connect().await?;
+        self.target.verify(&connection, &self.store_id).await?;
+        Ok(connection)
+    }
+
+    fn count_failure(&self, failure: &Failure, calls: usize) {
+        self.health.note_failure();
+        self.metrics.failures.get_or_create(&Reason { reason: failure.kind.reason() }).inc_by(calls as u64);
+    }
+}
+
+/// Returns a connection, the id of the store, and the state of the server.
+async fn first_contact(target: &Target) -> Result<(Connection, String, Report), Failure> {
+    let connection = target.connector.connect().await?;
+    let store_id = target.prepare(&connection).await?;
+    let report = target.report(&connection).await?;
+    if report.is_clock_wrong { Err(Failure::clock()) } else { Ok((connection, store_id, report)) }
+}

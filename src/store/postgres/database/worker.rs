@@ -1,0 +1,124 @@
+//! The task of one connection: sends one batch at a time, and repeats it after a failure that may pass.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio_postgres::Row;
+
+use super::Shared;
+use super::call::Call;
+use super::failure::{Failure, Kind};
+use super::health::Access;
+use super::queue::{Batch, Queue};
+use crate::runtime::backoff::Backoff;
+use crate::store::postgres::connect::Connection;
+
+/// No attempt begins later than this after a call came. Most failovers take less.
+pub(super) const MAX_WAIT: Duration = Duration::from_secs(5);
+
+/// The time for which the server may be silent during a statement. Its own timeouts do not help if it is frozen or
+/// waits for a standby.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// A batch gets a second more for each of these that it has to send.
+const BYTES_PER_SECOND: usize = 4 << 20;
+
+/// Bounds of the pause after the first failure, and after many.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+pub(super) struct Worker {
+    shared: Arc<Shared>,
+    access: Access,
+    /// The connection, and the epoch in which it was opened.
+    connection: Option<(Connection, u64)>,
+    backoff: Backoff,
+    next_attempt: Instant,
+    /// Its row in the table `writers`, and the number of its last batch.
+    id: i64,
+    batches: i64,
+}
+
+impl Worker {
+    pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
+        let (backoff, id) = (Backoff::new(BACKOFF.0, BACKOFF.1), rand::random::<i64>() & i64::MAX);
+        Self { shared, access, connection: None, backoff, next_attempt: Instant::now(), id, batches: 0 }
+    }
+
+    /// Serves a queue until that is closed and empty.
+    pub(super) async fn run(mut self, queue: Arc<Queue>) {
+        while let Some(batch) = queue.pop().await {
+            let rows = self.serve(&batch).await;
+            if let Err(failure) = &rows {
+                self.shared.count_failure(failure, batch.calls);
+            }
+            batch.requests.finish(rows);
+        }
+    }
+
+    /// Repeats a batch before the next is sent, so that puts keep their order.
+    async fn serve(&mut self, batch: &Batch) -> Result<Vec<Row>, Failure> {
+        let (shared, deadline) = (self.shared.clone(), batch.since + MAX_WAIT);
+        let mut call = batch.requests.call();
+        if self.access == Access::Write {
+            self.batches += 1;
+            call = call.in_batch(&shared.store_id, self.id, self.batches);
+        }
+        let mut last_failure = None;
+        loop {
+            if self.next_attempt > Instant::now() {
+                sleep_until(self.next_attempt.min(deadline)).await;
+            }
+            let epoch = shared.health.wait(self.access, deadline).await?;
+            if Instant::now() >= deadline {
+                return Err(last_failure.unwrap_or_else(|| Failure::silent(MAX_WAIT)));
+            }
+            if last_failure.is_some() {
+                shared.metrics.retries.inc();
+            }
+            let failure = match self.attempt(&call, batch, epoch).await {
+                Ok(rows) => {
+                    self.backoff.reset();
+                    return Ok(rows);
+                }
+                Err(failure) => failure,
+            };
+            tracing::debug!(error = failure.detail, "a statement for PostgreSQL has failed");
+            if self.connection.is_none() || failure.kind.is_transient() {
+                self.next_attempt = Instant::now() + self.backoff.next(rand::random());
+            }
+            shared.health.suspect();
+            if !failure.kind.is_transient() {
+                return Err(failure);
+            }
+            last_failure = Some(failure);
+        }
+    }
+
+    /// Sends a batch once. Keeps the connection if the server has answered.
+    async fn attempt(&mut self, call: &Call<'_>, batch: &Batch, epoch: u64) -> Result<Vec<Row>, Failure> {
+        let is_usable = |(connection, of): &(Connection, u64)| *of == epoch && !connection.client().is_closed();
+        let connection = match self.connection.take().filter(is_usable) {
+            Some((connection, _)) => connection,
+            None => {
+                let connected = timeout_at(batch.since + MAX_WAIT, self.shared.connect()).await;
+                connected.map_err(|_| Failure::silent(MAX_WAIT))??
+            }
+        };
+        let (begun, warnings) = (Instant::now(), connection.warnings());
+        let patience = PATIENCE + Duration::from_secs((batch.bytes / BYTES_PER_SECOND) as u64);
+        let mut rows = call.run(&connection, &self.shared.target.schema, patience).await;
+        if self.access == Access::Write && rows.is_ok() {
+            if connection.warnings() == warnings {
+                self.shared.metrics.committed(batch.calls, begun.elapsed());
+            } else {
+                // Somebody may have cancelled the wait for the standby. The repetition writes, so it waits again.
+                rows = Err(Failure::warned());
+            }
+        }
+        if !rows.as_ref().is_err_and(|failure| matches!(failure.kind, Kind::Unavailable | Kind::Timeout)) {
+            self.connection = Some((connection, epoch));
+        }
+        rows
+    }
+}

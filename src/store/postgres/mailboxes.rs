@@ -1,0 +1,274 @@
+//! Implements [`Mailboxes`] on PostgreSQL: checks the limits, and chooses the request and its lane.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+
+use super::database::{Call, Lane};
+use super::moves::transfer_blob;
+use super::requests::columns::{self, Columns, only, small};
+use super::requests::{Ack, ImportBlob, MarkDelivered, Messages, PutBlob, ReadPage, ReadUsage, States};
+use super::{PostgresStore, sweeps};
+use crate::domain::clock::Millis;
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, Usage};
+use crate::store::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
+use crate::store::{
+    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_USAGE_ENTRIES, Mailboxes,
+    MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoreError, StoredBlob, Sweep, TombstonePage,
+    TransferBlob, UsageCursor, UsagePage,
+};
+
+#[async_trait]
+impl Mailboxes for PostgresStore {
+    async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
+        let put = self.checked(blob, self.progress.expiry_of_new_blob(at), quota, at)?;
+        self.database.write(Lane::Of(put.blob.mailbox), put).await
+    }
+
+    /// Expired blobs make room within the put, so no put is ever held.
+    async fn put_in_order(
+        &self,
+        blob: &NewBlob,
+        quota: Quota,
+        at: Moment,
+        _is_held: Arc<AtomicBool>,
+    ) -> Result<Option<Put>, StoreError> {
+        self.put(blob.clone(), quota, at).await.map(Some)
+    }
+
+    async fn page(
+        &self,
+        mailbox: MailboxKey,
+        after: Option<BlobPosition>,
+        limit: PageLimit,
+        at: Moment,
+    ) -> Result<Page, StoreError> {
+        self.database.read(ReadPage { mailbox, after, limit, at }).await
+    }
+
+    async fn get(
+        &self,
+        mailbox: MailboxKey,
+        position: BlobPosition,
+        at: Moment,
+    ) -> Result<Option<StoredBlob>, StoreError> {
+        let blob = self.get_for_transfer(mailbox, position, at).await?;
+        Ok(blob.map(|TransferBlob { position, header, body, .. }| StoredBlob { position, header, body }))
+    }
+
+    async fn ack(
+        &self,
+        mailbox: MailboxKey,
+        messages: Vec<MessageKey>,
+        at: Moment,
+        tombstone_ttl: Duration,
+    ) -> Result<Vec<Option<Acked>>, StoreError> {
+        check_messages(&messages)?;
+        let ack = Ack(Messages::of(mailbox, messages, at), at.now.plus(tombstone_ttl));
+        self.database.write(Lane::Of(mailbox), ack).await
+    }
+
+    async fn message_states(
+        &self,
+        mailbox: MailboxKey,
+        messages: Vec<MessageKey>,
+        at: Moment,
+    ) -> Result<Vec<MessageState>, StoreError> {
+        check_messages(&messages)?;
+        let states = self.database.read(States(Messages::of(mailbox, messages, at))).await?;
+        Ok(states.into_iter().map(|(state, _)| state).collect())
+    }
+
+    async fn mark_delivered(
+        &self,
+        mailbox: MailboxKey,
+        messages: Vec<MessageKey>,
+        at: Moment,
+    ) -> Result<Vec<Option<Bytes>>, StoreError> {
+        check_messages(&messages)?;
+        self.database.write(Lane::Of(mailbox), MarkDelivered(Messages::of(mailbox, messages, at))).await
+    }
+
+    async fn purge(
+        &self,
+        mailbox: MailboxKey,
+        until: Millis,
+        at: Moment,
+        tombstone_ttl: Duration,
+    ) -> Result<u64, StoreError> {
+        self.purge_mailbox(mailbox, until, at, tombstone_ttl).await
+    }
+
+    async fn mailbox_usage(&self, mailbox: MailboxKey) -> Result<Usage, StoreError> {
+        Ok(self.database.read(ReadUsage(vec![mailbox])).await?.pop().unwrap_or_default())
+    }
+
+    async fn with_blobs(&self, mailboxes: Vec<MailboxKey>) -> Result<Vec<MailboxKey>, StoreError> {
+        check_mailboxes(&mailboxes)?;
+        let usage = self.database.read(ReadUsage(mailboxes.clone())).await?;
+        Ok(mailboxes.into_iter().zip(usage).filter(|(_, usage)| usage.blobs > 0).map(|(mailbox, _)| mailbox).collect())
+    }
+
+    async fn usage(&self) -> Result<Usage, StoreError> {
+        Ok(only(&self.database.read(Call::new("totals_v1")).await?)?.usage()?)
+    }
+
+    async fn last_time(&self) -> Result<Millis, StoreError> {
+        Ok(only(&self.database.read(Call::new("totals_v1")).await?)?.stamp("last_stamp")?.time())
+    }
+
+    async fn close_time(&self) -> Result<Millis, StoreError> {
+        let rows = self.database.write(Lane::Any, Call::new("close_time_v1")).await?;
+        Ok(only(&rows)?.stamp("close_time_v1")?.time())
+    }
+
+    async fn usage_page(&self, from: Option<UsageCursor>) -> Result<UsagePage, StoreError> {
+        let after = from.map(|UsageCursor(after)| after.to_vec()).unwrap_or_default();
+        let rows = self.database.read(Call::new("usage_page_v1").value(after).value(small(MAX_USAGE_ENTRIES))).await?;
+        let mailboxes: Result<Vec<_>, StoreError> = rows.iter().map(|row| Ok((row.mailbox()?, row.usage()?))).collect();
+        let mailboxes = mailboxes?;
+        let next = mailboxes.get(MAX_USAGE_ENTRIES - 1).map(|(last, _)| UsageCursor(Bytes::copy_from_slice(&last.0)));
+        Ok(UsagePage { mailboxes, next })
+    }
+
+    async fn tombstone_page(&self, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {
+        let after = from.map(|UsageCursor(after)| after.to_vec()).unwrap_or_default();
+        let call = Call::new("tombstone_page_v1").value(after).value(small(MAX_USAGE_ENTRIES));
+        let rows = self.database.read(call).await?;
+        let mailboxes = rows.iter().map(|row| row.mailbox()).collect::<Result<Vec<_>, _>>()?;
+        let next = mailboxes.get(MAX_USAGE_ENTRIES - 1).map(|last| UsageCursor(Bytes::copy_from_slice(&last.0)));
+        Ok(TombstonePage { mailboxes, next })
+    }
+
+    async fn sweep(&self, at: Moment, limit: usize) -> Result<Sweep, StoreError> {
+        self.sweep_mailboxes(at, limit).await
+    }
+
+    fn sweep_step(&self) -> usize {
+        sweeps::STEP
+    }
+
+    fn set_clock_check(&self, agreed: Option<Millis>) {
+        self.clock_check.set(agreed);
+    }
+
+    async fn oldest(
+        &self,
+        after: Option<AgeCursor>,
+        hops: u8,
+        limit: PageLimit,
+        at: Moment,
+    ) -> Result<OldestPage, StoreError> {
+        self.read_oldest(after, hops, limit, at).await
+    }
+
+    async fn get_for_transfer(
+        &self,
+        mailbox: MailboxKey,
+        position: BlobPosition,
+        at: Moment,
+    ) -> Result<Option<TransferBlob>, StoreError> {
+        let call = Call::new("blob_v1")
+            .value(mailbox)
+            .value(columns::rank(position.rank))
+            .value(columns::stamp(position.id))
+            .value(columns::message(position.id.message()))
+            .value(columns::now(at))
+            .value(columns::horizon(at));
+        Ok(self.database.read(call).await?.first().map(transfer_blob).transpose()?)
+    }
+
+    async fn import(&self, blob: TransferBlob, quota: Quota, at: Moment) -> Result<Import, StoreError> {
+        let TransferBlob { mailbox, position, from, delivered, hops, expires, header, receipt, body } = blob;
+        let BlobPosition { rank, id } = position;
+        let blob = NewBlob { mailbox, message: id.message(), rank, from, header, receipt, body };
+        let put = self.checked(blob, expires, quota, at)?;
+        if at.is_expired(id.time()) || expires.is_some_and(|expires| expires <= at.now) || self.progress.has_passed(id)
+        {
+            return Ok(Import::Expired);
+        }
+        self.database.write(Lane::Of(mailbox), ImportBlob { put, id, hops, delivered }).await
+    }
+
+    async fn copy_states(
+        &self,
+        messages: Vec<(MailboxKey, MessageKey)>,
+        at: Moment,
+    ) -> Result<Vec<CopyState>, StoreError> {
+        check_messages(&messages)?;
+        let states = self.database.read(States(Messages { keys: messages, at })).await?;
+        Ok(states.into_iter().map(|(_, state)| state).collect())
+    }
+
+    async fn forward(
+        &self,
+        blobs: Vec<ForwardedBlob>,
+        destination: Bytes,
+        at: Moment,
+    ) -> Result<Vec<ForwardResult>, StoreError> {
+        check_messages(&blobs)?;
+        check_destination(&destination)?;
+        self.forward_blobs(&blobs, &destination, at).await
+    }
+
+    async fn end_forwarding(
+        &self,
+        messages: Vec<(MailboxKey, MessageKey)>,
+        at: Moment,
+        tombstone_ttl: Duration,
+    ) -> Result<usize, StoreError> {
+        check_messages(&messages)?;
+        let call = Call::new("end_forwarding_v1")
+            .array(messages.iter().map(|(mailbox, _)| *mailbox))
+            .array(messages.iter().map(|(_, message)| columns::message(*message)))
+            .value(columns::now(at))
+            .value(columns::time(at.now.plus(tombstone_ttl)));
+        Ok(only(&self.database.write(Lane::Any, call).await?)?.count("end_forwarding_v1")?)
+    }
+
+    async fn forwarding_entries(
+        &self,
+        of: Option<MailboxKey>,
+        after: Option<(MailboxKey, MessageKey)>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Vec<(MailboxKey, ForwardingEntry)>, StoreError> {
+        self.read_forwarding_entries(of, after, limit, at).await
+    }
+
+    async fn tombstones(
+        &self,
+        after: Option<(MailboxKey, MessageKey, Millis)>,
+        limit: usize,
+        at: Moment,
+    ) -> Result<Vec<(MailboxKey, MessageKey, Millis)>, StoreError> {
+        self.read_tombstones(after, limit, at).await
+    }
+
+    async fn import_tombstones(
+        &self,
+        tombstones: Vec<(MailboxKey, MessageKey, Millis)>,
+        at: Moment,
+    ) -> Result<(), StoreError> {
+        self.write_tombstones(tombstones, at).await
+    }
+
+    async fn import_forwarding_entries(
+        &self,
+        entries: Vec<(MailboxKey, ForwardingEntry)>,
+        at: Moment,
+    ) -> Result<(), StoreError> {
+        self.write_forwarding_entries(entries, at).await
+    }
+}
+
+impl PostgresStore {
+    /// The request for a blob whose parts are within their limits.
+    fn checked(&self, blob: NewBlob, expires: Option<Millis>, quota: Quota, at: Moment) -> Result<PutBlob, StoreError> {
+        check_sizes(&blob.header, &blob.receipt, &blob.body)?;
+        Ok(PutBlob { blob, expires, quota, at, may_reclaim: !self.clock_check.may_be_ahead(at.now) })
+    }
+}

@@ -1,0 +1,79 @@
+//! The store in PostgreSQL, which all nodes of a cluster share.
+//!
+//! The rules of the mailboxes are written a second time here, as functions in `sql/`, because a put has to check and
+//! change several tables in one round trip. The contract suite keeps both equal.
+//!
+//! | file | holds |
+//! |---|---|
+//! | `sql/` | tables and functions, in numbered migrations |
+//! | `schema` | joins them into the script that nodes run and a command prints |
+//! | `connect` | opens a connection as the URL says |
+//! | `database` | queues, batches, retries and outages; the monitor |
+//! | `requests` | arguments and answers of the calls that are sent in batches |
+//! | `mailboxes`, `records` | implement [`Mailboxes`](super::Mailboxes) and [`Records`](super::Records) |
+//! | `sweeps` | sweeps and purges, in steps |
+//! | `moves` | blobs and entries that move between stores |
+
+mod connect;
+mod database;
+mod mailboxes;
+mod moves;
+mod records;
+mod requests;
+mod schema;
+mod sweeps;
+#[cfg(test)]
+mod tests;
+
+use tokio::sync::watch;
+
+use self::database::Database;
+use self::sweeps::Progress;
+use super::StoreError;
+use super::clock_check::ClockCheck;
+use crate::config::PostgresConfig;
+use crate::observe::metrics::PostgresMetrics;
+
+pub use connect::{ConnectError, Connection, Connector};
+pub use database::{Durability, PostgresStatus};
+pub use schema::schema_sql;
+
+/// Mailboxes and records in one schema of a database. Any number of processes may have it open.
+///
+/// Dropping it ends its tasks, once they have sent the writes that wait.
+pub struct PostgresStore {
+    database: Database,
+    progress: Progress,
+    clock_check: ClockCheck,
+}
+
+impl PostgresStore {
+    /// Connects, creates or upgrades the schema, and checks that this node can use it. Waits up to 30 seconds for a
+    /// database that is away.
+    ///
+    /// # Errors
+    /// [`StoreError::Postgres`], which names the cause in one line.
+    pub async fn open(config: &PostgresConfig, metrics: PostgresMetrics) -> Result<Self, StoreError> {
+        let database = Database::open(config, metrics).await?;
+        Ok(Self { database, progress: Progress::default(), clock_check: ClockCheck::default() })
+    }
+
+    /// The id that the database keeps for this store: `pg-` and 16 random hexadecimal digits.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.database.store_id()
+    }
+
+    /// Why the database cannot be used for writes, and what to do; `None` while it can, and while calls still wait for a
+    /// failover.
+    #[must_use]
+    pub fn outage(&self) -> Option<String> {
+        self.database.outage()
+    }
+
+    /// The durability in effect, and how often the database has recovered.
+    #[must_use]
+    pub fn status(&self) -> watch::Receiver<PostgresStatus> {
+        self.database.status()
+    }
+}

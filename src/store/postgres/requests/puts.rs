@@ -1,0 +1,128 @@
+//! Puts and imports: `put_v1`.
+
+use tokio_postgres::Row;
+
+use super::columns::{self, Columns, number, small};
+use crate::domain::clock::Millis;
+use crate::domain::mailbox::{BlobId, Quota, QuotaExceeded, charge};
+use crate::store::postgres::database::{Call, Failure, Request};
+use crate::store::{Import, Moment, NewBlob, Put};
+
+/// A blob to put.
+pub struct PutBlob {
+    pub blob: NewBlob,
+    pub expires: Option<Millis>,
+    pub quota: Quota,
+    pub at: Moment,
+    /// Whether expired blobs may be deleted to make room.
+    pub may_reclaim: bool,
+}
+
+/// A blob to import.
+pub struct ImportBlob {
+    pub put: PutBlob,
+    pub id: BlobId,
+    pub hops: u8,
+    pub delivered: bool,
+}
+
+impl Request for PutBlob {
+    type Answer = Put;
+
+    fn items(&self) -> usize {
+        1
+    }
+
+    fn bytes(&self) -> usize {
+        self.blob.header.len() + self.blob.receipt.len() + self.blob.body.len()
+    }
+
+    fn call(batch: &[Self]) -> Call<'_> {
+        call(batch.iter(), None)
+    }
+
+    fn answers(batch: &[Self], rows: Vec<Row>) -> Result<Vec<Put>, Failure> {
+        let answer = |(put, row): (&Self, Row)| {
+            Ok(match row.column("outcome")? {
+                "stored" => Put::Stored(put.known_id(&row)?),
+                "duplicate" => Put::Duplicate(put.known_id(&row)?),
+                "tombstone" => Put::Tombstone,
+                refusal => Put::Refused(exceeded(refusal)?),
+            })
+        };
+        batch.iter().zip(rows).map(answer).collect()
+    }
+}
+
+impl Request for ImportBlob {
+    type Answer = Import;
+
+    fn items(&self) -> usize {
+        1
+    }
+
+    fn bytes(&self) -> usize {
+        self.put.bytes()
+    }
+
+    fn call(batch: &[Self]) -> Call<'_> {
+        call(batch.iter().map(|import| &import.put), Some(batch))
+    }
+
+    fn answers(batch: &[Self], rows: Vec<Row>) -> Result<Vec<Import>, Failure> {
+        let answer = |(Self { put, .. }, row): (&Self, Row)| {
+            Ok(match row.column("outcome")? {
+                "stored" => Import::Stored,
+                "duplicate" => Import::Duplicate(put.known_id(&row)?),
+                "expires_earlier" => Import::ExpiresEarlier(put.known_id(&row)?, row.time("known_expiry")?),
+                "tombstone" => Import::Tombstone,
+                refusal => Import::Refused(exceeded(refusal)?),
+            })
+        };
+        batch.iter().zip(rows).map(answer).collect()
+    }
+}
+
+impl PutBlob {
+    /// The id under which its message is stored.
+    fn known_id(&self, row: &Row) -> Result<BlobId, Failure> {
+        Ok(BlobId::new(row.stamp("known_stamp")?, self.blob.message))
+    }
+}
+
+fn call<'a>(puts: impl Iterator<Item = &'a PutBlob> + Clone, imports: Option<&'a [ImportBlob]>) -> Call<'a> {
+    let blobs = || puts.clone().map(|put| &put.blob);
+    let limits = |of: fn(&Quota) -> Option<u64>| puts.clone().map(move |put| of(&put.quota).map_or(i64::MAX, number));
+    Call::new("put_v1")
+        .array(blobs().map(|blob| blob.mailbox))
+        .array(blobs().map(|blob| columns::message(blob.message)))
+        .array(blobs().map(|blob| columns::rank(blob.rank)))
+        .array(blobs().map(|blob| &blob.from.0[..]))
+        .array(blobs().map(|blob| small(charge(blob.body.len()) as usize)))
+        .array(blobs().map(|blob| &blob.header[..]))
+        .array(blobs().map(|blob| &blob.receipt[..]))
+        .array(blobs().map(|blob| &blob.body[..]))
+        .array(puts.clone().map(|put| put.expires.map(columns::time)))
+        .array_or_null(imports.map(|imports| imports.iter().map(|import| columns::stamp(import.id))))
+        .array_or_null(imports.map(|imports| imports.iter().map(|import| i16::from(import.hops))))
+        .array_or_null(imports.map(|imports| imports.iter().map(|import| import.delivered)))
+        .array(limits(|quota| quota.blobs))
+        .array(limits(|quota| quota.bytes))
+        .array(limits(|quota| quota.sender_blobs))
+        .array(limits(|quota| quota.sender_bytes))
+        .array(limits(|quota| Some(quota.total_bytes)))
+        .array(limits(|quota| Some(quota.address.blobs)))
+        .array(limits(|quota| Some(quota.address.bytes)))
+        .array(puts.clone().map(|put| columns::now(put.at)))
+        .array(puts.clone().map(|put| columns::horizon(put.at)))
+        .array(puts.clone().map(|put| put.may_reclaim))
+}
+
+fn exceeded(outcome: &str) -> Result<QuotaExceeded, Failure> {
+    match outcome {
+        "mailbox_full" => Ok(QuotaExceeded::Mailbox),
+        "sender_full" => Ok(QuotaExceeded::Sender),
+        "store_full" => Ok(QuotaExceeded::Store),
+        _ => Err(Failure::malformed("outcome")),
+    }
+}
