@@ -5,11 +5,14 @@
 
 SHELL := /bin/bash
 PREPARE := scripts/prepare.sh
+POSTGRES := scripts/tools/postgres.sh
 FUZZ_SECONDS ?= 60
 TORTURE_ROUNDS ?= 50
+FAILOVER_ROUNDS ?= 30
+EVACUATION_BINDINGS ?= 100000
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo build where test torture interop webrtc image containers chart boards deb packages lint format-check bench fuzz clean
+.PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages lint format-check bench fuzz clean
 
 help: ## list what can be made
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -29,10 +32,25 @@ where: ## print the folder into which `make build` puts the binary
 	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/release"'
 
 test: ## build and pass every test
+	$(POSTGRES)
 	$(PREPARE) cargo test
 
-torture: ## kill a relay, and two of a cluster's three in turn, TORTURE_ROUNDS (50) times and miss no blob; TORTURE_SEED repeats
+torture: ## kill a relay, and two of a cluster's three in turn, and have nodes join and leave, TORTURE_ROUNDS (50) times and miss no blob; TORTURE_SEED repeats
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) $(PREPARE) cargo test --test it mailbox::torture -- --nocapture --test-threads 1
+
+evacuation: ## evacuate a node with EVACUATION_BINDINGS (100000) key bindings and every other kind of record, also with kills
+	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) $(PREPARE) cargo test --test it cluster::evacuation -- --nocapture --test-threads 1
+
+moves: ## move data directories of the last release into PostgreSQL under load, and out again; builds that release once
+	$(POSTGRES)
+	$(PREPARE) --only-paths scripts/with-release.sh postgres::round_trip
+
+upgrade: ## roll three nodes from the last release to this version and back, under load; builds that release once
+	$(PREPARE) --only-paths scripts/with-release.sh cluster::upgrade
+
+failovers: ## lose PostgreSQL's primary under load FAILOVER_ROUNDS (30) times and miss no blob; FAILOVER_SEED repeats
+	$(POSTGRES)
+	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) $(PREPARE) cargo test --test it postgres::failover -- --nocapture --test-threads 1
 
 interop: tests/interop/node_modules/.package-lock.json ## have js-libp2p dial through a cluster; needs Node 20 or newer, and npm
 	$(PREPARE) sh -c 'cargo build && exec node tests/interop/main.js "$$CARGO_TARGET_DIR/debug/waystation"'
@@ -47,8 +65,11 @@ webrtc: ## have aioice and Chromium connect through the TURN servers of a cluste
 image: ## build the container image waystation:latest; BASE names another base, BINARY a binary to take instead of compiling
 	scripts/image.sh
 
-containers: ## start the image, the Compose cluster and the chart's pods on a real engine, and test them under load
+containers: ## start the image and the Compose cluster on a real engine, and test them under load
 	$(PREPARE) --only-paths scripts/containers.sh
+
+kubernetes: ## type the commands of the chart's README on a real Kubernetes, under load; needs root; SCENARIOS names some
+	$(PREPARE) --only-paths scripts/kubernetes.sh $(SCENARIOS)
 
 chart: ## lint the Helm chart, check what it renders, and install, upgrade and uninstall it against a stand-in
 	$(PREPARE) --only-paths scripts/chart.sh
@@ -69,6 +90,7 @@ lint: format-check ## check formatting, and that the compiler and clippy have no
 	$(PREPARE) cargo clippy --all-targets -- -D warnings
 
 bench: ## measure the relay against the bare work
+	$(POSTGRES)
 	$(PREPARE) cargo bench
 
 fuzz: ## fuzz every parser with libFuzzer for FUZZ_SECONDS (60) each

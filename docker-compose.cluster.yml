@@ -3,6 +3,7 @@
 #   docker compose -f docker-compose.cluster.yml up
 #   docker compose -f docker-compose.cluster.yml --profile observe up   # and Prometheus, Grafana, a trace collector
 #   docker compose -f docker-compose.cluster.yml --profile tls up       # and Caddy, for https:// and wss://
+#   cat deploy/compose/postgres.env >> .env                             # from now on, blobs are in PostgreSQL
 
 x-node: &node
   image: waystation:latest
@@ -31,6 +32,9 @@ x-settings: &settings
   RELAY_FEDERATION_ADDR: 0.0.0.0:7402
   RELAY_FEDERATION_SECRET_FILE: /secrets/federation
   RELAY_DRAIN_TIMEOUT_SECS: 30
+  # A profile cannot change other services, so deploy/compose/postgres.env sets these with it.
+  RELAY_STORAGE_BACKEND: ${NODES_STORAGE_BACKEND:-}
+  RELAY_POSTGRES_URL_FILE: ${NODES_POSTGRES_URL_FILE:-}
   # The default of 60 a minute would refuse most of what `waystation bench vault` sends.
   RELAY_VAULT_RATE_LIMIT: ${RELAY_VAULT_RATE_LIMIT:-1000000}
   RELAY_OTLP_ENDPOINT: ${RELAY_OTLP_ENDPOINT:-}
@@ -43,12 +47,14 @@ x-settings: &settings
 x-eu: &eu
   <<: *settings
   RELAY_REGION: eu
+  RELAY_POSTGRES_SCHEMA: eu
   RELAY_CLUSTER_SEEDS: eu:7401
   RELAY_FEDERATION_PEERS: https://us:7402
 
 x-us: &us
   <<: *settings
   RELAY_REGION: us
+  RELAY_POSTGRES_SCHEMA: us
   RELAY_CLUSTER_SEEDS: us:7401
   RELAY_FEDERATION_PEERS: https://eu:7402
 
@@ -84,12 +90,31 @@ services:
     networks: {default: {aliases: [us]}}
     volumes: ["us-2:/data", "secrets:/secrets:ro"]
 
-  # Makes the two secrets on the first start. The relay's own image has no shell to do it.
+  # Makes the secrets on the first start. The relay's own image has no shell to do it.
   secrets:
     image: busybox:1.37
     network_mode: none
     volumes: ["secrets:/secrets", "./deploy/compose/secrets.sh:/secrets.sh:ro"]
     command: [sh, /secrets.sh]
+
+  # One server, with a schema for each region. Nodes that start before it wait for it.
+  postgres:
+    profiles: [postgres]
+    image: postgres:18
+    restart: unless-stopped
+    shm_size: 256m
+    depends_on:
+      secrets:
+        condition: service_completed_successfully
+    environment:
+      POSTGRES_USER: waystation
+      POSTGRES_PASSWORD_FILE: /secrets/postgres-password
+    healthcheck:
+      # While the image makes the database, its server listens on a Unix socket only.
+      test: [CMD, pg_isready, --host=127.0.0.1, --username=waystation]
+      interval: 3s
+      start_period: 60s
+    volumes: ["postgres:/var/lib/postgresql", "secrets:/secrets:ro"]
 
   prometheus:
     profiles: [observe]
@@ -142,6 +167,7 @@ volumes:
   us-1:
   us-2:
   secrets:
+  postgres:
   prometheus:
   grafana:
   caddy:

@@ -1,5 +1,5 @@
-# The image for Railway. Its builder refuses VOLUME, and cache mounts that do not name one service of one project; it mounts
-# volumes for root; and railway.toml cannot hold variables, so what every service needs is set here.
+# The image for Railway. Its builder refuses VOLUME, and cache mounts that do not name one service of one project, and it
+# mounts volumes for root. The settings that every service needs are here too.
 
 FROM rust:1.95-slim-bookworm AS build
 ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols

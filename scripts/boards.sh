@@ -22,4 +22,5 @@ fi
 # libp2p peers are those of `make interop`.
 make -s tests/interop/node_modules/.package-lock.json >&2 || say "npm is missing or fails, so no libp2p peers are tried"
 turnutils=$(scripts/tools/turnutils.sh) || say "coturn's clients are missing, so no calls are relayed"
-exec python3 -B tests/boards/main.py "$binary" "$tools" --turnutils "$turnutils" "$@"
+postgres=$(scripts/tools/postgres-programs.sh)
+exec python3 -B tests/boards/main.py "$binary" "$tools" "$postgres" --turnutils "$turnutils" "$@"

@@ -5,7 +5,8 @@
 # Needs python3 with pip; Helm and the schemas are fetched once. Run it through prepare.sh. Using the chart needs none of
 # this.
 #
-# usage: chart.sh [update]
+# usage: [BINARY=FILE] chart.sh [update]
+#   BINARY   the waystation that reads the configuration [default: the one that was built last]
 #   update   write what the chart's README and schema take from values.yaml and from the relay's settings, and check nothing
 set -euo pipefail
 

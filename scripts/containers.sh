@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Test the image, the Compose cluster and the chart's pods on a real Docker Engine.
+# Test the image and the Compose cluster on a real Docker Engine.
 #
 # Where no engine can be had, every check is skipped, and the exit code is 0.
 #
@@ -22,8 +22,7 @@ if ! DOCKER_HOST=$(scripts/tools/docker.sh start); then
     exit 0
 fi
 PYTHONPATH=$(scripts/tools/python.sh $tests/requirements.txt)
-HELM=$(scripts/tools/helm.sh "$cache")/helm
-export BINARY DOCKER_HOST HELM PYTHONPATH PYTHONDONTWRITEBYTECODE=1
+export BINARY DOCKER_HOST PYTHONPATH PYTHONDONTWRITEBYTECODE=1
 
 say "testing $BINARY"
 BASE=${BASE:-waystation-base} scripts/image.sh >/dev/null

@@ -13,16 +13,18 @@ cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/waystation}
 fail() { printf 'packages: %s\n' "$*" >&2; exit 1; }
 
 # Prints the folder of a Debian of this machine's release, made of its package sources: it has the same libraries.
+# The argument, if there is one, is a further package.
 clean_debian() {
-    local codename root new source sources=()
+    local extra=${1:-} codename root new source sources=()
     codename=$(. /etc/os-release && echo "$VERSION_CODENAME")
-    root=$cache/debian-$codename
+    root=$cache/debian-$codename${extra:+-$extra}
     if [ ! -d "$root" ]; then
         for source in /etc/apt/sources.list /etc/apt/sources.list.d/{debian,ubuntu}.sources; do
             [ ! -s "$source" ] || sources+=("$source")
         done
         new=$(mktemp -d "$cache/debian.XXXXXX")
-        mmdebstrap --mode=root --variant=minbase --include=systemd,systemd-sysv,libstdc++6 "$codename" "$new" "${sources[@]}" >&2
+        mmdebstrap --mode=root --variant=minbase --include="systemd,systemd-sysv,libstdc++6${extra:+,$extra}" \
+            "$codename" "$new" "${sources[@]}" >&2
         chmod 0755 "$new"
         mv -T "$new" "$root"
     fi
@@ -35,9 +37,10 @@ clean_debian() {
 deploy/debian/require.sh iproute2 lintian mmdebstrap systemd-container
 mkdir -p "$cache"
 DEBIAN=$(clean_debian)
+DEBIAN_WITH_POSTGRES=$(clean_debian postgresql)
 folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 # Most of the time would go to compressing a package that nobody keeps.
 PACKAGE=$(DPKG_DEB_COMPRESSOR_LEVEL=0 scripts/deb.sh "$folder")
-export DEBIAN PACKAGE PYTHONDONTWRITEBYTECODE=1
+export DEBIAN DEBIAN_WITH_POSTGRES PACKAGE PYTHONDONTWRITEBYTECODE=1
 nice python3 tests/packages/main.py

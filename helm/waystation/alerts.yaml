@@ -3,6 +3,9 @@
 # Several clusters may be in one Prometheus. They are told apart by the namespace and job of their targets, and by the
 # cluster and region of waystation_build_info. Labels that do not exist, such as namespace outside of Kubernetes, match
 # as empty ones.
+#
+# Nodes with one database report the same store, which waystation_store_info names, and raise one alert for it. Nodes of
+# older releases do not have that metric, so a rule for nodes with a store of their own says `unless`.
 groups:
   - name: waystation-cluster
     rules:
@@ -21,7 +24,7 @@ groups:
           summary: A node does not answer Prometheus
           description: >-
             {{ or $labels.pod $labels.instance }} of job {{ $labels.job }} has not been scraped for 5 minutes. Clients
-            can use the other nodes; the blobs that this one stores wait until it is back.
+            can use the other nodes; blobs on the disk of this one wait until it is back.
           action: >-
             Look at the last log lines of the process. If it runs, see that Prometheus reaches its port and shows
             `RELAY_METRICS_TOKEN`, if that is set.
@@ -59,8 +62,8 @@ groups:
         annotations:
           summary: A node has gone without leaving its cluster
           description: >-
-            Nodes of job {{ $labels.job }} that are silent and did not say that they leave: {{ $value }}. The blobs
-            that they store are not delivered until they are back.
+            Nodes of job {{ $labels.job }} that are silent and did not say that they leave: {{ $value }}. Blobs on
+            their disks are not delivered until they are back.
           action: >-
             Start the node again on its data folder. One that is gone for good is forgotten an hour after it died.
 
@@ -216,13 +219,14 @@ groups:
             {{ or $labels.pod $labels.instance }} has answered senders with `Failed` for 5 minutes, for the reason
             `{{ $labels.reason }}`.
           action: >-
-            `store`: the disk fails; the log says how. `store_full`: raise `RELAY_MAX_STORAGE_BYTES` or add nodes.
-            `disk_full`: enlarge the volume.
+            `store`: the disk or the database fails; the log says how. `store_full`: raise `RELAY_MAX_STORAGE_BYTES`
+            or, without PostgreSQL, add nodes. `disk_full`: enlarge the volume.
 
       - alert: WaystationStorageNearlyFull
         expr: |
           waystation_mailbox_bytes
             / on (namespace, pod, job, instance) waystation_mailbox_limit_bytes > 0.9
+            unless on (namespace, pod, job, instance) waystation_store_info{backend="postgres"}
         for: 15m
         labels:
           severity: warning
@@ -239,6 +243,7 @@ groups:
         expr: |
           waystation_store_free_bytes
             < on (namespace, pod, job, instance) waystation_store_reserve_bytes
+            unless on (namespace, pod, job, instance) waystation_store_info{backend="postgres"}
         for: 1m
         labels:
           severity: critical
@@ -255,6 +260,7 @@ groups:
         expr: |
           predict_linear(waystation_store_free_bytes[6h], 86400)
             < on (namespace, pod, job, instance) waystation_store_reserve_bytes
+            unless on (namespace, pod, job, instance) waystation_store_info{backend="postgres"}
         for: 1h
         labels:
           severity: warning
@@ -287,6 +293,7 @@ groups:
           histogram_quantile(
             0.99, sum by (namespace, pod, job, instance, le) (rate(waystation_store_write_seconds_bucket[5m]))
           ) > 0.5
+            unless on (namespace, pod, job, instance) waystation_store_info{backend="postgres"}
         for: 10m
         labels:
           severity: warning
@@ -298,6 +305,106 @@ groups:
           action: >-
             See what else writes to the disk, or move the data folder to a faster one. Network volumes often have a
             limit on operations a second.
+
+  - name: waystation-postgres
+    rules:
+      # A failover takes less than a minute.
+      - alert: WaystationPostgresUnreachable
+        expr: |
+          waystation_postgres_up == 0
+            and on (namespace, pod, job, instance) waystation_store_info{backend="postgres"}
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node cannot use its database
+          description: >-
+            {{ or $labels.pod $labels.instance }} has not been able to write to PostgreSQL for 2 minutes. It stores no
+            blobs, and vaults cannot register at it.
+          action: >-
+            The node's log names the cause. See that the database has a primary, a synchronous standby if it waits for
+            one, room on its disk, and the right time. Nodes reconnect by themselves.
+
+      # A single server is a choice; one that had a synchronous standby yesterday has lost it.
+      - alert: WaystationPostgresMayLoseBlobs
+        expr: |
+          max by (namespace, job, store, level) (
+            (
+              waystation_postgres_durability{level=~"none|asynchronous"} == 1
+                or
+              waystation_postgres_durability{level="local"} == 1
+                and on (namespace, job) max_over_time(waystation_postgres_durability{level="synchronous"}[1d]) == 1
+            )
+              * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
+          )
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A failover or a crash of the database could lose blobs
+          description: >-
+            The durability of store {{ $labels.store }} is `{{ $labels.level }}`. Blobs whose senders were told
+            `Stored` can be lost, and acknowledged ones can come again.
+          action: >-
+            `asynchronous`: turn on synchronous replication. `local`: bring back the standby that the database had.
+            `none`: turn on `fsync`. Silence this alert if your provider replicates the database's disk.
+
+      - alert: WaystationPostgresNearlyFull
+        expr: |
+          max by (namespace, job, store) (
+            waystation_mailbox_bytes / on (namespace, pod, job, instance) waystation_mailbox_limit_bytes
+              * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
+          ) > 0.9
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: A database has little room left for blobs
+          description: >-
+            Store {{ $labels.store }} holds {{ $value | humanizePercentage }} of `RELAY_MAX_STORAGE_BYTES`. At 100 %
+            all its nodes answer senders with `Failed`.
+          action: >-
+            Raise `RELAY_MAX_STORAGE_BYTES` on all nodes if the database's disk has room, or give the cluster another
+            one that takes blobs from it (`RELAY_FEDERATION_PEERS`). More nodes add no room.
+
+      - alert: WaystationPostgresOldSnapshot
+        expr: |
+          max by (namespace, job, store) (
+            waystation_postgres_oldest_snapshot_seconds
+              * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
+          ) > 3600
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: An old snapshot stops vacuum in the database
+          description: >-
+            The oldest snapshot in the database of store {{ $labels.store }} is {{ $value | humanizeDuration }} old.
+            Blobs that were deleted since keep their disk space, and writes get slower.
+          action: >-
+            End the transaction with the oldest `backend_xmin` in `pg_stat_activity`, also on standbys. Look for
+            forgotten entries in `pg_replication_slots` and `pg_prepared_xacts`.
+
+      - alert: WaystationPostgresSlow
+        expr: |
+          histogram_quantile(
+            0.99,
+            sum by (namespace, job, store, le) (
+              rate(waystation_postgres_commit_seconds_bucket[5m])
+                * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
+            )
+          ) > 0.5
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: A database is slow
+          description: >-
+            One in 100 writes to store {{ $labels.store }} takes {{ $value | humanizeDuration }} or longer. Senders
+            wait that long until their blobs are stored.
+          action: >-
+            See whether the primary is short of CPU or disk, whether its synchronous standby lags, and whether dead
+            rows pile up.
 
   - name: waystation-regions
     rules:

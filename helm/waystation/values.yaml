@@ -3,8 +3,10 @@
 
 ## Nodes
 
-# -- Nodes of the cluster. Before you lower it, empty the nodes that go: see [Remove nodes](#remove-nodes)
+# -- Nodes of the cluster. Without PostgreSQL, before you lower it, empty the nodes that go: see [Remove nodes](#remove-nodes)
 replicaCount: 1
+# -- Allow an upgrade or an installation that leaves the blobs of some nodes on claims that no node mounts
+leaveBlobsBehind: false
 # -- Name of the region. Clusters that federate need different ones
 region: default
 # -- Any `RELAY_…` [setting of the relay](../../docs/settings.md) that no other value decides. Lists may be YAML lists, and `$(POD_NAME)`, `$(POD_INDEX)` and `$(POD_IP)` are replaced in each pod
@@ -33,9 +35,9 @@ imagePullSecrets: []
 ## Storage
 
 persistence:
-  # -- Keep data in a volume claim of each node. `false`: blobs are lost with their pod
+  # -- Keep data in a volume claim of each node. `false`: the libp2p key is lost with its pod, and so are blobs unless they are in PostgreSQL
   enabled: true
-  # -- Size of each claim. 80 % of it, less a reserve, are for blobs. To change it, see [Enlarge volumes](#enlarge-volumes)
+  # -- Size of each claim. Without PostgreSQL, 80 % of it, less a reserve, are for blobs. To change it, see [Enlarge volumes](#enlarge-volumes)
   size: 10Gi
   # -- Storage class; unset: the cluster's default; `-`: none, for volumes that exist already
   storageClass: ""
@@ -45,6 +47,19 @@ persistence:
   whenDeleted: Retain
   # -- Whether the claims of removed nodes stay: `Retain` or `Delete`
   whenScaled: Retain
+
+postgres:
+  # -- Secret with the URL of a database, in which all nodes then keep their blobs: see [PostgreSQL](#postgresql)
+  existingSecret: ""
+  # -- Key of the URL in that Secret
+  key: uri
+  tls:
+    # -- Secret whose key `ca.crt` has signed the server's certificate. Nodes then verify it and its name, unless the URL has an `sslmode`
+    caSecret: ""
+    # -- Secret with `tls.crt` and `tls.key`, if the server asks nodes for a certificate
+    clientSecret: ""
+  # -- Keep only the first node on the database, to [move out](#move-out-of-postgresql)
+  movingOut: false
 
 ## Secrets
 
@@ -229,8 +244,10 @@ metrics:
 ## Availability
 
 autoscaling:
-  # -- Add nodes under load. Nodes are never removed automatically, because their blobs would stay behind
+  # -- Add nodes under load
   enabled: false
+  # -- Remove nodes again, one in five minutes. Needs PostgreSQL, because their blobs would stay behind
+  scaleDown: false
   # -- Fewest nodes
   minReplicas: 3
   # -- Most nodes
@@ -286,8 +303,12 @@ networkPolicy:
   metrics: []
   # -- NetworkPolicy peers that may reach the port for operators; none: anybody
   admin: []
-  # -- Rules for outgoing traffic. With any, only these, DNS and the other nodes are allowed
+  # -- Rules for outgoing traffic. With any, only these, DNS, the other nodes and the database are allowed
   egress: []
+  # -- NetworkPolicy peers at which nodes may reach the database if there are rules in `egress`; none: any
+  postgres: []
+  # -- Port of the database's pods, or of its pooler
+  postgresPort: 5432
 
 # -- Requests and limits of each node
 resources:

@@ -1,4 +1,4 @@
-"""Tests the alert rules and the Grafana boards: `make boards`, or `main.py BINARY FOLDER_OF_PROMETHEUS [--write]`."""
+"""Tests the alert rules and the Grafana boards: `make boards`, or `main.py BINARY PROMETHEUS POSTGRES [--write]`."""
 
 import argparse
 import signal
@@ -9,9 +9,10 @@ from pathlib import Path
 from types import FrameType
 
 from board import read_board
+from database import Database, running_database
 from load import run_calls, run_load, run_peers
 from metrics import all_metrics
-from panels import check_panel
+from panels import check_counted_once, check_panel
 from prometheus import Period, Prometheus, running_prometheus
 from refused_clients import break_protocol, crowd, send_noise
 from regions import LOW_LIMITS, Regions, running_regions
@@ -40,6 +41,7 @@ def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("binary", type=Path, help="the waystation to run")
     parser.add_argument("tools", type=Path, help="the folder of prometheus and promtool")
+    parser.add_argument("postgres", type=Path, help="the folder of initdb and postgres")
     parser.add_argument("--turnutils", help="the folder of coturn's clients; without it TURN has none")
     parser.add_argument("--write", action="store_true", help="write the tables of docs/monitoring.md anew")
     arguments = parser.parse_args()
@@ -51,7 +53,8 @@ def main() -> int:
     with report.check("two regions start, and end"), tempfile.TemporaryDirectory(prefix="waystation-boards-") as name:
         folder, binary = Path(name), arguments.binary.resolve()
         with (
-            running_regions(binary, folder) as regions,
+            running_database(arguments.postgres) as database,
+            running_regions(binary, folder, database.url) as regions,
             running_prometheus(arguments.tools / "prometheus", folder, RULES, regions.nodes) as prometheus,
         ):
             start = time.time()
@@ -63,6 +66,7 @@ def main() -> int:
             now = time.time()
             _check_boards(report, prometheus, Period(int(now - start), now))
             _check_tables(report, regions, prometheus, arguments.write)
+            _share_database(report, regions, prometheus, database)
             _lose_nodes(report, regions, prometheus)
     print(report)
     return 1 if report.failed else 0
@@ -130,6 +134,16 @@ def _check_tables(report: Report, regions: Regions, prometheus: Prometheus, writ
     with report.check(f"the tables of {PAGE.name} are current"):
         metrics = all_metrics(SOURCE, [node.metrics() for node in regions.nodes])
         update_tables(PAGE, prometheus.alert_rules(), metrics, write)
+
+
+def _share_database(report: Report, regions: Regions, prometheus: Prometheus, database: Database) -> None:
+    with report.check("panels count the database of two nodes once"):
+        check_counted_once(prometheus, [read_board(path) for path in BOARDS], stores=2)
+    with report.check("a database that stops raises an alert at its nodes only"):
+        database.stop()
+        alerts = 'ALERTS{alertname="WaystationPostgresUnreachable"}'
+        nodes = {node.addresses["METRICS"] for node in regions.eu}
+        until("both nodes raise it", lambda: {one["metric"]["instance"] for one in prometheus.query(alerts)} == nodes)
 
 
 def _lose_nodes(report: Report, regions: Regions, prometheus: Prometheus) -> None:

@@ -8,6 +8,8 @@ from report import CheckError
 
 # Longer than the test runs, so that all that has happened counts.
 RATE_INTERVAL = "5m"
+# These panels have one series for each store.
+BY_STORE = {"Stored blobs", "Storage used"}
 
 
 def check_panel(prometheus: Prometheus, board: Board, panel: Panel, period: Period) -> bool:
@@ -31,6 +33,18 @@ def check_panel(prometheus: Prometheus, board: Board, panel: Panel, period: Peri
             if any(number != 0 for number in _numbers(nothing)):
                 raise CheckError(f"it does not obey ${variable}: {query.expression}")
     return any(shown)
+
+
+def check_counted_once(prometheus: Prometheus, boards: list[Board], stores: int) -> None:
+    """Raises an error unless the panels about stores have one series for each, however many nodes share it."""
+    shown = {
+        panel.title: len(prometheus.query(panel.queries[0].with_variables(dict.fromkeys(board.variables, ALL))))
+        for board in boards
+        for panel in board.panels
+        if panel.title in BY_STORE
+    }
+    if shown != dict.fromkeys(BY_STORE, stores):
+        raise CheckError(f"there are {stores} stores, and the panels show {shown}")
 
 
 def _numbers(series: list[Series]) -> list[float]:

@@ -1,4 +1,4 @@
-"""Two regions that federate: a cluster of two nodes, and one of a single node."""
+"""Two regions that federate: a cluster of two nodes with PostgreSQL, and a single node with RocksDB."""
 
 import secrets
 from collections.abc import Iterator
@@ -48,11 +48,12 @@ class Regions:
 
 
 @contextmanager
-def running_regions(binary: Path, folder: Path) -> Iterator[Regions]:
+def running_regions(binary: Path, folder: Path, database_url: str) -> Iterator[Regions]:
     """Runs both regions, with their files in `folder`, until the `with` block ends."""
     regions = Regions(folder)
     make_authority(folder)
     cluster = {"RELAY_CLUSTER_SECRET": secrets.token_hex(32), "RELAY_CLUSTER_SEEDS": regions.eu[0].addresses["GOSSIP"]}
+    cluster |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": database_url}
     with ExitStack() as running:
 
         def start(node: Node, peer: Node, settings: dict[str, str]) -> None:

@@ -9,7 +9,7 @@ TABLE = re.compile(r"<!-- settings -->\n(.*?)<!-- /settings -->", re.DOTALL)
 ROW = re.compile(r"^\| `(RELAY_[A-Z0-9_]+)` \| (.*?) \| (.*?) \| .*? \| (.*?) \|$", re.MULTILINE)
 INTEGERS = re.compile(r"(\d+) to (\d+)( bytes| seconds| milliseconds| per minute)?")
 RATIO = re.compile(r"(\d\.\d) to (\d\.\d)")
-CHOICE = re.compile(r"(\w+) or (\w+)")
+CHOICE = re.compile(r"\w+( or \w+){1,2}")
 
 # The spellings that src/config/spelling.rs and src/config/parse.rs accept, in lower case.
 YES = "t(rue)?|1|y(es)?|on|enabled"
@@ -41,8 +41,8 @@ def accepted_schema(name: str, accepted: str) -> dict[str, Any]:
         return number_schema(["integer"], int(match[1]), int(match[2]), any_case(NUMBERS.get(match[3], DECIMAL)))
     if match := RATIO.fullmatch(accepted):
         return number_schema(["number"], float(match[1]), float(match[2]), "[0-9.]+ *%?")
-    if match := CHOICE.fullmatch(accepted):
-        return {"enum": [match[1], match[2], ""]}
+    if CHOICE.fullmatch(accepted):
+        return {"enum": [*accepted.split(" or "), ""]}
     if "with commas between" in accepted or "with a comma between" in accepted:
         return {"type": ["string", "array"], "items": {"type": "string"}}
     return {"type": ["string", "number"]}

@@ -7,11 +7,11 @@ import traceback
 
 import compose
 import engine
-from checks import (compose_down, compose_observe, compose_regions, compose_restart, compose_tls, compose_up, image,
-                    pods_full, pods_roll, pods_scale)
+from checks import (compose_down, compose_observe, compose_postgres, compose_regions, compose_restart, compose_tls,
+                    compose_up, full_volume, image)
 
 CHECKS = (image, compose_up, compose_regions, compose_observe, compose_tls, compose_restart, compose_down,
-          pods_roll, pods_scale, pods_full)
+          compose_postgres, full_volume)
 
 
 async def _run(check):

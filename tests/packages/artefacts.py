@@ -8,6 +8,7 @@ import tempfile
 SOURCES = os.path.realpath(f"{os.path.dirname(__file__)}/../..")
 PACKAGE = os.path.realpath(os.environ["PACKAGE"])
 DEBIAN = os.path.realpath(os.environ["DEBIAN"])
+DEBIAN_WITH_POSTGRES = os.path.realpath(os.environ["DEBIAN_WITH_POSTGRES"])
 
 _folder = tempfile.TemporaryDirectory(prefix="waystation-packages-")
 

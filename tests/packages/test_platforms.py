@@ -32,16 +32,19 @@ class Fly(unittest.TestCase):
 class Railway(unittest.TestCase):
     def setUp(self) -> None:
         self.service = tomllib.loads(read("railway.toml"))
+        self.variables = dict(line.split("=", 1) for line in read("railway.env").splitlines())
         self.dockerfile = read("railway.Dockerfile")
         self.settings = dict(re.findall(r"^ENV (RELAY_\w+)=(\S+)$", self.dockerfile, re.MULTILINE))
 
     def test_the_relay_accepts_the_settings(self) -> None:
-        checked = relay("check-config", environment=self.settings | {"PORT": "3000"})
+        checked = relay("check-config", environment=self.settings | self.variables | {"PORT": "3000"})
         self.assertEqual((checked.stdout, checked.stderr), ("OK\n", ""))
 
     def test_it_has_drained_before_it_is_killed(self) -> None:
-        self.assertLess(int(self.settings["RELAY_DRAIN_TIMEOUT_SECS"]), self.service["deploy"]["drainingSeconds"])
+        for seconds in self.variables["RAILWAY_DEPLOYMENT_DRAINING_SECONDS"], self.service["deploy"]["drainingSeconds"]:
+            self.assertLess(int(self.settings["RELAY_DRAIN_TIMEOUT_SECS"]), int(seconds))
 
     def test_the_builder_accepts_the_dockerfile(self) -> None:
-        self.assertEqual(self.service["build"]["dockerfilePath"], "deploy/railway.Dockerfile")
+        for path in self.variables["RAILWAY_DOCKERFILE_PATH"], self.service["build"]["dockerfilePath"]:
+            self.assertEqual(path, "deploy/railway.Dockerfile")
         self.assertNotRegex(self.dockerfile, r"(?m)^\s*VOLUME|--mount=type=cache")

@@ -1,8 +1,8 @@
 {{/* Rules for values that a schema cannot express. Each message names a value and the cure, and all come at once. */}}
 
 {{- define "waystation.check" -}}
-{{- $checks := list "name" "settings" "federation" "storage" "memory" "scaling" "clients" "turn" "operators" -}}
-{{- $checks = concat $checks (list "liveSecrets" "liveClaims" "liveName" "liveNodes" "livePorts") -}}
+{{- $checks := list "name" "settings" "federation" "storage" "postgres" "memory" "scaling" "clients" "turn" "operators" -}}
+{{- $checks = concat $checks (list "liveSecrets" "liveRetiredSecrets" "liveClaims" "liveName" "liveNodes" "liveStoppedNodes" "liveMovingIn" "liveMovingOut" "livePorts") -}}
 {{- $wrong := "" -}}
 {{- range $checks }}{{ $wrong = print $wrong (include (printf "waystation.check.%s" .) $) }}{{ end -}}
 {{- if $wrong }}{{ fail (print "these values cannot be used:\n" $wrong) }}{{ end -}}
@@ -50,6 +50,8 @@ RELAY_P2P_ENABLED: set p2p.enabled instead
 RELAY_P2P_EXTERNAL_ADDRS: set p2p.externalAddresses instead
 RELAY_P2P_GIF_API_KEY: put it into a Secret, and refer to that in extraEnv
 RELAY_P2P_PORT: it is always 4001, set p2p.service.port instead
+RELAY_POSTGRES_URL: put it into a Secret, and name that in postgres.existingSecret
+RELAY_POSTGRES_URL_FILE: set postgres.existingSecret instead
 RELAY_REGION: set region instead
 RELAY_TURN_EXTERNAL: set turn.enabled instead
 RELAY_TURN_PUBLIC_HOST: set turn.publicHost instead
@@ -99,9 +101,10 @@ RELAY_VAULT_PUSH_ACCESS_TOKEN: put it into a Secret, and refer to that in extraE
 
 {{- define "waystation.check.storage" -}}
 {{- $settings := .Values.settings | default dict -}}
+{{- $isSized := or $settings.RELAY_MAX_STORAGE_BYTES (include "waystation.usesPostgres" .) -}}
 {{- if eq (include "waystation.bytes" .Values.persistence.size) "0" }}
 - persistence.size: {{ .Values.persistence.size }} is no size that Kubernetes knows; write it like 10Gi
-{{- else if and (not $settings.RELAY_MAX_STORAGE_BYTES) (lt (include "waystation.storageBytes" . | int64) 1048576) }}
+{{- else if and (not $isSized) (lt (include "waystation.storageBytes" . | int64) 1048576) }}
 - persistence.size: {{ .Values.persistence.size }} leaves no room for blobs beside the reserve of RELAY_DISK_RESERVE_BYTES; take 1Gi or more
 {{- end }}
 {{- end -}}
@@ -118,7 +121,8 @@ RELAY_VAULT_PUSH_ACCESS_TOKEN: put it into a Secret, and refer to that in extraE
 
 {{- define "waystation.check.scaling" -}}
 {{- $isStopped := not (or .Values.autoscaling.enabled (int .Values.replicaCount)) -}}
-{{- if and $isStopped .Values.persistence.enabled (eq .Values.persistence.whenScaled "Delete") }}
+{{- $hasBlobs := and .Values.persistence.enabled (not (include "waystation.usesPostgres" .)) -}}
+{{- if and $isStopped $hasBlobs (eq .Values.persistence.whenScaled "Delete") }}
 - persistence.whenScaled: without nodes, the blobs of all would be deleted; set it to Retain
 {{- end }}
 {{- with .Values.autoscaling }}

@@ -4,6 +4,11 @@
 {{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "waystation.fullname" .) | toJson -}}
 {{- end -}}
 
+{{/* Not empty if this pod takes clients. */}}
+{{- define "waystation.podIsReady" -}}
+{{- range (.status | default dict).conditions }}{{ if and (eq .type "Ready") (eq .status "True") }}true{{ end }}{{ end -}}
+{{- end -}}
+
 {{/*
 A list has a kind even if it is empty, but not where Helm cannot look. With extraObjects, a missing Secret may still come.
 */}}
@@ -20,6 +25,25 @@ A list has a kind even if it is empty, but not where Helm cannot look. With extr
 - {{ $value }}: there is no Secret {{ $secret.name }}; create it first:
   kubectl create secret generic --namespace {{ $.Release.Namespace }} {{ $secret.name }}
   {{- range $secret.keys }} --from-file={{ . }}=FILE{{ end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end -}}
+
+{{/*
+Helm 4 leaves a key in a Secret if `kubectl patch` has written it. A secondary key that no pod mounts is therefore the secret
+that was replaced last, and must not become the next one.
+*/}}
+{{- define "waystation.check.liveRetiredSecrets" -}}
+{{- $volumes := include "waystation.liveStatefulSet" . | fromJson | dig "spec" "template" "spec" "volumes" list }}
+{{- range $value, $secret := include "waystation.secrets" . | fromYaml }}
+{{- if and $volumes $secret.generated }}
+{{- $live := lookup "v1" "Secret" $.Release.Namespace $secret.name }}
+{{- range rest $secret.keys }}
+{{- if and (hasKey ($live.data | default dict) .) (not (contains (quote .) (toJson $volumes))) }}
+- {{ trimSuffix "existingSecret" $value }}secondary: {{ . }} of the Secret {{ $secret.name }} is left from the last replacement; remove it first:
+  kubectl patch secret --namespace {{ $.Release.Namespace }} {{ $secret.name }} --patch '{"data": {"{{ . }}": null}}'
 {{- end }}
 {{- end }}
 {{- end }}
@@ -69,20 +93,45 @@ A list has a kind even if it is empty, but not where Helm cannot look. With extr
 {{/*
 Blobs of a node that is removed while it serves would stay on a claim that nobody mounts. If all nodes are stopped, they
 will be back. Where the StatefulSet was deleted around its pods, as to enlarge volumes, the first pod too many tells.
+A node that serves from PostgreSQL has moved its blobs there.
 */}}
 {{- define "waystation.check.liveNodes" -}}
 {{- $live := include "waystation.liveStatefulSet" . | fromJson -}}
 {{- $wanted := int .Values.replicaCount -}}
-{{- if and (or $live .Release.IsUpgrade) $wanted (not .Values.autoscaling.enabled) }}
+{{- if and (or $live .Release.IsUpgrade) $wanted (not .Values.autoscaling.enabled) (not .Values.leaveBlobsBehind) }}
 {{- range $index := untilStep $wanted (dig "spec" "replicas" (add1 $wanted) $live | int) 1 }}
 {{- $name := printf "%s-%d" (include "waystation.fullname" $) $index }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
-{{- range ($pod.status | default dict).conditions }}
-{{- if and (eq .type "Ready") (eq .status "True") }}
+{{- if and (include "waystation.podIsReady" $pod) (not (include "waystation.podUsesPostgres" $pod.spec)) }}
 - replicaCount: {{ $name }} still serves, and its blobs would be lost to their recipients; raise the value, or empty the node first:
   kubectl exec --namespace {{ $.Release.Namespace }} {{ $name }} -- waystation admin drain --evacuate --stay --watch
 {{- end }}
 {{- end }}
+{{- end }}
+{{- end -}}
+
+{{/*
+While no node runs, as after `helm uninstall`, only their claims tell how many there were. A claim does not show whether its
+node was emptied.
+*/}}
+{{- define "waystation.check.liveStoppedNodes" -}}
+{{- $name := include "waystation.fullname" . }}
+{{- $wanted := include "waystation.fewestNodes" . | int }}
+{{- $replicas := include "waystation.liveStatefulSet" . | fromJson | dig "spec" "replicas" 0 | int }}
+{{- $isOrphaned := and .Release.IsUpgrade (not (include "waystation.liveStatefulSet" . | fromJson)) }}
+{{- if and $wanted .Values.persistence.enabled (not (or $replicas $isOrphaned .Values.leaveBlobsBehind (include "waystation.usesPostgres" .))) }}
+{{- $left := list }}
+{{- $needed := 0 }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $index := trimPrefix (printf "data-%s-" $name) .metadata.name }}
+{{- if and (ne $index .metadata.name) (regexMatch "^[0-9]+$" $index) (ge (int $index) $wanted) (not .metadata.deletionTimestamp) }}
+{{- $left = append $left .metadata.name }}
+{{- $needed = max $needed (add1 $index) }}
+{{- end }}
+{{- end }}
+{{- if $left }}
+- {{ ternary "autoscaling.minReplicas" "replicaCount" .Values.autoscaling.enabled }}: no node would serve the blobs in {{ join ", " $left }}; set it to {{ $needed }}, or delete the claims of nodes that were emptied:
+  kubectl delete pvc --namespace {{ .Release.Namespace }} {{ join " " $left }}
 {{- end }}
 {{- end }}
 {{- end -}}

@@ -16,6 +16,11 @@
 {{- include "waystation.fullname" . }}-headless
 {{- end -}}
 
+{{/* The number of nodes that the release has at least. */}}
+{{- define "waystation.fewestNodes" -}}
+{{- ternary .Values.autoscaling.minReplicas .Values.replicaCount .Values.autoscaling.enabled | int -}}
+{{- end -}}
+
 {{/* The names of all pods that the StatefulSet may have, as a JSON list. */}}
 {{- define "waystation.pods" -}}
 {{- $most := ternary .Values.autoscaling.maxReplicas .Values.replicaCount .Values.autoscaling.enabled | int -}}

@@ -7,6 +7,25 @@ clusterSecret.existingSecret:
   name: {{ .Values.clusterSecret.existingSecret | default (printf "%s-cluster" (include "waystation.fullname" .)) | quote }}
   generated: {{ empty .Values.clusterSecret.existingSecret }}
   keys: {{ list "cluster-secret" (ternary "cluster-secondary-secret" "" .Values.clusterSecret.secondary) | compact | toJson }}
+{{- if include "waystation.usesPostgres" . }}
+{{- $postgres := include "waystation.postgres" . | fromYaml }}
+postgres.existingSecret:
+  name: {{ quote $postgres.existingSecret }}
+  keys: [{{ quote $postgres.key }}]
+  folder: postgres/
+{{- with $postgres.caSecret }}
+postgres.tls.caSecret:
+  name: {{ quote . }}
+  keys: [ca.crt]
+  folder: postgres-tls/
+{{- end }}
+{{- with $postgres.clientSecret }}
+postgres.tls.clientSecret:
+  name: {{ quote . }}
+  keys: [tls.crt, tls.key]
+  folder: postgres-tls/
+{{- end }}
+{{- end }}
 {{- with .Values.federation }}
 {{- if and .enabled .existingSecret }}
 federation.existingSecret:

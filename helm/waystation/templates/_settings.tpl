@@ -20,8 +20,16 @@ RELAY_ADVERTISE_HOST: $(POD_IP)
 RELAY_CLUSTER_ID: {{ include "waystation.clusterId" . | quote }}
 # The dot at the end saves a pod six of eight DNS questions.
 RELAY_CLUSTER_SEEDS: {{ include "waystation.headless" . }}.{{ .Release.Namespace }}.svc.{{ trimSuffix "." .Values.clusterDomain }}.:7401
+{{- with .Values.probes.readiness }}
+# A pod that an operator drains leaves its Service when its probe has failed often enough.
+RELAY_DRAIN_DELAY_SECS: {{ mul (int (.periodSeconds | default 10)) (int (.failureThreshold | default 3)) | add (int $.Values.preStopSleepSeconds) | quote }}
+{{- end }}
+# CoreDNS remembers for 30 seconds that the seeds' name did not exist.
+RELAY_JOIN_TIMEOUT_SECS: "45"
 RELAY_LOG_FORMAT: json
+{{- if not (include "waystation.usesPostgres" .) }}
 RELAY_MAX_STORAGE_BYTES: {{ include "waystation.storageBytes" . | quote }}
+{{- end }}
 {{- if .Values.metrics.existingSecret }}
 RELAY_METRICS_TOKEN_FILE: /etc/waystation/metrics-token
 {{- end }}
@@ -46,6 +54,7 @@ RELAY_CLUSTER_SECRET_FILE: /etc/waystation/cluster-secret
 {{- if .Values.clusterSecret.secondary }}
 RELAY_CLUSTER_SECONDARY_SECRET_FILE: /etc/waystation/cluster-secondary-secret
 {{- end }}
+{{- include "waystation.postgresSettings" . }}
 {{- with .Values.federation }}
 {{- if .enabled }}
 RELAY_FEDERATION_ENABLED: "true"

@@ -20,13 +20,12 @@ spec:
         - {port: {{ . }}, protocol: UDP}
         {{- end }}
         {{- end }}
-    {{- $clients := .clients }}
-    {{- with .clients }}
-    {{- /* `helm test` connects as clients do. */}}
-    {{- $clients = append . (dict "podSelector" (dict "matchLabels" (include "waystation.testLabels" $ | fromYaml))) }}
-    {{- end }}
+    {{- /* `helm test` connects as clients do, and asks each node for its problems. */}}
+    {{- $test := dict "podSelector" (dict "matchLabels" (include "waystation.testLabels" $ | fromYaml)) }}
+    {{- $clients := and .clients (append .clients $test) }}
+    {{- $metrics := and .metrics (append .metrics $test) }}
     {{- include "waystation.allowed" (dict "from" $clients "ports" (list (dict "port" "http"))) | nindent 4 }}
-    {{- include "waystation.allowed" (dict "from" .metrics "ports" (list (dict "port" "metrics"))) | nindent 4 }}
+    {{- include "waystation.allowed" (dict "from" $metrics "ports" (list (dict "port" "metrics"))) | nindent 4 }}
     {{- if $.Values.federation.enabled }}
     {{- include "waystation.allowed" (dict "from" .federation "ports" (list (dict "port" "federation"))) | nindent 4 }}
     {{- end }}
@@ -51,6 +50,12 @@ spec:
     - ports:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
+    {{- if (include "waystation.postgres" $ | fromYaml).existingSecret }}
+    - ports: [{port: {{ .postgresPort | default 5432 | int }}}]
+      {{- with .postgres }}
+      to: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    {{- end }}
     {{- toYaml .egress | nindent 4 }}
   {{- end }}
 {{- end }}

@@ -22,6 +22,10 @@ spec:
   # Nodes do not wait for one another, so a cluster that was down as a whole comes back.
   podManagementPolicy: Parallel
   minReadySeconds: 5
+  {{- if include "waystation.movingOut" . }}
+  # The first pod keeps its specification, and with it the database, also if it is deleted.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 1}}
+  {{- end }}
   selector:
     matchLabels:
       {{- include "waystation.selectorLabels" . | nindent 6 }}

@@ -19,6 +19,7 @@ class Kind:
 KINDS = [
     Kind("v1", "Namespace", "namespaces", namespaced=False),
     Kind("v1", "ConfigMap", "configmaps"),
+    Kind("v1", "PersistentVolumeClaim", "persistentvolumeclaims"),
     Kind("v1", "Pod", "pods"),
     Kind("v1", "Secret", "secrets"),
     Kind("v1", "Service", "services"),

@@ -38,6 +38,8 @@ def accepted(values: Path) -> None:
 
 
 def relay_program() -> Path:
+    if named := os.environ.get("BINARY"):
+        return Path(named)
     target = Path(os.environ.get("CARGO_TARGET_DIR", "target"))
     built = [path for profile in ("debug", "release") if (path := target / profile / "waystation").is_file()]
     if not built:

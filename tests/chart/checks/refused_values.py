@@ -7,6 +7,7 @@ from check import Check
 from paths import CHART
 
 FEDERATION = "federation.enabled=true,region=eu,federation.existingSecret=federation"
+POSTGRES = "postgres.existingSecret=db-app,settings.RELAY_MAX_STORAGE_BYTES=10GiB"
 # Settings as `--set` takes them, and what the message must say.
 REFUSED = {
     "replicas=3": ["replicas", "not allowed"],
@@ -26,6 +27,14 @@ REFUSED = {
     "persistence.size=10GB": ["persistence.size: 10GB", "write it like 10Gi"],
     "replicaCount=0,persistence.whenScaled=Delete": ["persistence.whenScaled", "set it to Retain"],
     "persistence.size=300Mi": ["persistence.size: 300Mi", "take 1Gi or more"],
+    "postgres.existingSecret=db-app": ["settings.RELAY_MAX_STORAGE_BYTES", "set it to half of the database's disk"],
+    "settings.RELAY_STORAGE_BACKEND=postgres": ["settings.RELAY_STORAGE_BACKEND", "postgres.existingSecret"],
+    "settings.RELAY_POSTGRES_URL=postgres://db": ["settings.RELAY_POSTGRES_URL", "postgres.existingSecret"],
+    "postgres.tls.caSecret=db-ca": ["postgres.existingSecret: there is no database"],
+    f"{POSTGRES},settings.RELAY_STORAGE_BACKEND=memory": ["settings.RELAY_STORAGE_BACKEND: remove it"],
+    f"{POSTGRES},postgres.key=../uri": ["postgres", "key"],
+    f"{POSTGRES},postgres.movingOut=true": ["postgres.movingOut", "run 2 nodes or more"],
+    "autoscaling.enabled=true,autoscaling.scaleDown=true": ["autoscaling.scaleDown", "set it to false"],
     "resources.requests.memory=2Gi": ["resources.limits.memory: 1Gi", "set it to 2Gi or more"],
     "ingress.enabled=yes": ["ingress", "enabled", "boolean"],
     "ingress=null": ["ingress"],

@@ -16,7 +16,7 @@ from paths import CHART, VALUE_SETS
 
 NAME_IN_CHART = f"{helm.RELEASE}-waystation"
 # A release cannot be upgraded to these: volume claims cannot be changed.
-OWN_CLAIMS = {"ephemeral-values", "everything-else-values"}
+OWN_CLAIMS = {"ephemeral-values", "everything-else-values", "postgres-values"}
 
 
 class Release:
@@ -156,6 +156,17 @@ def serving_nodes_stay(program: str) -> None:
         release.upgrade("--set", "replicaCount=0")
 
 
+def blobs_stay_behind_only_on_purpose(program: str) -> None:
+    with cluster(program) as release:
+        release.put("PersistentVolumeClaim", f"data-{NAME_IN_CHART}-2")
+        message = release.command(helm.fail, "install")
+        assert f"data-{NAME_IN_CHART}-2; set it to 3" in message, message
+        release.install("--set", "replicaCount=2,leaveBlobsBehind=true")
+        put_pod(release, 1, ready=True)
+        assert "still serves" in release.refused("--set", "replicaCount=1")
+        release.upgrade("--set", "replicaCount=1,leaveBlobsBehind=true")
+
+
 def put_pod(release: Release, index: int, *, ready: bool) -> None:
     conditions = [{"type": "Ready", "status": str(ready)}]
     release.put("Pod", f"{NAME_IN_CHART}-{index}", spec={"containers": []}, status={"conditions": conditions})
@@ -226,6 +237,7 @@ SCENARIOS = {
     "installs sets of values with other claims": installs_with_other_claims,
     "refuses to change claims": claims_stay,
     "refuses to remove nodes that serve": serving_nodes_stay,
+    "leaves blobs behind only on purpose": blobs_stay_behind_only_on_purpose,
     "names missing secrets": missing_secrets_are_named,
     "keeps ports over TCP and UDP": ports_are_kept,
     "leaves the number of nodes to the autoscaler": autoscaler_decides,

@@ -1,14 +1,16 @@
-# Asks by the way that clients take. It repeats for a minute, because a cluster may have just been installed,
-# and stays for `helm test --logs`.
-{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation" }}
+# Asks by the way that clients take, and asks each node for its problems. It repeats for a minute, because a cluster may have
+# just been installed. Helm does not uninstall the pods of tests, so only one that has failed stays.
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-delete-policy" "before-hook-creation,hook-succeeded" }}
+{{- $_ := set $hook "helm.sh/hook-output-log-policy" "hook-failed" }}
+{{- $name := include "waystation.fullname" . }}
 {{- $labels := include "waystation.testLabels" . | fromYaml }}
 apiVersion: v1
 kind: Pod
 metadata:
   {{- include "waystation.metadata" (dict "root" . "suffix" "-test" "labels" $labels "annotations" $hook) | nindent 2 }}
 spec:
-  restartPolicy: OnFailure
-  activeDeadlineSeconds: 60
+  # It has no deadline, which would hide from `kubectl get pods` that the image cannot be pulled.
+  restartPolicy: Never
   enableServiceLinks: false
   automountServiceAccountToken: false
   {{- with .Values.imagePullSecrets }}
@@ -24,7 +26,15 @@ spec:
     - name: ready
       image: {{ include "waystation.image" . }}
       imagePullPolicy: {{ .Values.image.pullPolicy }}
-      command: [waystation, health, --ready, "http://{{ include "waystation.fullname" . }}:{{ int .Values.service.port }}"]
+      command:
+        - waystation
+        - health
+        - --ready
+        - --wait=60
+        - http://{{ $name }}:{{ int .Values.service.port }}
+        {{- range until (include "waystation.fewestNodes" . | int) }}
+        - http://{{ $name }}-{{ . }}.{{ include "waystation.headless" $ }}:9090/problems
+        {{- end }}
       resources:
         requests: {cpu: 10m, memory: 32Mi}
         limits: {memory: 64Mi}

@@ -1,0 +1,43 @@
+#!/usr/bin/env bash
+# Type the commands of the chart's README on a real Kubernetes, under load, and check that nothing is lost.
+#
+# Where no cluster can be had, it says why, and the exit code is 0.
+#
+# usage: [BINARY=FILE] [NODES=1] kubernetes.sh [SCENARIO…]
+#   BINARY     the binary to put into the image [default: the one that was built last]
+#   NODES      machines of the cluster
+#   SCENARIO   a function of tests/kubernetes/scenarios.py; the first is `install` [default: all]
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+say() { printf 'kubernetes: %s\n' "$*" >&2; }
+
+skip() { say "no cluster can be started here, so NOTHING IS TESTED"; exit 0; }
+
+cluster=scripts/kubernetes/cluster.sh
+image=registry.example/waystation:v1
+cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
+BINARY=$(scripts/tools/binary.sh "${CARGO_TARGET_DIR:-$cache/target}")
+CLUSTER_DIR=$(mktemp -d)
+export BINARY CLUSTER_DIR
+
+# An engine that was there before stays.
+stop_engine=(scripts/tools/docker.sh stop)
+! scripts/tools/docker.sh running >/dev/null || stop_engine=(true)
+trap '$cluster down; "${stop_engine[@]}"; rm -rf "$CLUSTER_DIR"' EXIT
+$cluster possible || skip
+DOCKER_HOST=$(scripts/tools/docker.sh start) || skip
+PYTHONPATH=$PWD/tests/containers:$(scripts/tools/python.sh tests/containers/requirements.txt)
+export DOCKER_HOST PYTHONPATH PYTHONDONTWRITEBYTECODE=1
+
+say "testing $BINARY"
+BASE=${BASE:-waystation-base} scripts/image.sh >/dev/null
+docker tag waystation:latest $image
+docker save $image --output "$CLUSTER_DIR/image.tar"
+docker rmi $image >/dev/null
+"${stop_engine[@]}"
+
+# As in most clusters, DNS remembers its answers.
+DNS_CACHE_SECS=30 $cluster up || { tail -n 15 "$CLUSTER_DIR"/logs/* >&2 || true; skip; }
+$cluster load "$CLUSTER_DIR/image.tar"
+$cluster run "$(python3 -c 'import sys; print(sys.executable)')" tests/kubernetes/main.py "$@"

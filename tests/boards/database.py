@@ -1,0 +1,58 @@
+"""A PostgreSQL server on a free port of loopback, with its files in a folder of its own."""
+
+import os
+import pwd
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from ports import free_ports
+
+TIMEOUT_SECONDS = 120
+
+
+class Database:
+    """A server whose programs are in `programs`, and whose files are in `folder`."""
+
+    def __init__(self, programs: Path, folder: Path) -> None:
+        self._programs = programs
+        self._data = folder / "data"
+        self._folder = folder
+        self._port = free_ports(1)[0]
+        # PostgreSQL refuses to run as root.
+        self._user = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else None
+        self.url = f"postgres://relay@127.0.0.1:{self._port}/postgres"
+
+    def start(self) -> None:
+        """Makes the server's files, and waits until it takes connections."""
+        if self._user is not None:
+            os.chown(self._folder, self._user, -1)
+        self._run("initdb", "--username=relay", "--auth=trust", "--no-sync", "--no-locale")
+        options = f"-c port={self._port} -c listen_addresses=127.0.0.1 -c unix_socket_directories="
+        self._run("pg_ctl", "start", f"--log={self._folder / 'log'}", f"--options={options}")
+
+    def stop(self) -> None:
+        """Ends the server as a crash would, if it runs."""
+        if (self._data / "postmaster.pid").exists():
+            self._run("pg_ctl", "stop", "--mode=immediate")
+
+    def _run(self, program: str, *arguments: str) -> None:
+        command = [self._programs / program, f"--pgdata={self._data}", *arguments]
+        context = {"user": self._user, "cwd": self._folder, "env": {}}
+        done = subprocess.run(command, check=False, capture_output=True, text=True, timeout=TIMEOUT_SECONDS, **context)
+        if done.returncode != 0:
+            raise RuntimeError(f"{program} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
+
+
+@contextmanager
+def running_database(programs: Path) -> Iterator[Database]:
+    """Runs a server until the `with` block ends."""
+    with tempfile.TemporaryDirectory(prefix="waystation-boards-database-") as folder:
+        database = Database(programs, Path(folder))
+        try:
+            database.start()
+            yield database
+        finally:
+            database.stop()

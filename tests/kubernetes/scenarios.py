@@ -1,0 +1,164 @@
+"""What an operator does with the chart. Each scenario begins with the release that the one before has left."""
+
+import asyncio
+import json
+
+import release
+from load import Load
+from nodes import fixed
+from release import NAME
+from shell import attempt, get, printed, refused, run
+from websockets.asyncio.client import connect
+
+UPGRADE = "helm upgrade relay helm/waystation --values values.yaml"
+ROLLOUT = f"kubectl rollout status statefulset/{NAME}"
+
+
+async def set_value(name, value):
+    await run(f"sed -i '/^{name}:/d' values.yaml; echo '{name}: {value}' >>values.yaml")
+
+
+async def live_nodes(pod):
+    members = await run(f"kubectl exec {pod} -- waystation admin --json members")
+    return len(members.splitlines())
+
+
+async def install():
+    """Three nodes are installed. None is ready alone, although DNS remembers that their name did not exist."""
+    await attempt(f"getent hosts {NAME}-headless.default.svc.cluster.local.")
+    await run(printed("Install", 1))
+    logs = await run("kubectl logs --selector app.kubernetes.io/name=waystation --tail -1")
+    assert '"nodes":1,' not in logs, logs
+    assert await live_nodes(f"{NAME}-0") == 3
+    assert f"{NAME}-test" not in await run("kubectl get pods")
+    return "3 nodes"
+
+
+async def call_by_grpc():
+    """A stock gRPC client gets the status of the cluster."""
+    forward = await asyncio.create_subprocess_exec(*printed("Operators").split(), stdout=asyncio.subprocess.PIPE)
+    try:
+        assert b"Forwarding" in await forward.stdout.readline()
+        status = await run(printed("Operators", 1))
+    finally:
+        forward.terminate()
+        await forward.wait()
+    assert f"{NAME}-0" in status, status
+    return f"{len(json.loads(status))} fields"
+
+
+async def upgrade_under_load():
+    """All nodes restart, and no request and no blob is lost."""
+    before = await release.pods()
+    await set_value("podAnnotations", "{changed: once}")
+    async with Load(fixed(await release.service())) as load:
+        await run(printed("Upgrade"))
+    assert not set(before) & set(await release.pods())
+    return await load.result()
+
+
+async def replace_the_secret_twice():
+    """No secret comes back, also if the operator leaves the old one in the Secret."""
+    async def secrets():
+        return (await get(f"secret {NAME}-cluster"))["data"]
+
+    used = [(await secrets())["cluster-secret"]]
+    *steps, removal = printed("Replace a secret").strip().splitlines()
+    async with Load(fixed(await release.service())) as load:
+        await run("\n".join(steps))
+        used.append((await secrets())["cluster-secret"])
+        assert "is left from the last replacement" in await refused(printed("Replace a secret"))
+        await run(removal)
+        await run(printed("Replace a secret"))
+    assert list(await secrets()) == ["cluster-secret"]
+    used.append((await secrets())["cluster-secret"])
+    assert len(set(used)) == 3, "a secret has come back"
+    return await load.result()
+
+
+async def scale_down_and_up():
+    """The third node is emptied and removed, and no new client is refused meanwhile. Then it comes back."""
+    written, address = await release.store_at_each_pod(), await release.service()
+    assert "still serves" in await refused(f"{UPGRADE} --set replicaCount=2")
+    removal, clients = asyncio.create_task(run(printed("Remove nodes"))), 0
+    while not removal.done():
+        async with connect(f"ws://{address}/ws", proxy=None):
+            clients += 1
+        await asyncio.wait([removal], timeout=0.2)
+    await removal
+    blobs = await release.read(written, address)
+    await set_value("replicaCount", 3)
+    await run(printed("Upgrade"))
+    assert await live_nodes(f"{NAME}-2") == 3
+    return f"{clients} new clients served, {blobs} blobs read"
+
+
+async def scale_by_hand():
+    """After `kubectl scale`, Helm changes the number of nodes again as the README says."""
+    await run(f"kubectl scale statefulset/{NAME} --replicas=2")
+    await run(f"kubectl wait --for=delete pod/{NAME}-2 --timeout 2m")
+    assert ".spec.replicas" in await refused(UPGRADE)
+    await run(f"{UPGRADE} --force-conflicts; {ROLLOUT}")
+    return f"{await live_nodes(f'{NAME}-0')} nodes"
+
+
+async def failing_tests():
+    """`helm test` fails if one node is not ready, and the log of its pod names that node."""
+    await run(f"kubectl exec {NAME}-1 -- waystation admin drain --stay")
+    await refused("helm test relay")
+    log = await run(f"kubectl logs {NAME}-test")
+    assert f"{NAME}-1." in log, log
+    await run(f"kubectl exec {NAME}-1 -- waystation admin undrain; helm test relay")
+    return log.strip()
+
+
+async def missing_image():
+    """`helm test` fails for an image that cannot be pulled, and the log of its pod says so."""
+    await run("helm install other helm/waystation --set persistence.enabled=false")
+    await refused("helm test other --timeout 20s")
+    reason = await refused("kubectl logs other-waystation-test")
+    assert "pull" in reason, reason
+    await run("helm uninstall other --wait --cascade foreground; kubectl delete pod other-waystation-test")
+    return reason.strip()
+
+
+async def install_again():
+    """A new release with fewer nodes than there are claims is refused. With all, it has all blobs."""
+    written = await release.store_at_each_pod()
+    await run("helm uninstall relay --wait --cascade foreground")
+    assert not (await get("pods"))["items"]
+    message = await refused("helm install relay helm/waystation --values values.yaml --set replicaCount=1")
+    assert f"data-{NAME}-1, data-{NAME}-2; set it to 3" in message, message
+    await run(printed("Install", 1))
+    blobs = await release.read(written, await release.service())
+    await run("helm uninstall relay --wait --cascade foreground")
+    return f"{blobs} blobs read"
+
+
+async def regions_deliver():
+    """Stores blobs at each pod of one region, and reads them at each pod of the other."""
+    blobs = 0
+    for region, other in (("eu", "us"), ("us", "eu")):
+        await run(f"helm test relay --namespace {region}")
+        for address in await release.pods(other):
+            blobs += await release.read(await release.store_at_each_pod(region), address)
+    return f"{blobs} blobs read in the other region"
+
+
+async def two_regions():
+    """Two regions of two nodes meet by a shared secret."""
+    await set_value("replicaCount", 2)
+    await run(printed("Several regions"))
+    return await regions_deliver()
+
+
+async def regions_with_certificates():
+    """The regions change to certificates. Blobs from before are delivered, and every pair of pods is linked."""
+    written = await release.store_at_each_pod("eu")
+    await run(printed("Certificates for regions"))
+    earlier = await release.read(written, await release.service("us"))
+    return f"{earlier} earlier blobs, and {await regions_deliver()}"
+
+
+ALL = (install, call_by_grpc, upgrade_under_load, replace_the_secret_twice, scale_down_and_up, scale_by_hand,
+       failing_tests, missing_image, install_again, two_regions, regions_with_certificates)
