@@ -8,10 +8,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow};
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
+use libp2p::Transport;
+use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
-use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, SwarmBuilder, identify, noise, ping, relay, tcp, yamux};
+use libp2p::{Multiaddr, PeerId, StreamProtocol, Swarm, SwarmBuilder, identify, noise, ping, tcp, yamux};
+use libp2p_relay as relay;
 use tokio::sync::{mpsc, oneshot};
 
 /// The protocol of streams whose data the target discards.
@@ -62,11 +65,14 @@ impl Peer {
     /// Starts a peer without connections.
     pub fn start() -> anyhow::Result<Self> {
         let key = Keypair::generate_ed25519();
+        let (circuits, relay) = relay::client::new(key.public().to_peer_id());
+        let noise = noise::Config::new(&key)?;
+        let circuits = circuits.upgrade(Version::V1Lazy).authenticate(noise).multiplex(yamux::Config::default());
         let swarm = SwarmBuilder::with_existing_identity(key.clone())
             .with_tokio()
             .with_tcp(tcp::Config::default().nodelay(true), noise::Config::new, yamux::Config::default)?
-            .with_relay_client(noise::Config::new, yamux::Config::default)?
-            .with_behaviour(|key, relay| Client {
+            .with_other_transport(|_| circuits)?
+            .with_behaviour(|key| Client {
                 relay,
                 identify: identify::Behaviour::new(identify::Config::new("/bench".into(), key.public())),
                 ping: ping::Behaviour::default(),

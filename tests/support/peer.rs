@@ -9,12 +9,11 @@ use libp2p::core::transport::ListenerId;
 use libp2p::core::upgrade::Version;
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
-use libp2p::rendezvous::{Cookie, Namespace};
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
-use libp2p::{
-    Multiaddr, PeerId, Stream, StreamProtocol, Swarm, SwarmBuilder, noise, ping, relay, rendezvous, tcp, tls, yamux,
-};
+use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol, Swarm, SwarmBuilder, noise, ping, tcp, tls, yamux};
+use libp2p_relay as relay;
+use libp2p_rendezvous::{self as rendezvous, Cookie, Namespace};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -82,6 +81,7 @@ impl TestPeer {
     }
 
     fn launch(key: Keypair, as_rust: bool) -> Self {
+        let (circuits, relay) = relay::client::new(key.public().to_peer_id());
         let swarm = SwarmBuilder::with_existing_identity(key.clone())
             .with_tokio()
             .with_tcp(
@@ -98,9 +98,12 @@ impl TestPeer {
                     .multiplex(yamux::Config::default())
             })
             .unwrap()
-            .with_relay_client((noise::Config::new, tls::Config::new), yamux::Config::default)
+            .with_other_transport(|key| {
+                let noise = noise::Config::new(key).unwrap();
+                circuits.upgrade(Version::V1Lazy).authenticate(noise).multiplex(yamux::Config::default())
+            })
             .unwrap()
-            .with_behaviour(|key, relay| Client {
+            .with_behaviour(|key| Client {
                 relay,
                 identify: as_rust
                     .then(|| {
