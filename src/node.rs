@@ -157,6 +157,7 @@ impl Node {
     ) -> Result<Self, StartError> {
         let metrics = Metrics::new();
         metrics.refusals.set_values(config);
+        metrics.refusal_log.set_values(config);
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
         data_dir::check(config)?;
         let node = identity::node_id(config)?;

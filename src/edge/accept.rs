@@ -63,6 +63,7 @@ pub async fn run(edge: Edge, listener: TcpListener, router: Router, stop: Cancel
             due = sweep.tick() => {
                 edge.admission.sweep();
                 edge.metrics.refusals.log_rest(due.into_std());
+                edge.metrics.refusal_log.log_rest(due.into_std());
                 continue;
             }
             accepted = listener.accept() => accepted,

@@ -4,5 +4,6 @@ pub mod log_limiter;
 pub mod logs;
 pub mod metrics;
 pub mod problems;
+pub mod refusal;
 pub mod refusals;
 pub mod trace;

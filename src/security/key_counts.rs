@@ -1,4 +1,5 @@
-//! Counts by key, such as the open connections of each address.
+//! Counts by key, for state that has one owner and knows itself when to subtract. Whatever is held by a task or a
+//! connection takes a permit of a `Quota` instead.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -31,6 +32,10 @@ impl<K: Eq + Hash> KeyCounts<K> {
             *count = count.saturating_sub(amount);
             if *count == 0 {
                 self.0.remove(key);
+                // A peak leaves no memory behind. The margin keeps a count that goes up and down from allocating.
+                if self.0.capacity() > 64 + 8 * self.0.len() {
+                    self.0.shrink_to(2 * self.0.len());
+                }
             }
         }
     }

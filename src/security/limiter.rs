@@ -4,9 +4,10 @@
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use governor::clock::{Clock, DefaultClock, MonotonicClock};
+use governor::clock::{Clock, DefaultClock, MonotonicClock, Reference};
 use governor::middleware::NoOpMiddleware;
 use governor::nanos::Nanos;
 use governor::state::keyed::ShrinkableKeyedStateStore;
@@ -16,6 +17,9 @@ use parking_lot::Mutex;
 
 use super::address::AddressKey;
 use crate::domain::mailbox::MailboxKey;
+
+/// The time between two sweeps of a [`KeyedLimiter`].
+const SWEEP_SECS: u64 = 60;
 
 /// The rate limit is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -64,9 +68,27 @@ pub type AddressLimiter<C = DefaultClock> = KeyedLimiter<AddressKey, C>;
 ///
 /// At most `tracked` keys have a budget of their own. While the table is full, all other keys share one more budget of
 /// the same size. So a flood of keys uses bounded memory, and keys that were tracked before it keep their budgets.
+/// Once a minute, a request removes the keys whose budgets are full again.
 #[derive(Debug)]
 pub struct KeyedLimiter<K: LimitKey, C: Clock = DefaultClock> {
     limiter: RateLimiter<K, BoundedStates<K>, C, NoOpMiddleware<C::Instant>>,
+    created: C::Instant,
+    /// The age of the limiter at its next sweep, in seconds.
+    next_sweep: AtomicU64,
+}
+
+impl<K: LimitKey> KeyedLimiter<K> {
+    /// Returns a limiter of `most` requests in a minute for each key.
+    #[must_use]
+    pub fn per_minute(most: NonZeroU32, tracked: usize) -> Self {
+        Self::per(Duration::from_secs(60), most, tracked)
+    }
+
+    /// Returns a limiter of `most` requests in `time` for each key.
+    #[must_use]
+    pub fn per(time: Duration, most: NonZeroU32, tracked: usize) -> Self {
+        Self::with_period(most, time, tracked, DefaultClock::default())
+    }
 }
 
 impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
@@ -80,7 +102,8 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
     #[must_use]
     pub fn with_period(most: NonZeroU32, time: Duration, tracked: usize, clock: C) -> Self {
         let states = BoundedStates { map: Mutex::default(), tracked };
-        Self { limiter: RateLimiter::new(quota(most, time), states, clock) }
+        let created = clock.now();
+        Self { limiter: RateLimiter::new(quota(most, time), states, clock), created, next_sweep: SWEEP_SECS.into() }
     }
 
     /// Takes one request from the budget of `key`.
@@ -91,6 +114,7 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         let refused = |until: governor::NotUntil<C::Instant>| RateLimited {
             retry_after: until.wait_time_from(self.limiter.clock().now()),
         };
+        self.sweep_if_due();
         self.limiter.check_key(&key).map_err(refused)
     }
 
@@ -98,7 +122,16 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
     /// the budget never has so many.
     #[must_use]
     pub fn check_many(&self, key: K, how_many: NonZeroU32) -> bool {
+        self.sweep_if_due();
         matches!(self.limiter.check_key_n(&key, how_many), Ok(Ok(())))
+    }
+
+    fn sweep_if_due(&self) {
+        let age = Duration::from(self.limiter.clock().now().duration_since(self.created)).as_secs();
+        let postpone = |due| (age >= due).then_some(age + SWEEP_SECS);
+        if self.next_sweep.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
+            self.sweep();
+        }
     }
 
     /// Removes the keys whose budgets are full again.
@@ -265,9 +298,8 @@ mod tests {
         assert_eq!(limiter.tracked(), 4);
         assert!(limiter.check(key(0)).is_ok(), "a tracked address keeps its own budget");
         clock.advance(Duration::from_secs(120));
-        limiter.sweep();
-        assert_eq!(limiter.tracked(), 0);
         assert!(limiter.check(key(100)).is_ok());
+        assert_eq!(limiter.tracked(), 1, "the request has swept, and has a budget of its own");
     }
 
     #[test]

@@ -14,6 +14,7 @@ pub mod outbound;
 pub mod pem;
 pub mod proxies;
 pub mod proxy_protocol;
+pub mod quota;
 pub mod relay_certificate;
 pub mod reload;
 pub mod tls;

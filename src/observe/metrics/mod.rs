@@ -56,7 +56,8 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
 use super::problems::Problems;
-use super::refusals::RefusalLog;
+use super::refusal::{Refusal, RefusalLog};
+use crate::security::address::AddressKey;
 
 pub use admin::{AdminMetrics, Call};
 pub use cluster::{ClusterMetrics, MemberState};
@@ -113,7 +114,9 @@ pub struct Metrics {
     process: Registry,
     started: Instant,
     /// Logs refusals with the setting behind them.
-    pub refusals: RefusalLog,
+    pub refusal_log: RefusalLog,
+    /// The same for refusals that are only a label.
+    pub refusals: super::refusals::RefusalLog,
     /// What is wrong with the node now.
     pub problems: Problems,
     /// `waystation_dropped_total`: items that a queue dropped or did not accept.
@@ -188,7 +191,8 @@ impl Metrics {
             vauchi,
             process,
             started: Instant::now(),
-            refusals: RefusalLog::default(),
+            refusal_log: RefusalLog::default(),
+            refusals: Default::default(),
             problems: Problems::default(),
         };
         for queue in ["link", "federation"] {
@@ -199,6 +203,12 @@ impl Metrics {
         start_at_zero(&metrics.vault.errors, &["RELAY_UNAVAILABLE"]);
         start_at_zero(&metrics.mailbox.failed, &["store", "store_full", "disk_full"]);
         Arc::new(metrics)
+    }
+
+    /// Counts a refusal in `family`, and logs the setting behind it. `address` is that of the client, if it is known.
+    pub fn refuse(&self, family: &Family<Reason, Counter>, refusal: &dyn Refusal, address: Option<AddressKey>) {
+        count(family, refusal.label());
+        self.refusal_log.log(refusal, address);
     }
 
     /// Counts one item that `queue` dropped for `reason`.
