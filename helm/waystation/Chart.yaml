@@ -2,8 +2,8 @@ apiVersion: v2
 name: waystation
 description: A clustered relay for end-to-end encrypted traffic, with vault requests, mailboxes, libp2p circuits and TURN in one binary
 type: application
-version: 0.1.0
-appVersion: "0.1.0"
+version: 0.2.0
+appVersion: "0.2.0"
 # The kubelet runs preStop hooks of type sleep by default from 1.30 on.
 kubeVersion: ">=1.30.0-0"
 home: https://github.com/waystation-relay/waystation
