@@ -2,24 +2,46 @@
 //!
 //! Every node serves every client: a vault, a blob or a reservation on one node is reached from all others.
 //!
-//! Only [`cli`], [`config`] and [`node`] are for programs that embed a node. All other modules are internal: they are
-//! public for the tests, benches and fuzz targets of this repository, and change without notice. ARCHITECTURE.md says
-//! which module may use which, and `tests/it/layers/` checks it.
+//! Only [`cli`], [`config`] and [`node`] are for programs that embed a node. Their items stay, but a new version may
+//! add fields and variants: load a [`config::Config`] instead of writing it out, and end a `match` with `_`.
+//!
+//! All other modules are internal and hidden: they are public for the tests, benches and fuzz targets of this
+//! repository, and change without notice. ARCHITECTURE.md says which module may use which, and `tests/it/layers/`
+//! checks it.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!(
+    "Waystation needs Linux: it uses epoll, recvmmsg and /proc. Elsewhere, build and run it in a container."
+);
+
+#[doc(hidden)]
 pub mod bench;
 pub mod cli;
+#[doc(hidden)]
 pub mod cluster;
 pub mod config;
+#[doc(hidden)]
 pub mod domain;
+#[doc(hidden)]
 pub mod edge;
+#[doc(hidden)]
 pub mod federation;
+#[doc(hidden)]
 pub mod mailbox;
 pub mod node;
+#[doc(hidden)]
 pub mod observe;
+#[doc(hidden)]
 pub mod p2p;
+#[doc(hidden)]
 pub mod runtime;
+#[doc(hidden)]
 pub mod security;
+#[doc(hidden)]
 pub mod store;
+#[doc(hidden)]
 pub mod turn;
+#[doc(hidden)]
 pub mod vault;
+#[doc(hidden)]
 pub mod wire;

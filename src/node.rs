@@ -1,5 +1,31 @@
 //! Builds, starts and stops a node: everything that runs in one process. No other module knows every part. Parts are
 //! stopped in the reverse order of their start.
+//!
+//! [`serve`] runs a node as the whole process, with its signals and its log. [`Node`] runs one inside another program:
+//!
+//! ```
+//! use waystation::config::Config;
+//! use waystation::node::Node;
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! // The system chooses the ports, and nothing is written to disk.
+//! let config = Config::from_pairs([
+//!     ("RELAY_LISTEN_ADDR", "127.0.0.1:0"),
+//!     ("RELAY_ADMIN_ADDR", "127.0.0.1:0"),
+//!     ("RELAY_GRPC_ADDR", "127.0.0.1:0"),
+//!     ("RELAY_GOSSIP_ADDR", "127.0.0.1:0"),
+//!     ("RELAY_STORAGE_BACKEND", "memory"),
+//!     ("RELAY_P2P_ENABLED", "false"),
+//!     ("RELAY_TURN_ENABLED", "false"),
+//! ])?;
+//! let node = Node::start(&config).await?;
+//! println!("clients connect to ws://{}", node.public);
+//! # tokio::net::TcpStream::connect(node.public).await?;
+//! node.stop().await;
+//! # Ok(())
+//! # }
+//! ```
 
 mod backup_space;
 mod data_dir;

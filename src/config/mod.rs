@@ -4,6 +4,20 @@
 //! The layers are the defaults, a TOML file, the environment and flags; each overrides those before it. Every value is
 //! checked in its own layer, checks that involve several settings run on the merged values, and all errors are reported
 //! together before any port opens.
+//!
+//! ```
+//! use waystation::config::{Config, LayerKind, Sources};
+//!
+//! let mut sources = Sources::default();
+//! sources.environment.insert("RELAY_LISTEN_ADDR".into(), "127.0.0.1:9000".into());
+//! let config = Config::load(&sources)?;
+//! assert_eq!(config.listen.port(), 9000);
+//! assert_eq!(config.origins["RELAY_LISTEN_ADDR"].layer, LayerKind::Environment);
+//!
+//! let errors = Config::from_pairs([("RELAY_MAX_CONNECTIONS", "many"), ("RELAY_LOG_FORMAT", "xml")]).unwrap_err();
+//! assert_eq!(errors.0.len(), 2, "{errors}");
+//! # Ok::<(), waystation::config::ConfigErrors>(())
+//! ```
 
 mod admin;
 mod check;
