@@ -1,8 +1,7 @@
-//! The accept loop of the public port: plain TCP, HTTP/1.1 with upgrades, one task for each connection.
+//! Admits and serves connections of the public port: plain TCP, HTTP/1.1 with upgrades, one task for each connection.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +14,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -24,19 +24,13 @@ use super::body;
 use super::client::ClientConnection;
 use super::paths::tidy_path;
 use super::refuse::Rejecter;
-use crate::observe::metrics::count;
-use crate::runtime::backoff::Backoff;
+use crate::observe::metrics::{Reason, count};
+use crate::runtime::listener::Listener;
 use crate::security::address::AddressKey;
 use crate::security::proxy_protocol;
 
 /// Longest head of a request, in bytes.
 const MAX_HEAD_BYTES: usize = 16 * 1024;
-
-/// Interval at which the admission limits forget idle addresses.
-const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Backoff between failed accepts, for example if too many files are open.
-const ACCEPT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(1));
 
 /// Most connections that are accepted after the port was told to stop. Linux lets no more wait by default.
 const MAX_BACKLOG: usize = 4096;
@@ -55,70 +49,26 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 pub async fn run(edge: Edge, listener: TcpListener, router: Router, stop: CancellationToken) -> Result<(), Infallible> {
     let _token = edge.inner.http.token();
     let rejecter = Rejecter::new(router.clone());
-    let mut backoff = Backoff::new(ACCEPT_BACKOFF.0, ACCEPT_BACKOFF.1);
-    let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
+    let warning = "cannot accept connections: if too many files are open, raise their limit (ulimit -n, LimitNOFILE=), \
+                   or lower RELAY_MAX_CONNECTIONS";
+    let failures = edge.metrics.edge.refused.get_or_create(&Reason { reason: "accept_error" }).clone();
+    let mut listener = Listener::new(listener, warning).counting(failures);
+    let admit = |stream, address| admit(&edge, &rejecter, stream, address, &router, &stop);
+    let mut minutes = tokio::time::interval(Duration::from_secs(60));
     loop {
-        let accepted = tokio::select! {
+        tokio::select! {
             () = stop.cancelled() => break,
-            due = sweep.tick() => {
-                edge.admission.sweep();
+            due = minutes.tick() => {
                 edge.metrics.refusals.log_rest(due.into_std());
                 edge.metrics.refusal_log.log_rest(due.into_std());
-                continue;
             }
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, address)) => {
-                backoff.reset();
-                admit(&edge, &rejecter, stream, address, &router, &stop);
-            }
-            Err(error) if is_of_one_connection(&error) => {}
-            Err(error) => {
-                count(&edge.metrics.edge.refused, "accept_error");
-                if let Some(left_out) = edge.inner.warnings.lock().pass("accept", Instant::now().into_std()) {
-                    tracing::warn!(
-                        %error, left_out,
-                        "cannot accept connections: if too many files are open, raise their limit (ulimit -n, \
-                         LimitNOFILE=), or lower RELAY_MAX_CONNECTIONS"
-                    );
-                }
-                tokio::select! {
-                    () = stop.cancelled() => break,
-                    () = tokio::time::sleep(backoff.next(rand::random())) => {}
-                }
-            }
+            (stream, address) = listener.accept() => admit(stream, address),
         }
     }
-    let admit = |stream, address| admit(&edge, &rejecter, stream, address, &router, &stop);
-    if let Err(error) = accept_backlog(listener, MAX_BACKLOG, admit) {
+    if let Err(error) = listener.close(MAX_BACKLOG, admit) {
         tracing::warn!(%error, "cannot accept the last connections of a port that closes: their clients see a reset");
     }
     Ok(())
-}
-
-/// Passes the connections that wait in the backlog to `admit`, at most `max` of them, and closes the port.
-fn accept_backlog(listener: TcpListener, max: usize, admit: impl Fn(TcpStream, SocketAddr)) -> io::Result<()> {
-    // Tokio's listener may not have noticed yet that connections wait.
-    let listener = listener.into_std()?;
-    for _ in 0..max {
-        match listener.accept() {
-            Ok((stream, address)) => {
-                stream.set_nonblocking(true)?;
-                admit(TcpStream::from_std(stream)?, address);
-            }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-            Err(error) if is_of_one_connection(&error) => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether an error of accept concerns only the connection that it would have returned.
-fn is_of_one_connection(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset};
-    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset)
 }
 
 fn admit(
@@ -135,7 +85,10 @@ fn admit(
     match edge.admission.connection(key) {
         Err(refusal) => rejecter.reject(edge, stream, address, refusal),
         Ok(permit) => {
-            set_socket_options(&stream, edge.settings.write_timeout);
+            // This frees connections whose client is gone or reads nothing, also while they speak HTTP.
+            if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(edge.settings.write_timeout)) {
+                tracing::debug!(%error, "cannot set socket options");
+            }
             let client = ClientConnection::new(address, permit, &edge.metrics);
             let (shared, rejecter, router, stop) = (edge.clone(), rejecter.clone(), router.clone(), stop.clone());
             let token = edge.inner.http.token();
@@ -151,19 +104,6 @@ fn admit(
                 }
             });
         }
-    }
-}
-
-/// Sets socket options. The connection is served without them if they cannot be set.
-#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
-fn set_socket_options(stream: &TcpStream, write_timeout: Duration) {
-    // Without TCP_NODELAY, a small frame waits up to 40 ms for the acknowledgment of the one before.
-    let outcome = stream.set_nodelay(true);
-    // Frees connections whose client is gone or reads nothing, also while they speak HTTP.
-    #[cfg(target_os = "linux")]
-    let outcome = outcome.and(socket2::SockRef::from(stream).set_tcp_user_timeout(Some(write_timeout)));
-    if let Err(error) = outcome {
-        tracing::debug!(%error, "cannot set socket options");
     }
 }
 
@@ -264,30 +204,5 @@ async fn serve(edge: Edge, stream: TcpStream, client: ClientConnection, router: 
             edge.log_other_protocol(address);
         }
         tracing::debug!(%error, "HTTP connection ended");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::cell::Cell;
-
-    use socket2::SockRef;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_port_that_closes_accepts_no_more_connections_than_the_limit() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let _clients = [(); 3].map(|()| std::net::TcpStream::connect(address).unwrap());
-        // A blocking accept also waits for connections that the kernel has yet to queue.
-        SockRef::from(&listener).set_nonblocking(false).unwrap();
-        let accepted = Cell::new(0);
-        let count = |_, _| {
-            accepted.set(accepted.get() + 1);
-            assert!(accepted.get() <= 2, "the limit is passed");
-        };
-        accept_backlog(listener, 2, count).unwrap();
-        assert_eq!(accepted.get(), 2);
     }
 }

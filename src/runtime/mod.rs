@@ -1,9 +1,10 @@
-//! Infrastructure of the process: supervised tasks, backoff, time, drain state, readiness, and the interface of
-//! connections.
+//! Infrastructure of the process: supervised tasks, backoff, time, drain state, readiness, the accept loop, and the
+//! interface of connections.
 
 pub mod alarm;
 pub mod backoff;
 pub mod drain_state;
+pub mod listener;
 pub mod loopback;
 pub mod outbox;
 pub mod pace;

@@ -9,13 +9,12 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use socket2::{Domain, Protocol, Socket, Type};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
-use tokio_rustls::TlsAcceptor;
 
-use crate::observe::log_limiter::LogLimiter;
 use crate::observe::refusals::Refused;
+use crate::runtime::listener::{Listener, secure};
 use crate::runtime::supervisor::Supervisor;
 use crate::security::address::AddressKey;
 use crate::security::admission::Refusal;
@@ -34,9 +33,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for which a client may read the last responses after it has closed its side.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Pause after a failure to accept a connection.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Longest message of a client that has no allocation: requests are short.
 const MAX_REQUEST_BYTES: usize = 2048;
@@ -66,18 +62,10 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 }
 
 pub async fn accept(workers: Arc<Workers>, listener: TcpListener, tls: Option<TurnTls>, supervisor: Supervisor) {
-    let (shared, mut warnings) = (&workers.shared, LogLimiter::once_a_minute());
+    let shared = &workers.shared;
+    let mut listener = Listener::new(listener, "cannot accept a TURN client");
     loop {
-        let (tcp, address) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                if let Some(left_out) = warnings.pass("accept", Instant::now().into_std()) {
-                    tracing::warn!(%error, left_out, "cannot accept a TURN client");
-                }
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
+        let (tcp, address) = listener.accept().await;
         let key = AddressKey::from(address.ip());
         let permit = match shared.admission.connection(Some(key)) {
             Ok(permit) => permit,
@@ -88,32 +76,17 @@ pub async fn accept(workers: Arc<Workers>, listener: TcpListener, tls: Option<Tu
                 continue;
             }
         };
-        let (workers, tls) = (workers.clone(), tls.as_ref().map(TurnTls::current));
+        let workers = workers.clone();
+        let transport = if tls.is_some() { Transport::Tls } else { Transport::Tcp };
+        let tls = tls.as_ref().map(TurnTls::current);
         let deadline = Instant::now() + FIRST_MESSAGE_TIMEOUT;
         supervisor.spawn_quiet_until_stopped(async move {
             let _permit = permit;
-            // Media must not wait until a packet is full.
-            if tcp.set_nodelay(true).is_ok() {
-                serve_connection(&workers, tcp, address, tls, deadline).await;
+            match secure(tcp, tls, FIRST_MESSAGE_TIMEOUT).await {
+                Ok(socket) => serve_stream(&workers, socket, address, transport, deadline).await,
+                Err(error) => tracing::debug!(%address, %error, "the TLS handshake of a TURN client failed"),
             }
         });
-    }
-}
-
-async fn serve_connection(
-    workers: &Workers,
-    tcp: TcpStream,
-    address: SocketAddr,
-    tls: Option<Arc<rustls::ServerConfig>>,
-    deadline: Instant,
-) {
-    match tls {
-        None => serve_stream(workers, tcp, address, Transport::Tcp, deadline).await,
-        Some(tls) => match timeout_at(deadline, TlsAcceptor::from(tls).accept(tcp)).await {
-            Ok(Ok(stream)) => serve_stream(workers, stream, address, Transport::Tls, deadline).await,
-            Ok(Err(error)) => tracing::debug!(%address, %error, "the TLS handshake of a TURN client failed"),
-            Err(_) => {}
-        },
     }
 }
 

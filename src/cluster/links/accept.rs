@@ -3,18 +3,19 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::FutureExt;
 use rustls::ServerConfig;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::mpsc;
-use tokio_rustls::TlsAcceptor;
+use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::cluster::quota::{Limits, Permits, Tenant};
-use crate::observe::log_limiter::LogLimiter;
+use crate::runtime::listener::{Listener, secure};
 use crate::runtime::supervisor::Supervisor;
+use crate::security::address::AddressKey;
 use crate::security::federation_tls::PresentedCertificates;
+use crate::security::quota::Quota;
 
 use super::client::MAX_CONNECT_TIMEOUT;
 use super::stream::NodeStream;
@@ -25,8 +26,6 @@ pub const TLS_TIMEOUT: Duration = MAX_CONNECT_TIMEOUT;
 /// Most TLS handshakes at once, and from one address.
 const HANDSHAKES: usize = 64;
 const HANDSHAKES_OF_ADDRESS: usize = HANDSHAKES / 2;
-
-type Accepted = mpsc::Sender<Result<NodeStream, io::Error>>;
 
 /// Quota for connections of federated clusters, by tenant. A connection counts from the end of its TLS handshake.
 #[derive(Clone)]
@@ -66,93 +65,22 @@ pub fn accepted(
     supervisor: &Supervisor,
     refused: impl Fn(IpAddr, &io::Error) + Clone + Send + Sync + 'static,
 ) -> ReceiverStream<Result<NodeStream, io::Error>> {
-    let (sender, accepted) = mpsc::channel(HANDSHAKES);
-    let (supervisor, stop) = (supervisor.clone(), supervisor.token());
-    let spawner = supervisor.clone();
-    spawner.spawn(name, async move {
-        stop.run_until_cancelled(accept(listener, tls, quota, sender, supervisor, refused)).await;
-        Ok::<(), io::Error>(())
-    });
-    ReceiverStream::new(accepted)
-}
-
-async fn accept(
-    listener: TcpListener,
-    tls: impl Fn() -> Option<Arc<ServerConfig>> + Send + Sync + 'static,
-    quota: Option<ConnectionQuota>,
-    sender: Accepted,
-    supervisor: Supervisor,
-    refused: impl Fn(IpAddr, &io::Error) + Clone + Send + Sync + 'static,
-) {
-    let handshakes =
-        Permits::new(Limits { tenant: HANDSHAKES_OF_ADDRESS, group: HANDSHAKES_OF_ADDRESS, all: HANDSHAKES });
-    let mut warnings = LogLimiter::once_a_minute();
-    // This reserves a slot in the channel first, so there are never more handshakes at once than slots.
-    while let Ok(slot) = sender.clone().reserve_owned().await {
-        let (tcp, from) = match listener.accept().await {
-            Ok((tcp, from)) => (tcp, from.ip()),
-            Err(error) => {
-                // Most likely the process is out of file descriptors, and other connections must close first.
-                if let Some(left_out) = warnings.pass("accept", Instant::now()) {
-                    tracing::warn!(%error, left_out, "cannot accept a connection from another node; retrying");
-                }
-                tokio::time::sleep(Duration::from_millis(100)).await;
-                continue;
+    let handshakes = Quota::default();
+    let listener = Listener::new(listener, "cannot accept a connection from another node; retrying");
+    listener.incoming(name, supervisor, HANDSHAKES, move |tcp, from, _| {
+        let from = from.ip();
+        let handshake = handshakes.take_one(AddressKey::from(from), HANDSHAKES_OF_ADDRESS);
+        let securing = secure(tcp, tls(), TLS_TIMEOUT);
+        let quota = quota.clone();
+        let opening = async move {
+            let _handshake = handshake.ok_or_else(quota_exceeded)?;
+            let stream = NodeStream::new(securing.await?);
+            match quota {
+                Some(quota) => quota.admit(from, stream),
+                None => Ok(stream),
             }
         };
-        let Some(handshake) = handshakes.take(&Tenant::at(from), 1) else {
-            refused(from, &quota_exceeded());
-            continue;
-        };
-        let (tls, refused, quota) = (tls(), refused.clone(), quota.clone());
-        supervisor.spawn_quiet_until_stopped(async move {
-            let secured = tokio::time::timeout(TLS_TIMEOUT, secure(tls, tcp)).await;
-            drop(handshake);
-            let admitted = secured.map(|stream| match quota {
-                Some(quota) => quota.admit(from, stream?),
-                None => stream,
-            });
-            match admitted {
-                Ok(Ok(stream)) => drop(slot.send(Ok(stream))),
-                Ok(Err(error)) => refused(from, &error),
-                Err(_) => refused(from, &io::Error::new(io::ErrorKind::TimedOut, "no handshake in time")),
-            }
-        });
-    }
-}
-
-async fn secure(tls: Option<Arc<ServerConfig>>, tcp: TcpStream) -> io::Result<NodeStream> {
-    // serve_with_incoming does not set TCP_NODELAY, and without it every small batch waits 40 ms.
-    tcp.set_nodelay(true)?;
-    Ok(match tls {
-        None => NodeStream::plain(tcp),
-        Some(tls) => NodeStream::encrypted(TlsAcceptor::from(tls).accept(tcp).await?),
+        let refused = refused.clone();
+        opening.map(move |opened| opened.inspect_err(|error| refused(from, error)).ok())
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Read;
-    use std::net::{Ipv4Addr, Shutdown};
-
-    use socket2::SockRef;
-    use tracing::subscriber::set_default;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn repeated_failures_to_accept_are_logged_once() {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
-        // Linux accepts nothing more then.
-        SockRef::from(&listener).shutdown(Shutdown::Both).unwrap();
-        let (mut log, writer) = io::pipe().unwrap();
-        let logging = set_default(tracing_subscriber::fmt().with_writer(Arc::new(writer)).finish());
-        let (sender, _accepted) = mpsc::channel(1);
-        let accepting = accept(listener, || None, None, sender, Supervisor::new(), |_, _| ());
-        tokio::time::timeout(Duration::from_millis(250), accepting).await.unwrap_err();
-        drop(logging);
-        let mut lines = String::new();
-        log.read_to_string(&mut lines).unwrap();
-        assert_eq!(lines.lines().count(), 1, "{lines}");
-    }
 }

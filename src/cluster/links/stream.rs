@@ -14,6 +14,7 @@ use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
 use crate::cluster::quota::Permit;
+use crate::runtime::listener::Socket;
 use crate::security::federation_tls::PresentedCertificates;
 
 /// How long an address may take to answer before the next one is tried.
@@ -22,7 +23,7 @@ const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A connection between two nodes.
 pub struct NodeStream {
     /// Plain TCP, allowed on loopback only, or TLS.
-    bytes: Either<TcpStream, Box<TlsStream<TcpStream>>>,
+    bytes: Socket,
     /// Permit of an accepted connection, if their number is limited. It is released when the connection closes.
     _permit: Option<Permit>,
 }
@@ -69,16 +70,22 @@ impl AsyncWrite for NodeStream {
 }
 
 impl NodeStream {
+    /// Wraps a connection.
+    #[must_use]
+    pub fn new(bytes: Socket) -> Self {
+        Self { bytes, _permit: None }
+    }
+
     /// Wraps a connection without TLS.
     #[must_use]
     pub fn plain(tcp: TcpStream) -> Self {
-        Self { bytes: Either::Left(tcp), _permit: None }
+        Self::new(Either::Left(tcp))
     }
 
     /// Wraps a TLS connection, whichever side opened it.
     #[must_use]
     pub fn encrypted(tls: impl Into<TlsStream<TcpStream>>) -> Self {
-        Self { bytes: Either::Right(Box::new(tls.into())), _permit: None }
+        Self::new(Either::Right(Box::new(tls.into())))
     }
 
     /// Attaches a permit that is released when the connection closes.

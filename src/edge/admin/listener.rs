@@ -5,24 +5,23 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::maybe_done;
 use rustls::ServerConfig;
-use rustls_pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::net::TcpListener;
 use tokio::time::Sleep;
-use tokio_rustls::TlsAcceptor;
-use tokio_rustls::server::TlsStream;
+use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
 use super::auth::Connection;
 use crate::edge::counted::Counted;
-use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::{Metrics, count};
+use crate::runtime::listener::{Listener, Slot, Socket, secure};
+use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time::now;
 use crate::security::certificate::{common_name, expiry};
 use crate::security::reload::Reloaded;
@@ -39,17 +38,14 @@ const PREFACE_BYTES: usize = 24;
 /// How often the expiry of a client's certificate is compared with the wall clock, which may be set.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Delay after a failed accept.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
 /// An accepted connection.
 pub struct Stream {
     socket: Socket,
     connection: Connection,
     preface: Option<Preface>,
     expired: Option<Expired>,
-    /// Counts the connection in the metrics, and holds its permit.
-    _counted: (Counted, OwnedSemaphorePermit),
+    /// Counts the connection in the metrics, and holds its slot.
+    _counted: (Counted, Slot),
 }
 
 /// Completes when the client's certificate expires, and may be polled after that.
@@ -61,66 +57,45 @@ struct Preface {
     timeout: Pin<Box<Sleep>>,
 }
 
-/// A socket without or with TLS.
-type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
-
-/// Accepts connections into `accepted`, each with the certificate in force at that moment. Beyond [`MAX_CONNECTIONS`],
-/// they wait to be accepted. A client that is silent for `timeout` at the start is cut.
-pub async fn accept(
+/// Accepts connections until the node stops, each with the certificate that is current then. Beyond
+/// [`MAX_CONNECTIONS`], they wait to be accepted. A client that is silent for `timeout` at the start is cut.
+pub fn incoming(
     listener: TcpListener,
     tls: Option<Reloaded<ServerConfig>>,
     metrics: Arc<Metrics>,
-    accepted: mpsc::Sender<io::Result<Stream>>,
+    supervisor: &Supervisor,
     timeout: Duration,
-) {
-    let (permits, mut warnings) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), LogLimiter::once_a_minute());
-    loop {
-        // The semaphore is never closed.
-        let Ok(permit) = permits.clone().acquire_owned().await else { return };
-        let (tcp, address) = match listener.accept().await {
-            Ok(accepted) => accepted,
+) -> ReceiverStream<io::Result<Stream>> {
+    let listener = Listener::new(listener, "cannot accept connections on the admin port");
+    listener.incoming("operators' connections", supervisor, MAX_CONNECTIONS, move |tcp, address, slot| {
+        let counted = (Counted::new(&metrics.admin.connections), slot);
+        let metrics = metrics.clone();
+        secure(tcp, tls.as_ref().map(Reloaded::current), timeout).map(move |secured| match secured {
+            Ok(socket) => Some(Stream::new(socket, address, timeout, counted)),
             Err(error) => {
-                if let Some(left_out) = warnings.pass("accept", Instant::now()) {
-                    tracing::warn!(%error, left_out, "cannot accept connections on the admin port");
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-                continue;
+                count(&metrics.admin.refused, "tls");
+                tracing::debug!(%address, %error, "rejected a connection on the admin port");
+                None
             }
-        };
-        let counted = (Counted::new(&metrics.admin.connections), permit);
-        let tls = tls.as_ref().map(Reloaded::current);
-        let (accepted, metrics) = (accepted.clone(), metrics.clone());
-        tokio::spawn(async move {
-            let secured = tokio::time::timeout(timeout, secure(tcp, tls)).await;
-            match secured.unwrap_or_else(|late| Err(late.into())) {
-                Ok((socket, certificate)) => {
-                    let name = |leaf| common_name(leaf).unwrap_or_else(|| "without a name".to_owned()).into();
-                    let connection = Connection { address, certificate: certificate.as_deref().map(name) };
-                    let preface = Preface { missing: PREFACE_BYTES, timeout: Box::pin(tokio::time::sleep(timeout)) };
-                    let expired = certificate.as_deref().and_then(|leaf| expired(leaf, address));
-                    let stream = Stream { socket, connection, preface: Some(preface), expired, _counted: counted };
-                    // Sending fails only when the node stops.
-                    drop(accepted.send(Ok(stream)).await);
-                }
-                Err(error) => {
-                    count(&metrics.admin.refused, "tls");
-                    tracing::debug!(%address, %error, "rejected a connection on the admin port");
-                }
-            }
-        });
-    }
+        })
+    })
 }
 
-/// Returns the socket and, if the client has shown one, its certificate.
-async fn secure(
-    tcp: TcpStream,
-    tls: Option<Arc<ServerConfig>>,
-) -> io::Result<(Socket, Option<CertificateDer<'static>>)> {
-    tcp.set_nodelay(true)?;
-    let Some(tls) = tls else { return Ok((Either::Left(tcp), None)) };
-    let stream = TlsAcceptor::from(tls).accept(tcp).await?;
-    let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first()).cloned();
-    Ok((Either::Right(Box::new(stream)), certificate))
+impl Stream {
+    fn new(socket: Socket, address: SocketAddr, timeout: Duration, counted: (Counted, Slot)) -> Self {
+        let certificate = match &socket {
+            Either::Left(_) => None,
+            Either::Right(tls) => tls.get_ref().1.peer_certificates().and_then(|chain| chain.first()),
+        };
+        let name = certificate.map(|leaf| common_name(leaf).unwrap_or_else(|| "without a name".to_owned()).into());
+        Self {
+            connection: Connection { address, certificate: name },
+            preface: Some(Preface { missing: PREFACE_BYTES, timeout: Box::pin(tokio::time::sleep(timeout)) }),
+            expired: certificate.and_then(|leaf| expired(leaf, address)),
+            socket,
+            _counted: counted,
+        }
+    }
 }
 
 /// Returns a future that ends when the certificate expires, or `None` if its expiry cannot be read.
@@ -182,8 +157,9 @@ mod tests {
     use rustls::{ClientConfig, HandshakeKind, RootCertStore, SupportedProtocolVersion};
     use rustls_pki_types::{PrivateKeyDer, ServerName};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
     use tokio_rustls::{TlsConnector, client};
-    use tokio_stream::wrappers::ReceiverStream;
+    use tokio_stream::StreamExt;
     use tonic::transport::{Endpoint, Server};
     use tonic_health::pb::HealthCheckRequest;
     use tonic_health::pb::health_client::HealthClient;
@@ -194,7 +170,7 @@ mod tests {
     /// The port over TLS, and a client. Both have the same certificate, which is also the only authority.
     struct Tls {
         address: SocketAddr,
-        accepted: mpsc::Receiver<io::Result<Stream>>,
+        accepted: ReceiverStream<io::Result<Stream>>,
         connector: TlsConnector,
     }
 
@@ -212,8 +188,8 @@ mod tests {
             let config = Reloaded::new("certificates", files.to_vec(), pem::server).unwrap();
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
-            let (sender, accepted) = mpsc::channel(1);
-            tokio::spawn(accept(listener, Some(config), Metrics::new(), sender, Duration::from_secs(60)));
+            let accepted =
+                incoming(listener, Some(config), Metrics::new(), &Supervisor::new(), Duration::from_secs(60));
 
             let mut roots = RootCertStore::empty();
             roots.add(certificate.der().clone()).unwrap();
@@ -231,7 +207,7 @@ mod tests {
         async fn connect(&mut self) -> (client::TlsStream<TcpStream>, Stream) {
             let tcp = TcpStream::connect(self.address).await.unwrap();
             let client = self.connector.connect(ServerName::try_from("relay").unwrap(), tcp).await.unwrap();
-            (client, self.accepted.recv().await.unwrap().unwrap())
+            (client, self.accepted.next().await.unwrap().unwrap())
         }
     }
 
@@ -270,10 +246,9 @@ mod tests {
     async fn silent_connections_do_not_keep_operators_out() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (sender, accepted) = mpsc::channel(1);
-        tokio::spawn(accept(listener, None, Metrics::new(), sender, Duration::from_millis(100)));
+        let accepted = incoming(listener, None, Metrics::new(), &Supervisor::new(), Duration::from_millis(100));
         let (_, health) = tonic_health::server::health_reporter();
-        tokio::spawn(Server::builder().add_service(health).serve_with_incoming(ReceiverStream::new(accepted)));
+        tokio::spawn(Server::builder().add_service(health).serve_with_incoming(accepted));
 
         let mut silent = Vec::new();
         for _ in 0..MAX_CONNECTIONS {

@@ -29,7 +29,6 @@ mod status;
 mod verify;
 mod watch;
 
-use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
@@ -38,8 +37,6 @@ use std::time::Duration;
 
 use futures::Stream;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
 use tonic_health::ServingStatus;
@@ -142,9 +139,7 @@ pub async fn serve(parts: AdminParts, listener: TcpListener) -> Result<(), Serve
     let (settings, readiness) = (parts.config.admin.clone(), parts.readiness.clone());
     let auth = Auth::new(settings.token, settings.secondary_token, metrics.clone());
     let (health, checks) = tonic_health::server::health_reporter();
-    let (sender, accepted) = mpsc::channel::<io::Result<listener::Stream>>(1);
-    let accepting = listener::accept(listener, settings.tls, metrics, sender, listener::HANDSHAKE_TIMEOUT);
-    supervisor.spawn_until_stopped("operators' connections", accepting);
+    let accepted = listener::incoming(listener, settings.tls, metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);
     // The library initially reports "serving".
     set_health(&health, readiness.is_ready()).await;
     supervisor.spawn_until_stopped("health of the operators' port", report_health(readiness, health));
@@ -163,7 +158,7 @@ pub async fn serve(parts: AdminParts, listener: TcpListener) -> Result<(), Serve
         .add_service(InterceptedService::new(reflection().build_v1()?, auth.clone()))
         .add_service(InterceptedService::new(reflection().build_v1alpha()?, auth.clone()))
         .add_service(InterceptedService::new(admin, auth))
-        .serve_with_incoming_shutdown(ReceiverStream::new(accepted), stop.clone().cancelled_owned());
+        .serve_with_incoming_shutdown(accepted, stop.clone().cancelled_owned());
     let timeout = async {
         stop.cancelled().await;
         tokio::time::sleep(STREAM_END_TIMEOUT).await;

@@ -27,11 +27,12 @@ const LAYERS: [&[&str]; 9] = [
 const TOOLS: [&str; 4] = ["runtime", "observe", "security", "config"];
 
 /// Pairs beyond that: the first may use the second.
-const ALSO: [(&str, &str); 7] = [
+const ALSO: [(&str, &str); 8] = [
     ("cli", "bench"),
     ("bench", "domain"),
     ("bench", "wire"),
     ("bench", "security"),
+    ("runtime", "observe"),
     ("observe", "config"),
     ("observe", "security"),
     ("config", "security"),
