@@ -5,9 +5,10 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use super::error::ConfigError;
+use super::kind::Kind;
 use super::parse;
 use super::secret::Secret;
-use super::setting::{Kind, Setting};
+use super::setting::Setting;
 use super::spelling::unquoted;
 use super::table;
 use super::values::Values;

@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::origin::Origin;
 use super::redacted;
-use super::setting::Setting;
-use super::sources::canonical_key;
+use super::setting::{Setting, canonical_key};
 use super::table;
 
 /// One configuration error. It never contains a secret.
@@ -83,7 +82,7 @@ pub enum ConfigError {
         /// The setting with the most similar name.
         meant: Option<&'static str>,
     },
-    /// The layers cannot be merged. Only earlier versions report this.
+    /// The layers cannot be merged.
     #[error("the settings cannot be merged: {reason}")]
     Merge {
         /// The library's error.

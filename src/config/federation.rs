@@ -47,7 +47,7 @@ impl FederationConfig {
     ) -> Result<Self, ConfigError> {
         Ok(Self {
             enabled: values.required(&table::FEDERATION_ENABLED, parse::boolean)?,
-            peers: values.optional(&table::FEDERATION_PEERS, parse::peers)?.unwrap_or_default(),
+            peers: values.optional(&table::FEDERATION_PEERS, PeerUrl::parse_list)?.unwrap_or_default(),
             relay_id: values.optional(&table::FEDERATION_RELAY_ID, parse::name)?,
             listen: values.address(&table::FEDERATION_ADDR)?,
             proof,

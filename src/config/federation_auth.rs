@@ -159,7 +159,7 @@ fn is_insecure(text: &str) -> Option<bool> {
 fn check_reach(values: &Values, reach: Reach) -> Vec<ConfigError> {
     let is_enabled = values.required(&table::FEDERATION_ENABLED, parse::boolean).unwrap_or_default();
     let listens_there = values.address(&table::FEDERATION_ADDR).is_ok_and(|address| !address.ip().is_loopback());
-    let peers = values.optional(&table::FEDERATION_PEERS, parse::peers).ok().flatten().unwrap_or_default();
+    let peers = values.optional(&table::FEDERATION_PEERS, PeerUrl::parse_list).ok().flatten().unwrap_or_default();
     let too_far = [
         (&table::FEDERATION_ADDR, listens_there && reach == Reach::Loopback),
         (&table::FEDERATION_PEERS, peers.iter().any(|peer| !reach.allows(peer))),

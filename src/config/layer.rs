@@ -6,9 +6,10 @@ use std::net::SocketAddr;
 
 use super::error::ConfigError;
 use super::ignored_variables::rank;
+use super::kind::{Kind, Unit};
 use super::origin::{LayerKind, Origin};
 use super::parse;
-use super::setting::{Alias, Kind, Meaning, Setting, Unit};
+use super::setting::{Alias, Meaning, Setting};
 use super::spelling;
 use super::table::SETTINGS;
 

@@ -26,6 +26,7 @@ mod error;
 mod federation;
 mod federation_auth;
 mod ignored_variables;
+mod kind;
 mod layer;
 mod origin;
 mod p2p;
@@ -61,6 +62,7 @@ pub use cluster::ClusterConfig;
 pub use error::{ConfigError, ConfigErrors};
 pub use federation::FederationConfig;
 pub use federation_auth::{FederationAuth, FederationAuth as FederationProof, Reach};
+pub use kind::{Kind, Unit};
 pub(crate) use layer::has_invalid_port;
 pub use origin::{LayerKind, Origin};
 pub use parse::{MIN_SECRET_BYTES, Pins};
@@ -70,7 +72,7 @@ pub use postgres_url::{PostgresUrl, PostgresUrlError};
 pub use redacted::{RedactedValue, RedactedValue as Shown};
 pub(crate) use redacted::{shown_path, shown_url};
 pub use secret::Secret;
-pub use setting::{Alias, Kind, Meaning, Setting, Unit};
+pub use setting::{Alias, Meaning, Setting};
 pub use sources::{FILE_VARIABLE, Sources, process_environment};
 pub(crate) use spelling::{log_filter, unquoted};
 pub use table::gif::GifConfig;
@@ -180,7 +182,7 @@ impl Config {
     pub fn load(sources: &Sources) -> Result<Self, ConfigErrors> {
         let mut errors = Vec::new();
         let layers = sources.layers(&mut errors);
-        let values = Values::merge(layers, &errors);
+        let values = Values::merge(layers, &errors)?;
         errors.extend(check::send_queue(&values).err());
         errors.extend(federation::check_ratios(&values).err());
         let cluster_secret = check::secret(&values, &table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE);
@@ -210,7 +212,7 @@ impl Config {
         if !errors.is_empty() {
             return Err(ConfigErrors(errors));
         }
-        let values = Values::merge(layers, &[]);
+        let values = Values::merge(layers, &[])?;
         match values.optional_address(&table::METRICS_ADDR) {
             // With port 0 the system chooses the port, which another process cannot know.
             Some(address) if address.port() != 0 => Ok(address),
@@ -342,7 +344,7 @@ fn values_of(sources: &Sources, settings: &[&str]) -> Result<Values, ConfigError
     errors.retain(|error| {
         matches!(error, ConfigError::File { .. }) || error.faulty_setting().is_some_and(|name| settings.contains(&name))
     });
-    if errors.is_empty() { Ok(Values::merge(layers, &[])) } else { Err(ConfigErrors(errors)) }
+    if errors.is_empty() { Ok(Values::merge(layers, &[])?) } else { Err(ConfigErrors(errors)) }
 }
 
 /// Returns the value, or adds its errors to `errors`.

@@ -10,7 +10,6 @@ use ipnet::IpNet;
 use multiaddr::{Multiaddr, PeerId};
 use tracing_subscriber::EnvFilter;
 
-use super::peer_url::PeerUrl;
 use super::secret::Secret;
 use crate::domain::ids::NodeId;
 use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
@@ -175,10 +174,6 @@ fn seed(text: &str) -> bool {
     })
 }
 
-pub(super) fn peers(text: &str) -> Option<Vec<PeerUrl>> {
-    items(text).map(PeerUrl::parse).collect()
-}
-
 pub(super) fn multiaddrs(text: &str) -> Option<Vec<Multiaddr>> {
     items(text).map(|item| item.parse().ok().filter(|address: &Multiaddr| !address.is_empty())).collect()
 }
@@ -238,7 +233,7 @@ pub(super) fn schema(text: &str) -> Option<String> {
     (is_plain && begins_well && text.len() < 64).then(|| text.to_owned())
 }
 
-fn items(text: &str) -> impl Iterator<Item = &str> {
+pub(super) fn items(text: &str) -> impl Iterator<Item = &str> {
     text.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
 

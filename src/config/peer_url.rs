@@ -40,6 +40,11 @@ impl PeerUrl {
         (port > 0).then(|| Self { address: format!("{host}:{port}"), tls })
     }
 
+    /// Parses a list of such URLs.
+    pub(super) fn parse_list(text: &str) -> Option<Vec<Self>> {
+        parse::items(text).map(Self::parse).collect()
+    }
+
     /// The host of the address, without the brackets of an IPv6 address.
     #[must_use]
     pub fn host(&self) -> &str {

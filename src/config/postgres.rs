@@ -1,8 +1,8 @@
 //! The settings of the PostgreSQL backend.
 
 use super::error::ConfigError;
+use super::kind::Kind;
 use super::postgres_url::{Parameters, PostgresUrl, VARIABLES};
-use super::setting::Kind;
 use super::sources::Sources;
 use super::spelling::unquoted;
 use super::table::{POSTGRES_CONNECTIONS, POSTGRES_SCHEMA, POSTGRES_URL, POSTGRES_URL_FILE, STORAGE_BACKEND};

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use super::kind::Kind;
 use super::parse::{self, MIN_SECRET_BYTES};
-use super::setting::{Kind, Setting};
+use super::setting::Setting;
 
 /// Replaces a redacted value.
 const HIDDEN: &str = "(hidden)";

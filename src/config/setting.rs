@@ -2,10 +2,7 @@
 
 use std::fmt;
 
-use super::parse::{self, NO_TOPICS};
-use super::postgres_url;
-use super::spelling;
-use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
+use super::kind::Kind;
 
 /// One setting. All of them are listed in [`table`](super::table).
 #[derive(Debug)]
@@ -46,92 +43,6 @@ pub enum Meaning {
     Switch(&'static str),
     /// Whole seconds, for a setting in milliseconds.
     Seconds,
-}
-
-/// The type of a setting's value, with its range.
-#[derive(Debug, Clone, Copy)]
-pub enum Kind {
-    /// A whole number from `min` to `max`.
-    Integer {
-        /// The smallest accepted value.
-        min: u64,
-        /// The largest accepted value.
-        max: u64,
-        /// The unit.
-        unit: Unit,
-    },
-    /// A number from 0 to 1.
-    Ratio,
-    /// True or false.
-    Boolean,
-    /// One of a list of words.
-    Choice {
-        /// The words.
-        accepted: &'static [&'static str],
-        /// Words of other relays, each with the word that is taken instead. The data that they have stored is not read.
-        replaced: &'static [(&'static str, &'static str)],
-    },
-    /// An IP address and a port.
-    Address,
-    /// A file or folder.
-    Path,
-    /// A name chosen by the operator, as in [`domain::ids`](crate::domain::ids).
-    Name,
-    /// A host name or an IP address by which others reach this node.
-    Host,
-    /// An IPv4 address, an IPv6 address, or both.
-    Ips,
-    /// The same for addresses that others are told; a host name is accepted for the sake of older configurations.
-    PublicIps,
-    /// A log level or a list of `tracing` directives.
-    LogFilter,
-    /// An `http` or `https` URL.
-    Url,
-    /// IP addresses and networks in CIDR notation, comma-separated.
-    Networks,
-    /// The name of an HTTP header.
-    Header,
-    /// Web origins, comma-separated, or `*` alone.
-    Origins,
-    /// `host:port` pairs, comma-separated.
-    Seeds,
-    /// URLs of federated clusters, comma-separated.
-    Peers,
-    /// Relay ids, each with the digest of the relay's key, comma-separated.
-    Pins,
-    /// libp2p multiaddresses, comma-separated.
-    Multiaddrs,
-    /// Ids of libp2p peers, comma-separated.
-    PeerIds,
-    /// Gossipsub topics, comma-separated, or `none`.
-    Topics,
-    /// The URL at which clients reach a relay.
-    ClientUrl,
-    /// A shared secret of at least [`MIN_SECRET_BYTES`](super::MIN_SECRET_BYTES).
-    Secret,
-    /// A bearer token.
-    Token,
-    /// A Noise key pair.
-    NoiseKey,
-    /// A connection string of PostgreSQL, which may contain a password.
-    PostgresUrl,
-    /// The name of a schema in PostgreSQL.
-    Schema,
-}
-
-/// The unit of a number.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Unit {
-    /// A count without a unit.
-    Count,
-    /// A rate per minute.
-    PerMinute,
-    /// Bytes.
-    Bytes,
-    /// Seconds.
-    Seconds,
-    /// Milliseconds.
-    Milliseconds,
 }
 
 impl Setting {
@@ -175,6 +86,13 @@ impl Setting {
     }
 }
 
+/// Converts a key of the file to the spelling of [`Setting::key`]: `listen-addr` and `RELAY_LISTEN_ADDR` become
+/// `listen_addr`.
+pub(super) fn canonical_key(key: &str) -> String {
+    let key = key.to_ascii_lowercase().replace('-', "_");
+    key.strip_prefix("relay_").map(str::to_owned).unwrap_or(key)
+}
+
 impl Alias {
     /// An alias for the whole value.
     #[must_use]
@@ -207,96 +125,6 @@ impl Alias {
     }
 }
 
-impl Kind {
-    /// A whole number from `min` to `max`.
-    #[must_use]
-    pub const fn integer(min: u64, max: u64, unit: Unit) -> Self {
-        Self::Integer { min, max, unit }
-    }
-
-    /// Whether `text`, already trimmed and not empty, is a valid value. Any spelling of it counts, except that callers
-    /// pass a log filter on as it is.
-    #[must_use]
-    pub fn accepts(&self, text: &str) -> bool {
-        match self {
-            Self::LogFilter => self.parses(text),
-            _ => self.parses(&spelling::canonical(*self, text)),
-        }
-    }
-
-    /// Whether `text` is a valid value in its canonical spelling.
-    pub(super) fn parses(&self, text: &str) -> bool {
-        match *self {
-            Self::Integer { min, max, .. } => parse::integer(text, min, max).is_some(),
-            Self::Ratio => parse::ratio(text).is_some(),
-            Self::Boolean => parse::boolean(text).is_some(),
-            Self::Choice { accepted, .. } => accepted.contains(&text),
-            Self::Address => parse::address(text).is_some(),
-            Self::Path => parse::path(text).is_some(),
-            Self::Name => parse::name::<crate::domain::ids::NodeId>(text).is_some(),
-            Self::Host => parse::host(text).is_some(),
-            Self::Ips => parse::ips(text).is_some(),
-            Self::PublicIps => parse::ips(text).is_some() || parse::host(text).is_some(),
-            Self::LogFilter => parse::log_filter(text).is_some(),
-            Self::Url => parse::url(text).is_some(),
-            Self::Networks => parse::networks(text).is_some(),
-            Self::Header => parse::name::<http::HeaderName>(text).is_some(),
-            Self::Origins => parse::origins(text).is_some(),
-            Self::Seeds => parse::seeds(text).is_some(),
-            Self::Peers => parse::peers(text).is_some(),
-            Self::Pins => parse::pins(text).is_some(),
-            Self::Multiaddrs => parse::multiaddrs(text).is_some(),
-            Self::PeerIds => parse::peer_ids(text).is_some(),
-            Self::Topics => parse::topics(text).is_some(),
-            Self::ClientUrl => parse::client_url(text).is_some(),
-            Self::Secret => parse::secret(text.as_bytes()).is_some(),
-            Self::Token => parse::token(text).is_some(),
-            Self::NoiseKey => parse::noise_key(text).is_some(),
-            Self::PostgresUrl => postgres_url::check_syntax(text).is_ok(),
-            Self::Schema => parse::schema(text).is_some(),
-        }
-    }
-
-    /// Whether the value is a list, which a configuration file may write as an array.
-    #[must_use]
-    pub const fn is_list(&self) -> bool {
-        matches!(
-            self,
-            Self::Networks
-                | Self::Ips
-                | Self::PublicIps
-                | Self::Origins
-                | Self::Seeds
-                | Self::Peers
-                | Self::Pins
-                | Self::Multiaddrs
-                | Self::PeerIds
-                | Self::Topics
-        )
-    }
-
-    /// The accepted values, for the error message about the invalid value `given`.
-    #[must_use]
-    pub fn correction(&self, given: &str) -> String {
-        if let Self::Path = self {
-            return format!("{self} on this machine, without ~, variables, quotes, comments or a scheme");
-        }
-        if let Self::PostgresUrl = self
-            && let Err(error) = postgres_url::check_syntax(given)
-        {
-            return format!("{self} ({error})");
-        }
-        // A longer text may be a secret.
-        if let Self::Integer { unit: Unit::Bytes, .. } = self
-            && given.len() < parse::MIN_SECRET_BYTES
-            && let Some([decimal, binary]) = spelling::meanings(given)
-        {
-            return format!("{self} (write {decimal} or {binary})");
-        }
-        self.to_string()
-    }
-}
-
 /// Prints the alias as in the documentation: a switch with the value that turns it on.
 impl fmt::Display for Alias {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -305,61 +133,5 @@ impl fmt::Display for Alias {
             Meaning::Seconds => write!(f, "{} in seconds", self.name),
             _ => f.write_str(self.name),
         }
-    }
-}
-
-impl fmt::Display for Kind {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Integer { min, max, unit } => write!(f, "{min} to {max}{unit}"),
-            Self::Ratio => f.write_str("0.0 to 1.0"),
-            Self::Boolean => f.write_str("true or false"),
-            Self::Choice { accepted, .. } => f.write_str(&accepted.join(" or ")),
-            Self::Address => f.write_str("an IP address and port, such as 127.0.0.1:8080 or [::]:8080"),
-            Self::Path => f.write_str("a path"),
-            Self::Name => f.write_str("1 to 64 characters from A-Z, a-z, 0-9, '.', '_' and '-'"),
-            Self::Host => f.write_str("a host name or an IP address that others can reach"),
-            Self::Ips | Self::PublicIps => {
-                f.write_str("an IPv4 address, an IPv6 address, or both with a comma between")
-            }
-            Self::LogFilter => {
-                f.write_str("error, warn, info, debug, trace or directives such as info,waystation=debug")
-            }
-            Self::Url => f.write_str("an http:// or https:// URL"),
-            Self::Networks => f.write_str("IP addresses or CIDR networks, with commas between"),
-            Self::Header => f.write_str("the name of an HTTP header"),
-            Self::Origins => f.write_str("origins such as https://app.example, with commas between, or * alone"),
-            Self::Seeds => f.write_str("host:port pairs, with commas between"),
-            Self::Peers => f.write_str("http, https, ws or wss URLs without a path, with commas between"),
-            Self::Pins => f.write_str("relay ids, each with = and 64 hexadecimal digits, with commas between"),
-            Self::Multiaddrs => f.write_str("addresses such as /ip4/0.0.0.0/tcp/4001, with commas between"),
-            Self::PeerIds => f.write_str("peer ids such as 12D3KooW…, with commas between"),
-            Self::Topics => {
-                write!(
-                    f,
-                    "at most {MAX_TOPICS} names of at most {MAX_TOPIC_BYTES} bytes, with commas between, or {NO_TOPICS}"
-                )
-            }
-            Self::ClientUrl => write!(f, "a ws, wss, http or https URL of at most {MAX_PUBLIC_URL_BYTES} bytes"),
-            Self::Secret => write!(f, "at least {} bytes", parse::MIN_SECRET_BYTES),
-            Self::Token => f.write_str("visible ASCII characters without spaces"),
-            Self::NoiseKey => {
-                f.write_str("base64url without padding of 64 bytes: an X25519 private key, then its public key")
-            }
-            Self::PostgresUrl => f.write_str("a postgres:// URL, or name=value pairs of libpq"),
-            Self::Schema => f.write_str("1 to 63 characters from a-z, 0-9 and '_', not beginning with a digit or pg_"),
-        }
-    }
-}
-
-impl fmt::Display for Unit {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Count => "",
-            Self::PerMinute => " per minute",
-            Self::Bytes => " bytes",
-            Self::Seconds => " seconds",
-            Self::Milliseconds => " milliseconds",
-        })
     }
 }

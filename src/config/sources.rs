@@ -12,7 +12,7 @@ use super::ignored_variables::{self, is_service_link};
 use super::layer::{Layer, ignored};
 use super::origin::LayerKind;
 use super::redacted::shown_path;
-use super::setting::{Alias, Meaning, Setting};
+use super::setting::{Alias, Meaning, Setting, canonical_key};
 use super::spelling;
 use super::table::{self, SETTINGS};
 use super::telemetry::{self, Telemetry};
@@ -161,13 +161,6 @@ impl fmt::Debug for Sources {
 /// The environment variables of a setting: its name first, then its aliases.
 fn variables(setting: &Setting) -> impl Iterator<Item = Alias> {
     std::iter::once(Alias::whole(setting.name)).chain(setting.aliases.iter().copied())
-}
-
-/// Converts a key of the file to the spelling of [`Setting::key`]: `listen-addr` and `RELAY_LISTEN_ADDR` become
-/// `listen_addr`.
-pub(super) fn canonical_key(key: &str) -> String {
-    let key = key.to_ascii_lowercase().replace('-', "_");
-    key.strip_prefix("relay_").map(str::to_owned).unwrap_or(key)
 }
 
 fn read_toml(path: &Path) -> Result<BTreeMap<String, Value>, ConfigError> {

@@ -2,8 +2,8 @@
 //! programs. Only unambiguous spellings are accepted; `512m` is not, because some programs read it as a power of ten
 //! and others as a power of two.
 
-use super::parse;
-use super::setting::{Kind, Unit};
+use super::kind::{Kind, Unit};
+use super::{parse, postgres_url};
 
 /// Log targets of the relays that this one replaces, as in log filters written for them.
 const FORMER_TARGETS: [&str; 2] = ["vauchi_relay", "dusk_relay"];
@@ -24,6 +24,39 @@ pub(crate) fn unquoted(text: &str) -> &str {
     let text = trimmed(text);
     let inside = |(open, close)| text.strip_prefix(open)?.strip_suffix(close).filter(|inside| !inside.contains(open));
     QUOTES.into_iter().find_map(inside).map_or(text, str::trim)
+}
+
+impl Kind {
+    /// Whether `text`, already trimmed and not empty, is a valid value. Any spelling of it counts, except that callers
+    /// pass a log filter on as it is.
+    #[must_use]
+    pub fn accepts(&self, text: &str) -> bool {
+        match self {
+            Self::LogFilter => self.parses(text),
+            _ => self.parses(&canonical(*self, text)),
+        }
+    }
+
+    /// The accepted values, for the error message about the invalid value `given`.
+    #[must_use]
+    pub fn correction(&self, given: &str) -> String {
+        if let Self::Path = self {
+            return format!("{self} on this machine, without ~, variables, quotes, comments or a scheme");
+        }
+        if let Self::PostgresUrl = self
+            && let Err(error) = postgres_url::check_syntax(given)
+        {
+            return format!("{self} ({error})");
+        }
+        // A longer text may be a secret.
+        if let Self::Integer { unit: Unit::Bytes, .. } = self
+            && given.len() < parse::MIN_SECRET_BYTES
+            && let Some([decimal, binary]) = meanings(given)
+        {
+            return format!("{self} (write {decimal} or {binary})");
+        }
+        self.to_string()
+    }
 }
 
 /// Converts a value to its canonical spelling; an invalid value is returned unchanged.

@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::error::ConfigError;
+use super::kind::{Kind, Unit};
 use super::layer::{Layer, host_key, port_key};
 use super::origin::{LayerKind, Origin};
 use super::parse;
 use super::redacted::RedactedValue;
-use super::setting::{Kind, Setting, Unit};
+use super::setting::Setting;
 use super::table::SETTINGS;
 
 /// The merged values of all layers. Every text was checked when its layer was read.
@@ -22,15 +23,12 @@ pub(super) struct Values {
 
 impl Values {
     /// Merges layers, lowest first; `errors` are those found while reading them.
-    pub(super) fn merge(layers: [Layer; 4], errors: &[ConfigError]) -> Self {
-        let (mut given, mut notes) = (BTreeMap::<String, (Origin, String)>::new(), Vec::new());
-        for layer in layers {
-            given.extend(layer.values);
-            notes.extend(layer.notes);
-        }
+    pub(super) fn merge(layers: [Layer; 4], errors: &[ConfigError]) -> Result<Self, ConfigError> {
+        let mut given = overlay(&layers).map_err(|error| ConfigError::Merge { reason: error.to_string() })?;
         // A switch has unset the setting.
         given.retain(|_, (_, text)| !text.is_empty());
-        Self { given, faulty: errors.iter().filter_map(ConfigError::faulty_setting).collect(), notes }
+        let faulty = errors.iter().filter_map(ConfigError::faulty_setting).collect();
+        Ok(Self { given, faulty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() })
     }
 
     /// The origin of each setting's value; settings without a value are omitted. Keys of the file are spelled as
@@ -132,6 +130,16 @@ impl Values {
     pub(super) fn is_faulty_name(&self, name: &str) -> bool {
         self.faulty.contains(name)
     }
+}
+
+/// Has `config` lay each layer over those before it. A value keeps its origin, because the two are one pair.
+fn overlay(layers: &[Layer]) -> Result<BTreeMap<String, (Origin, String)>, ::config::ConfigError> {
+    let sources: Result<Vec<_>, _> = layers.iter().map(|layer| ::config::Config::try_from(&layer.values)).collect();
+    sources?
+        .into_iter()
+        .fold(::config::Config::builder(), |all, layer| all.add_source(layer))
+        .build()?
+        .try_deserialize()
 }
 
 fn missing(setting: &Setting) -> ConfigError {

@@ -1,6 +1,7 @@
 //! Definitions of the settings of the admin port and of backups.
 
-use crate::config::setting::{Kind, Setting};
+use crate::config::kind::Kind;
+use crate::config::setting::Setting;
 
 settings! {
     ADMIN;

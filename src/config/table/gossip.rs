@@ -3,7 +3,8 @@
 use std::num::NonZeroU32;
 
 use super::kinds::{GIB, KIB, TIB, bytes, per_minute};
-use crate::config::setting::{Kind, Setting};
+use crate::config::kind::Kind;
+use crate::config::setting::Setting;
 use crate::config::values::Values;
 use crate::config::{ConfigError, parse};
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use super::kinds::{MIB, TIB, bytes, count, per_minute, seconds};
 use crate::config::check;
-use crate::config::setting::{Kind, Setting};
+use crate::config::kind::Kind;
+use crate::config::setting::Setting;
 use crate::security::noise::StaticKey;
 
 settings! {

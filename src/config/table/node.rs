@@ -1,7 +1,8 @@
 //! Definitions of the settings of the node, its store, and its outgoing calls.
 
 use super::kinds::{GIB, MIB, TIB, bytes};
-use crate::config::setting::{Alias, Kind, Setting};
+use crate::config::kind::Kind;
+use crate::config::setting::{Alias, Setting};
 
 settings! {
     NODE;

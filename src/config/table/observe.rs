@@ -3,7 +3,8 @@
 use std::net::SocketAddr;
 
 use super::kinds::choice;
-use crate::config::setting::{Alias, Kind, Setting};
+use crate::config::kind::Kind;
+use crate::config::setting::{Alias, Setting};
 use crate::config::{LogFormat, Secret, check};
 
 settings! {

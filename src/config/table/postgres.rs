@@ -1,7 +1,8 @@
 //! Definitions of the settings of the PostgreSQL backend.
 
 use super::kinds::count;
-use crate::config::setting::{Kind, Setting};
+use crate::config::kind::Kind;
+use crate::config::setting::Setting;
 
 settings! {
     POSTGRES;

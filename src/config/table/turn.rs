@@ -8,8 +8,9 @@ use ipnet::IpNet;
 use rustls::ServerConfig;
 
 use super::kinds::{count, per_minute, seconds};
+use crate::config::kind::{Kind, Unit};
 use crate::config::parse;
-use crate::config::setting::{Alias, Kind, Setting, Unit};
+use crate::config::setting::{Alias, Setting};
 use crate::config::turn::{ports, public, tls};
 use crate::security::reload::Reloaded;
 

@@ -12,7 +12,7 @@ use super::imports::{Import, imports};
 use super::sources::Source;
 
 /// Modules whose files do not import each other in a loop either.
-const WITHOUT_LOOPS: [&str; 1] = ["turn"];
+const WITHOUT_LOOPS: [&str; 2] = ["config", "turn"];
 
 #[test]
 fn folders_do_not_import_each_other_in_a_loop() {
