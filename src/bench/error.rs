@@ -118,14 +118,6 @@ pub enum BenchError {
         /// The operating system's error.
         cause: io::Error,
     },
-    /// A file in `/proc` lacks an expected field.
-    #[error("cannot find {what} in {path}; this needs Linux")]
-    ProcessFormat {
-        /// The file.
-        path: String,
-        /// The missing field.
-        what: &'static str,
-    },
     /// The floor cannot listen on its address.
     #[error("cannot listen on {address}: {cause}; choose another --listen address")]
     Listen {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::time::Duration;
 
 use serde::Serialize;
 
@@ -27,14 +26,8 @@ impl Latency {
     /// Reads the percentiles of a histogram.
     #[must_use]
     pub fn of(histogram: &Histogram) -> Self {
-        let micros = |duration: Duration| duration.as_secs_f64() * 1e6;
-        let quantile = |share| micros(histogram.quantile(share));
-        Self {
-            p50_us: quantile(0.5),
-            p90_us: quantile(0.9),
-            p99_us: quantile(0.99),
-            max_us: micros(histogram.longest()),
-        }
+        let quantile = |share| histogram.quantile(share).as_secs_f64() * 1e6;
+        Self { p50_us: quantile(0.5), p90_us: quantile(0.9), p99_us: quantile(0.99), max_us: quantile(1.0) }
     }
 }
 
@@ -233,10 +226,13 @@ pub(super) fn ratio(count: u64, of: f64) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     fn report(round_trips: u64) -> LoadReport {
-        let usage = |ms, mib: u64| Usage { cpu: Duration::from_millis(ms), resident_bytes: mib << 20 };
+        let usage =
+            |ms, mib: u64| Usage { cpu: Duration::from_millis(ms), resident_bytes: mib << 20, ..Usage::default() };
         LoadReport {
             vaults: 1,
             in_flight: 2,

@@ -4,6 +4,7 @@ pub mod log_limiter;
 pub mod logs;
 pub mod metrics;
 pub mod problems;
+pub mod process;
 pub mod refusal;
 pub mod refusals;
 pub mod trace;

@@ -1,5 +1,8 @@
 //! A bounded queue of log lines for the thread that writes them, so that a reader that has stopped reading holds up no
 //! other thread.
+//!
+//! This stands in for tracing-appender, which bounds the number of lines and not their bytes, and prints to standard
+//! output if its queue is full at the end. That blocks if both outputs are one pipe, and the process would never end.
 
 use std::io::{self, Write};
 use std::mem;

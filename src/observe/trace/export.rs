@@ -1,21 +1,26 @@
 //! Exports spans to the OTLP collector: over gRPC or HTTP, with TLS if its URL says `https`.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::Uri;
 use http::uri::Scheme;
 use opentelemetry_otlp::tonic_types::transport::ClientTlsConfig;
-use opentelemetry_otlp::{ExporterBuildError, SpanExporter, WithExportConfig, WithTonicConfig};
+use opentelemetry_otlp::{
+    ExporterBuildError, Protocol, RetryPolicy, SpanExporter, WithExportConfig, WithHttpConfig, WithTonicConfig,
+};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::error::{OTelSdkError, OTelSdkResult};
 use opentelemetry_sdk::trace::{SpanData, SpanExporter as Export};
 use parking_lot::Mutex;
 use rustls::RootCertStore;
+use tokio::runtime::Handle;
 use tracing::Metadata;
 
-use super::otlp_http::HttpExporter;
+use super::otlp_http::Client;
 use crate::config::{OtlpProtocol, TraceConfig};
 use crate::observe::log_limiter::LogLimiter;
+use crate::security::outbound;
 
 /// Time-out of one batch, retries included, and of the TLS handshake within it.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,15 +28,10 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Exports spans, and logs a failed export with its cause at most once a minute.
 #[derive(Debug)]
 pub(super) struct Exporter {
-    transport: Transport,
+    exporter: SpanExporter,
+    /// The client of the exporter, if it uses HTTP.
+    http: Option<Arc<Client>>,
     warnings: Mutex<LogLimiter>,
-}
-
-/// The OTLP transport.
-#[derive(Debug)]
-enum Transport {
-    Grpc(Box<SpanExporter>),
-    Http(Box<HttpExporter>),
 }
 
 impl Exporter {
@@ -45,17 +45,30 @@ impl Exporter {
         config: &TraceConfig,
         roots: &RootCertStore,
     ) -> Result<Self, ExporterBuildError> {
-        let transport = match config.protocol {
-            OtlpProtocol::Grpc => Transport::Grpc(Box::new(grpc(collector, roots)?)),
-            OtlpProtocol::Http => {
-                let exporter = HttpExporter::new(collector, &config.headers, roots, EXPORT_TIMEOUT);
-                Transport::Http(Box::new(
-                    exporter.map_err(|error| ExporterBuildError::InternalFailure(error.to_string()))?,
-                ))
-            }
+        let (exporter, http) = match config.protocol {
+            OtlpProtocol::Grpc => (grpc(collector, roots)?, None),
+            OtlpProtocol::Http => http(collector, config, roots).map(|(exporter, client)| (exporter, Some(client)))?,
         };
-        Ok(Self { transport, warnings: Mutex::new(LogLimiter::once_a_minute()) })
+        Ok(Self { exporter, http, warnings: Mutex::new(LogLimiter::once_a_minute()) })
     }
+}
+
+fn http(
+    collector: &Uri,
+    config: &TraceConfig,
+    roots: &RootCertStore,
+) -> Result<(SpanExporter, Arc<Client>), ExporterBuildError> {
+    let client = outbound::client(Arc::new(roots.clone()), EXPORT_TIMEOUT);
+    let client = Arc::new(Client {
+        client: client.map_err(|error| ExporterBuildError::InternalFailure(error.to_string()))?,
+        headers: config.headers.clone(),
+        timeout: EXPORT_TIMEOUT,
+        runtime: Handle::current(),
+        cause: Mutex::default(),
+    });
+    let builder = SpanExporter::builder().with_http().with_endpoint(collector.to_string());
+    let builder = builder.with_protocol(Protocol::HttpBinary).with_retry_policy(RetryPolicy::disabled());
+    Ok((builder.with_shared_http_client(client.clone()).build()?, client))
 }
 
 fn grpc(collector: &Uri, roots: &RootCertStore) -> Result<SpanExporter, ExporterBuildError> {
@@ -70,10 +83,12 @@ fn grpc(collector: &Uri, roots: &RootCertStore) -> Result<SpanExporter, Exporter
 impl Export for Exporter {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let spans = batch.len();
-        let sent = match &self.transport {
-            Transport::Grpc(exporter) => exporter.export(batch).await,
-            Transport::Http(exporter) => exporter.export(batch).await,
-        };
+        let sent = self.exporter.export(batch).await.map_err(|error| {
+            self.http
+                .as_ref()
+                .and_then(|client| client.cause.lock().take())
+                .map_or(error, OTelSdkError::InternalFailure)
+        });
         if let Err(error) = &sent
             && let Some(left_out) = self.warnings.lock().pass("export", Instant::now())
         {
@@ -83,10 +98,7 @@ impl Export for Exporter {
     }
 
     fn set_resource(&mut self, resource: &Resource) {
-        match &mut self.transport {
-            Transport::Grpc(exporter) => exporter.set_resource(resource),
-            Transport::Http(exporter) => exporter.set_resource(resource),
-        }
+        self.exporter.set_resource(resource);
     }
 }
 

@@ -27,11 +27,12 @@ const LAYERS: [&[&str]; 9] = [
 const TOOLS: [&str; 4] = ["runtime", "observe", "security", "config"];
 
 /// Pairs beyond that: the first may use the second.
-const ALSO: [(&str, &str); 8] = [
+const ALSO: [(&str, &str); 9] = [
     ("cli", "bench"),
     ("bench", "domain"),
     ("bench", "wire"),
     ("bench", "security"),
+    ("bench", "observe"),
     ("runtime", "observe"),
     ("observe", "config"),
     ("observe", "security"),
