@@ -37,17 +37,31 @@ impl Secondary {
 }
 
 fn read(values: &Values, first: [&Setting; 2], [direct, file]: [&Setting; 2]) -> Result<Option<Secret>, ConfigError> {
-    let secret = check::direct_or_file(values, direct, file, unless_empty)?.flatten();
+    let secret = check::direct_or_file(values, direct, file, Contents::parse)?.and_then(Contents::secret);
     if secret.is_some() {
         needs(values, &first, if values.is_given(direct) { direct } else { file })?
     }
     Ok(secret)
 }
 
-/// Parses a secret. An empty file means that there is none, so the setting that names it may stay when the old secret
-/// is withdrawn.
-fn unless_empty(bytes: &[u8]) -> Option<Option<Secret>> {
-    if bytes.trim_ascii().is_empty() { Some(None) } else { parse::secret(bytes).map(Some) }
+/// What the setting of a secondary secret gives.
+enum Contents {
+    /// An empty file means that there is none, so the setting that names it may stay when the old secret is withdrawn.
+    Withdrawn,
+    Secret(Secret),
+}
+
+impl Contents {
+    fn parse(bytes: &[u8]) -> Option<Self> {
+        if bytes.trim_ascii().is_empty() { Some(Self::Withdrawn) } else { parse::secret(bytes).map(Self::Secret) }
+    }
+
+    fn secret(self) -> Option<Secret> {
+        match self {
+            Self::Withdrawn => None,
+            Self::Secret(secret) => Some(secret),
+        }
+    }
 }
 
 /// Checks that one of the settings `first` gives a primary secret.

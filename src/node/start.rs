@@ -1,0 +1,326 @@
+//! Starts the parts of a node, phase by phase.
+
+use std::sync::{Arc, OnceLock};
+
+use tokio::net::{TcpListener, TcpSocket};
+use tokio_util::sync::CancellationToken;
+
+use super::evacuation::Evacuation;
+use super::load::LoadReport;
+use super::move_in::MoveIn;
+use super::ports::Ports;
+use super::problems::ProblemReport;
+use super::problems::store::StoreCheck;
+use super::stores::Stores;
+use super::{
+    Node, StartError, backup_space, data_dir, database, drain, federation, identity, noise_key, record_sweep, reload,
+    replaced_relays, settings, turn,
+};
+use crate::cluster::membership::{Membership, MembershipConfig, Resolver};
+use crate::cluster::partition::Partition;
+use crate::cluster::{Cluster, ClusterSettings};
+use crate::config::Config;
+use crate::domain::ids::NodeRun;
+use crate::edge::admin::{self, AdminParts};
+use crate::edge::routes::{self, DeferredRoutes, MetricsAccess, Services};
+use crate::edge::{Edge, EdgeSettings, Parts, accept};
+use crate::mailbox::{MailboxParts, MailboxService};
+use crate::observe::logs;
+use crate::observe::metrics::Metrics;
+use crate::p2p::{Host, HostParts, TurnCredentialsSettings};
+use crate::runtime::drain_state::DrainState;
+use crate::runtime::readiness::Readiness;
+use crate::runtime::supervisor::Supervisor;
+use crate::security::admission::Admission;
+use crate::security::cluster_secret::ClusterSecret;
+use crate::security::noise::Responder;
+use crate::security::proxies::TrustedProxies;
+use crate::security::tls::ClusterTls;
+use crate::turn::TurnServer;
+use crate::vault::VaultService;
+
+/// What all phases share.
+pub struct Start<'a> {
+    config: &'a Config,
+    supervisor: Supervisor,
+    metrics: Arc<Metrics>,
+    joined: CancellationToken,
+    closing: CancellationToken,
+    /// The cluster, as soon as it has started. It must be cleared if a later phase fails.
+    pub cluster: OnceLock<Cluster>,
+}
+
+/// The ports for clients and metrics. They answer probes at once, and other requests when their routes are set.
+struct HttpPorts {
+    edge: Edge,
+    public_routes: DeferredRoutes,
+    metrics_routes: DeferredRoutes,
+}
+
+/// What connects a node to the others. TURN belongs here, because its link is announced by gossip.
+struct Gossiping {
+    cluster: Cluster,
+    membership: Membership,
+    cut: Partition,
+    turn: Option<TurnServer>,
+    turn_credentials: Option<TurnCredentialsSettings>,
+}
+
+impl<'a> Start<'a> {
+    pub fn new(config: &'a Config, supervisor: Supervisor) -> Self {
+        let metrics = Metrics::new();
+        metrics.refusals.set_values(config);
+        metrics.refusal_log.set_values(config);
+        metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
+        Self {
+            config,
+            supervisor,
+            metrics,
+            joined: CancellationToken::new(),
+            closing: CancellationToken::new(),
+            cluster: OnceLock::new(),
+        }
+    }
+
+    /// Runs all phases: ports, store, gossip and links, services, federation, reports, routes, and the admin port.
+    pub async fn run(&self) -> Result<Node, StartError> {
+        let Self { config, supervisor, metrics, .. } = self;
+        data_dir::check(config)?;
+        let me = NodeRun { node: identity::node_id(config)?, generation: identity::generation(config)? };
+        let ports = Ports::open(config).await?;
+        let public = ports.public.local_addr()?;
+        let figures = ports.metrics.as_ref().map(TcpListener::local_addr).transpose()?;
+        let federated = ports.federation.as_ref().map(TcpSocket::local_addr).transpose()?;
+        let http = self.accept_http(ports.public, ports.metrics);
+
+        data_dir::prepare(config, &me.node).await?;
+        replaced_relays::log_unread_files(config);
+        let stores = Stores::open(config, metrics).await?;
+        let secret = settings::cluster_secret(config)?;
+        let noise = noise_key::responder(config, &secret)?;
+        let Gossiping { cluster, membership, cut, turn, turn_credentials } =
+            self.gossip(me, ports.nodes, &stores, &secret).await?;
+
+        let admission = http.edge.admission.clone();
+        let vault =
+            VaultService::new(config.vault.clone(), cluster.clone(), admission, metrics.clone(), supervisor.clone());
+        vault.start(config)?;
+        let mailbox = self.start_mailbox(&cluster, &stores, noise.clone()).await;
+        let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
+        let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials).await?;
+        let federate =
+            |port| federation::start(config, &cluster, &membership, stores.records.clone(), port, metrics, supervisor);
+        let federation = ports.federation.map(federate).transpose()?;
+
+        let node = Node {
+            public,
+            admin: ports.admin.local_addr()?,
+            figures,
+            cluster,
+            membership,
+            metrics: metrics.clone(),
+            vault,
+            mailbox,
+            p2p,
+            turn,
+            federation,
+            federated,
+            cut,
+            drain: DrainState::default(),
+            supervisor: supervisor.clone(),
+            closing: self.closing.clone(),
+            joined: self.joined.clone(),
+            join_timeout: (!config.cluster.seeds.is_empty()).then_some(config.cluster.join_timeout),
+            drain_timeout: config.drain_timeout,
+            move_in,
+        };
+        self.start_upkeep(&node, &stores);
+        self.set_routes(&node, &http, &noise);
+        self.await_drain(&node, http.edge, &stores);
+        self.serve_admin(&node, ports.admin, stores);
+        Ok(node)
+    }
+
+    fn accept_http(&self, public: TcpListener, for_metrics: Option<TcpListener>) -> HttpPorts {
+        let Self { config, supervisor, metrics, closing, .. } = self;
+        let edge = Edge::new(Parts {
+            settings: EdgeSettings::from(&config.limits),
+            admission: Arc::new(Admission::new(settings::admission(config))),
+            proxies: TrustedProxies {
+                networks: config.trusted_proxies.clone(),
+                header: config.client_ip_header.clone(),
+            },
+            metrics: metrics.clone(),
+            supervisor: supervisor.clone(),
+        });
+        let public_routes = DeferredRoutes::new(metrics.clone());
+        let metrics_routes = DeferredRoutes::new(metrics.clone());
+        if let Some(listener) = for_metrics {
+            let edge = Edge::new(settings::metrics_port(supervisor));
+            supervisor.spawn("metrics port", accept::run(edge, listener, metrics_routes.router(), closing.clone()));
+        }
+        supervisor.spawn("public port", accept::run(edge.clone(), public, public_routes.router(), closing.clone()));
+        HttpPorts { edge, public_routes, metrics_routes }
+    }
+
+    async fn gossip(
+        &self,
+        me: NodeRun,
+        listener: TcpListener,
+        stores: &Stores,
+        secret: &ClusterSecret,
+    ) -> Result<Gossiping, StartError> {
+        let Self { config, supervisor, metrics, .. } = self;
+        let cluster_id = config.cluster.cluster_id.clone();
+        let tls = if secret.protects() { Some(ClusterTls::new(secret, &cluster_id, &me.node)?) } else { None };
+        let cut = Partition::default();
+        let joining = MembershipConfig {
+            cluster: config.cluster.clone(),
+            me: me.clone(),
+            grpc: listener.local_addr()?,
+            shared_store: stores.shared_id()?,
+            resolver: Resolver::default(),
+        };
+        let membership = Membership::start(joining, secret, cut.clone(), metrics.clone(), supervisor).await?;
+        let (turn, turn_credentials) = turn::start(config, secret, metrics, supervisor)?;
+        let settings = ClusterSettings {
+            me,
+            cluster: cluster_id,
+            tls,
+            grace: config.vault.reconnect_grace,
+            partition: cut.clone(),
+        };
+        let cluster = Cluster::start(settings, membership.watch(), stores.records.clone(), metrics, supervisor);
+        self.cluster.get_or_init(|| cluster.clone());
+        metrics.node.set_store(cluster.store.to_string(), stores.backend());
+        if let Some(turn) = &turn {
+            turn::join(config, turn, &cluster, &membership, supervisor);
+        }
+        let links = cluster.links.clone();
+        supervisor.spawn("node-to-node port", async move { links.serve(listener).await });
+        Ok(Gossiping { cluster, membership, cut, turn, turn_credentials })
+    }
+
+    async fn start_mailbox(&self, cluster: &Cluster, stores: &Stores, noise: Responder) -> MailboxService {
+        let parts = MailboxParts {
+            store: stores.mailboxes.clone(),
+            records: stores.records.clone(),
+            noise,
+            cluster: cluster.clone(),
+            metrics: self.metrics.clone(),
+            supervisor: self.supervisor.clone(),
+        };
+        let mailbox = MailboxService::new(self.config, parts);
+        mailbox.start().await;
+        if let Some(database) = stores.database.clone() {
+            let following = database::follow_recoveries(database, cluster.clone(), mailbox.clone());
+            self.supervisor.spawn_until_stopped("database recoveries", following);
+        }
+        mailbox
+    }
+
+    async fn start_p2p(
+        &self,
+        cluster: &Cluster,
+        membership: &Membership,
+        stores: &Stores,
+        turn_credentials: Option<TurnCredentialsSettings>,
+    ) -> Result<Option<Host>, StartError> {
+        if !self.config.p2p.enabled {
+            return Ok(None);
+        }
+        let parts = HostParts {
+            turn_credentials,
+            records: stores.own_records.clone(),
+            cluster: cluster.clone(),
+            membership: membership.clone(),
+            metrics: self.metrics.clone(),
+            supervisor: self.supervisor.clone(),
+            joined: self.joined.clone(),
+        };
+        Ok(Some(Host::start(self.config, parts).await?))
+    }
+
+    /// Starts the tasks that report, reload and sweep.
+    fn start_upkeep(&self, node: &Node, stores: &Stores) {
+        let Self { config, supervisor, metrics, .. } = self;
+        let load = LoadReport {
+            membership: node.membership.clone(),
+            mailboxes: stores.mailboxes.clone(),
+            disk: stores.disk.clone(),
+            is_store_shared: node.cluster.is_store_shared(),
+            metrics: metrics.clone(),
+            storage_max: config.mailbox.total_bytes,
+            closing: self.closing.clone(),
+        };
+        supervisor.spawn_until_stopped("load report", load.run());
+        let store_check = StoreCheck { stores: stores.clone(), metrics: metrics.clone() };
+        let report = ProblemReport::new(config, store_check, node.membership.clone(), node.federation.clone());
+        supervisor.spawn_until_stopped("problem report", report.run());
+        supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
+        if let Ok(store) = stores.blobs_on_disk() {
+            supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));
+        }
+        supervisor.spawn(record_sweep::TASK, record_sweep::run(stores.clone(), supervisor.clone()));
+    }
+
+    fn set_routes(&self, node: &Node, http: &HttpPorts, noise: &Responder) {
+        let config = self.config;
+        let services = Services {
+            edge: http.edge.clone(),
+            vault: node.vault.clone(),
+            mailbox: node.mailbox.clone(),
+            joined: self.joined.clone(),
+            readiness: Readiness::new(self.joined.clone(), node.drain.clone()),
+            noise_public_key: noise.key().public_text().into(),
+            metrics_access: MetricsAccess { public: config.metrics.public, token: config.metrics.token.clone() },
+        };
+        http.metrics_routes.set(routes::private(services.clone()));
+        http.public_routes.set(routes::public(services, config.cors_origins.clone()));
+    }
+
+    fn await_drain(&self, node: &Node, edge: Edge, stores: &Stores) {
+        let task = drain::DrainTask {
+            drain: node.drain.clone(),
+            delay: self.config.drain_delay,
+            edge,
+            membership: node.membership.clone(),
+            vault: node.vault.clone(),
+            mailbox: node.mailbox.clone(),
+            p2p: node.p2p.clone(),
+            turn: node.turn.clone(),
+            federation: node.federation.clone(),
+            cluster: node.cluster.clone(),
+            evacuation: Evacuation::start(&node.cluster, &node.mailbox, stores, &node.drain),
+            move_in: node.move_in.clone(),
+            metrics: self.metrics.clone(),
+            closing: self.closing.clone(),
+        };
+        self.supervisor.spawn_until_stopped("leaving service", task.run());
+    }
+
+    fn serve_admin(&self, node: &Node, listener: TcpListener, stores: Stores) {
+        let store_check = StoreCheck { stores: stores.clone(), metrics: self.metrics.clone() };
+        let parts = AdminParts {
+            config: self.config.clone(),
+            listen: node.public,
+            log: logs::installed(),
+            cluster: node.cluster.clone(),
+            membership: node.membership.clone(),
+            vault: node.vault.clone(),
+            mailbox: node.mailbox.clone(),
+            p2p: node.p2p.clone(),
+            turn: node.turn.clone(),
+            federation: node.federation.clone(),
+            drain: node.drain.clone(),
+            readiness: Readiness::new(self.joined.clone(), node.drain.clone()),
+            metrics: self.metrics.clone(),
+            supervisor: self.supervisor.clone(),
+            store: stores.blobs_on_disk(),
+            check_store: Arc::new(move || _ = store_check.check()),
+            store_status: database::status(stores, &node.cluster, node.move_in.clone()),
+            identity_files: settings::identity_files(self.config),
+        };
+        self.supervisor.spawn("operators' port", admin::serve(parts, listener));
+    }
+}
