@@ -15,6 +15,7 @@ pub mod errors;
 mod frames;
 pub mod paths;
 pub mod rate;
+mod refusal;
 mod refuse;
 pub mod routes;
 pub mod settings;
@@ -31,12 +32,12 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{Metrics, count};
-use crate::observe::refusals::Refused;
+use crate::observe::metrics::Metrics;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::address::AddressKey;
 use crate::security::admission::Admission;
 use crate::security::proxies::TrustedProxies;
+use refusal::Refused;
 
 pub use settings::EdgeSettings;
 
@@ -86,9 +87,8 @@ impl Edge {
     }
 
     /// Counts a refused connection or request, and logs the setting behind it.
-    fn refuse(&self, reason: &'static str, address: IpAddr) {
-        count(&self.metrics.edge.refused, reason);
-        self.metrics.refusals.log(Refused::Request, reason, Some(AddressKey::from(address)));
+    fn refuse(&self, reason: Refused, address: IpAddr) {
+        self.metrics.refuse(&self.metrics.edge.refused, &reason, Some(AddressKey::from(address)));
     }
 
     /// Warns, once a minute at most, that the relay has rate-limited an address that seems to be a proxy. All clients

@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 
 use super::Edge;
 use super::client::ClientInfo;
+use super::refusal::Refused;
 use crate::security::address::AddressKey;
 use crate::security::admission::Admission;
 use crate::security::limiter::RateLimited;
@@ -52,7 +53,7 @@ fn charge_budget(
 ) -> Result<(), RateLimited> {
     let client = ClientInfo::of(edge, request.extensions(), request.headers());
     budget(&edge.admission, client.key).inspect_err(|_| {
-        edge.refuse("rate_limit", client.address);
+        edge.refuse(Refused::RateLimit, client.address);
         if !client.proxied && proxies::is_forwarded(request.headers()) {
             edge.warn_unnamed_proxy(client.address);
         }

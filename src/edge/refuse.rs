@@ -18,6 +18,7 @@ use tokio::sync::Semaphore;
 use tower::Service;
 
 use super::Edge;
+use super::refusal::Refused;
 use crate::security::admission::Refusal;
 use crate::security::proxy_protocol;
 
@@ -54,8 +55,8 @@ impl Rejecter {
     /// Counts the rejection. Responds unless too many rejected connections are getting a response.
     pub(super) fn reject(&self, edge: &Edge, mut stream: TcpStream, from: SocketAddr, refusal: Refusal) {
         let (reason, response) = match refusal {
-            Refusal::Full => ("connections", response!("503 Service Unavailable")),
-            Refusal::AddressFull => ("address_connections", response!("429 Too Many Requests")),
+            Refusal::Full => (Refused::Connections, response!("503 Service Unavailable")),
+            Refusal::AddressFull => (Refused::AddressConnections, response!("429 Too Many Requests")),
         };
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             return edge.refuse(reason, from.ip());

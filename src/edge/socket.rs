@@ -23,6 +23,7 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket, WebSocketConfig}
 use super::Edge;
 use super::counted::Counted;
 use super::frames::{FrameQueue, Wire};
+use super::refusal::Closed;
 use super::timeouts::SocketTimeouts;
 use crate::observe::metrics::count;
 use crate::runtime::outbox::{Next, Outbox, Outgoing};
@@ -53,7 +54,7 @@ pub struct Socket {
     timeouts: SocketTimeouts,
     phase: Phase,
     /// Metric label of the reason to close, if the close code does not determine it.
-    cause: Option<&'static str>,
+    cause: Option<Closed>,
     traffic: Traffic,
     edge: Edge,
     /// The connection's permits, held until it ends.
@@ -274,7 +275,7 @@ impl Socket {
             return Ok(true);
         }
         if self.limiter.as_ref().is_some_and(|limiter| !limiter.check()) {
-            self.cause = Some("rate_limit");
+            self.cause = Some(Closed::RateLimit);
             self.begin_close(1008, "rate limit", Phase::Closing, now)?;
             return Ok(false);
         }
@@ -290,7 +291,7 @@ impl Socket {
             _ => return Ok(true),
         };
         if incoming.bytes().len() > self.protocol.message_limit(self.edge.settings.max_message_size) {
-            self.cause = Some("too_big");
+            self.cause = Some(Closed::TooBig);
             self.begin_close(1009, "message too big", Phase::Closing, now)?;
             return Ok(false);
         }

@@ -20,6 +20,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use super::Edge;
 use super::client::{ClientConnection, ClientInfo};
 use super::rate;
+use super::refusal::Refused;
 use super::socket::Socket;
 use crate::observe::metrics::count;
 use crate::runtime::outbox::Outbox;
@@ -84,7 +85,7 @@ pub fn upgrade(mut request: Request, edge: &Edge, build: BuildProtocol) -> Respo
     let permit = match client.proxied.then(|| edge.admission.proxied_client(client.key)).transpose() {
         Ok(permit) => permit,
         Err(refusal) => {
-            edge.refuse("address_connections", client.address);
+            edge.refuse(Refused::AddressConnections, client.address);
             let retry = [(RETRY_AFTER, HeaderValue::from(RETRY_AFTER_SECS))];
             return (StatusCode::TOO_MANY_REQUESTS, retry, refusal.to_string()).into_response();
         }

@@ -3,14 +3,10 @@
 //! Loopback is limited like other addresses, so a proxy on the same machine must be in the list of trusted proxies.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
-
-use governor::clock::DefaultClock;
-use parking_lot::Mutex;
 
 use super::address::AddressKey;
-use super::key_counts::KeyCounts;
 use super::limiter::{AddressLimiter, RateLimited};
+use super::quota::{self, Quota};
 
 /// The limits of [`Admission`].
 #[derive(Debug, Clone, Copy)]
@@ -36,28 +32,33 @@ pub enum Refusal {
     AddressFull,
 }
 
+/// A permit for an open connection, released when dropped.
+pub type Permit = quota::Permit<Connections>;
+
+/// The connections that one limit counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Connections {
+    /// All of this port.
+    All,
+    /// Those from one address.
+    Of(AddressKey),
+}
+
 /// Enforces the limits of one node.
 #[derive(Debug)]
 pub struct Admission {
     limits: AdmissionLimits,
-    requests: AddressLimiter<DefaultClock>,
-    polls: AddressLimiter<DefaultClock>,
-    open: Arc<Mutex<Open>>,
-}
-
-#[derive(Debug, Default)]
-struct Open {
-    total: usize,
-    by_address: KeyCounts<AddressKey>,
+    requests: AddressLimiter,
+    polls: AddressLimiter,
+    open: Quota<Connections>,
 }
 
 impl Admission {
     /// Returns an admission without open connections.
     #[must_use]
     pub fn new(limits: AdmissionLimits) -> Self {
-        let limiter =
-            || AddressLimiter::new(limits.requests_per_minute, limits.tracked_addresses, DefaultClock::default());
-        Self { limits, requests: limiter(), polls: limiter(), open: Arc::default() }
+        let limiter = || AddressLimiter::per_minute(limits.requests_per_minute, limits.tracked_addresses);
+        Self { limits, requests: limiter(), polls: limiter(), open: Quota::default() }
     }
 
     /// Counts one request from an address.
@@ -83,15 +84,8 @@ impl Admission {
     /// # Errors
     /// The limit that is reached. Nothing is counted then.
     pub fn connection(&self, key: Option<AddressKey>) -> Result<Permit, Refusal> {
-        let mut open = self.open.lock();
-        if open.total >= self.limits.connections {
-            return Err(Refusal::Full);
-        }
-        if let Some(key) = key {
-            open.count_address(key, self.limits.connections_per_address)?;
-        }
-        open.total += 1;
-        Ok(Permit { open: self.open.clone(), key, total: true })
+        let all = (Connections::All, self.limits.connections, Refusal::Full);
+        self.open.take(1, [all].into_iter().chain(key.map(|key| self.limit_of(key))))
     }
 
     /// Counts the client of a connection that a trusted proxy has made. The connection is already in the total.
@@ -99,55 +93,20 @@ impl Admission {
     /// # Errors
     /// [`Refusal::AddressFull`].
     pub fn proxied_client(&self, key: AddressKey) -> Result<Permit, Refusal> {
-        self.open.lock().count_address(key, self.limits.connections_per_address)?;
-        Ok(Permit { open: self.open.clone(), key: Some(key), total: false })
+        self.open.take(1, [self.limit_of(key)])
     }
 
     /// Returns the number of open connections.
     #[must_use]
     pub fn connections(&self) -> usize {
-        self.open.lock().total
+        self.open.used(&Connections::All)
     }
 
-    /// Returns the number of addresses whose request rates are tracked.
-    #[must_use]
-    pub fn tracked(&self) -> usize {
-        self.requests.tracked()
-    }
+    /// Does nothing: the limits sweep themselves.
+    pub fn sweep(&self) {}
 
-    /// Frees memory of addresses that are no longer limited. Call this about once a minute.
-    pub fn sweep(&self) {
-        self.requests.sweep();
-        self.polls.sweep();
-        self.open.lock().by_address.shrink();
-    }
-}
-
-impl Open {
-    fn count_address(&mut self, key: AddressKey, limit: usize) -> Result<(), Refusal> {
-        if self.by_address.get(&key) >= limit {
-            return Err(Refusal::AddressFull);
-        }
-        self.by_address.add(key, 1);
-        Ok(())
-    }
-}
-
-/// A permit for an open connection, released when dropped.
-#[derive(Debug)]
-pub struct Permit {
-    open: Arc<Mutex<Open>>,
-    key: Option<AddressKey>,
-    total: bool,
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut open = self.open.lock();
-        open.total -= usize::from(self.total);
-        if let Some(key) = &self.key {
-            open.by_address.subtract(key, 1);
-        }
+    fn limit_of(&self, key: AddressKey) -> (Connections, usize, Refusal) {
+        (Connections::Of(key), self.limits.connections_per_address, Refusal::AddressFull)
     }
 }
 
@@ -185,7 +144,7 @@ mod tests {
         let admission = with_limits(3, 2);
         drop((admission.connection(Some(key(1))), admission.connection(None), admission.proxied_client(key(2))));
         assert_eq!(admission.connections(), 0);
-        assert!(admission.open.lock().by_address.is_empty());
+        assert_eq!([1, 2].map(|n| admission.open.used(&Connections::Of(key(n)))), [0, 0]);
     }
 
     #[test]

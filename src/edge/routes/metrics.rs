@@ -13,8 +13,8 @@ use subtle::ConstantTimeEq;
 use super::Services;
 use crate::config::{Secret, unquoted};
 use crate::edge::errors::json as json_response;
+use crate::edge::refusal::Refused;
 use crate::observe::metrics::Metrics;
-use crate::observe::refusals::Refused;
 use crate::runtime::time;
 use crate::vault::VaultService;
 use crate::vault::pairing::{Counts, PairingStats};
@@ -63,7 +63,7 @@ pub struct MetricsQuery {
 /// `GET /metrics`: Prometheus text, or JSON if the `Accept` header prefers it.
 async fn metrics(State(services): State<Services>, Query(query): Query<MetricsQuery>, headers: HeaderMap) -> Response {
     if !services.metrics_access.may_read(&headers) {
-        services.edge.metrics.refusals.log(Refused::Request, "metrics_token", None);
+        services.edge.metrics.refusal_log.log(&Refused::MetricsToken, None);
         return (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, "Bearer")], "Unauthorized").into_response();
     }
     let accepts = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();

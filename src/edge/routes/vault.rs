@@ -15,8 +15,8 @@ use super::Services;
 use crate::edge::body;
 use crate::edge::client::ClientInfo;
 use crate::edge::errors::BodyError;
+use crate::edge::refusal::Refused;
 use crate::edge::upgrade::{BuildProtocol, upgrade};
-use crate::observe::refusals::Refused;
 use crate::runtime::protocol::Protocol;
 use crate::runtime::time;
 use crate::vault::http::HttpResponse;
@@ -187,7 +187,7 @@ impl FromRequest<Services> for JsonBody {
     async fn from_request(request: Request, services: &Services) -> Result<Self, BodyError> {
         let body = body::json(request, &services.edge.settings).await;
         if body == Err(BodyError::TooLarge) {
-            services.edge.metrics.refusals.log(Refused::Request, "too_big", None);
+            services.edge.metrics.refusal_log.log(&Refused::TooBig, None);
         }
         body.map(Self)
     }

@@ -13,8 +13,7 @@ use tokio_tungstenite::tungstenite::{Error, Utf8Bytes};
 
 use super::super::frames::Wire;
 use super::{Ended, Phase, Socket};
-use crate::observe::metrics::count;
-use crate::observe::refusals::Refused;
+use crate::edge::refusal::Closed;
 use crate::runtime::outbox::Next;
 
 /// Most bytes of a rejected message that are read and discarded in one call.
@@ -32,9 +31,9 @@ impl Socket {
                 self.timeouts.closing(now);
                 return Ok(true);
             }
-            Error::Capacity(_) => (1009, "message too big", "too_big"),
-            Error::Utf8(_) => (1007, "invalid UTF-8", "invalid_utf8"),
-            Error::Protocol(error) if !is_disconnect(&error) => (1002, "protocol error", "protocol_error"),
+            Error::Capacity(_) => (1009, "message too big", Closed::TooBig),
+            Error::Utf8(_) => (1007, "invalid UTF-8", Closed::InvalidUtf8),
+            Error::Protocol(error) if !is_disconnect(&error) => (1002, "protocol error", Closed::ProtocolError),
             _ => return Err(Ended(None)),
         };
         if self.phase == Phase::Closing {
@@ -51,7 +50,7 @@ impl Socket {
     }
 
     /// Closes the connection once the queue is written.
-    pub(super) fn close(&mut self, code: u16, reason: &'static str, cause: &'static str) {
+    pub(super) fn close(&mut self, code: u16, reason: &'static str, cause: Closed) {
         self.cause = Some(cause);
         self.outbox.close(code, reason);
     }
@@ -72,14 +71,13 @@ impl Socket {
         self.waiting = None;
         self.timeouts.closing(now);
         let cause = self.cause.unwrap_or(match code {
-            1000 => "normal",
-            1008 => "policy",
-            1009 => "too_big",
-            1012 => "restart",
-            _ => "protocol",
+            1000 => Closed::Normal,
+            1008 => Closed::Policy,
+            1009 => Closed::TooBig,
+            1012 => Closed::Restart,
+            _ => Closed::Protocol,
         });
-        count(&self.edge.metrics.edge.closed, cause);
-        self.edge.metrics.refusals.log(Refused::WebSocket, cause, None);
+        self.edge.metrics.refuse(&self.edge.metrics.edge.closed, &cause, None);
         let frame = CloseFrame { code: CloseCode::from(code), reason: Utf8Bytes::from_static(reason) };
         // Pongs that wait there could leave no room for the close frame.
         self.queue_control()?;

@@ -8,6 +8,7 @@ use tokio_tungstenite::tungstenite::{Bytes, Message};
 use super::super::timeouts::Due;
 use super::unsent::has_unsent;
 use super::{Ended, Phase, Socket};
+use crate::edge::refusal::Closed;
 use crate::runtime::protocol::Rest;
 
 impl Socket {
@@ -46,7 +47,7 @@ impl Socket {
         match self.timeouts.due(now, &self.edge.settings, in_use) {
             Due::Nothing => {}
             Due::Cut(reason) => return Err(Ended((self.phase == Phase::Open).then_some(reason))),
-            Due::Idle => self.close(1000, "Idle timeout", "idle"),
+            Due::Idle => self.close(1000, "Idle timeout", Closed::Idle),
             Due::Ping => {
                 self.ping()?;
                 context.waker().wake_by_ref();

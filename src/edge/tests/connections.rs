@@ -66,7 +66,7 @@ async fn refusals_are_reported_for_the_setting_behind_them() {
         for _ in 0..2 {
             server.raw(&post("/limited", "1")).await;
         }
-        assert!(server.edge.metrics.refusals.since_last_line(setting) > 0, "{setting}");
+        assert!(server.edge.metrics.refusal_log.since_last_line(setting) > 0, "{setting}");
     }
 }
 

@@ -46,7 +46,7 @@ async fn a_message_of_exactly_the_limit_passes_and_a_longer_one_closes() {
     client.send(Message::Binary(vec![7; 100_001].into())).await.unwrap();
     assert_eq!(close_of(&mut client).await, closed(1009, "message too big"));
     assert_eq!(server.closed("too_big"), 1);
-    assert_eq!(server.edge.metrics.refusals.since_last_line("RELAY_MAX_MESSAGE_SIZE"), 1);
+    assert_eq!(server.edge.metrics.refusal_log.since_last_line("RELAY_MAX_MESSAGE_SIZE"), 1);
 }
 
 #[tokio::test]
@@ -56,7 +56,7 @@ async fn a_protocol_that_rejects_a_message_for_its_length_reports_the_setting() 
     session.outbox.close(1009, "message too big");
     assert_eq!(close_of(&mut client).await, closed(1009, "message too big"));
     assert_eq!(server.closed("too_big"), 1);
-    assert_eq!(server.edge.metrics.refusals.since_last_line("RELAY_MAX_MESSAGE_SIZE"), 1);
+    assert_eq!(server.edge.metrics.refusal_log.since_last_line("RELAY_MAX_MESSAGE_SIZE"), 1);
 }
 
 async fn close_code_after(server: &Server, bytes: &[u8]) -> u16 {
@@ -293,7 +293,7 @@ async fn a_client_over_its_rate_limit_is_closed() {
     }
     assert_eq!(close_of(&mut client).await, closed(1008, "rate limit"));
     assert_eq!(server.closed("rate_limit"), 1);
-    assert_eq!(server.edge.metrics.refusals.since_last_line("RELAY_CONNECTION_RATE_LIMIT"), 1);
+    assert_eq!(server.edge.metrics.refusal_log.since_last_line("RELAY_CONNECTION_RATE_LIMIT"), 1);
 }
 
 #[tokio::test]

@@ -1,0 +1,29 @@
+//! Why the public port refuses a connection or a request, and why it closes a WebSocket.
+
+use crate::observe::refusal::refusals;
+
+refusals! {
+    /// Why a connection or an HTTP request is refused.
+    pub(super) enum Refused {
+        Connections = "connections", "RELAY_MAX_CONNECTIONS";
+        AddressConnections = "address_connections", "RELAY_ADDRESS_MAX_CONNECTIONS";
+        RateLimit = "rate_limit", "RELAY_ADDRESS_RATE_LIMIT";
+        TooBig = "too_big", "RELAY_MAX_MESSAGE_SIZE";
+        MetricsToken = "metrics_token", "RELAY_METRICS_TOKEN", "RELAY_METRICS_TOKEN_FILE";
+    }
+}
+
+refusals! {
+    /// Why the relay sends a close frame.
+    pub(super) enum Closed {
+        Normal = "normal";
+        Idle = "idle";
+        Restart = "restart";
+        Policy = "policy";
+        Protocol = "protocol";
+        ProtocolError = "protocol_error";
+        InvalidUtf8 = "invalid_utf8";
+        RateLimit = "rate_limit", "RELAY_CONNECTION_RATE_LIMIT";
+        TooBig = "too_big", "RELAY_MAX_MESSAGE_SIZE";
+    }
+}
