@@ -54,6 +54,12 @@ impl TestVault {
         assert_eq!(self.expect("ack").await, json!({"vault_id": vault, "registered": true}));
     }
 
+    /// Waits until the nodes that knew the vault have heard of this socket. The `ack` comes before that, and the node
+    /// reads the next frame only afterwards.
+    pub async fn handed_over(&mut self) {
+        self.expect_nothing().await;
+    }
+
     /// The payload of the next frame, which must be the request `id`.
     pub async fn expect_request(&mut self, id: &str) -> Value {
         let request = self.expect("request").await;

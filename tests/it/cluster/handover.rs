@@ -3,7 +3,7 @@
 use serde_json::json;
 use waystation::runtime::time::now;
 
-use crate::support::cluster::{LONG_GRACE, expect_requests, kill, others_know, polled};
+use crate::support::cluster::{LONG_GRACE, expect_requests, kill, polled};
 use crate::support::pairing::{claim, submit_claim};
 use crate::support::{
     SEED, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, get, in_time, post, registration, until,
@@ -23,7 +23,7 @@ async fn the_newest_socket_is_routed_to_and_the_older_one_takes_over() {
     }
 
     let mut newer = TestVault::registered(nodes[1].public, VAULT, 7).await;
-    others_know(&nodes[1]).await;
+    newer.handed_over().await;
     for (n, agent) in agents.iter_mut().enumerate() {
         agent.ask(VAULT, &format!("moved_{n}")).await;
         newer.expect_request(&format!("moved_{n}")).await;
@@ -45,7 +45,7 @@ async fn a_pairing_claim_goes_to_the_newest_socket_whichever_node_receives_it() 
     let nodes = TestNode::cluster(2, &[]).await;
     let mut older = TestVault::registered(nodes[0].public, VAULT, SEED).await;
     let mut newer = TestVault::registered(nodes[1].public, VAULT, SEED).await;
-    others_know(&nodes[1]).await;
+    newer.handed_over().await;
     for node in &nodes {
         let (claim_id, _) = submit_claim(node.public, &claim(SEED, now(), json!({"vault_id": VAULT}))).await;
         assert_eq!(newer.expect("pairing_claim").await["claim_id"], claim_id);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::{Value, json};
 
-use crate::support::cluster::{SECRET, all_meet, others_know, polled};
+use crate::support::cluster::{SECRET, all_meet, polled};
 use crate::support::{
     ELSEWHERE, SEED, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, get, http, post, until_async,
 };
@@ -163,7 +163,7 @@ async fn a_response_sent_at_another_node_than_the_request_is_accepted() {
     let nodes = TestNode::cluster(3, &[SECRET]).await;
     let mut older = TestVault::registered(nodes[0].public, VAULT, SEED).await;
     let mut newer = TestVault::registered(nodes[1].public, VAULT, SEED).await;
-    others_know(&nodes[1]).await;
+    newer.handed_over().await;
     let mut agent = TestAgent::connect(nodes[2].public).await;
     agent.ask(VAULT, "req_1").await;
     newer.expect_request("req_1").await;

@@ -3,7 +3,7 @@
 
 use serde_json::json;
 
-use crate::support::cluster::{LONG_GRACE, expect_requests, others_know};
+use crate::support::cluster::{LONG_GRACE, expect_requests};
 use crate::support::federation::{federated_clusters_by_proxy, federation_link_is, is_federated};
 use crate::support::metrics::metric;
 use crate::support::{SEED, TcpProxy, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, registration};
@@ -166,7 +166,7 @@ async fn a_vault_in_two_regions_gets_requests_in_the_region_of_the_agent() {
     let mut agent = TestAgent::connect(regions.us[0].public).await;
     exchange(&mut agent, &mut in_eu, "req_1").await;
     let mut in_us = TestVault::registered(regions.us[1].public, VAULT, SEED).await;
-    others_know(&regions.us[1]).await;
+    in_us.handed_over().await;
     exchange(&mut agent, &mut in_us, "req_2").await;
     let mut at_home = TestAgent::connect(regions.eu[0].public).await;
     exchange(&mut at_home, &mut in_eu, "req_3").await;
