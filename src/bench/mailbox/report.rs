@@ -93,7 +93,7 @@ mod tests {
     use crate::bench::process::Usage;
 
     fn report(stored: u64) -> MailboxReport {
-        let usage = |ms| Usage { cpu: Duration::from_millis(ms), resident_bytes: 1 << 20 };
+        let usage = |ms| Usage { cpu: Duration::from_millis(ms), resident_bytes: 1 << 20, ..Usage::default() };
         MailboxReport {
             clients: 2,
             in_flight: 1,
