@@ -8,7 +8,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use governor::clock::DefaultClock;
 use libp2p::multiaddr::Protocol;
 use libp2p::swarm::DialError as SwarmDialError;
 use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
@@ -19,10 +18,10 @@ use crate::security::address::is_global;
 use crate::security::limiter::AddressLimiter;
 use crate::wire::p2p::autonat::{self, Dial, DialError, DialRequest, DialStatus, MAX_REQUEST_BYTES, Outcome};
 
-use super::context::{Context, SWEEP_INTERVAL};
 use super::framing;
 use super::ip::ip_of;
-use super::streams::{Connection, RequestKind, RequestPermit};
+use super::refusal::StreamRefusal;
+use super::streams::Connection;
 
 const VERSION_1: StreamProtocol = StreamProtocol::new("/libp2p/autonat/1.0.0");
 const VERSION_2: StreamProtocol = StreamProtocol::new("/libp2p/autonat/2/dial-request");
@@ -49,16 +48,10 @@ const MAX_ADDRESSES: usize = 8;
 /// Maximum number of dials that wait for the swarm's task.
 const MAX_WAITING: usize = 64;
 
-/// Tells peers whether they can be reached; clones share the limits.
-#[derive(Clone)]
+/// Tells peers whether they can be reached.
 pub struct AutoNat {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     dials: mpsc::Sender<DialCommand>,
-    rates: AddressLimiter<DefaultClock>,
-    context: Context,
+    rates: AddressLimiter,
 }
 
 /// Has the swarm's task connect to a peer, at any of these addresses.
@@ -74,47 +67,33 @@ pub type DialResult = Result<Arc<Connection>, SwarmDialError>;
 impl AutoNat {
     /// Starts without requests. The receiver gets the dials that the swarm's task must make.
     #[must_use]
-    pub fn start(config: &Config, context: Context) -> (Self, mpsc::Receiver<DialCommand>) {
+    pub fn new(config: &Config) -> (Self, mpsc::Receiver<DialCommand>) {
         let (dials, to_dial) = mpsc::channel(MAX_WAITING);
-        let (per_address, tracked) = (config.p2p.address_rate, config.limits.tracked_addresses);
-        let rates = AddressLimiter::new(per_address, tracked, DefaultClock::default());
-        let inner = Arc::new(Inner { dials, rates, context });
-        let swept = inner.clone();
-        inner.context.spawn_every(SWEEP_INTERVAL, "AutoNAT rates", move || swept.rates.sweep());
-        (Self { inner }, to_dial)
+        let rates = AddressLimiter::per_minute(config.p2p.address_rate, config.limits.tracked_addresses);
+        (Self { dials, rates }, to_dial)
     }
 
-    /// Handles a stream of one of [`PROTOCOLS`]. Requests do not keep the connection open: peers repeat them as long as
-    /// they are connected.
-    pub fn handle(&self, connection: &Arc<Connection>, protocol: StreamProtocol, stream: Stream) {
-        let Some(permit) = RequestPermit::acquire(connection, RequestKind::AutoNat) else {
-            return self.inner.context.metrics.p2p.refuse_stream("busy");
-        };
-        let (this, connection) = (self.clone(), connection.clone());
-        self.inner.context.spawn(async move {
-            this.respond(&connection, &protocol, stream).await;
-            drop(permit);
-        });
-    }
-
-    async fn respond(&self, connection: &Connection, protocol: &StreamProtocol, mut stream: Stream) {
-        let metrics = &self.inner.context.metrics.p2p;
-        let request = match framing::in_time(framing::read(&mut stream, MAX_REQUEST_BYTES), REQUEST_TIMEOUT).await {
-            Ok(Ok(request)) => request,
-            Ok(Err(_)) => return metrics.refuse_stream("malformed"),
-            Err(reason) => return metrics.refuse_stream(reason),
-        };
-        let response = if *protocol == VERSION_1 {
+    /// Handles a stream of one of [`PROTOCOLS`].
+    pub async fn handle(
+        self: Arc<Self>,
+        connection: Arc<Connection>,
+        protocol: StreamProtocol,
+        mut stream: Stream,
+    ) -> Result<(), StreamRefusal> {
+        let request = framing::in_time(framing::read(&mut stream, MAX_REQUEST_BYTES), REQUEST_TIMEOUT).await?;
+        let request = request.map_err(|_| StreamRefusal::Malformed)?;
+        let response = if protocol == VERSION_1 {
             let result = match autonat::read_dial(&request) {
-                Some(request) => self.dial_any(connection, &request).await,
+                Some(request) => self.dial_any(&connection, &request).await,
                 None => Err(DialError::BadRequest),
             };
             autonat::dial_response(result.map(|address| address.to_vec()))
         } else {
-            let Some(request) = autonat::read_dial_request(&request) else { return metrics.refuse_stream("malformed") };
-            autonat::outcome(self.dial_first(connection, &request).await)
+            let request = autonat::read_dial_request(&request).ok_or(StreamRefusal::Malformed)?;
+            autonat::outcome(self.dial_first(&connection, &request).await)
         };
         framing::respond(stream, Some(&response), REQUEST_TIMEOUT).await;
+        Ok(())
     }
 
     /// Handles a request of version 1. The addresses that the peer lists are often those in its own network, so the
@@ -151,7 +130,7 @@ impl AutoNat {
 
     /// Opens another connection to the peer of `connection`, at any of these addresses.
     async fn dial(&self, connection: &Connection, mut addresses: Vec<Multiaddr>) -> Result<Arc<Connection>, DialError> {
-        if addresses.is_empty() || connection.address.is_some_and(|from| self.inner.rates.check(from).is_err()) {
+        if addresses.is_empty() || connection.address.is_some_and(|from| self.rates.check(from).is_err()) {
             return Err(DialError::Refused);
         }
         let dialling = async {
@@ -159,7 +138,7 @@ impl AutoNat {
                 let (result, dialled) = oneshot::channel();
                 let command = DialCommand { peer: connection.peer, addresses: addresses.clone(), result };
                 // Sending fails only if the swarm's task has stopped.
-                self.inner.dials.send(command).await.map_err(|_| DialError::Refused)?;
+                self.dials.send(command).await.map_err(|_| DialError::Refused)?;
                 match dialled.await {
                     Ok(Ok(dialled)) => return Ok(dialled),
                     // Another peer behind the same IP address was faster, which ended the dials of the other ports.
@@ -218,7 +197,6 @@ mod tests {
     use libp2p::swarm::ConnectionId;
 
     use super::*;
-    use crate::p2p::context::tests::context;
 
     fn connection(remote: &str) -> Connection {
         Connection::inbound(PeerId::random(), ConnectionId::new_unchecked(1), &remote.parse().unwrap())
@@ -237,7 +215,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_is_called_unreachable_only_if_it_was_dialled() {
-        let (autonat, mut to_dial) = AutoNat::start(&Config::from_pairs([]).unwrap(), context());
+        let (autonat, mut to_dial) = AutoNat::new(&Config::from_pairs([]).unwrap());
         let connection = connection("/ip4/8.8.8.8/tcp/50000");
         let addresses = encoded(&["/ip6/2606:4700::1/tcp/4001", "/ip4/8.8.8.8/tcp/4001", "/ip4/8.8.8.8/tcp/4002"]);
         let request = DialRequest { addresses, nonce: 5 };
@@ -253,7 +231,7 @@ mod tests {
 
     #[tokio::test]
     async fn addresses_that_the_relay_does_not_dial_are_refused() {
-        let (autonat, _to_dial) = AutoNat::start(&Config::from_pairs([]).unwrap(), context());
+        let (autonat, _to_dial) = AutoNat::new(&Config::from_pairs([]).unwrap());
         let (public, private) = (connection("/ip4/8.8.8.8/tcp/50000"), connection("/ip4/10.0.0.2/tcp/50000"));
         let elsewhere = format!("/ip4/8.8.8.8/tcp/1/p2p/{}", PeerId::random());
         for (connection, address) in [
@@ -275,7 +253,7 @@ mod tests {
 
     #[tokio::test]
     async fn version_1_dials_all_ports_of_a_peer_at_once() {
-        let (autonat, mut to_dial) = AutoNat::start(&Config::from_pairs([]).unwrap(), context());
+        let (autonat, mut to_dial) = AutoNat::new(&Config::from_pairs([]).unwrap());
         let client = connection("/ip4/8.8.8.8/tcp/50000");
         let own = format!("/ip4/8.8.8.8/tcp/4001/p2p/{}", client.peer);
         let addresses = encoded(&[
@@ -301,7 +279,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_port_that_leads_to_another_peer_does_not_hide_the_other_ports() {
-        let (autonat, mut to_dial) = AutoNat::start(&Config::from_pairs([]).unwrap(), context());
+        let (autonat, mut to_dial) = AutoNat::new(&Config::from_pairs([]).unwrap());
         let client = connection("/ip4/8.8.8.8/tcp/50000");
         let [taken, free] = ["/ip4/8.8.8.8/tcp/4001", "/ip4/8.8.8.8/tcp/4002"];
         let request = Dial { peer: client.peer.to_bytes().into(), addresses: encoded(&[taken, free]) };

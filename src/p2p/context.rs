@@ -7,7 +7,7 @@ use crate::cluster::Cluster;
 use crate::observe::metrics::Metrics;
 use crate::runtime::supervisor::Supervisor;
 
-/// Interval at which expired rate-limit entries are removed.
+/// Interval at which idle connections and old gossip are removed.
 pub const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A service's access to its node; clones share it.

@@ -9,6 +9,8 @@ use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use crate::runtime::pace::Pace;
 use crate::wire::p2p::delimited::{Length, LengthError};
 
+use super::refusal::StreamRefusal;
+
 /// Bytes of a long message that are read between two reports of progress.
 const STEP_BYTES: usize = 4096;
 
@@ -58,23 +60,23 @@ async fn read_from(
 /// rest must follow at the [`Pace`] of `timeout`. Returns `None` at the end of the stream.
 ///
 /// # Errors
-/// Why the stream cannot be read any further, as a metric label.
+/// Why the stream cannot be read any further.
 pub async fn read_next(
     stream: &mut (impl AsyncRead + Unpin),
     max: usize,
     timeout: Duration,
-) -> Result<Option<Vec<u8>>, &'static str> {
+) -> Result<Option<Vec<u8>>, StreamRefusal> {
     let mut first = [0];
     match stream.read(&mut first).await {
         Ok(0) => return Ok(None),
         Ok(_) => {}
-        Err(_) => return Err("broken"),
+        Err(_) => return Err(StreamRefusal::Broken),
     }
     let pace = Pace::new(timeout);
-    match pace.limit(read_from(stream, first[0], max, |bytes| pace.moved(bytes))).await.ok_or("slow")? {
+    match pace.limit(read_from(stream, first[0], max, |bytes| pace.moved(bytes))).await.ok_or(StreamRefusal::Slow)? {
         Ok(message) => Ok(Some(message)),
-        Err(FrameError::Length(_)) => Err("malformed"),
-        Err(FrameError::Stream(_)) => Err("broken"),
+        Err(FrameError::Length(_)) => Err(StreamRefusal::Malformed),
+        Err(FrameError::Stream(_)) => Err(StreamRefusal::Broken),
     }
 }
 
@@ -94,31 +96,31 @@ pub async fn read_to_end(stream: &mut (impl AsyncRead + Unpin), max: usize) -> R
 /// because some protocols answer it.
 ///
 /// # Errors
-/// Why no request was read, as a metric label; the peer gets no answer.
+/// Why no request was read; the peer gets no answer.
 pub async fn in_time(
     reading: impl Future<Output = Result<Vec<u8>, FrameError>>,
     timeout: Duration,
-) -> Result<Result<Vec<u8>, LengthError>, &'static str> {
+) -> Result<Result<Vec<u8>, LengthError>, StreamRefusal> {
     match tokio::time::timeout(timeout, reading).await {
         Ok(Ok(message)) => Ok(Ok(message)),
         Ok(Err(FrameError::Length(error))) => Ok(Err(error)),
-        Ok(Err(FrameError::Stream(_))) => Err("broken"),
-        Err(_) => Err("slow"),
+        Ok(Err(FrameError::Stream(_))) => Err(StreamRefusal::Broken),
+        Err(_) => Err(StreamRefusal::Slow),
     }
 }
 
 /// Reads a stream that carries nothing but one request, and parses it.
 ///
 /// # Errors
-/// Why there is no valid request, as a metric label.
+/// Why there is no valid request.
 pub async fn read_request<T, E>(
     stream: &mut (impl AsyncRead + Unpin),
     max: usize,
     timeout: Duration,
     parse: impl FnOnce(&[u8]) -> Result<T, E>,
-) -> Result<T, &'static str> {
+) -> Result<T, StreamRefusal> {
     let message = in_time(read_to_end(stream, max), timeout).await?;
-    message.ok().and_then(|message| parse(&message).ok()).ok_or("malformed")
+    message.ok().and_then(|message| parse(&message).ok()).ok_or(StreamRefusal::Malformed)
 }
 
 /// Writes a message that already has its length prefix.
@@ -184,12 +186,12 @@ mod tests {
         let (timeout, mut stream) = (Duration::from_millis(20), Cursor::new([1, 7, 0, 2, 8]));
         assert_eq!(read_next(&mut stream, 8, timeout).await, Ok(Some(vec![7])));
         assert_eq!(read_next(&mut stream, 8, timeout).await, Ok(Some(vec![])));
-        assert_eq!(read_next(&mut stream, 8, timeout).await, Err("broken"), "cut off");
+        assert_eq!(read_next(&mut stream, 8, timeout).await, Err(StreamRefusal::Broken), "cut off");
         assert_eq!(read_next(&mut stream, 8, timeout).await, Ok(None));
-        assert_eq!(read_next(&mut Cursor::new([9]), 8, timeout).await, Err("malformed"));
+        assert_eq!(read_next(&mut Cursor::new([9]), 8, timeout).await, Err(StreamRefusal::Malformed));
         let mut unfinished =
             Cursor::new([2, 7]).chain(futures::stream::pending::<std::io::Result<Vec<u8>>>().into_async_read());
-        assert_eq!(read_next(&mut unfinished, 8, timeout).await, Err("slow"));
+        assert_eq!(read_next(&mut unfinished, 8, timeout).await, Err(StreamRefusal::Slow));
     }
 
     #[tokio::test]
@@ -198,7 +200,7 @@ mod tests {
         let asked = |bytes: &'static [u8]| async move { in_time(read(&mut Cursor::new(bytes), 8), timeout).await };
         assert_eq!(asked(&[1, 7]).await, Ok(Ok(vec![7])));
         assert_eq!(asked(&[9, 7]).await, Ok(Err(LengthError::TooLong)));
-        assert_eq!(asked(&[2, 7]).await, Err("broken"));
-        assert_eq!(in_time(std::future::pending(), timeout).await, Err("slow"));
+        assert_eq!(asked(&[2, 7]).await, Err(StreamRefusal::Broken));
+        assert_eq!(in_time(std::future::pending(), timeout).await, Err(StreamRefusal::Slow));
     }
 }

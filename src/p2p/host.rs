@@ -86,7 +86,7 @@ impl Host {
         let peer = key.public().to_peer_id();
         let addresses = Arc::new(Addresses::new(peer, &p2p.external, context.cluster.view.clone()));
         let (connections, to_close) = Connections::new();
-        let (autonat, to_dial) = AutoNat::start(config, context.clone());
+        let (autonat, to_dial) = AutoNat::new(config);
         let circuits = Circuits::new(config, key.clone(), addresses.clone(), context.clone());
         let gossip =
             (!p2p.gossip.topics.is_empty()).then(|| Gossip::start(config, connections.clone(), context.clone()));
@@ -94,10 +94,10 @@ impl Host {
             circuits: circuits.clone(),
             rendezvous: Rendezvous::open(config, records.clone(), context.clone()).await?,
             directory: Directory::open(config, addresses.clone(), records, context.clone()).await?,
-            turn_credentials: turn_credentials.map(|settings| TurnCredentials::new(settings, &context)),
+            turn_credentials: turn_credentials.map(|settings| TurnCredentials::new(settings, context.metrics.clone())),
             gossip: gossip.clone(),
             gifs: GifSearch::start(config, context.clone())?,
-            autonat,
+            autonat: Arc::new(autonat),
             connections: connections.clone(),
             context: context.clone(),
         };
@@ -105,17 +105,14 @@ impl Host {
         if let Err(error) = membership.publish(info_key, needs).await {
             tracing::warn!(%error, "could not tell the other nodes that this one serves rendezvous");
         }
-        let admission = Arc::new(Admission::new(AdmissionLimits {
+        let admission = Admission::new(AdmissionLimits {
             connections: p2p.max_connections,
             connections_per_address: p2p.address_max_connections,
             requests_per_minute: p2p.address_rate,
             tracked_addresses: config.limits.tracked_addresses,
-        }));
-        let limits = ConnectionLimits {
-            admission: admission.clone(),
-            per_peer: p2p.peer_max_connections,
-            metrics: context.metrics.clone(),
-        };
+        });
+        let limits =
+            ConnectionLimits { admission, per_peer: p2p.peer_max_connections, metrics: context.metrics.clone() };
         // The PROXY protocol is the only way in which a load balancer can report the address of a peer.
         let proxies = TrustedProxies { networks: config.trusted_proxies.clone(), header: None };
         let mut swarm = swarm(&key, limits, protocols, proxies)?;
@@ -126,7 +123,6 @@ impl Host {
             listening: listening.clone(),
             observed: ObservedAddresses::default(),
             membership,
-            admission,
             idle_timeout: p2p.idle_timeout,
             gossip,
             to_close,

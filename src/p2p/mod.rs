@@ -28,6 +28,7 @@ mod observed_addresses;
 mod protocols;
 mod rate_limiter;
 mod read_filter;
+mod refusal;
 pub mod rendezvous;
 pub mod replicated;
 pub mod streams;

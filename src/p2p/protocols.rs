@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use libp2p::{Stream, StreamProtocol};
+use libp2p::{PeerId, Stream, StreamProtocol};
 
 use crate::runtime::time;
 
@@ -13,6 +13,7 @@ use super::context::Context;
 use super::directory::{DIRECTORY, Directory};
 use super::gif::{GIF, GifSearch};
 use super::gossip::{self, Gossip};
+use super::refusal::StreamRefusal;
 use super::rendezvous::{RENDEZVOUS, Rendezvous};
 use super::streams::{Connection, ConnectionFuture, KeepAlive, RequestKind, RequestPermit, Services};
 use super::turn_credentials::{TURN_CREDENTIALS, TurnCredentials};
@@ -24,11 +25,11 @@ pub struct Protocols {
     /// Profiles, searched by display name.
     pub directory: Directory,
     /// Credentials for the TURN server; `None` if no TURN server is configured.
-    pub turn_credentials: Option<TurnCredentials>,
+    pub turn_credentials: Option<Arc<TurnCredentials>>,
     /// gossipsub; `None` if no topics are configured.
     pub gossip: Option<Gossip>,
     pub gifs: GifSearch,
-    pub autonat: AutoNat,
+    pub autonat: Arc<AutoNat>,
     pub connections: Arc<Connections>,
     pub context: Context,
 }
@@ -43,19 +44,22 @@ impl Protocols {
         always.chain(turn_credentials).chain(gossip).collect()
     }
 
-    /// Handles a request in a task of its own, unless the connection has too many of its kind.
+    /// Handles a request in a task of its own, unless the connection has too many of its kind. A stream that the service
+    /// refuses is reset without an answer.
     fn handle(
         &self,
         connection: &Arc<Connection>,
         kind: RequestKind,
-        request: impl Future<Output = ()> + Send + 'static,
+        request: impl Future<Output = Result<(), StreamRefusal>> + Send + 'static,
     ) {
-        let Some(permit) = RequestPermit::acquire(connection, kind) else {
-            return self.context.metrics.p2p.refuse_stream("busy");
-        };
-        let keep_alive = KeepAlive::new(connection);
+        let metrics = self.context.metrics.clone();
+        let refuse = move |refusal: StreamRefusal| metrics.refuse(&metrics.p2p.streams_refused, &refusal, None);
+        let Some(permit) = RequestPermit::acquire(connection, kind) else { return refuse(StreamRefusal::Busy) };
+        // Peers repeat AutoNAT requests, and keep a gossipsub stream open, as long as they are connected.
+        let is_use = !matches!(kind, RequestKind::AutoNat | RequestKind::Gossip);
+        let keep_alive = is_use.then(|| KeepAlive::new(connection));
         self.context.spawn(async move {
-            request.await;
+            request.await.unwrap_or_else(refuse);
             drop((permit, keep_alive));
         });
     }
@@ -73,13 +77,13 @@ impl Services for Protocols {
         } else if protocol == GIF {
             self.handle(connection, RequestKind::Gif, self.gifs.clone().handle(peer, stream));
         } else if autonat::PROTOCOLS.contains(&protocol) {
-            self.autonat.handle(connection, protocol, stream);
+            self.handle(connection, RequestKind::AutoNat, self.autonat.clone().handle(peer, protocol, stream));
         } else if protocol == TURN_CREDENTIALS
             && let Some(turn_credentials) = self.turn_credentials.clone()
         {
             self.handle(connection, RequestKind::TurnCredentials, turn_credentials.handle(peer, stream));
         } else if let Some(gossip) = self.gossip.as_ref().filter(|_| gossip::PROTOCOLS.contains(&protocol)) {
-            gossip.handle(connection, protocol, stream);
+            self.handle(connection, RequestKind::Gossip, gossip.clone().handle(peer, protocol, stream));
         }
     }
 
@@ -98,6 +102,10 @@ impl Services for Protocols {
         // The connection is counted until its reservation and subscriptions are gone too, so that the metrics agree.
         self.context.metrics.p2p.connections.dec();
         tracing::debug!("peer disconnected: {}", connection.peer);
+    }
+
+    fn connections_of(&self, peer: &PeerId) -> Vec<Arc<Connection>> {
+        self.connections.of_peer(peer)
     }
 
     fn keeps_open(&self, connection: &Connection) -> bool {

@@ -1,62 +1,68 @@
-//! Rate limits of requests, by address and by peer id. Both are needed: anybody can generate peer ids, and many peers
-//! may share an address.
+//! Rate limits by peer id and by address. Both are needed: anybody can generate peer ids, and many peers may share an
+//! address.
 
 use std::num::NonZeroU32;
-use std::sync::Arc;
 
-use governor::clock::DefaultClock;
 use libp2p::PeerId;
 use sha2::{Digest, Sha256};
 
+use crate::security::address::AddressKey;
 use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
 
-use super::context::{Context, SWEEP_INTERVAL};
 use super::streams::Connection;
 
-/// Rate limits of one protocol; clones share them.
-#[derive(Debug, Clone)]
-pub struct RateLimiter {
-    inner: Arc<Inner>,
-}
+/// The amount that one request is charged.
+pub const ONE: NonZeroU32 = NonZeroU32::MIN;
 
+/// Limits an amount per minute for each peer and for each address. `R` is the service's type of refusals.
 #[derive(Debug)]
-struct Inner {
-    addresses: AddressLimiter<DefaultClock>,
+pub struct RateLimiter<R> {
     peers: KeyedLimiter<DigestKey>,
+    addresses: AddressLimiter,
+    over_peer: R,
+    over_address: R,
 }
 
-impl RateLimiter {
-    /// Limits requests per minute from one address, and of one peer. `tracked` addresses and `tracked` peers have a
-    /// limit of their own; all others share one. Starts a task called `name`, which removes expired entries until the
-    /// node stops.
-    pub fn start(
-        name: &'static str,
-        (per_address, per_peer): (NonZeroU32, NonZeroU32),
-        tracked: usize,
-        context: &Context,
-    ) -> Self {
-        let addresses = AddressLimiter::new(per_address, tracked, DefaultClock::default());
-        let peers = KeyedLimiter::new(per_peer, tracked, DefaultClock::default());
-        let inner = Arc::new(Inner { addresses, peers });
-        let swept = inner.clone();
-        context.spawn_every(SWEEP_INTERVAL, name, move || {
-            swept.addresses.sweep();
-            swept.peers.sweep();
-        });
-        Self { inner }
-    }
+/// The peer and the address to which something is charged.
+#[derive(Debug, Clone, Copy)]
+pub struct Payer {
+    pub peer: DigestKey,
+    pub address: Option<AddressKey>,
+}
 
-    /// Counts a request against the limits of the connection's peer and address.
-    ///
-    /// # Errors
-    /// The limit that is exhausted, as a metric label.
-    pub fn check(&self, connection: &Connection) -> Result<(), &'static str> {
-        self.inner.peers.check(peer_key(&connection.peer)).map_err(|_| "peer_rate")?;
-        connection.address.map_or(Ok(()), |address| self.inner.addresses.check(address)).map_err(|_| "address_rate")
+impl From<&Connection> for Payer {
+    fn from(connection: &Connection) -> Self {
+        Self { peer: peer_key(&connection.peer), address: connection.address }
     }
 }
 
-/// The key for rate limits by peer.
+impl<R: Copy> RateLimiter<R> {
+    /// Each limit comes with the refusal for exceeding it. `tracked` peers and `tracked` addresses have a budget of their
+    /// own; all others share one.
+    pub fn new(peer: (NonZeroU32, R), address: (NonZeroU32, R), tracked: usize) -> Self {
+        let peers = KeyedLimiter::per_minute(peer.0, tracked);
+        let addresses = KeyedLimiter::per_minute(address.0, tracked);
+        Self { peers, addresses, over_peer: peer.1, over_address: address.1 }
+    }
+
+    /// Charges `amount` to the peer, and then to its address. In this order a peer over its own limit costs others at its
+    /// address nothing.
+    pub fn charge(&self, payer: Payer, amount: NonZeroU32) -> Result<(), R> {
+        self.charge_peer(payer, amount)?;
+        self.charge_address(payer, amount)
+    }
+
+    pub fn charge_peer(&self, payer: Payer, amount: NonZeroU32) -> Result<(), R> {
+        if self.peers.check_many(payer.peer, amount) { Ok(()) } else { Err(self.over_peer) }
+    }
+
+    pub fn charge_address(&self, payer: Payer, amount: NonZeroU32) -> Result<(), R> {
+        let fits = payer.address.is_none_or(|address| self.addresses.check_many(address, amount));
+        if fits { Ok(()) } else { Err(self.over_address) }
+    }
+}
+
+/// The key of a peer in rate limits and quotas. It has a fifth of the size of a peer id.
 pub fn peer_key(peer: &PeerId) -> DigestKey {
     let digest: [u8; 32] = Sha256::digest(peer.to_bytes()).into();
     DigestKey(std::array::from_fn(|at| digest[at]))

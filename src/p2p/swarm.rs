@@ -82,7 +82,7 @@ pub fn swarm(
     let mut websocket =
         libp2p_websocket::Config::new(tcp().and_then(move |connection, at: ConnectedPoint| async move {
             if at.is_listener() {
-                websocket::accept(connection, &refused.p2p).await
+                websocket::accept(connection, &refused).await
             } else {
                 Ok(Filtered::new(connection, Prefix::default()))
             }

@@ -17,7 +17,6 @@ use crate::cluster::membership::Membership;
 use crate::observe::log_limiter::LogLimiter;
 use crate::runtime::loopback::has_ipv6;
 use crate::runtime::time;
-use crate::security::admission::Admission;
 use crate::wire::p2p::peer_record::LEGACY;
 
 use super::addresses::{Addresses, NODE_INFO_KEY};
@@ -88,7 +87,6 @@ pub struct SwarmTask {
     pub listening: Vec<Multiaddr>,
     pub observed: ObservedAddresses,
     pub membership: Membership,
-    pub admission: Arc<Admission>,
     pub idle_timeout: Duration,
     pub gossip: Option<Gossip>,
     pub to_close: mpsc::Receiver<ConnectionId>,
@@ -99,7 +97,6 @@ pub struct SwarmTask {
 
 impl SwarmTask {
     pub async fn run(&mut self) {
-        let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
         // Idle connections are closed at most a fifth of the time-out late.
         let mut idle_check = tokio::time::interval(SWEEP_INTERVAL.min(self.idle_timeout / 5));
         let mut warnings = LogLimiter::once_a_minute();
@@ -108,7 +105,6 @@ impl SwarmTask {
                 event = self.swarm.select_next_some() => self.event(event, &mut warnings).await,
                 Some(connection) = self.to_close.recv() => drop(self.swarm.close_connection(connection)),
                 Some(command) = self.to_dial.recv() => self.dial(command),
-                _ = sweep.tick() => self.admission.sweep(),
                 _ = idle_check.tick() => self.close_idle(),
             }
         }

@@ -22,6 +22,7 @@ use crate::security::proxies::TrustedProxies;
 use crate::security::proxy_protocol;
 
 use super::ip::ip_of;
+use super::refusal::ConnectionRefusal;
 use super::streams::SILENCE_TIMEOUT;
 
 /// Maximum number of connections whose PROXY protocol header is being read; more are refused.
@@ -98,7 +99,7 @@ impl Transport for Tcp {
             match self.headers.poll_next_unpin(context) {
                 Poll::Ready(Some(Ok(event))) => return Poll::Ready(event),
                 Poll::Ready(Some(Err(error))) => {
-                    self.metrics.p2p.refuse_connection("proxy_protocol");
+                    self.metrics.refuse(&self.metrics.p2p.connections_refused, &ConnectionRefusal::ProxyProtocol, None);
                     tracing::debug!(%error, "could not read a trusted proxy's PROXY protocol header");
                     continue;
                 }
@@ -112,7 +113,7 @@ impl Transport for Tcp {
                     if self.headers.len() < MAX_PENDING_HEADERS {
                         self.headers.push(Box::pin(read_header(listener_id, upgrade, local_addr, send_back_addr)));
                     } else {
-                        self.metrics.p2p.refuse_connection("proxy_busy");
+                        self.metrics.refuse(&self.metrics.p2p.connections_refused, &ConnectionRefusal::ProxyBusy, None);
                     }
                 }
                 event => return Poll::Ready(event),

@@ -13,14 +13,14 @@ use libp2p::{PeerId, Stream, StreamProtocol};
 use crate::config::Secret;
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
-use crate::observe::refusals::Refused;
+use crate::observe::refusal::refusals;
 use crate::runtime::time;
 use crate::security::turn_password::turn_password;
 use crate::wire::p2p::turn_credentials::{MAX_REQUEST_BYTES, Request, Response};
 
-use super::context::Context;
 use super::framing;
-use super::rate_limiter::RateLimiter;
+use super::rate_limiter::{ONE, Payer, RateLimiter};
+use super::refusal::StreamRefusal;
 use super::streams::Connection;
 
 /// The protocol.
@@ -46,47 +46,47 @@ pub struct TurnCredentialsSettings {
     pub tracked: usize,
 }
 
-/// Issues credentials; clones share it.
-#[derive(Clone)]
-pub struct TurnCredentials {
-    inner: Arc<Inner>,
+refusals! {
+    enum CredentialsRefusal {
+        PeerRate = "peer_rate", "RELAY_P2P_PEER_RATE_LIMIT";
+        AddressRate = "address_rate", "RELAY_P2P_ADDRESS_RATE_LIMIT";
+        NoServer = "no_server";
+    }
 }
 
-struct Inner {
+/// Issues credentials.
+pub struct TurnCredentials {
     settings: TurnCredentialsSettings,
-    rates: RateLimiter,
+    rates: RateLimiter<CredentialsRefusal>,
     metrics: Arc<Metrics>,
 }
 
 impl TurnCredentials {
     /// Issues credentials for the TURN server in `settings`.
     #[must_use]
-    pub fn new(settings: TurnCredentialsSettings, context: &Context) -> Self {
-        let per_minute = (settings.requests_per_minute, settings.requests_of_peer);
-        let rates = RateLimiter::start("TURN credential rates", per_minute, settings.tracked, context);
-        Self { inner: Arc::new(Inner { settings, rates, metrics: context.metrics.clone() }) }
+    pub fn new(settings: TurnCredentialsSettings, metrics: Arc<Metrics>) -> Arc<Self> {
+        let per_peer = (settings.requests_of_peer, CredentialsRefusal::PeerRate);
+        let per_address = (settings.requests_per_minute, CredentialsRefusal::AddressRate);
+        Arc::new(Self { rates: RateLimiter::new(per_peer, per_address, settings.tracked), settings, metrics })
     }
 
     /// Handles a stream of [`TURN_CREDENTIALS`]. Malformed requests, those over the rate limit, and all while there is
     /// no server get no answer: the protocol has no error response.
-    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) {
-        let metrics = &self.inner.metrics.p2p;
+    pub async fn handle(self: Arc<Self>, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+        let metrics = &self.metrics;
         // Malformed requests count against the rate limit too.
-        let rate = self.inner.rates.check(&connection);
-        if let Err(reason) = framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Request::read).await
-        {
-            return metrics.refuse_stream(reason);
+        let rate = self.rates.charge(Payer::from(&*connection), ONE);
+        framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, Request::read).await?;
+        let issue = |()| self.settings.credentials(&connection.peer, time::now()).ok_or(CredentialsRefusal::NoServer);
+        match rate.and_then(issue) {
+            Ok(response) => {
+                metrics.p2p.turn_credentials.inc();
+                tracing::debug!("generated TURN credentials for peer {}", connection.peer);
+                framing::respond(stream, Some(&response.write()), REQUEST_TIMEOUT).await;
+            }
+            Err(refusal) => metrics.refuse(&metrics.p2p.turn_credentials_refused, &refusal, connection.address),
         }
-        if let Err(reason) = rate {
-            self.inner.metrics.refusals.log(Refused::TurnCredentials, reason, connection.address);
-            return metrics.refuse_turn_credentials(reason);
-        }
-        let Some(response) = self.inner.settings.credentials(&connection.peer, time::now()) else {
-            return metrics.refuse_turn_credentials("no_server");
-        };
-        metrics.turn_credentials.inc();
-        tracing::debug!("generated TURN credentials for peer {}", connection.peer);
-        framing::respond(stream, Some(&response.write()), REQUEST_TIMEOUT).await;
+        Ok(())
     }
 }
 

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::observe::metrics::P2pMetrics;
+use crate::observe::metrics::Metrics;
 
 use super::read_filter::{Filtered, ReadFilter};
+use super::refusal::ConnectionRefusal;
 
 /// Maximum number of headers, the same as on the port for clients.
 const MAX_HEADERS: usize = 100;
@@ -39,7 +40,7 @@ pub struct Prefix(Vec<u8>);
 /// # Errors
 /// `InvalidData` if the request is malformed or too long (the client then gets status 431), or the connection's own
 /// error.
-pub async fn accept<C>(mut connection: C, metrics: &P2pMetrics) -> io::Result<Filtered<C, Prefix>>
+pub async fn accept<C>(mut connection: C, metrics: &Metrics) -> io::Result<Filtered<C, Prefix>>
 where
     C: AsyncRead + AsyncWrite + Unpin,
 {
@@ -60,7 +61,7 @@ where
     match shorten(&request) {
         Ok(request) => Ok(Filtered::new(connection, Prefix(request))),
         Err(RequestError::TooLong) => {
-            metrics.refuse_connection("headers");
+            metrics.refuse(&metrics.p2p.connections_refused, &ConnectionRefusal::Headers, None);
             // A time-out or error here means that the client is gone.
             drop(tokio::time::timeout(REFUSAL_TIMEOUT, refuse(&mut connection)).await);
             Err(io::Error::new(io::ErrorKind::InvalidData, "too many headers"))

@@ -1,6 +1,6 @@
 //! Metrics of the service for libp2p peers.
 
-use super::{Counter, Family, Gauge, Reason, count};
+use super::{Counter, Family, Gauge, Reason};
 
 metrics! {
     /// Connections, reservations, circuits, rendezvous, gossip and Dusk's services.
@@ -47,71 +47,4 @@ metrics! {
         "TURN credentials refused, by reason";
     streams_refused: Family<Reason, Counter> = "p2p_streams_refused",
         "Streams of peers reset before they were served, by reason";
-}
-
-impl P2pMetrics {
-    /// Counts a connection that was rejected.
-    pub fn refuse_connection(&self, reason: &'static str) {
-        count(&self.connections_refused, reason);
-    }
-
-    /// Counts a reservation that was refused.
-    pub fn refuse_reservation(&self, reason: &'static str) {
-        count(&self.reservations_refused, reason);
-    }
-
-    /// Counts a circuit that was refused.
-    pub fn refuse_circuit(&self, reason: &'static str) {
-        count(&self.circuits_refused, reason);
-    }
-
-    /// Counts a circuit that was opened.
-    pub fn opened(&self, to: &'static str) {
-        count(&self.circuits_opened, to);
-    }
-
-    /// Counts a circuit that was closed.
-    pub fn ended(&self, reason: &'static str) {
-        count(&self.circuits_ended, reason);
-    }
-
-    /// Counts a rendezvous registration that was refused.
-    pub fn refuse_registration(&self, reason: &'static str) {
-        count(&self.registrations_refused, reason);
-    }
-
-    /// Counts a rendezvous discovery that was refused.
-    pub fn refuse_discovery(&self, reason: &'static str) {
-        count(&self.discoveries_refused, reason);
-    }
-
-    /// Counts a gossipsub message that was not forwarded.
-    pub fn refuse_gossip(&self, reason: &'static str) {
-        count(&self.gossip_refused, reason);
-    }
-
-    /// Counts a GIF search or provider request that failed.
-    pub fn fail_gif(&self, reason: &'static str) {
-        count(&self.gif_errors, reason);
-    }
-
-    /// Counts a directory request that was served.
-    pub fn answer_directory(&self, kind: &'static str) {
-        count(&self.directory_requests, kind);
-    }
-
-    /// Counts a directory request that was refused.
-    pub fn refuse_directory(&self, reason: &'static str) {
-        count(&self.directory_refused, reason);
-    }
-
-    /// Counts TURN credentials that were refused.
-    pub fn refuse_turn_credentials(&self, reason: &'static str) {
-        count(&self.turn_credentials_refused, reason);
-    }
-
-    /// Counts a stream that was reset.
-    pub fn refuse_stream(&self, reason: &'static str) {
-        count(&self.streams_refused, reason);
-    }
 }

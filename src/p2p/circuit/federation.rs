@@ -21,7 +21,8 @@ use crate::p2p::context::Context;
 use crate::runtime::time;
 use crate::wire::p2p::circuit::Status;
 
-use super::remote::{REMOTE_TIMEOUT, Refusal, STOP_DELAY, circuit_request, remote_refusal};
+use super::refusal::{CircuitRefusal, Refused};
+use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, circuit_request, remote_refusal};
 
 /// Maximum number of concurrent look-ups at one federated cluster: a quarter of what a cluster allows each caller.
 const MAX_LOOKUPS: usize = 64;
@@ -41,7 +42,7 @@ impl FederatedCircuits {
 
     /// Connects the circuit through the first federated cluster that has the target, and through the next one if that
     /// fails or takes longer than [`STOP_DELAY`]. Returns `None` if no cluster has the target.
-    pub async fn connect(&self, source: PeerId, target: PeerId) -> Option<Result<Box<RemoteHalf>, Refusal>> {
+    pub async fn connect(&self, source: PeerId, target: PeerId) -> Option<Result<Box<RemoteHalf>, Refused>> {
         let (federation, metrics) = (&self.context.cluster.federation, &self.context.metrics.federation);
         let clusters = self.candidates(&target, federation.client.get()?.serving_clusters());
         if clusters.is_empty() {
@@ -90,8 +91,8 @@ impl FederatedCircuits {
         cluster: ClusterName,
         source: PeerId,
         target: PeerId,
-    ) -> Result<Box<RemoteHalf>, Refusal> {
-        let failed = (Status::ConnectionFailed, "region_failed");
+    ) -> Result<Box<RemoteHalf>, Refused> {
+        let failed = (Status::ConnectionFailed, CircuitRefusal::RegionFailed);
         let client = self.context.cluster.federation.client.get().ok_or(failed)?;
         match client.circuit(&cluster, circuit_request(source, target), REMOTE_TIMEOUT).await {
             Ok(half) => half.map(Box::new).map_err(remote_refusal),

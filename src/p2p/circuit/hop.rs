@@ -10,14 +10,16 @@ use libp2p::{PeerId, Stream};
 use crate::cluster::presence::Located;
 use crate::cluster::proto::CircuitOpen;
 use crate::domain::principal::Principal;
-use crate::observe::refusals::Refused;
+use crate::observe::metrics::count;
 use crate::p2p::framing;
+use crate::p2p::refusal::StreamRefusal;
 use crate::p2p::streams::{Connection, KeepAlive};
 use crate::wire::p2p::circuit::{HopRequest, Limit, MAX_MESSAGE_BYTES, Status, hop_reservation, hop_status, read_hop};
 
 use super::Circuits;
 use super::quota::{CircuitPermit, Origin};
-use super::remote::{REMOTE_TIMEOUT, Refusal, STOP_DELAY, circuit_request, peer_id, remote_refusal};
+use super::refusal::{CircuitRefusal, Refused};
+use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, circuit_request, peer_id, remote_refusal};
 use super::splice::CircuitLimits;
 use super::stop::{EndMetric, TargetHalf};
 
@@ -36,20 +38,15 @@ struct Circuit {
 
 impl Circuits {
     /// Handles a stream of [`super::HOP`]: answers its request, or turns the stream into a circuit.
-    pub async fn hop(self, connection: Arc<Connection>, mut stream: Stream) {
-        let (metrics, refusals) = (&self.inner.context.metrics.p2p, &self.inner.context.metrics.refusals);
-        let request = match framing::in_time(framing::read(&mut stream, MAX_MESSAGE_BYTES), REQUEST_TIMEOUT).await {
-            Ok(Ok(message)) => read_hop(&message),
-            Ok(Err(_)) => Err(Status::MalformedMessage),
-            Err(reason) => return metrics.refuse_stream(reason),
-        };
-        let response = match request {
+    pub async fn hop(self, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+        let metrics = &self.inner.context.metrics;
+        let message = framing::in_time(framing::read(&mut stream, MAX_MESSAGE_BYTES), REQUEST_TIMEOUT).await?;
+        let response = match message.map_or(Err(Status::MalformedMessage), |message| read_hop(&message)) {
             Ok(HopRequest::Reserve) => match self.reserve(&connection) {
                 Ok(reservation) => hop_reservation(&reservation),
-                Err((status, reason)) => {
-                    metrics.refuse_reservation(reason);
-                    refusals.log(Refused::Reservation, reason, connection.address);
-                    hop_status(status, Limit::default())
+                Err(refusal) => {
+                    metrics.refuse(&metrics.p2p.reservations_refused, &refusal, connection.address);
+                    hop_status(refusal.status(), Limit::default())
                 }
             },
             Ok(HopRequest::Connect { target }) => match self.connect(&connection, &target).await {
@@ -59,46 +56,49 @@ impl Circuits {
                         this.relay(stream, circuit).await;
                         drop(keep_alive);
                     };
-                    return self.spawn_on(&connection, Box::pin(relay));
+                    self.spawn_on(&connection, Box::pin(relay));
+                    return Ok(());
                 }
-                Err((status, reason)) => {
-                    metrics.refuse_circuit(reason);
-                    refusals.log(Refused::Circuit, reason, connection.address);
+                Err((status, refusal)) => {
+                    metrics.refuse(&metrics.p2p.circuits_refused, &refusal, connection.address);
                     hop_status(status, Limit::default())
                 }
             },
             Err(status) => {
-                metrics.refuse_stream(if status == Status::UnexpectedMessage { "unexpected" } else { "malformed" });
+                let is_unexpected = status == Status::UnexpectedMessage;
+                let refusal = if is_unexpected { StreamRefusal::Unexpected } else { StreamRefusal::Malformed };
+                metrics.refuse(&metrics.p2p.streams_refused, &refusal, None);
                 hop_status(status, Limit::default())
             }
         };
         framing::respond(stream, Some(&response), REQUEST_TIMEOUT).await;
+        Ok(())
     }
 
     /// Connects the peer of `connection` to `target`, at whichever node that has its reservation.
-    async fn connect(&self, connection: &Arc<Connection>, target: &[u8]) -> Result<Circuit, Refusal> {
+    async fn connect(&self, connection: &Arc<Connection>, target: &[u8]) -> Result<Circuit, Refused> {
         let inner = &self.inner;
         if connection.relayed {
-            return Err((Status::PermissionDenied, "relayed"));
+            return Err((Status::PermissionDenied, CircuitRefusal::Relayed));
         }
         let (source, target) = (connection.peer, peer_id(target)?);
         if source == target {
-            return Err((Status::PermissionDenied, "itself"));
+            return Err((Status::PermissionDenied, CircuitRefusal::Itself));
         }
         let address = self.charged_address(connection);
         if address.is_some_and(|address| inner.requests.check(address).is_err()) {
-            return Err((Status::ResourceLimitExceeded, "address_rate"));
+            return Err((Status::ResourceLimitExceeded, CircuitRefusal::AddressRate));
         }
         let limits = self.limits_between(&source, &target);
         if self.is_draining() {
-            return Err((Status::ResourceLimitExceeded, "draining"));
+            return Err((Status::ResourceLimitExceeded, CircuitRefusal::Draining));
         }
         let origin = address.map_or(Origin::Uncharged, Origin::Address);
         let permit = self.permit(source, target, origin)?;
         let in_cluster = self.connect_in_cluster(circuit_request(source, target), source, target, &limits);
         let federated = async {
             let half = inner.federation.connect(source, target).await;
-            half.unwrap_or(Err((Status::NoReservation, "no_reservation"))).map(TargetHalf::Federation)
+            half.unwrap_or(Err((Status::NoReservation, CircuitRefusal::NoReservation))).map(TargetHalf::Federation)
         };
         let half = or_elsewhere(in_cluster.boxed(), federated.boxed()).await?;
         Ok(Circuit { source, target, half, limits, _permit: permit })
@@ -111,14 +111,14 @@ impl Circuits {
         source: PeerId,
         target: PeerId,
         limits: &CircuitLimits,
-    ) -> Result<TargetHalf, Refusal> {
+    ) -> Result<TargetHalf, Refused> {
         let here = self.stop(source, target, limits);
         or_elsewhere(here.boxed(), self.connect_at_other_node(&request, target).boxed()).await
     }
 
     /// Has a node that holds the target connect the circuit, and another one if that fails: presence may be out of
     /// date, the node may be draining, and the target may have reservations at several nodes.
-    async fn connect_at_other_node(&self, request: &CircuitOpen, target: PeerId) -> Result<TargetHalf, Refusal> {
+    async fn connect_at_other_node(&self, request: &CircuitOpen, target: PeerId) -> Result<TargetHalf, Refused> {
         let presence = &self.inner.context.cluster.presence;
         let principal = Principal::peer(&target.to_base58());
         let located = presence.locate(&principal).await;
@@ -130,19 +130,19 @@ impl Circuits {
         or_elsewhere(self.connect_at(&located, request).boxed(), elsewhere.boxed()).await
     }
 
-    async fn connect_at(&self, located: &Located, request: &CircuitOpen) -> Result<TargetHalf, Refusal> {
+    async fn connect_at(&self, located: &Located, request: &CircuitOpen) -> Result<TargetHalf, Refused> {
         let run = match located {
             Located::At { run, .. } => run,
-            Located::Absent => return Err((Status::NoReservation, "no_reservation")),
+            Located::Absent => return Err((Status::NoReservation, CircuitRefusal::NoReservation)),
             // The target will soon reconnect to another node, so the source may retry.
-            Located::Lost(_) => return Err((Status::ConnectionFailed, "lost")),
-            Located::Unreachable => return Err((Status::ConnectionFailed, "unreachable")),
+            Located::Lost(_) => return Err((Status::ConnectionFailed, CircuitRefusal::Lost)),
+            Located::Unreachable => return Err((Status::ConnectionFailed, CircuitRefusal::Unreachable)),
         };
         match self.inner.context.cluster.links.circuit(run, request.clone(), REMOTE_TIMEOUT).await {
             Ok(half) => half.map(|half| TargetHalf::Node(Box::new(half))).map_err(remote_refusal),
             Err(error) => {
                 tracing::debug!(node = %run, %error, "could not connect a circuit through another node");
-                Err((Status::ConnectionFailed, "node_failed"))
+                Err((Status::ConnectionFailed, CircuitRefusal::NodeFailed))
             }
         }
     }
@@ -156,7 +156,7 @@ impl Circuits {
         if !matches!(tokio::time::timeout(REQUEST_TIMEOUT, framing::write(&mut stream, &response)).await, Ok(Ok(()))) {
             return;
         }
-        metrics.opened(half.label());
+        count(&metrics.circuits_opened, half.label());
         tracing::debug!("circuit opened: {source} -> {target} (through relay)");
         let end = half.splice(stream, &limits, &metrics.circuit_bytes).await;
         end_metric.set(end.label());
@@ -165,11 +165,11 @@ impl Circuits {
 }
 
 /// The half of a circuit that is being connected.
-type Connecting<'a> = BoxFuture<'a, Result<TargetHalf, Refusal>>;
+type Connecting<'a> = BoxFuture<'a, Result<TargetHalf, Refused>>;
 
 /// Connects a circuit by `first`, and by `elsewhere` if that fails or takes longer than [`STOP_DELAY`]. Stock targets
 /// refuse circuits on a connection on which they no longer count on a reservation, and accept them on another.
-async fn or_elsewhere<'a>(mut first: Connecting<'a>, elsewhere: Connecting<'a>) -> Result<TargetHalf, Refusal> {
+async fn or_elsewhere<'a>(mut first: Connecting<'a>, elsewhere: Connecting<'a>) -> Result<TargetHalf, Refused> {
     match tokio::time::timeout(STOP_DELAY, &mut first).await {
         Ok(Ok(half)) => Ok(half),
         Ok(refused) => first_connected(ready(refused).boxed(), elsewhere).await,
@@ -179,8 +179,8 @@ async fn or_elsewhere<'a>(mut first: Connecting<'a>, elsewhere: Connecting<'a>) 
 
 /// Waits until one of both connects the circuit. If neither does, the error is that of `first`, or that of `elsewhere` if
 /// the target has no reservation at the first.
-async fn first_connected<'a>(first: Connecting<'a>, elsewhere: Connecting<'a>) -> Result<TargetHalf, Refusal> {
-    let refusal = |first: Refusal, elsewhere| if first.0 == Status::NoReservation { elsewhere } else { first };
+async fn first_connected<'a>(first: Connecting<'a>, elsewhere: Connecting<'a>) -> Result<TargetHalf, Refused> {
+    let refusal = |first: Refused, elsewhere| if first.0 == Status::NoReservation { elsewhere } else { first };
     match select(first, elsewhere).await {
         Either::Left((Err(error), elsewhere)) => elsewhere.await.map_err(|other| refusal(error, other)),
         Either::Right((Err(other), first)) => first.await.map_err(|error| refusal(error, other)),
@@ -194,8 +194,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_target_is_absent_only_if_nobody_has_it_whoever_answers_first() {
-        const ABSENT: Refusal = (Status::NoReservation, "no_reservation");
-        const SLOW: Refusal = (Status::ConnectionFailed, "stop_slow");
+        const ABSENT: Refused = (Status::NoReservation, CircuitRefusal::NoReservation);
+        const SLOW: Refused = (Status::ConnectionFailed, CircuitRefusal::StopSlow);
         let at_once = |error| -> Connecting<'static> { ready(Err(error)).boxed() };
         let later = |error| -> Connecting<'static> { tokio::task::yield_now().map(move |()| Err(error)).boxed() };
         for (first, elsewhere, told) in [(ABSENT, ABSENT, ABSENT), (SLOW, ABSENT, SLOW), (ABSENT, SLOW, SLOW)] {

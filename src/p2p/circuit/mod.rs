@@ -13,6 +13,7 @@
 mod federation;
 mod hop;
 mod quota;
+mod refusal;
 mod remote;
 mod reservations;
 mod reserve;
@@ -23,9 +24,8 @@ mod throttle;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use governor::clock::DefaultClock;
 use libp2p::identity::Keypair;
 use libp2p::swarm::ConnectionId;
 use libp2p::{PeerId, StreamProtocol};
@@ -38,12 +38,12 @@ use crate::security::limiter::AddressLimiter;
 use crate::wire::p2p::circuit::Status;
 
 use super::addresses::Addresses;
-use super::context::{Context, SWEEP_INTERVAL};
+use super::context::Context;
 use super::streams::{Connection, ConnectionFuture};
 
 use federation::FederatedCircuits;
 use quota::{CircuitPermit, CircuitQuota, Endpoints, Origin};
-use remote::Refusal;
+use refusal::Refused;
 use reservations::Reservations;
 use splice::CircuitLimits;
 
@@ -67,7 +67,7 @@ struct Inner {
     addresses: Arc<Addresses>,
     reservations: Mutex<Reservations>,
     quota: CircuitQuota,
-    requests: AddressLimiter<DefaultClock>,
+    requests: AddressLimiter,
     federation: FederatedCircuits,
     draining: AtomicBool,
     context: Context,
@@ -84,7 +84,7 @@ impl Circuits {
                 addresses,
                 reservations: Mutex::new(Reservations::new(&config)),
                 quota: CircuitQuota::new(context.metrics.p2p.circuits.clone()),
-                requests: AddressLimiter::new(config.address_rate, tracked, DefaultClock::default()),
+                requests: AddressLimiter::per_minute(config.address_rate, tracked),
                 federation: FederatedCircuits::new(context.clone()),
                 trusted: config.trusted.iter().copied().collect(),
                 config,
@@ -96,15 +96,9 @@ impl Circuits {
 
     /// Accepts circuits from other nodes, and removes expired reservations, until the node stops.
     pub fn start(&self) {
-        let (this, mut swept) = (self.clone(), Instant::now());
-        this.inner.context.cluster.links.set_circuit_handler(Arc::new(self.clone()));
-        self.inner.context.spawn_every(EXPIRY_INTERVAL, "circuit upkeep", move || {
-            this.remove_expired();
-            if swept.elapsed() >= SWEEP_INTERVAL {
-                this.inner.requests.sweep();
-                swept = Instant::now();
-            }
-        });
+        let this = self.clone();
+        self.inner.context.cluster.links.set_circuit_handler(Arc::new(self.clone()));
+        self.inner.context.spawn_every(EXPIRY_INTERVAL, "circuit upkeep", move || this.remove_expired());
     }
 
     /// Runs a circuit in the connection's own task or, if the connection has ended, in a task of its own.
@@ -154,7 +148,7 @@ impl Circuits {
     }
 
     /// Takes a permit for a circuit that is requested at `origin`.
-    fn permit(&self, source: PeerId, target: PeerId, origin: Origin) -> Result<CircuitPermit, Refusal> {
+    fn permit(&self, source: PeerId, target: PeerId, origin: Origin) -> Result<CircuitPermit, Refused> {
         let trusted = (self.inner.trusted.contains(&source), self.inner.trusted.contains(&target));
         let permit = self.inner.quota.acquire(&self.inner.config, Endpoints { source, target, trusted, origin });
         permit.map_err(|limit| (Status::ResourceLimitExceeded, limit))

@@ -1,15 +1,16 @@
 //! Limits the number of open circuits: in all, of each peer, and from each address.
 
-use std::sync::Arc;
-
 use libp2p::PeerId;
-use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 
 use crate::cluster::quota::Tenant;
 use crate::config::P2pConfig;
+use crate::p2p::rate_limiter::peer_key;
 use crate::security::address::AddressKey;
-use crate::security::key_counts::KeyCounts;
+use crate::security::limiter::DigestKey;
+use crate::security::quota::{Permit, Quota};
+
+use super::refusal::CircuitRefusal;
 
 /// Maximum number of open circuits from one peer to another.
 const MAX_PER_PAIR: usize = 16;
@@ -20,28 +21,29 @@ const SHARE: usize = 4;
 /// All federated clusters together may take half of the circuits to one peer.
 const SHARE_OF_CLUSTERS: usize = 2;
 
-/// Counts the open circuits of one node; clones share the counts.
-#[derive(Debug, Clone, Default)]
+/// Counts the open circuits of one node.
+#[derive(Debug, Default)]
 pub struct CircuitQuota {
-    open: Arc<Mutex<Open>>,
+    open: Quota<Key>,
     gauge: Gauge,
 }
 
-#[derive(Debug, Default)]
-struct Open {
-    total: usize,
-    by_source: KeyCounts<PeerId>,
-    by_target: KeyCounts<PeerId>,
-    by_pair: KeyCounts<(PeerId, PeerId)>,
-    by_address: KeyCounts<AddressKey>,
-    /// Number of circuits from each origin to each target.
-    by_origin: KeyCounts<(Origin, PeerId)>,
-    /// Number of circuits from federated clusters to each target, whichever node of this cluster they called.
-    from_clusters: KeyCounts<PeerId>,
+/// A group of circuits that has a limit.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+enum Key {
+    All,
+    Source(DigestKey),
+    Target(DigestKey),
+    Pair(DigestKey, DigestKey),
+    Address(AddressKey),
+    AddressTo(AddressKey, DigestKey),
+    ClusterTo(Box<Tenant>, DigestKey),
+    /// Circuits from all federated clusters to one target, whichever node of this cluster they called.
+    ClustersTo(DigestKey),
 }
 
 /// Where a circuit was requested.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone)]
 pub enum Origin {
     /// At this node, from this address.
     Address(AddressKey),
@@ -52,13 +54,6 @@ pub enum Origin {
     Cluster(Tenant),
     /// In a federated cluster that has called another node of this cluster.
     ClusterViaNode,
-}
-
-impl Origin {
-    /// Whether this cluster has authenticated the source.
-    fn is_authenticated(&self) -> bool {
-        matches!(self, Self::Address(_) | Self::Uncharged)
-    }
 }
 
 #[derive(Debug, Clone)]
@@ -74,103 +69,70 @@ impl CircuitQuota {
     /// Starts without circuits. `gauge` shows the number of open ones.
     #[must_use]
     pub fn new(gauge: Gauge) -> Self {
-        Self { open: Arc::default(), gauge }
+        Self { open: Quota::default(), gauge }
     }
 
     /// Takes a permit for a circuit between these ends.
     ///
     /// # Errors
-    /// The limit that is reached, as a metric label. Nothing is counted then.
-    pub fn acquire(&self, config: &P2pConfig, endpoints: Endpoints) -> Result<CircuitPermit, &'static str> {
-        let Endpoints { source, target, trusted, ref origin } = endpoints;
-        let is_authenticated = origin.is_authenticated();
-        let mut open = self.open.lock();
-        if open.total >= config.max_circuits {
-            return Err("circuits");
-        }
-        if is_authenticated && !trusted.0 && open.by_source.get(&source) >= config.peer_max_circuits {
-            return Err("source_circuits");
-        }
-        if !trusted.1 && open.by_target.get(&target) >= config.peer_max_circuits {
-            return Err("target_circuits");
-        }
-        if is_authenticated && trusted == (false, false) && open.by_pair.get(&(source, target)) >= MAX_PER_PAIR {
-            return Err("pair_circuits");
-        }
-        if let Origin::Address(address) = origin
-            && open.by_address.get(address) >= config.address_max_circuits
-        {
-            return Err("address_circuits");
-        }
-        let share_of_clusters = config.peer_max_circuits.div_ceil(SHARE_OF_CLUSTERS);
-        if !is_authenticated && open.from_clusters.get(&target) >= share_of_clusters {
-            return Err("cluster_share");
-        }
-        let exceeded = match origin {
-            Origin::Address(_) => Some("address_share"),
-            Origin::Cluster(_) => Some("cluster_share"),
-            Origin::Uncharged | Origin::ClusterViaNode => None,
-        };
-        if let Some(exceeded) = exceeded {
-            let key = (origin.clone(), target);
-            if open.by_origin.get(&key) >= config.peer_max_circuits.div_ceil(SHARE) {
-                return Err(exceeded);
-            }
-            open.by_origin.add(key, 1);
-        }
-        if let Origin::Address(address) = origin {
-            open.by_address.add(*address, 1);
-        }
-        open.total += 1;
-        open.by_target.add(target, 1);
-        // An unauthenticated source may name any peer, and must not use up the quota of that peer.
+    /// The first limit that is reached. Nothing is counted then.
+    pub fn acquire(&self, config: &P2pConfig, endpoints: Endpoints) -> Result<CircuitPermit, CircuitRefusal> {
+        let Endpoints { trusted, origin, .. } = endpoints;
+        let source = peer_key(&endpoints.source);
+        let target = peer_key(&endpoints.target);
+        let unless = |is_trusted, limit| if is_trusted { usize::MAX } else { limit };
+        let of_peer = config.peer_max_circuits;
+        // The source that another cluster names may be any peer, and must not use up the quota of that peer.
+        let is_authenticated = matches!(origin, Origin::Address(_) | Origin::Uncharged);
+        let mut limits = vec![(Key::All, config.max_circuits, CircuitRefusal::Full)];
         if is_authenticated {
-            open.by_source.add(source, 1);
-            open.by_pair.add((source, target), 1);
-        } else {
-            open.from_clusters.add(target, 1);
+            limits.push((Key::Source(source), unless(trusted.0, of_peer), CircuitRefusal::SourceFull));
         }
+        limits.push((Key::Target(target), unless(trusted.1, of_peer), CircuitRefusal::TargetFull));
+        limits.push(if is_authenticated {
+            (Key::Pair(source, target), unless(trusted.0 || trusted.1, MAX_PER_PAIR), CircuitRefusal::PairFull)
+        } else {
+            (Key::ClustersTo(target), of_peer.div_ceil(SHARE_OF_CLUSTERS), CircuitRefusal::ClusterShare)
+        });
+        let share = of_peer.div_ceil(SHARE);
+        match origin {
+            Origin::Address(address) => limits.extend([
+                (Key::Address(address), config.address_max_circuits, CircuitRefusal::AddressFull),
+                (Key::AddressTo(address, target), share, CircuitRefusal::AddressShare),
+            ]),
+            Origin::Cluster(at) => {
+                limits.push((Key::ClusterTo(at.into(), target), share, CircuitRefusal::ClusterShare))
+            }
+            Origin::Uncharged | Origin::ClusterViaNode => {}
+        }
+        let permit = self.open.take(1, limits)?;
         self.gauge.inc();
-        Ok(CircuitPermit { quota: self.clone(), endpoints })
+        Ok(CircuitPermit { _permit: permit, gauge: self.gauge.clone() })
     }
 
     /// Number of open circuits from and to this peer.
     #[must_use]
     pub fn of_peer(&self, peer: &PeerId) -> usize {
-        let open = self.open.lock();
-        open.by_source.get(peer) + open.by_target.get(peer)
+        let peer = peer_key(peer);
+        self.open.used(&Key::Source(peer)) + self.open.used(&Key::Target(peer))
     }
 
     #[must_use]
     pub fn open(&self) -> usize {
-        self.open.lock().total
+        self.open.used(&Key::All)
     }
 }
 
-/// The permit for one circuit. Dropping it returns it to the quota.
+/// The permit for one circuit, which the gauge counts until it is dropped.
 #[derive(Debug)]
 pub struct CircuitPermit {
-    quota: CircuitQuota,
-    endpoints: Endpoints,
+    _permit: Permit<Key>,
+    gauge: Gauge,
 }
 
 impl Drop for CircuitPermit {
     fn drop(&mut self) {
-        let Endpoints { source, target, ref origin, .. } = self.endpoints;
-        let mut open = self.quota.open.lock();
-        self.quota.gauge.dec();
-        open.total -= 1;
-        open.by_target.subtract(&target, 1);
-        if origin.is_authenticated() {
-            open.by_source.subtract(&source, 1);
-            open.by_pair.subtract(&(source, target), 1);
-        } else {
-            open.from_clusters.subtract(&target, 1);
-        }
-        if let Origin::Address(address) = origin {
-            open.by_address.subtract(address, 1);
-        }
-        open.by_origin.subtract(&(origin.clone(), target), 1);
+        self.gauge.dec();
     }
 }
 
@@ -191,10 +153,7 @@ mod tests {
     }
 
     fn is_empty(quota: &CircuitQuota) -> bool {
-        let open = quota.open.lock();
-        let peers = open.by_source.is_empty() && open.by_target.is_empty() && open.by_pair.is_empty();
-        let shares = open.by_address.is_empty() && open.by_origin.is_empty() && open.from_clusters.is_empty();
-        open.total == 0 && quota.gauge.get() == 0 && peers && shares
+        quota.open() == 0 && quota.gauge.get() == 0
     }
 
     #[test]
@@ -202,11 +161,11 @@ mod tests {
         let [a, b, c, d] = [(); 4].map(|()| PeerId::random());
         let of_peer = P2pConfig { peer_max_circuits: 1, ..limits() };
         for (limits, exceeded, next) in [
-            (P2pConfig { max_circuits: 1, ..limits() }, "circuits", endpoints(c, d, 2)),
-            (of_peer.clone(), "source_circuits", endpoints(a, c, 2)),
-            (of_peer, "target_circuits", endpoints(c, b, 2)),
-            (P2pConfig { address_max_circuits: 1, ..limits() }, "address_circuits", endpoints(c, d, 1)),
-            (P2pConfig { peer_max_circuits: SHARE, ..limits() }, "address_share", endpoints(c, b, 1)),
+            (P2pConfig { max_circuits: 1, ..limits() }, CircuitRefusal::Full, endpoints(c, d, 2)),
+            (of_peer.clone(), CircuitRefusal::SourceFull, endpoints(a, c, 2)),
+            (of_peer, CircuitRefusal::TargetFull, endpoints(c, b, 2)),
+            (P2pConfig { address_max_circuits: 1, ..limits() }, CircuitRefusal::AddressFull, endpoints(c, d, 1)),
+            (P2pConfig { peer_max_circuits: SHARE, ..limits() }, CircuitRefusal::AddressShare, endpoints(c, b, 1)),
         ] {
             let quota = CircuitQuota::default();
             let first = quota.acquire(&limits, endpoints(a, b, 1)).unwrap();
@@ -222,7 +181,7 @@ mod tests {
     fn circuits_between_two_peers_are_limited() {
         let ([a, b], quota) = ([(); 2].map(|()| PeerId::random()), CircuitQuota::default());
         let open: Vec<_> = (0..MAX_PER_PAIR).map(|_| quota.acquire(&limits(), endpoints(a, b, 1)).unwrap()).collect();
-        assert_eq!(quota.acquire(&limits(), endpoints(a, b, 1)).unwrap_err(), "pair_circuits");
+        assert_eq!(quota.acquire(&limits(), endpoints(a, b, 1)).unwrap_err(), CircuitRefusal::PairFull);
         assert!(quota.acquire(&limits(), endpoints(b, a, 1)).is_ok());
         drop(open);
         assert!(is_empty(&quota));
@@ -236,7 +195,7 @@ mod tests {
         let from = |origin, source| Endpoints { origin, ..endpoints(source, b, 1) };
         let acquire = |origin: &Origin| quota.acquire(&limits, from(origin.clone(), victim));
         let first: Vec<_> = std::iter::from_fn(|| acquire(&cluster(1)).ok()).collect();
-        assert_eq!((first.len(), acquire(&cluster(1)).unwrap_err()), (8 / SHARE, "cluster_share"));
+        assert_eq!((first.len(), acquire(&cluster(1)).unwrap_err()), (8 / SHARE, CircuitRefusal::ClusterShare));
         let other = acquire(&cluster(2)).unwrap();
         drop((first, other));
         let via_node: Vec<_> = std::iter::from_fn(|| acquire(&Origin::ClusterViaNode).ok()).collect();
@@ -256,7 +215,7 @@ mod tests {
         let cluster = |host| Origin::Cluster(Tenant::at(IpAddr::from([192, 0, 2, host])));
         let direct: Vec<_> = (1..=8).filter_map(|host| acquire(cluster(host)).ok()).collect();
         assert_eq!(direct.len(), 8 / SHARE_OF_CLUSTERS - 1);
-        assert_eq!(acquire(Origin::ClusterViaNode).unwrap_err(), "cluster_share");
+        assert_eq!(acquire(Origin::ClusterViaNode).unwrap_err(), CircuitRefusal::ClusterShare);
         let own: Vec<_> = (0..8 / SHARE_OF_CLUSTERS).map(|_| acquire(Origin::Uncharged).unwrap()).collect();
         drop((via_node, direct, own));
         assert!(is_empty(&quota));
@@ -277,7 +236,7 @@ mod tests {
         let trusted = |source, host| Endpoints { trusted: (false, true), ..endpoints(source, d, host) };
         let _first = quota.acquire(&limits, trusted(a, 1)).unwrap();
         let _second = quota.acquire(&limits, trusted(b, 2)).unwrap();
-        assert_eq!(quota.acquire(&limits, trusted(a, 3)).unwrap_err(), "source_circuits");
-        assert_eq!(quota.acquire(&limits, trusted(c, 1)).unwrap_err(), "address_share");
+        assert_eq!(quota.acquire(&limits, trusted(a, 3)).unwrap_err(), CircuitRefusal::SourceFull);
+        assert_eq!(quota.acquire(&limits, trusted(c, 1)).unwrap_err(), CircuitRefusal::AddressShare);
     }
 }

@@ -7,15 +7,14 @@ use libp2p::PeerId;
 use crate::cluster::proto::CircuitOpen;
 use crate::wire::p2p::circuit::Status;
 
+use super::refusal::{CircuitRefusal, Refused};
+
 /// Time-out for another node or cluster to connect a circuit to its target.
 pub const REMOTE_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// If a target does not accept a circuit in this time, other nodes and clusters are asked for it too: its connection
 /// may be dead, and the target somewhere else. Stock sources give up after ten seconds.
 pub const STOP_DELAY: Duration = Duration::from_secs(2);
-
-/// Why a reservation or a circuit is refused: the status for the peer, and the metric label.
-pub type Refusal = (Status, &'static str);
 
 /// A request to connect a circuit between these peers.
 pub fn circuit_request(source: PeerId, target: PeerId) -> CircuitOpen {
@@ -24,14 +23,14 @@ pub fn circuit_request(source: PeerId, target: PeerId) -> CircuitOpen {
 }
 
 /// The error for a circuit that another node or cluster has refused with this status code.
-pub fn remote_refusal(code: i32) -> Refusal {
+pub fn remote_refusal(code: i32) -> Refused {
     match Status::try_from(code) {
-        Ok(Status::NoReservation) => (Status::NoReservation, "moved"),
-        Ok(status) => (status, "refused_there"),
-        Err(_) => (Status::ConnectionFailed, "node_failed"),
+        Ok(Status::NoReservation) => (Status::NoReservation, CircuitRefusal::Moved),
+        Ok(status) => (status, CircuitRefusal::RefusedThere),
+        Err(_) => (Status::ConnectionFailed, CircuitRefusal::NodeFailed),
     }
 }
 
-pub fn peer_id(bytes: &[u8]) -> Result<PeerId, Refusal> {
-    PeerId::from_bytes(bytes).map_err(|_| (Status::MalformedMessage, "malformed"))
+pub fn peer_id(bytes: &[u8]) -> Result<PeerId, Refused> {
+    PeerId::from_bytes(bytes).map_err(|_| (Status::MalformedMessage, CircuitRefusal::Malformed))
 }

@@ -13,6 +13,8 @@ use crate::p2p::streams::{Connection, KeepAlive};
 use crate::security::address::AddressKey;
 use crate::security::key_counts::KeyCounts;
 
+use super::refusal::ReservationRefusal;
+
 /// A reservation that was granted or renewed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Granted {
@@ -28,6 +30,7 @@ pub struct Reservations {
     max_per_address: usize,
     lifetime: Duration,
     peers: HashMap<PeerId, Vec<Reservation>>,
+    /// Permits of a quota would make each reservation larger, and most peers that have one are idle.
     per_address: KeyCounts<AddressKey>,
     by_expiry: BTreeSet<(Millis, ConnectionId, PeerId)>,
 }
@@ -56,13 +59,13 @@ impl Reservations {
     /// reservation. `address` is the address that the reservation is charged to, if any.
     ///
     /// # Errors
-    /// The limit that is reached, as a metric label.
+    /// The limit that is reached.
     pub fn reserve(
         &mut self,
         connection: &Arc<Connection>,
         address: Option<AddressKey>,
         now: Millis,
-    ) -> Result<Granted, &'static str> {
+    ) -> Result<Granted, ReservationRefusal> {
         let expires = now.plus(self.lifetime);
         let mut known = self.peers.get_mut(&connection.peer).into_iter().flatten();
         if let Some(reservation) = known.find(|reservation| reservation.connection.id == connection.id) {
@@ -137,12 +140,12 @@ impl Reservations {
         self.peers.values().flatten().map(|reservation| &reservation.connection)
     }
 
-    fn check_limits(&self, address: Option<AddressKey>) -> Result<(), &'static str> {
+    fn check_limits(&self, address: Option<AddressKey>) -> Result<(), ReservationRefusal> {
         if self.peers.len() >= self.max_peers {
-            return Err("full");
+            return Err(ReservationRefusal::Full);
         }
         let reserved = address.map_or(0, |address| self.per_address.get(&address));
-        if reserved >= self.max_per_address { Err("address_full") } else { Ok(()) }
+        if reserved >= self.max_per_address { Err(ReservationRefusal::AddressFull) } else { Ok(()) }
     }
 }
 
@@ -164,7 +167,11 @@ mod tests {
     }
 
     /// Reserves, and charges the connection's address.
-    fn reserve(table: &mut Reservations, connection: &Arc<Connection>, now: Millis) -> Result<Granted, &'static str> {
+    fn reserve(
+        table: &mut Reservations,
+        connection: &Arc<Connection>,
+        now: Millis,
+    ) -> Result<Granted, ReservationRefusal> {
         table.reserve(connection, connection.address, now)
     }
 
@@ -173,7 +180,7 @@ mod tests {
         let mut table = table(1, 9);
         let first = connection(PeerId::random(), 1, 1);
         assert_eq!(reserve(&mut table, &first, Millis(0)), Ok(Granted { expires: Millis(1000), is_new: true }));
-        assert_eq!(reserve(&mut table, &connection(PeerId::random(), 2, 2), Millis(1)), Err("full"));
+        assert_eq!(reserve(&mut table, &connection(PeerId::random(), 2, 2), Millis(1)), Err(ReservationRefusal::Full));
         assert_eq!(reserve(&mut table, &first, Millis(500)), Ok(Granted { expires: Millis(1500), is_new: false }));
         assert_eq!(table.next_expired(Millis(1499)), None);
         assert_eq!(table.next_expired(Millis(1500)), Some((first.peer, first.id)));
@@ -186,7 +193,10 @@ mod tests {
         let mut table = table(9, 1);
         let first = connection(PeerId::random(), 1, 1);
         reserve(&mut table, &first, Millis(0)).unwrap();
-        assert_eq!(reserve(&mut table, &connection(PeerId::random(), 2, 1), Millis(0)), Err("address_full"));
+        assert_eq!(
+            reserve(&mut table, &connection(PeerId::random(), 2, 1), Millis(0)),
+            Err(ReservationRefusal::AddressFull)
+        );
         assert!(reserve(&mut table, &connection(PeerId::random(), 3, 2), Millis(0)).is_ok());
         assert!(table.release(&first.peer, first.id));
         assert!(reserve(&mut table, &connection(PeerId::random(), 4, 1), Millis(0)).is_ok());

@@ -9,35 +9,33 @@ use prost::Message;
 use crate::domain::principal::{Liveness, Principal};
 use crate::p2p::streams::Connection;
 use crate::runtime::time;
-use crate::wire::p2p::circuit::{Reservation, Status};
+use crate::wire::p2p::circuit::Reservation;
 use crate::wire::p2p::envelope::{Envelope, signed_bytes};
 use crate::wire::p2p::voucher::{DOMAIN, PAYLOAD_TYPE, Voucher};
 
 use super::Circuits;
-use super::remote::Refusal;
+use super::refusal::ReservationRefusal;
 use super::reservations::Reservations;
 
 impl Circuits {
-    /// Grants a reservation. A peer that reaches any limit gets `RESERVATION_REFUSED`, because
-    /// `RESOURCE_LIMIT_EXCEEDED` is for circuits only (specification, "Reservation").
-    pub(super) fn reserve(&self, connection: &Arc<Connection>) -> Result<Reservation, Refusal> {
+    /// Grants a reservation, or renews it.
+    pub(super) fn reserve(&self, connection: &Arc<Connection>) -> Result<Reservation, ReservationRefusal> {
         let inner = &self.inner;
         if connection.relayed {
-            return Err((Status::PermissionDenied, "relayed"));
+            return Err(ReservationRefusal::Relayed);
         }
         if self.is_draining() {
-            return Err((Status::ReservationRefused, "draining"));
+            return Err(ReservationRefusal::Draining);
         }
         let address = self.charged_address(connection);
         // A renewal that is due is not counted, so that others at the address cannot cut the peer off.
         let is_due = inner.reservations.lock().is_due(connection, time::monotonic());
         if !is_due && address.is_some_and(|address| inner.requests.check(address).is_err()) {
-            return Err((Status::ReservationRefused, "address_rate"));
+            return Err(ReservationRefusal::AddressRate);
         }
         let addresses: Vec<_> = inner.addresses.of_cluster().iter().map(Multiaddr::to_vec).collect();
         if addresses.is_empty() {
-            // Clients treat a reservation without addresses as broken.
-            return Err((Status::ReservationRefused, "no_address"));
+            return Err(ReservationRefusal::NoAddress);
         }
         // A wall clock that is set forward would end all reservations at once, while their peers still count on them.
         let now = time::monotonic();
@@ -46,10 +44,9 @@ impl Circuits {
             // Checked under the lock. When a connection ends, it is marked as closed first, and then its reservation is
             // removed under this lock.
             if connection.is_closed() {
-                return Err((Status::ReservationRefused, "gone"));
+                return Err(ReservationRefusal::Gone);
             }
-            let granted = reservations.reserve(connection, address, now);
-            let granted = granted.map_err(|limit| (Status::ReservationRefused, limit))?;
+            let granted = reservations.reserve(connection, address, now)?;
             if granted.is_new {
                 self.announce(&connection.peer);
             }
@@ -166,7 +163,7 @@ mod tests {
         let [first, second] =
             [1, 2].map(|id| Arc::new(Connection::inbound(PeerId::random(), ConnectionId::new_unchecked(id), &remote)));
         assert!(circuits.reserve(&first).is_ok());
-        assert_eq!(circuits.reserve(&second), Err((Status::ReservationRefused, "address_rate")));
+        assert_eq!(circuits.reserve(&second), Err(ReservationRefusal::AddressRate));
         assert!(circuits.reserve(&first).is_ok());
     }
 

@@ -10,15 +10,15 @@ use prometheus_client::metrics::counter::Counter;
 use crate::cluster::links::{CircuitHandler, RemoteHalf};
 use crate::cluster::proto::CircuitOpen;
 use crate::cluster::quota::Tenant;
-use crate::observe::metrics::P2pMetrics;
-use crate::observe::refusals::Refused;
+use crate::observe::metrics::{P2pMetrics, count};
 use crate::p2p::framing::{self, FrameError};
 use crate::p2p::streams::KeepAlive;
 use crate::wire::p2p::circuit::{MAX_MESSAGE_BYTES, Status, accepts_circuit, stop_connect};
 
 use super::Circuits;
 use super::quota::{CircuitPermit, Origin};
-use super::remote::{Refusal, circuit_request, peer_id};
+use super::refusal::{CircuitRefusal, Refused};
+use super::remote::{circuit_request, peer_id};
 use super::splice::{CircuitEnd, CircuitLimits, splice};
 
 const STOP: StreamProtocol = StreamProtocol::new("/libp2p/circuit/relay/0.2.0/stop");
@@ -80,7 +80,7 @@ impl<'a> EndMetric<'a> {
 
 impl Drop for EndMetric<'_> {
     fn drop(&mut self) {
-        self.0.ended(self.1);
+        count(&self.0.circuits_ended, self.1);
     }
 }
 
@@ -91,22 +91,26 @@ impl Circuits {
         source: PeerId,
         target: PeerId,
         limits: &CircuitLimits,
-    ) -> Result<TargetHalf, Refusal> {
+    ) -> Result<TargetHalf, Refused> {
         let connection = self.inner.reservations.lock().connection_of(&target);
-        let connection = connection.ok_or((Status::NoReservation, "no_reservation"))?;
+        let connection = connection.ok_or((Status::NoReservation, CircuitRefusal::NoReservation))?;
         let offer = async {
-            let unreachable = |_| (Status::ConnectionFailed, "stop_failed");
+            let unreachable = |_| (Status::ConnectionFailed, CircuitRefusal::StopFailed);
             let mut stream = connection.open(STOP).await.map_err(unreachable)?;
-            let broken = |_| (Status::ConnectionFailed, "stop_broken");
+            let broken = |_| (Status::ConnectionFailed, CircuitRefusal::StopBroken);
             let message = stop_connect(&source.to_bytes(), limits.announced());
             framing::write(&mut stream, &message).await.map_err(broken)?;
             let response = framing::read(&mut stream, MAX_MESSAGE_BYTES).await.map_err(|error| match error {
-                FrameError::Length(_) => (Status::ConnectionFailed, "stop_malformed"),
-                FrameError::Stream(_) => (Status::ConnectionFailed, "stop_broken"),
+                FrameError::Length(_) => (Status::ConnectionFailed, CircuitRefusal::StopMalformed),
+                FrameError::Stream(_) => (Status::ConnectionFailed, CircuitRefusal::StopBroken),
             })?;
-            if accepts_circuit(&response) { Ok(stream) } else { Err((Status::ConnectionFailed, "stop_refused")) }
+            if accepts_circuit(&response) {
+                Ok(stream)
+            } else {
+                Err((Status::ConnectionFailed, CircuitRefusal::StopRefused))
+            }
         };
-        let slow = Err((Status::ConnectionFailed, "stop_slow"));
+        let slow = Err((Status::ConnectionFailed, CircuitRefusal::StopSlow));
         let stream = tokio::time::timeout(STOP_TIMEOUT, offer).await.unwrap_or(slow)?;
         Ok(TargetHalf::Local(stream, KeepAlive::new(&connection)))
     }
@@ -132,9 +136,9 @@ impl Circuits {
                     None => relay.await,
                 }
             }
-            Err((status, reason)) => {
-                self.inner.context.metrics.p2p.refuse_circuit(reason);
-                self.inner.context.metrics.refusals.log(Refused::Circuit, reason, None);
+            Err((status, refusal)) => {
+                let metrics = &self.inner.context.metrics;
+                metrics.refuse(&metrics.p2p.circuits_refused, &refusal, None);
                 source.answer(status as i32).await;
             }
         }
@@ -145,7 +149,7 @@ impl Circuits {
         &self,
         tenant: Option<Tenant>,
         open: &CircuitOpen,
-    ) -> Result<(TargetHalf, CircuitLimits, CircuitPermit), Refusal> {
+    ) -> Result<(TargetHalf, CircuitLimits, CircuitPermit), Refused> {
         let (source, target) = (peer_id(&open.source)?, peer_id(&open.target)?);
         let (origin, is_federated) = match &tenant {
             Some(tenant) => (Origin::Cluster(tenant.clone()), true),
@@ -158,7 +162,7 @@ impl Circuits {
         let idle = limits.idle.into_iter().chain(is_federated.then_some(FEDERATED_IDLE_TIMEOUT)).min();
         let limits = CircuitLimits { idle, ..limits };
         if self.is_draining() {
-            return Err((Status::ConnectionFailed, "draining"));
+            return Err((Status::ConnectionFailed, CircuitRefusal::Draining));
         }
         let permit = self.permit(source, target, origin)?;
         let half = match tenant {

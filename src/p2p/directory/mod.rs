@@ -8,6 +8,7 @@ mod limits;
 mod name;
 mod postings;
 mod profile;
+mod refusal;
 mod relays;
 mod search;
 mod serve;
@@ -29,6 +30,7 @@ pub use relays::relay_at;
 
 use limits::MAX_SEARCHES;
 use profile::Profile;
+use refusal::DirectoryRefusal;
 use relays::Relays;
 
 /// Prefix of the keys of this table in the store.
@@ -51,7 +53,7 @@ struct Inner {
     config: P2pConfig,
     table: ReplicatedTable<Profile>,
     relays: Relays,
-    rates: RateLimiter,
+    rates: RateLimiter<DirectoryRefusal>,
     /// Limits the concurrent requests.
     requests: Semaphore,
     /// Limits the concurrent searches.
@@ -70,11 +72,12 @@ impl Directory {
         records: Arc<dyn Records>,
         context: Context,
     ) -> Result<Self, StoreError> {
-        let per_minute = (config.p2p.address_rate, config.p2p.peer_rate);
+        let per_peer = (config.p2p.peer_rate, DirectoryRefusal::PeerRate);
+        let per_address = (config.p2p.address_rate, DirectoryRefusal::AddressRate);
         let inner = Inner {
             table: ReplicatedTable::open(records, config.p2p.directory_bytes, context.clone()).await?,
             relays: Relays::new(addresses, &config.p2p.directory_relays),
-            rates: RateLimiter::start("directory rates", per_minute, config.limits.tracked_addresses, &context),
+            rates: RateLimiter::new(per_peer, per_address, config.limits.tracked_addresses),
             requests: Semaphore::new(MAX_REQUESTS),
             searches: Semaphore::new(MAX_SEARCHES),
             config: config.p2p.clone(),

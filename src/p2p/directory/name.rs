@@ -5,26 +5,15 @@ use std::sync::Arc;
 
 use crate::wire::p2p::directory::MAX_NAME_CHARS;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum InvalidName {
-    /// Without the white space around it, the name is empty or too long.
-    #[error("display_name must be 1-{MAX_NAME_CHARS} characters")]
-    Length,
-    /// It contains control characters, which could disturb programs that display it.
-    #[error("display_name must not contain control characters")]
-    Control,
-}
+use super::refusal::DirectoryRefusal;
 
 /// Checks a name, and returns it without the white space around it.
-///
-/// # Errors
-/// [`InvalidName`].
-pub fn validate(name: &str) -> Result<&str, InvalidName> {
+pub fn validate(name: &str) -> Result<&str, DirectoryRefusal> {
     let name = name.trim();
     if !(1..=MAX_NAME_CHARS).contains(&name.chars().take(MAX_NAME_CHARS + 1).count()) {
-        return Err(InvalidName::Length);
+        return Err(DirectoryRefusal::NameLength);
     }
-    if name.chars().any(char::is_control) { Err(InvalidName::Control) } else { Ok(name) }
+    if name.chars().any(char::is_control) { Err(DirectoryRefusal::NameControl) } else { Ok(name) }
 }
 
 /// An n-gram: one to three characters in a row of a name, padded with zeros.
@@ -97,10 +86,10 @@ mod tests {
             assert_eq!(validate(good), Ok(good));
         }
         for bad in ["", " \t\n", &"n".repeat(65)] {
-            assert_eq!(validate(bad), Err(InvalidName::Length), "{bad:?}");
+            assert_eq!(validate(bad), Err(DirectoryRefusal::NameLength), "{bad:?}");
         }
         for bad in ["a\nb", "a\0", "\u{7f}", "a\u{9b}b"] {
-            assert_eq!(validate(bad), Err(InvalidName::Control), "{bad:?}");
+            assert_eq!(validate(bad), Err(DirectoryRefusal::NameControl), "{bad:?}");
         }
     }
 }

@@ -15,11 +15,7 @@ use libp2p::{Multiaddr, PeerId};
 use crate::p2p::addresses::Addresses;
 
 use super::limits::MAX_RELAY_BYTES;
-
-/// The address does not lead to the peer that reports it by a circuit through a known relay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("relay_addr must be empty, or lead to you by a circuit through a relay of this cluster")]
-pub struct UnknownRelay;
+use super::refusal::DirectoryRefusal::{self, UnknownRelay};
 
 #[derive(Debug)]
 pub struct Relays {
@@ -37,10 +33,7 @@ impl Relays {
 
     /// Checks the address at which `peer` says that it is reached, and returns what is stored of it: the address of a
     /// listed relay, or an empty text if any node of the cluster will do. `address` may be empty too.
-    ///
-    /// # Errors
-    /// [`UnknownRelay`].
-    pub fn check(&self, address: &str, peer: &PeerId) -> Result<Arc<str>, UnknownRelay> {
+    pub fn check(&self, address: &str, peer: &PeerId) -> Result<Arc<str>, DirectoryRefusal> {
         if address.trim().is_empty() {
             return Ok("".into());
         }

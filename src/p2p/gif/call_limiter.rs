@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use crate::security::address::AddressKey;
-use crate::security::key_counts::KeyCounts;
+use crate::security::quota::{Permit, Quota};
+
+use super::refusal::GifRefusal;
 
 /// One address may cause an eighth of the calls in any minute.
 const ADDRESS_SHARE: usize = 8;
@@ -17,56 +19,26 @@ const WINDOW: Duration = Duration::from_secs(60);
 /// Counts calls to the provider over a sliding minute, as the provider does. So a pause does not allow a larger burst.
 #[derive(Debug)]
 pub struct CallLimiter {
-    recent: Mutex<RecentCalls>,
+    /// Counts calls by address, and all of them under `None`.
+    quota: Quota<Option<AddressKey>>,
+    /// The calls of the last minute, oldest first.
+    recent: Mutex<VecDeque<(Instant, Permit<Option<AddressKey>>)>>,
     max: usize,
-}
-
-/// The calls of the last minute.
-#[derive(Debug, Default)]
-struct RecentCalls {
-    calls: VecDeque<(Instant, Option<AddressKey>)>,
-    per_address: KeyCounts<AddressKey>,
 }
 
 impl CallLimiter {
     /// Allows this many calls in any minute.
     pub fn new(per_minute: NonZeroU32) -> Self {
-        Self { recent: Mutex::default(), max: usize::try_from(per_minute.get()).unwrap_or(usize::MAX) }
+        Self { quota: Quota::default(), recent: Mutex::default(), max: per_minute.get() as usize }
     }
 
-    /// Counts a call at `now` for a client at `address`, if that is known.
-    ///
-    /// # Errors
-    /// The limit that is reached, as a metric label. The call is then not counted.
-    pub fn check(&self, address: Option<AddressKey>, now: Instant) -> Result<(), &'static str> {
+    /// Counts a call at `now` for a client at `address`, if that is known. A call that is refused is not counted.
+    pub fn check(&self, address: Option<AddressKey>, now: Instant) -> Result<(), GifRefusal> {
         let mut recent = self.recent.lock();
-        recent.remove_old(now);
-        if recent.calls.len() >= self.max {
-            return Err("rate");
-        }
-        let share = (self.max / ADDRESS_SHARE).max(1);
-        if address.is_some_and(|address| recent.per_address.get(&address) >= share) {
-            return Err("address_calls");
-        }
-        recent.calls.push_back((now, address));
-        if let Some(address) = address {
-            recent.per_address.add(address, 1);
-        }
+        while recent.pop_front_if(|(call, _)| now.saturating_duration_since(*call) >= WINDOW).is_some() {}
+        let share = address.map(|_| (address, (self.max / ADDRESS_SHARE).max(1), GifRefusal::AddressCalls));
+        recent.push_back((now, self.quota.take(1, [(None, self.max, GifRefusal::Calls)].into_iter().chain(share))?));
         Ok(())
-    }
-}
-
-impl RecentCalls {
-    /// Removes calls that have left the sliding window.
-    fn remove_old(&mut self, now: Instant) {
-        while let Some((call, address)) = self.calls.front().copied()
-            && now.saturating_duration_since(call) >= WINDOW
-        {
-            self.calls.pop_front();
-            if let Some(address) = address {
-                self.per_address.subtract(&address, 1);
-            }
-        }
     }
 }
 
@@ -90,16 +62,14 @@ mod tests {
             let address = AddressKey::from(IpAddr::from([192, 0, 2, host]));
             limiter.check(Some(address), start + Duration::from_secs(seconds))
         };
-        assert_eq!([0, 1, 2].map(|seconds| check(1, seconds)), [Ok(()), Ok(()), Err("address_calls")]);
+        assert_eq!([0, 1, 2].map(|seconds| check(1, seconds)), [Ok(()), Ok(()), Err(GifRefusal::AddressCalls)]);
         assert_eq!(check(1, 60), Ok(()), "the first counts no more");
-        assert_eq!(check(1, 60), Err("address_calls"));
+        assert_eq!(check(1, 60), Err(GifRefusal::AddressCalls));
         for host in 2..16 {
             assert_eq!(check(host, 60), Ok(()));
         }
-        assert_eq!(check(16, 60), Err("rate"));
+        assert_eq!(check(16, 60), Err(GifRefusal::Calls));
         assert_eq!(check(1, 200), Ok(()));
-        let mut recent = limiter.recent.lock();
-        recent.remove_old(start + Duration::from_secs(260));
-        assert!(recent.calls.is_empty() && recent.per_address.is_empty());
+        assert_eq!((limiter.recent.lock().len(), limiter.quota.used(&None)), (1, 1), "all others are forgotten");
     }
 }

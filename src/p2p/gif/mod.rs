@@ -7,6 +7,7 @@
 
 mod call_limiter;
 mod provider;
+mod refusal;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,18 +22,20 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::config::Config;
 use crate::observe::log_limiter::LogLimiter;
-use crate::observe::refusals::Refused;
+use crate::observe::metrics::count;
 use crate::security::address::AddressKey;
 use crate::security::outbound::OutboundError;
 use crate::wire::p2p::gif::{self, GifQuery, MAX_REQUEST_BYTES};
 
 use super::context::Context;
 use super::framing;
-use super::rate_limiter::RateLimiter;
+use super::rate_limiter::{ONE, RateLimiter};
+use super::refusal::StreamRefusal;
 use super::streams::Connection;
 
 use call_limiter::CallLimiter;
 use provider::Provider;
+use refusal::GifRefusal;
 
 /// The protocol.
 pub const GIF: StreamProtocol = StreamProtocol::new("/dusk/gif/1.0.0");
@@ -66,7 +69,7 @@ struct Inner {
     timeout: Duration,
     cache: Cache<GifQuery, Bytes>,
     in_flight: Mutex<HashMap<GifQuery, Pending>>,
-    rates: RateLimiter,
+    rates: RateLimiter<GifRefusal>,
     call_limiter: CallLimiter,
     call_permits: Arc<Semaphore>,
     empty_response: Bytes,
@@ -82,7 +85,8 @@ impl GifSearch {
     pub fn start(config: &Config, context: Context) -> Result<Self, rustls::Error> {
         let gif = &config.gif;
         let provider = gif.key.clone().map(|key| Provider::new(gif, key, config.outbound_roots.clone()));
-        let (per_minute, tracked) = ((gif.address_rate, gif.peer_rate), config.limits.tracked_addresses);
+        let per_peer = (gif.peer_rate, GifRefusal::PeerRate);
+        let per_address = (gif.address_rate, GifRefusal::AddressRate);
         let weigh =
             |_: &GifQuery, response: &Bytes| u32::try_from(response.len() + CACHE_OVERHEAD_BYTES).unwrap_or(u32::MAX);
         let inner = Inner {
@@ -90,7 +94,7 @@ impl GifSearch {
             timeout: gif.timeout,
             cache: Cache::builder().max_capacity(gif.cache_bytes).weigher(weigh).expire_after(CacheExpiry).build(),
             in_flight: Mutex::default(),
-            rates: RateLimiter::start("GIF rates", per_minute, tracked, &context),
+            rates: RateLimiter::new(per_peer, per_address, config.limits.tracked_addresses),
             call_limiter: CallLimiter::new(gif.rate),
             call_permits: Arc::new(Semaphore::new(MAX_CALLS)),
             empty_response: gif::write_response(Vec::new()),
@@ -101,37 +105,31 @@ impl GifSearch {
     }
 
     /// Handles a stream of [`GIF`].
-    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) {
-        let (inner, metrics) = (&self.inner, &self.inner.context.metrics.p2p);
-        let query = match framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, gif::read).await {
-            Ok(query) => query,
-            Err(reason) => return metrics.refuse_stream(reason),
-        };
-        let response = self.search(&connection, query).await.unwrap_or_else(|reason| {
-            metrics.fail_gif(reason);
-            inner.context.metrics.refusals.log(Refused::Gif, reason, connection.address);
-            inner.empty_response.clone()
+    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+        let metrics = &self.inner.context.metrics;
+        let query = framing::read_request(&mut stream, MAX_REQUEST_BYTES, REQUEST_TIMEOUT, gif::read).await?;
+        let response = self.search(&connection, query).await.unwrap_or_else(|refusal| {
+            metrics.refuse(&metrics.p2p.gif_errors, &refusal, connection.address);
+            self.inner.empty_response.clone()
         });
         framing::respond(stream, Some(&response), REQUEST_TIMEOUT).await;
+        Ok(())
     }
 
     /// Searches on behalf of the peer of this connection.
-    ///
-    /// # Errors
-    /// Why no search was made, as a metric label.
-    async fn search(&self, connection: &Connection, query: GifQuery) -> Result<Bytes, &'static str> {
+    async fn search(&self, connection: &Connection, query: GifQuery) -> Result<Bytes, GifRefusal> {
         let inner = &self.inner;
         if inner.provider.is_none() {
             return Ok(inner.empty_response.clone());
         }
-        inner.rates.check(connection)?;
+        inner.rates.charge(connection.into(), ONE)?;
         let mut pending = self.response_to(connection.address, query)?;
         let response = pending.wait_for(Option::is_some).await.map(|response| response.clone()).ok().flatten();
         Ok(response.unwrap_or_else(|| inner.empty_response.clone()))
     }
 
     /// Returns a receiver for the response: from the cache, from a running call, or from a new call.
-    fn response_to(&self, address: Option<AddressKey>, query: GifQuery) -> Result<Pending, &'static str> {
+    fn response_to(&self, address: Option<AddressKey>, query: GifQuery) -> Result<Pending, GifRefusal> {
         let (inner, metrics) = (&self.inner, &self.inner.context.metrics.p2p);
         // Both are looked up under one lock, or a response that has just arrived could be requested again.
         let mut in_flight = inner.in_flight.lock();
@@ -142,7 +140,7 @@ impl GifSearch {
             metrics.gif_cache_hits.inc();
             return Ok(watch::channel(Some(cached)).1);
         }
-        let permit = inner.call_permits.clone().try_acquire_owned().map_err(|_| "busy")?;
+        let permit = inner.call_permits.clone().try_acquire_owned().map_err(|_| GifRefusal::Busy)?;
         inner.call_limiter.check(address, Instant::now())?;
         metrics.gif_requests.inc();
         let (sender, pending) = watch::channel(None);
@@ -163,7 +161,7 @@ impl GifSearch {
         match result.unwrap_or_else(|elapsed| Err(OutboundError::new("timed_out", &elapsed))) {
             Ok(gifs) => (!gifs.is_empty()).then(|| gif::write_response(gifs)),
             Err(OutboundError { reason, cause }) => {
-                inner.context.metrics.p2p.fail_gif(reason);
+                count(&inner.context.metrics.p2p.gif_errors, reason);
                 if let Some(left_out) = inner.failures.lock().pass(reason, Instant::now()) {
                     tracing::warn!(reason, cause, left_out, "GIF search failed at the provider");
                 }

@@ -5,19 +5,18 @@ use std::time::Instant;
 use libp2p::PeerId;
 
 use crate::cluster::proto::{PeerGossip, frame::Body};
-use crate::observe::refusals::Refused;
-use crate::wire::p2p::pubsub::{self, Published};
+use crate::p2p::rate_limiter::{Payer, peer_key};
+use crate::wire::p2p::pubsub::{InvalidMessage, Published};
 
 use super::Gossip;
-use super::queue::QUEUE;
-use super::rate_limiter::Payer;
+use super::refusal::DropReason;
 
 impl Gossip {
     /// Queues a message for every subscriber of its topic at this node, except the peers in `except`, which have it
     /// already. This never waits: a slow peer whose queue is full misses the message, and nobody is charged for it.
     pub(super) fn deliver(&self, topic: usize, message: &Published, payer: Option<Payer>, except: &[PeerId]) {
         let metrics = &self.inner.context.metrics;
-        let drop_message = |reason| metrics.drop_one(QUEUE, reason);
+        let drop_message = |reason: DropReason| reason.count(metrics);
         let Some(subscribers) = self.inner.subscribers.of_topic(topic).filter(|topic| !topic.is_empty()) else {
             return;
         };
@@ -31,10 +30,9 @@ impl Gossip {
             return;
         }
         if let Err(reason) = self.inner.rates.check_sending(payer, frame.len(), ready.len()) {
-            metrics.refusals.log(Refused::Gossip, reason, None);
             return drop_message(reason);
         }
-        let Some(message) = self.inner.pool.add(frame, Instant::now()) else { return drop_message("memory") };
+        let Some(message) = self.inner.pool.add(frame, Instant::now()) else { return drop_message(DropReason::Memory) };
         for subscriber in ready {
             match subscriber.queue.push(&message) {
                 Ok(()) => drop(metrics.p2p.gossip_sent.inc()),
@@ -55,13 +53,12 @@ impl Gossip {
     }
 
     /// Delivers a message from another node to the peers of this node, and to no other node.
-    pub(super) fn deliver_from_node(&self, gossip: PeerGossip) -> Result<(), &'static str> {
+    pub(super) fn deliver_from_node(&self, gossip: PeerGossip) -> Result<(), InvalidMessage> {
         // The node that received the message from a peer has verified its signature.
-        let message = pubsub::read_message(gossip.message)?;
-        let topic = self.topic(&message.topic).ok_or("topic")?;
-        let source = PeerId::from_bytes(&message.source).map_err(|_| "source")?;
+        let (topic, message) = self.read_message(gossip.message)?;
+        let source = PeerId::from_bytes(&message.source).map_err(|_| InvalidMessage::Source)?;
         self.record(&message)?;
-        let payer = (!self.inner.trusted.contains(&source)).then(|| Payer::signer(&source));
+        let payer = (!self.inner.trusted.contains(&source)).then(|| Payer { peer: peer_key(&source), address: None });
         self.deliver(topic, &message, payer, &[source]);
         Ok(())
     }

@@ -14,6 +14,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::rate_limiter::kib;
+use super::refusal::DropReason;
 
 pub const MAX_AGE: Duration = Duration::from_secs(20);
 
@@ -27,7 +28,7 @@ pub struct PooledMessage {
     bytes: usize,
     created: Instant,
     /// The content, or the reason why the message was evicted.
-    content: Mutex<Result<Content, &'static str>>,
+    content: Mutex<Result<Content, DropReason>>,
 }
 
 #[derive(Debug)]
@@ -52,16 +53,16 @@ impl PooledMessage {
     /// The bytes to send at `now`: an RPC with its length prefix.
     ///
     /// # Errors
-    /// Why the message was evicted, as a metric label.
-    pub fn frame(&self, now: Instant) -> Result<Bytes, &'static str> {
+    /// Why the message was evicted.
+    pub fn frame(&self, now: Instant) -> Result<Bytes, DropReason> {
         if self.is_old(now) {
-            self.evict("old");
+            self.evict(DropReason::Old);
         }
         self.content.lock().as_ref().map(|content| content.frame.clone()).map_err(|reason| *reason)
     }
 
     /// Why the message was evicted, if it was.
-    pub fn evicted(&self) -> Option<&'static str> {
+    pub fn evicted(&self) -> Option<DropReason> {
         self.content.lock().as_ref().err().copied()
     }
 
@@ -69,7 +70,7 @@ impl PooledMessage {
         now.saturating_duration_since(self.created) >= MAX_AGE
     }
 
-    fn evict(&self, reason: &'static str) {
+    fn evict(&self, reason: DropReason) {
         let mut content = self.content.lock();
         if content.is_ok() {
             *content = Err(reason);
@@ -141,7 +142,7 @@ impl Messages {
         while let Some(oldest) = self.oldest_first.front() {
             match oldest.upgrade() {
                 Some(message) if !message.is_old(now) => return,
-                Some(message) => message.evict("old"),
+                Some(message) => message.evict(DropReason::Old),
                 None => {}
             }
             self.oldest_first.pop_front();
@@ -152,7 +153,7 @@ impl Messages {
     fn evict_oldest(&mut self) -> Option<()> {
         let oldest = self.oldest_first.pop_front()?;
         if let Some(message) = oldest.upgrade() {
-            message.evict("memory");
+            message.evict(DropReason::Memory);
         }
         Some(())
     }
@@ -173,8 +174,8 @@ mod tests {
         let messages: Vec<_> = (0..4).map(|_| pool.add(message(1024), now).unwrap()).collect();
         let large = pool.add(message(1500), now).unwrap();
         let evicted: Vec<_> = messages.iter().map(|message| message.evicted()).collect();
-        assert_eq!(evicted, [Some("memory"), Some("memory"), None, None]);
-        assert_eq!((messages[0].frame(now), large.frame(now)), (Err("memory"), Ok(message(1500))));
+        assert_eq!(evicted, [Some(DropReason::Memory), Some(DropReason::Memory), None, None]);
+        assert_eq!((messages[0].frame(now), large.frame(now)), (Err(DropReason::Memory), Ok(message(1500))));
         assert_eq!(gauge.get(), 2048 + 1500);
         assert!(pool.add(message(5000), now).is_none() && large.evicted().is_none());
         drop((messages, large));
@@ -186,7 +187,7 @@ mod tests {
         let (pool, now) = (MessagePool::new(4, &Gauge::default()), Instant::now());
         let [first, second] = [0, 10].map(|secs| pool.add(message(1), now + Duration::from_secs(secs)).unwrap());
         pool.expire(now + MAX_AGE);
-        assert_eq!((first.evicted(), second.evicted()), (Some("old"), None));
+        assert_eq!((first.evicted(), second.evicted()), (Some(DropReason::Old), None));
         assert_eq!(pool.free_kib.available_permits(), 3);
     }
 

@@ -17,6 +17,7 @@ mod node_queue;
 mod queue;
 mod rate_limiter;
 mod read;
+mod refusal;
 mod seen_cache;
 mod signature;
 mod subscriber;
@@ -35,7 +36,8 @@ use crate::wire::p2p::pubsub;
 
 use super::connections::Connections;
 use super::context::{Context, SWEEP_INTERVAL};
-use super::streams::{Connection, RequestKind, RequestPermit};
+use super::refusal::StreamRefusal;
+use super::streams::Connection;
 
 use message_pool::MessagePool;
 use node_queue::{NodeQueue, QueuedMessage};
@@ -92,7 +94,6 @@ impl Gossip {
         this.inner.context.spawn_named("gossip of nodes", async move { receiver.deliver_queued(queued).await });
         this.inner.context.spawn_every(SWEEP_INTERVAL, "gossip upkeep", move || {
             let now = Instant::now();
-            swept.inner.rates.sweep();
             swept.inner.seen.sweep(now);
             swept.inner.pool.expire(now);
         });
@@ -122,19 +123,17 @@ impl Gossip {
     }
 
     /// Handles a stream of one of [`PROTOCOLS`].
-    pub fn handle(&self, connection: &Arc<Connection>, protocol: StreamProtocol, stream: Stream) {
-        let context = &self.inner.context;
-        let refuse = |reason| context.metrics.p2p.refuse_stream(reason);
+    pub async fn handle(
+        self,
+        connection: Arc<Connection>,
+        protocol: StreamProtocol,
+        stream: Stream,
+    ) -> Result<(), StreamRefusal> {
         if connection.relayed {
-            return refuse("relayed");
+            return Err(StreamRefusal::Relayed);
         }
-        let Some(permit) = RequestPermit::acquire(connection, RequestKind::Gossip) else { return refuse("busy") };
-        let Some(subscriber) = self.add(connection, protocol) else { return refuse("broken") };
-        let (this, connection) = (self.clone(), connection.clone());
-        context.spawn(async move {
-            this.read(&connection, &subscriber, stream).await;
-            drop(permit);
-        });
+        let subscriber = self.add(&connection, protocol).ok_or(StreamRefusal::Broken)?;
+        self.read(&connection, &subscriber, stream).await
     }
 
     /// Whether the peer has subscriptions, and gets its messages on this connection.
@@ -150,9 +149,10 @@ impl Gossip {
 
     /// Delivers messages from other nodes to the peers of this node.
     async fn deliver_queued(&self, mut queued: mpsc::Receiver<QueuedMessage>) {
+        let metrics = &self.inner.context.metrics;
         while let Some((gossip, _permit)) = queued.recv().await {
-            if let Err(reason) = self.deliver_from_node(gossip) {
-                self.inner.context.metrics.p2p.refuse_gossip(reason);
+            if let Err(refusal) = self.deliver_from_node(gossip) {
+                metrics.refuse(&metrics.p2p.gossip_refused, &refusal, None);
             }
         }
     }

@@ -9,12 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::observe::metrics::Metrics;
-use crate::observe::refusals::Refused;
 
 use super::message_pool::PooledMessage;
-
-/// The name of these queues in the metrics.
-pub const QUEUE: &str = "gossip";
+use super::refusal::DropReason;
 
 /// Maximum number of messages in a queue, and their total size in bytes.
 const MAX_MESSAGES: usize = 256;
@@ -60,19 +57,13 @@ impl Queue {
         Self { state: Mutex::default(), changed: Notify::new(), metrics }
     }
 
-    /// Whether there is room for a message of this size.
-    ///
-    /// # Errors
-    /// Why there is none, as a metric label.
-    pub fn check_room(&self, bytes: usize) -> Result<(), &'static str> {
+    /// Checks that there is room for a message of this size.
+    pub fn check_room(&self, bytes: usize) -> Result<(), DropReason> {
         self.make_room(&mut self.state.lock(), bytes)
     }
 
     /// Adds a message.
-    ///
-    /// # Errors
-    /// Why it was not added, as a metric label.
-    pub fn push(&self, message: &Arc<PooledMessage>) -> Result<(), &'static str> {
+    pub fn push(&self, message: &Arc<PooledMessage>) -> Result<(), DropReason> {
         {
             let mut state = self.state.lock();
             self.make_room(&mut state, message.bytes())?;
@@ -83,16 +74,20 @@ impl Queue {
         Ok(())
     }
 
-    fn make_room(&self, state: &mut State, bytes: usize) -> Result<(), &'static str> {
+    fn make_room(&self, state: &mut State, bytes: usize) -> Result<(), DropReason> {
         if state.status != Status::Open {
-            return Err("shut");
+            return Err(DropReason::Shut);
         }
         // Messages that the pool has evicted make room.
         while let Some(reason) = state.messages.front().and_then(|message| message.evicted()) {
             drop(state.pop());
-            self.count_evicted(reason);
+            reason.count(&self.metrics);
         }
-        if state.messages.len() >= MAX_MESSAGES || state.bytes + bytes > MAX_BYTES { Err("full") } else { Ok(()) }
+        if state.messages.len() >= MAX_MESSAGES || state.bytes + bytes > MAX_BYTES {
+            Err(DropReason::Full)
+        } else {
+            Ok(())
+        }
     }
 
     /// Takes the next message that is not too old at `now`, with the bytes to send.
@@ -101,14 +96,9 @@ impl Queue {
             let message = self.state.lock().pop()?;
             match message.frame(now) {
                 Ok(frame) => return Some((message, frame)),
-                Err(reason) => self.count_evicted(reason),
+                Err(reason) => reason.count(&self.metrics),
             }
         }
-    }
-
-    fn count_evicted(&self, reason: &'static str) {
-        self.metrics.drop_one(QUEUE, reason);
-        self.metrics.refusals.log(Refused::Gossip, reason, None);
     }
 
     /// Waits for the next message; `None` once the queue is closed. Only one task may wait at a time.
@@ -129,10 +119,10 @@ impl Queue {
         self.set_status(Status::Open);
     }
 
-    /// Drops all waiting messages, and accepts none until it is resumed. `reason` is the metric label.
-    pub fn pause(&self, reason: &'static str) {
+    /// Drops all waiting messages, and accepts none until it is resumed.
+    pub fn pause(&self, reason: DropReason) {
         for _ in self.set_status(Status::Paused) {
-            self.metrics.drop_one(QUEUE, reason);
+            reason.count(&self.metrics);
         }
     }
 
@@ -165,6 +155,7 @@ mod tests {
     use super::*;
     use crate::observe::metrics::Dropped;
     use crate::p2p::gossip::message_pool::{MAX_AGE, MessagePool};
+    use crate::p2p::gossip::refusal::QUEUE;
 
     struct Fixture {
         metrics: Arc<Metrics>,
@@ -201,7 +192,7 @@ mod tests {
             let (queue, message) = (fixture.queue(), fixture.message(bytes, now));
             let accepted = (0..MAX_MESSAGES + 10).filter(|_| queue.push(&message).is_ok()).count();
             assert_eq!(accepted, fit);
-            assert_eq!((queue.check_room(bytes), queue.push(&message)), (Err("full"), Err("full")));
+            assert_eq!((queue.check_room(bytes), queue.push(&message)), (Err(DropReason::Full), Err(DropReason::Full)));
             assert!(queue.pop(now).is_some());
             assert_eq!((queue.check_room(bytes), queue.push(&message)), (Ok(()), Ok(())));
         }
@@ -215,7 +206,7 @@ mod tests {
         assert!(queues.iter().all(|queue| queue.push(&message).is_ok()));
         drop(message);
         assert_eq!(queues[0].pop(now).map(|(_, frame)| frame.len()), Some(7));
-        queues[1].pause("slow");
+        queues[1].pause(DropReason::Slow);
         assert_eq!((fixture.waiting_bytes(), fixture.dropped("slow")), (7, 1));
         queues[2].close();
         assert_eq!(fixture.waiting_bytes(), 0);
@@ -252,14 +243,14 @@ mod tests {
     async fn a_paused_queue_can_be_resumed_and_a_closed_one_cannot() {
         let fixture = Fixture::new(9);
         let (queue, message) = (fixture.queue(), fixture.message(1, Instant::now()));
-        queue.pause("slow");
-        assert_eq!((queue.check_room(1), queue.push(&message)), (Err("shut"), Err("shut")));
+        queue.pause(DropReason::Slow);
+        assert_eq!((queue.check_room(1), queue.push(&message)), (Err(DropReason::Shut), Err(DropReason::Shut)));
         queue.resume();
         assert_eq!(queue.push(&message), Ok(()));
         assert!(queue.next().await.is_some());
         queue.close();
         queue.resume();
-        assert_eq!(queue.push(&message), Err("shut"));
+        assert_eq!(queue.push(&message), Err(DropReason::Shut));
         assert!(queue.next().await.is_none() && queue.is_closed());
     }
 }

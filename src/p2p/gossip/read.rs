@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use libp2p::Stream;
 
-use crate::observe::refusals::Refused;
+use crate::observe::refusal::Refusal;
 use crate::p2p::framing;
+use crate::p2p::refusal::StreamRefusal;
 use crate::p2p::streams::Connection;
 use crate::runtime::time;
-use crate::wire::p2p::pubsub::{self, MAX_READ_BYTES, Published, Rpc};
+use crate::wire::p2p::pubsub::{self, InvalidMessage, MAX_READ_BYTES, Published, Rpc};
 
-use super::rate_limiter::Payer;
+use super::refusal::OverRate;
 use super::subscriber::Subscriber;
 use super::{Gossip, signature};
 
@@ -31,36 +32,35 @@ const MAX_SUBSCRIPTIONS: usize = 1024;
 /// Pause before a peer over its rate limit is read again.
 const PAUSE: Duration = Duration::from_millis(100);
 
+/// Why a message of a peer is not forwarded.
+enum Refused {
+    Invalid(InvalidMessage),
+    OverRate(OverRate),
+}
+
 impl Gossip {
     /// Reads RPCs from a peer until its stream ends or an RPC is invalid.
-    pub(super) async fn read(&self, connection: &Connection, subscriber: &Arc<Subscriber>, mut stream: Stream) {
-        let metrics = &self.inner.context.metrics.p2p;
-        loop {
-            let rpc = match framing::read_next(&mut stream, MAX_READ_BYTES, MESSAGE_TIMEOUT).await {
-                Ok(Some(rpc)) => parse(rpc.into()),
-                Ok(None) => return,
-                Err(reason) => Err(reason),
-            };
-            let rpc = match rpc {
-                Ok(rpc) => rpc,
-                Err(reason) => {
-                    // An invalid RPC is charged like a message.
-                    self.charge(connection, 0).unwrap_or_default();
-                    return metrics.refuse_stream(reason);
-                }
-            };
+    pub(super) async fn read(
+        &self,
+        connection: &Connection,
+        subscriber: &Arc<Subscriber>,
+        mut stream: Stream,
+    ) -> Result<(), StreamRefusal> {
+        while let Some(rpc) = framing::read_next(&mut stream, MAX_READ_BYTES, MESSAGE_TIMEOUT).await.transpose() {
+            // An invalid RPC is charged like a message.
+            let rpc = rpc.and_then(parse).inspect_err(|_| self.charge(connection, 0).unwrap_or_default())?;
             let parts = NonZeroU32::MIN.saturating_add(rpc.messages.len() as u32 + rpc.subscriptions.len() as u32);
             while !subscriber.read_limit.check_many(parts) {
                 tokio::time::sleep(PAUSE).await;
             }
-            if let Err(reason) = self.handle_rpc(connection, subscriber, rpc) {
-                return metrics.refuse_stream(reason);
-            }
+            self.handle_rpc(connection, subscriber, rpc)?;
         }
+        Ok(())
     }
 
     /// Handles an RPC. Fails if too many messages of the peer have been refused.
-    fn handle_rpc(&self, connection: &Connection, subscriber: &Arc<Subscriber>, rpc: Rpc) -> Result<(), &'static str> {
+    fn handle_rpc(&self, connection: &Connection, subscriber: &Arc<Subscriber>, rpc: Rpc) -> Result<(), StreamRefusal> {
+        let metrics = &self.inner.context.metrics;
         for subscription in rpc.subscriptions {
             // Subscriptions to topics that the relay does not have are ignored.
             if let Some(topic) = self.topic(&subscription.topic) {
@@ -68,43 +68,48 @@ impl Gossip {
             }
         }
         for message in rpc.messages {
-            let Err(reason) = self.handle_message(connection, message) else { continue };
-            self.inner.context.metrics.p2p.refuse_gossip(reason);
-            self.inner.context.metrics.refusals.log(Refused::Gossip, reason, connection.address);
+            let Err(refused) = self.handle_message(connection, message) else { continue };
             // A peer is not to blame for duplicates, nor for limits that it shares with others at its address.
-            let is_to_blame = !["duplicate", "address_rate", "address_bytes"].contains(&reason);
+            let (refusal, is_to_blame): (&dyn Refusal, _) = match &refused {
+                Refused::Invalid(invalid) => (invalid, *invalid != InvalidMessage::Duplicate),
+                Refused::OverRate(limit) => (limit, matches!(limit, OverRate::PeerRate | OverRate::PeerBytes)),
+            };
+            metrics.refuse(&metrics.p2p.gossip_refused, refusal, connection.address);
             if is_to_blame && !self.is_trusted(connection) && !subscriber.refusal_limit.check() {
-                return Err("refused_much");
+                return Err(StreamRefusal::RefusedMuch);
             }
         }
         Ok(())
     }
 
     /// Checks a message, and forwards it. The peer that sent it need not be its source.
-    fn handle_message(&self, connection: &Connection, bytes: Bytes) -> Result<(), &'static str> {
+    fn handle_message(&self, connection: &Connection, bytes: Bytes) -> Result<(), Refused> {
         let length = bytes.len();
-        let read = pubsub::read_message(bytes).and_then(|message| {
-            let topic = self.topic(&message.topic).ok_or("topic")?;
-            Ok((topic, message))
-        });
+        let read = self.read_message(bytes);
         // Peers also pass on messages that the relay already has from others. They are not charged for these.
         if read.as_ref().is_ok_and(|(_, message)| self.inner.seen.contains(message)) {
-            return Err("duplicate");
+            return Err(Refused::Invalid(InvalidMessage::Duplicate));
         }
-        self.charge(connection, length)?;
-        let (topic, message) = read?;
-        let Some(source) = signature::signer(&message) else { return Err("signature") };
-        self.record(&message)?;
+        self.charge(connection, length).map_err(Refused::OverRate)?;
+        let (topic, message) = read.map_err(Refused::Invalid)?;
+        let source = signature::signer(&message).ok_or(Refused::Invalid(InvalidMessage::Signature))?;
+        self.record(&message).map_err(Refused::Invalid)?;
         self.inner.context.metrics.p2p.gossip_received.inc();
         connection.record_use(time::monotonic());
-        let payer = (!self.is_trusted(connection)).then(|| Payer::of(connection));
+        let payer = (!self.is_trusted(connection)).then(|| connection.into());
         self.deliver(topic, &message, payer, &[source, connection.peer]);
         self.forward_to_nodes(&message);
         Ok(())
     }
 
+    /// Reads a message on one of the relay's topics, and returns it with the index of that topic.
+    pub(super) fn read_message(&self, bytes: Bytes) -> Result<(usize, Published), InvalidMessage> {
+        let message = pubsub::read_message(bytes)?;
+        Ok((self.topic(&message.topic).ok_or(InvalidMessage::Topic)?, message))
+    }
+
     /// Charges a message of `length` bytes to the peer's rate limits.
-    fn charge(&self, connection: &Connection, length: usize) -> Result<(), &'static str> {
+    fn charge(&self, connection: &Connection, length: usize) -> Result<(), OverRate> {
         if self.is_trusted(connection) { Ok(()) } else { self.inner.rates.check_message(connection, length) }
     }
 
@@ -113,18 +118,18 @@ impl Gossip {
     }
 
     /// Records a message. Fails if it has arrived before.
-    pub(super) fn record(&self, message: &Published) -> Result<(), &'static str> {
-        if self.inner.seen.insert(message, Instant::now()) { Ok(()) } else { Err("duplicate") }
+    pub(super) fn record(&self, message: &Published) -> Result<(), InvalidMessage> {
+        if self.inner.seen.insert(message, Instant::now()) { Ok(()) } else { Err(InvalidMessage::Duplicate) }
     }
 
     /// The index of the topic, if the relay has it.
-    pub(super) fn topic(&self, name: &str) -> Option<usize> {
+    fn topic(&self, name: &str) -> Option<usize> {
         self.inner.topics.iter().position(|topic| topic == name)
     }
 }
 
-fn parse(rpc: Bytes) -> Result<Rpc, &'static str> {
-    let rpc = pubsub::read(rpc).map_err(|_| "malformed")?;
+fn parse(rpc: Vec<u8>) -> Result<Rpc, StreamRefusal> {
+    let rpc = pubsub::read(rpc.into()).map_err(|_| StreamRefusal::Malformed)?;
     let is_too_long = rpc.messages.len() > MAX_MESSAGES || rpc.subscriptions.len() > MAX_SUBSCRIPTIONS;
-    if is_too_long { Err("too_many") } else { Ok(rpc) }
+    if is_too_long { Err(StreamRefusal::TooMany) } else { Ok(rpc) }
 }

@@ -12,6 +12,7 @@ use crate::p2p::streams::{Connection, OpenError};
 
 use super::Gossip;
 use super::queue::Queue;
+use super::refusal::DropReason;
 use super::subscriber::Subscriber;
 
 /// Time-out for writing one message. A slower peer misses the messages that wait behind it.
@@ -61,13 +62,13 @@ impl Gossip {
             let reason = match connection.open(protocol.clone()).await {
                 Ok(stream) => match self.write_on_stream(stream, &subscriber.queue).await {
                     // The stream has broken.
-                    Err(_) => "broken",
+                    Err(_) => DropReason::Broken,
                     // The queue is closed.
                     Ok(()) => return std::future::pending().await,
                 },
                 // The caller notices the closed connection, and drops this future.
                 Err(OpenError::Closed) => return std::future::pending().await,
-                Err(OpenError::Busy | OpenError::Refused) => "refused",
+                Err(OpenError::Busy | OpenError::Refused) => DropReason::Refused,
             };
             subscriber.queue.pause(reason);
             tokio::time::sleep(RETRY_DELAY).await;
@@ -107,7 +108,7 @@ async fn pause_if_slow(
     if let Ok(result) = tokio::time::timeout(timeout, &mut write).await {
         return result;
     }
-    queue.pause("slow");
+    queue.pause(DropReason::Slow);
     let result = write.await;
     queue.resume();
     result
@@ -137,7 +138,7 @@ mod tests {
             let queue = queue.clone();
             async move { pause_if_slow(&queue, Duration::ZERO, work).await }
         });
-        while queue.push(&message) != Err("shut") {
+        while queue.push(&message) != Err(DropReason::Shut) {
             tokio::task::yield_now().await;
         }
         written.send(()).unwrap();

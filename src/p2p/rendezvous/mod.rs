@@ -8,12 +8,12 @@ mod limits;
 mod namespaces;
 mod owners;
 mod peer_record;
+mod refusal;
 mod registration;
 mod serve;
 
 use std::sync::Arc;
 
-use governor::clock::DefaultClock;
 use libp2p::StreamProtocol;
 use tokio::sync::Semaphore;
 
@@ -23,7 +23,7 @@ use crate::observe::metrics::Metrics;
 use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
 use crate::store::{RecordKind, Records, StoreError};
 
-use super::context::{Context, SWEEP_INTERVAL};
+use super::context::Context;
 use super::replicated::ReplicatedTable;
 
 pub use owners::{node_info, nodes_for};
@@ -53,7 +53,7 @@ pub struct Rendezvous {
 struct Inner {
     config: P2pConfig,
     table: ReplicatedTable<Registration>,
-    requests: AddressLimiter<DefaultClock>,
+    requests: AddressLimiter,
     /// Limits the renewals of each peer that `requests` does not count.
     renewals: KeyedLimiter<DigestKey>,
     /// Limits the memory of responses, in KiB.
@@ -69,21 +69,16 @@ impl Rendezvous {
     /// # Errors
     /// When the store fails.
     pub async fn open(config: &Config, records: Arc<dyn Records>, context: Context) -> Result<Self, StoreError> {
-        let (per_address, tracked) = (config.p2p.address_rate, config.limits.tracked_addresses);
+        let tracked = config.limits.tracked_addresses;
         let inner = Arc::new(Inner {
             config: config.p2p.clone(),
             table: ReplicatedTable::open(records, config.p2p.registrations_bytes, context.clone()).await?,
-            requests: AddressLimiter::new(per_address, tracked, DefaultClock::default()),
-            renewals: KeyedLimiter::new(MAX_UNCOUNTED_RENEWALS, tracked, DefaultClock::default()),
+            requests: AddressLimiter::per_minute(config.p2p.address_rate, tracked),
+            renewals: KeyedLimiter::per_minute(MAX_UNCOUNTED_RENEWALS, tracked),
             responses: Semaphore::new(MAX_RESPONSES_KIB),
             remote_pages: Semaphore::new(MAX_REMOTE_PAGES),
             cluster: context.cluster.clone(),
             metrics: context.metrics.clone(),
-        });
-        let swept = inner.clone();
-        context.spawn_every(SWEEP_INTERVAL, "rendezvous rates", move || {
-            swept.requests.sweep();
-            swept.renewals.sweep();
         });
         let this = Self { inner };
         context.cluster.services.rendezvous_owner.fill(Arc::new(this.clone()));

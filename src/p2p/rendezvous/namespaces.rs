@@ -14,6 +14,7 @@ use crate::p2p::streams::RecordFormat;
 use crate::wire::p2p::peer_record::{FORMATS, LEGACY, STANDARD};
 
 use super::cookie::{Cookie, SETTLING_MILLIS};
+use super::refusal::RendezvousRefusal;
 use super::registration::Registration;
 
 /// Maximum size of a page. Clients read no more than 1 MiB.
@@ -86,17 +87,17 @@ impl RegistrationTable {
     /// more than the one that it replaces.
     ///
     /// # Errors
-    /// The limit that is reached, as a metric label.
-    pub fn check_limits(&self, new: &Registration, config: &P2pConfig) -> Result<Option<Account>, &'static str> {
+    /// The limit that is reached.
+    pub fn check_limits(&self, new: &Registration, config: &P2pConfig) -> Result<Option<Account>, RendezvousRefusal> {
         let replaced = self.get(&new.key());
         if replaced.is_none() && self.usage(&new.peer).entries >= config.peer_max_registrations {
-            return Err("peer_full");
+            return Err(RendezvousRefusal::PeerFull);
         }
         let adds_one = !new.is_tombstone() && replaced.is_none_or(|replaced| replaced.is_tombstone());
         if adds_one && self.count(&new.namespace) >= config.namespace_max_registrations {
-            return Err("namespace_full");
+            return Err(RendezvousRefusal::NamespaceFull);
         }
-        self.check_memory(new, config.registrations_bytes)
+        self.check_memory(new, config.registrations_bytes, RendezvousRefusal::Full, RendezvousRefusal::AddressFull)
     }
 
     /// The number of registrations in a namespace, without tombstones.
@@ -110,7 +111,7 @@ impl RegistrationTable {
     /// `account`.
     ///
     /// # Errors
-    /// The limit that is reached, as a metric label, if there is no registration here.
+    /// The limit that is reached, if there is no registration here.
     pub fn tombstone(
         &self,
         key: &(Arc<str>, PeerId),
@@ -118,7 +119,7 @@ impl RegistrationTable {
         account: Option<Account>,
         config: &P2pConfig,
         now: Millis,
-    ) -> Result<Registration, &'static str> {
+    ) -> Result<Registration, RendezvousRefusal> {
         if let Some(registration) = self.get(key).filter(|registration| !registration.is_tombstone()) {
             return Ok(Registration { record: Bytes::new(), stamp, ..(**registration).clone() });
         }

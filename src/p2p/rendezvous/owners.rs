@@ -18,6 +18,7 @@ use crate::cluster::view::{Member, View};
 use crate::config::P2pConfig;
 use crate::domain::ids::NodeRun;
 use crate::domain::placement::KeyHash;
+use crate::observe::refusal::Refusal;
 use crate::p2p::replicated::table::Entry;
 use crate::p2p::replicated::{Owners, Replicated};
 use crate::p2p::streams::RecordFormat;
@@ -28,6 +29,7 @@ use crate::wire::p2p::rendezvous::{Found, discovered};
 use super::Rendezvous;
 use super::cookie::Cookie;
 use super::limits::MAX_PAGE_LENGTH;
+use super::refusal::RendezvousRefusal::{self, AddressFull, Full, NamespaceFull, PeerFull};
 use super::registration::Registration;
 
 /// The key in the metadata of a node that serves rendezvous, and its values: which registrations the node needs.
@@ -38,8 +40,9 @@ const ALL: &str = "all";
 /// Time-out for another node's answer. The request then goes on without that node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The metric labels of the limits that [`check_limits`](super::namespaces::RegistrationTable::check_limits) applies.
-const LIMITS: [&str; 4] = ["peer_full", "namespace_full", "address_full", "full"];
+/// The limits that [`check_limits`](super::namespaces::RegistrationTable::check_limits) applies. A verdict names one by
+/// its label.
+const LIMITS: [RendezvousRefusal; 4] = [PeerFull, NamespaceFull, AddressFull, Full];
 
 /// The key and value with which a node says that it serves rendezvous.
 #[must_use]
@@ -104,8 +107,8 @@ impl Rendezvous {
     /// it replaces there. An owner that does not answer refuses nothing.
     ///
     /// # Errors
-    /// The limit that is reached, as a metric label.
-    pub(super) async fn check_at_owners(&self, registration: &Registration) -> Result<(), &'static str> {
+    /// The limit that is reached.
+    pub(super) async fn check_at_owners(&self, registration: &Registration) -> Result<(), RendezvousRefusal> {
         let (view, table) = (self.inner.cluster.nodes(), &self.inner.table);
         let owners = in_view(&view);
         let first = holders(&registration.namespace, &view, &owners).first().map(|member| member.hash);
@@ -116,7 +119,7 @@ impl Rendezvous {
         while let Some((node, answer)) = answers.next().await {
             let Ok(reply::Body::RendezvousVerdict(verdict)) = answer else { continue };
             table.store(&node, verdict.replaced.into_iter().collect());
-            result = LIMITS.into_iter().find(|limit| *limit == verdict.limit).map_or(result, Err);
+            result = LIMITS.into_iter().find(|limit| limit.label() == verdict.limit).map_or(result, Err);
         }
         result
     }
@@ -188,7 +191,11 @@ impl Rendezvous {
     fn verdict(&self, registration: &Registration) -> RendezvousVerdict {
         let table = self.inner.table.lock();
         RendezvousVerdict {
-            limit: table.check_limits(registration, &self.inner.config).err().unwrap_or_default().to_owned(),
+            limit: table
+                .check_limits(registration, &self.inner.config)
+                .err()
+                .map_or("", |limit| limit.label())
+                .to_owned(),
             replaced: table.get(&registration.key()).map(|replaced| replaced.encode()),
         }
     }

@@ -5,31 +5,29 @@ use libp2p::{Multiaddr, PeerId};
 use prost::Message;
 
 use crate::wire::p2p::peer_record::{FORMATS, MAX_ADDRESSES, PeerRecord};
-use crate::wire::p2p::rendezvous::Status;
+
+use super::refusal::RendezvousRefusal;
 
 /// Checks the record that `peer`, whose id is authenticated, wants to register. Returns the number of its format.
-///
-/// # Errors
-/// The status that says why the record is refused.
-pub fn check(record: &[u8], peer: &PeerId) -> Result<usize, Status> {
-    let envelope = SignedEnvelope::from_protobuf_encoding(record).map_err(|_| Status::InvalidSignedPeerRecord)?;
+pub fn check(record: &[u8], peer: &PeerId) -> Result<usize, RendezvousRefusal> {
+    let envelope = SignedEnvelope::from_protobuf_encoding(record).map_err(|_| RendezvousRefusal::Record)?;
     let verified = FORMATS.iter().enumerate().find_map(|(number, format)| {
         let verified = envelope.payload_and_signing_key(format.domain.to_owned(), format.payload_type).ok()?;
         Some((number, verified))
     });
-    let (format, (payload, key)) = verified.ok_or(Status::InvalidSignedPeerRecord)?;
-    let record = PeerRecord::decode(payload).map_err(|_| Status::InvalidSignedPeerRecord)?;
-    let named = PeerId::from_bytes(&record.peer_id).map_err(|_| Status::InvalidSignedPeerRecord)?;
+    let (format, (payload, key)) = verified.ok_or(RendezvousRefusal::Record)?;
+    let record = PeerRecord::decode(payload).map_err(|_| RendezvousRefusal::Record)?;
+    let named = PeerId::from_bytes(&record.peer_id).map_err(|_| RendezvousRefusal::Record)?;
     if key.to_peer_id() != named {
-        return Err(Status::InvalidSignedPeerRecord);
+        return Err(RendezvousRefusal::Record);
     }
     if named != *peer {
-        return Err(Status::NotAuthorized);
+        return Err(RendezvousRefusal::RecordOfOtherPeer);
     }
     let readable = |bytes: &[u8]| Multiaddr::try_from(bytes.to_vec()).is_ok();
     let is_valid =
         record.addresses.len() <= MAX_ADDRESSES && record.addresses.iter().all(|address| readable(&address.multiaddr));
-    if is_valid { Ok(format) } else { Err(Status::InvalidSignedPeerRecord) }
+    if is_valid { Ok(format) } else { Err(RendezvousRefusal::Record) }
 }
 
 #[cfg(test)]
@@ -66,8 +64,8 @@ mod tests {
         let (key, other) = (Keypair::generate_ed25519(), Keypair::generate_ed25519());
         let (id, another) = (key.public().to_peer_id(), other.public().to_peer_id());
         let is_valid = signed(&key, id, 0, &[]);
-        assert_eq!(check(&is_valid, &another), Err(Status::NotAuthorized));
-        let bad = Err(Status::InvalidSignedPeerRecord);
+        assert_eq!(check(&is_valid, &another), Err(RendezvousRefusal::RecordOfOtherPeer));
+        let bad = Err(RendezvousRefusal::Record);
         assert_eq!(check(&signed(&other, id, 0, &[]), &id), bad, "signed by another");
         assert_eq!(check(&signed(&key, id, 0, &[b"no address"]), &id), bad);
         assert_eq!(check(&signed(&key, id, 0, &vec![&[][..]; MAX_ADDRESSES + 1]), &id), bad);

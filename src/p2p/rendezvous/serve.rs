@@ -8,9 +8,9 @@ use libp2p::Stream;
 
 use crate::cluster::proto::RendezvousDiscover;
 use crate::domain::clock::Epoch;
-use crate::observe::refusals::Refused;
 use crate::p2p::framing;
 use crate::p2p::rate_limiter::peer_key;
+use crate::p2p::refusal::StreamRefusal;
 use crate::p2p::replicated::Account;
 use crate::p2p::replicated::table::Entry;
 use crate::p2p::streams::{Connection, RecordFormat};
@@ -21,6 +21,7 @@ use crate::wire::p2p::rendezvous::{
 
 use super::cookie::{Cookie, CookieError};
 use super::limits::{DEFAULT_TTL, MAX_TTL, MIN_TTL};
+use super::refusal::RendezvousRefusal;
 use super::registration::Registration;
 use super::{Rendezvous, peer_record};
 
@@ -29,45 +30,37 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Rendezvous {
     /// Handles a stream of [`super::RENDEZVOUS`], which has one request.
-    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) {
-        let metrics = &self.inner.metrics.p2p;
-        let request = match framing::in_time(framing::read(&mut stream, MAX_REQUEST_BYTES), REQUEST_TIMEOUT).await {
-            Ok(Ok(message)) => read(&message),
-            Ok(Err(_)) => Err(RequestError(None)),
-            Err(reason) => return metrics.refuse_stream(reason),
-        };
-        let response = match request {
+    pub async fn handle(self, connection: Arc<Connection>, mut stream: Stream) -> Result<(), StreamRefusal> {
+        let metrics = &self.inner.metrics;
+        let message = framing::in_time(framing::read(&mut stream, MAX_REQUEST_BYTES), REQUEST_TIMEOUT).await?;
+        let response = match message.map_or(Err(RequestError(None)), |message| read(&message)) {
             Ok(request) => self.respond(&connection, request).await,
             Err(RequestError(response)) => {
-                metrics.refuse_stream("malformed");
+                metrics.refuse(&metrics.p2p.streams_refused, &StreamRefusal::Malformed, None);
                 response
             }
         };
         // Held until the peer has read the response, so that slow readers cannot fill the memory.
         let kib = response.as_ref().map_or(0, |response| u32::try_from(response.len() >> 10).unwrap_or(u32::MAX));
-        let Ok(_permit) = self.inner.responses.try_acquire_many(kib) else {
-            return metrics.refuse_stream("answers");
-        };
+        let _permit = self.inner.responses.try_acquire_many(kib).map_err(|_| StreamRefusal::ResponsesFull)?;
         framing::respond(stream, response.as_deref(), REQUEST_TIMEOUT).await;
+        Ok(())
     }
 
     async fn respond(&self, connection: &Connection, request: Request) -> Option<Vec<u8>> {
+        let metrics = &self.inner.metrics;
         let address = connection.address.filter(|_| !self.is_uncounted(connection, &request));
         let rate = address.map_or(Ok(()), |address| self.inner.requests.check(address));
         match request {
             Request::Register { namespace, record, ttl } => {
                 let result = match rate {
                     Ok(()) => self.register(connection, &namespace, record, ttl).await,
-                    Err(_) => Err((Status::Unavailable, "address_rate")),
+                    Err(_) => Err(RendezvousRefusal::AddressRate),
                 };
-                Some(match result {
-                    Ok(ttl) => registered(Status::Ok, ttl),
-                    Err((status, reason)) => {
-                        self.inner.metrics.p2p.refuse_registration(reason);
-                        self.inner.metrics.refusals.log(Refused::Registration, reason, connection.address);
-                        registered(status, 0)
-                    }
-                })
+                Some(result.map(|ttl| registered(Status::Ok, ttl)).unwrap_or_else(|refusal| {
+                    metrics.refuse(&metrics.p2p.registrations_refused, &refusal, connection.address);
+                    registered(refusal.status(), 0)
+                }))
             }
             Request::Unregister { namespace } => {
                 if rate.is_ok() {
@@ -78,12 +71,11 @@ impl Rendezvous {
             Request::Discover { namespace, limit, cookie } => {
                 let result = match rate {
                     Ok(()) => self.discover(connection, namespace.as_deref(), limit, cookie.as_deref()).await,
-                    Err(_) => Err(Status::Unavailable),
+                    Err(_) => Err(RendezvousRefusal::NotDiscovered),
                 };
-                Some(result.unwrap_or_else(|status| {
-                    self.inner.metrics.p2p.refuse_discovery(status.label());
-                    self.inner.metrics.refusals.log(Refused::Discovery, status.label(), connection.address);
-                    discover_error(status)
+                Some(result.unwrap_or_else(|refusal| {
+                    metrics.refuse(&metrics.p2p.discoveries_refused, &refusal, connection.address);
+                    discover_error(refusal.status())
                 }))
             }
         }
@@ -105,13 +97,12 @@ impl Rendezvous {
         namespace: &str,
         record: Bytes,
         ttl: Option<u64>,
-    ) -> Result<u64, (Status, &'static str)> {
-        let labelled = |status: Status| (status, status.label());
+    ) -> Result<u64, RendezvousRefusal> {
         let ttl = ttl.unwrap_or(DEFAULT_TTL.as_secs());
         if !(MIN_TTL.as_secs()..=MAX_TTL.as_secs()).contains(&ttl) {
-            return Err(labelled(Status::InvalidTtl));
+            return Err(RendezvousRefusal::Ttl);
         }
-        let format = peer_record::check(&record, &connection.peer).map_err(labelled)?;
+        let format = peer_record::check(&record, &connection.peer)?;
         connection.record_format_probe.set(format);
         let inner = &self.inner;
         let mut registration = Registration {
@@ -130,16 +121,12 @@ impl Rendezvous {
             // Checked and added under one lock, or two concurrent requests could both take the last room.
             let mut table = inner.table.lock();
             registration.stamp = inner.table.next_stamp(&mut table, &registration.key());
-            let account = at_owners.and_then(|()| table.check_limits(&registration, &inner.config));
-            if account == Err("peer_full") {
-                inner.metrics.refusals.log(Refused::Registration, "peer_registrations", None);
-            }
-            registration.account = account.map_err(|limit| (Status::Unavailable, limit))?;
+            registration.account = at_owners.and_then(|()| table.check_limits(&registration, &inner.config))?;
             if !table.insert(registration.clone()) {
-                return Err(labelled(Status::InternalError));
+                return Err(RendezvousRefusal::Failed);
             }
         }
-        inner.table.replicate(&registration).await.map_err(|_| labelled(Status::InternalError))?;
+        inner.table.replicate(&registration).await.map_err(|_| RendezvousRefusal::Failed)?;
         connection.record_registration(time::monotonic().plus(Duration::from_secs(ttl)));
         tracing::debug!("peer {} registered under namespace '{namespace}'", connection.peer);
         Ok(ttl)
@@ -179,13 +166,13 @@ impl Rendezvous {
         namespace: Option<&str>,
         limit: Option<u64>,
         cookie: Option<&[u8]>,
-    ) -> Result<Vec<u8>, Status> {
+    ) -> Result<Vec<u8>, RendezvousRefusal> {
         if namespace.is_none() && !self.inner.config.lists_all {
-            return Err(Status::NotAuthorized);
+            return Err(RendezvousRefusal::AllNamespaces);
         }
         let cookie = cookie.unwrap_or_default();
         if Cookie::decode(cookie, namespace) == Err(CookieError::OtherNamespace) {
-            return Err(Status::InvalidCookie);
+            return Err(RendezvousRefusal::Cookie);
         }
         let signs = connection.record_format().await;
         let question = RendezvousDiscover {
@@ -197,7 +184,9 @@ impl Rendezvous {
             limit: limit.and_then(|limit| u32::try_from(limit).ok()).unwrap_or(u32::MAX),
         };
         let response = match namespace {
-            Some(namespace) => self.discover_at_owners(namespace, &question).await.ok_or(Status::Unavailable)?,
+            Some(namespace) => {
+                self.discover_at_owners(namespace, &question).await.ok_or(RendezvousRefusal::NotDiscovered)?
+            }
             None => self.discover_here(&question).response,
         };
         Ok(response.into())

@@ -116,18 +116,18 @@ impl<E: Entry, I: Index<E>> Table<E, I> {
     /// full, it stays on the account of the entry that it replaces.
     ///
     /// # Errors
-    /// The limit that is reached, as a metric label.
-    pub fn check_memory(&self, entry: &E, max_bytes: usize) -> Result<Option<Account>, &'static str> {
+    /// `full` or `address_full`, for the limit that is reached.
+    pub fn check_memory<R>(&self, entry: &E, max_bytes: usize, full: R, address_full: R) -> Result<Option<Account>, R> {
         let (charge, replaced) = (entry.charge(), self.get(&entry.key()));
         let more = charge.saturating_sub(replaced.map_or(0, |replaced| replaced.charge()));
         let account = match entry.account() {
             Some(account) if !self.fits_share(account, charge, replaced, max_bytes / ADDRESS_SHARE) => match replaced {
                 Some(replaced) if more == 0 => replaced.account(),
-                _ => return Err("address_full"),
+                _ => return Err(address_full),
             },
             account => account,
         };
-        if more > 0 && self.bytes + more > max_bytes { Err("full") } else { Ok(account) }
+        if more > 0 && self.bytes + more > max_bytes { Err(full) } else { Ok(account) }
     }
 
     /// Whether `charge` bytes fit into the share of `account`. The replaced entry may be on another account, or on

@@ -17,12 +17,13 @@ use libp2p::swarm::{
 use libp2p::{Multiaddr, PeerId, StreamProtocol};
 
 use crate::observe::metrics::Metrics;
-use crate::observe::refusals;
+use crate::observe::refusal::Refusal as _;
 use crate::p2p::ip::ip_of;
+use crate::p2p::refusal::ConnectionRefusal;
 use crate::runtime::time;
 use crate::security::address::AddressKey;
-use crate::security::admission::{Admission, Permit, Refusal};
-use crate::security::key_counts::KeyCounts;
+use crate::security::admission::{Admission, Connections, Permit, Refusal};
+use crate::security::quota::Quota;
 
 use super::connection::Connection;
 use super::handler::{Handler, Services};
@@ -37,48 +38,17 @@ const MAX_ADDRESS_HANDSHAKES: usize = 64;
 /// Limits on connections.
 pub struct ConnectionLimits {
     /// Limits of the whole relay and of each address.
-    pub admission: Arc<Admission>,
+    pub admission: Admission,
     /// Maximum number of connections of one peer.
     pub per_peer: usize,
     /// Counts the connections that are refused.
     pub metrics: Arc<Metrics>,
 }
 
-/// Connections in their QUIC handshake. Anybody can begin one with a spoofed source address.
-#[derive(Default)]
-struct Handshakes {
-    all: HashMap<ConnectionId, Option<AddressKey>>,
-    per_address: KeyCounts<AddressKey>,
-}
-
-impl Handshakes {
-    /// Adds a connection, unless there are too many in all, or from this address.
-    fn add(&mut self, id: ConnectionId, address: Option<AddressKey>) -> bool {
-        let is_address_full = address.is_some_and(|address| self.per_address.get(&address) >= MAX_ADDRESS_HANDSHAKES);
-        if self.all.len() >= MAX_HANDSHAKES || is_address_full {
-            return false;
-        }
-        if let Some(address) = address {
-            self.per_address.add(address, 1);
-        }
-        self.all.insert(id, address);
-        true
-    }
-
-    /// Removes a connection when its handshake has ended. Returns whether it was in the list.
-    fn remove(&mut self, id: ConnectionId) -> bool {
-        let Some(address) = self.all.remove(&id) else { return false };
-        if let Some(address) = address {
-            self.per_address.subtract(&address, 1);
-        }
-        true
-    }
-}
-
-/// Why a connection was refused.
+/// Why a connection was refused, as the swarm reports it.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
-#[error("this relay takes no more connections here: {0}")]
-struct Refused(&'static str);
+#[error("this relay takes no more connections here: {}", .0.label())]
+struct Refused(ConnectionRefusal);
 
 /// Limits and tracks connections, and passes on the streams of each.
 pub struct Behaviour {
@@ -87,10 +57,12 @@ pub struct Behaviour {
     services: Arc<dyn Services>,
     /// Permits of open connections, and of those in their handshake over TCP.
     permits: HashMap<ConnectionId, Permit>,
-    handshakes: Handshakes,
+    /// Permits of connections in their QUIC handshake. Anybody can begin one with a spoofed source address, so they have
+    /// a quota of their own.
+    handshakes: HashMap<ConnectionId, Permit>,
+    handshake_quota: Quota<Connections>,
     dials: Dials,
     connections: HashMap<ConnectionId, Arc<Connection>>,
-    per_peer: KeyCounts<PeerId>,
 }
 
 impl Behaviour {
@@ -101,10 +73,10 @@ impl Behaviour {
             protocols,
             services,
             permits: HashMap::new(),
-            handshakes: Handshakes::default(),
+            handshakes: HashMap::new(),
+            handshake_quota: Quota::default(),
             dials: Dials::default(),
             connections: HashMap::new(),
-            per_peer: KeyCounts::default(),
         }
     }
 
@@ -122,46 +94,41 @@ impl Behaviour {
         idle.filter(|connection| !self.services.keeps_open(connection)).map(|connection| connection.id).collect()
     }
 
-    fn refuse<T>(&self, reason: &'static str, address: Option<AddressKey>) -> Result<T, ConnectionDenied> {
-        self.limits.metrics.p2p.refuse_connection(reason);
-        self.limits.metrics.refusals.log(refusals::Refused::Peer, reason, address);
-        Err(ConnectionDenied::new(Refused(reason)))
+    fn refuse(&self, refusal: ConnectionRefusal, address: Option<AddressKey>) -> ConnectionDenied {
+        let metrics = &self.limits.metrics;
+        metrics.refuse(&metrics.p2p.connections_refused, &refusal, address);
+        ConnectionDenied::new(Refused(refusal))
     }
 
     /// Takes a permit for a connection from this address.
     fn admit(&mut self, id: ConnectionId, remote: &Multiaddr) -> Result<(), ConnectionDenied> {
         let address = ip_of(remote).map(AddressKey::from);
         if address.is_some_and(|address| self.limits.admission.request(address).is_err()) {
-            return self.refuse("address_rate", address);
+            return Err(self.refuse(ConnectionRefusal::AddressRate, address));
         }
-        match self.limits.admission.connection(address) {
-            Ok(permit) => {
-                self.permits.insert(id, permit);
-                Ok(())
-            }
-            Err(Refusal::Full) => self.refuse("connections", address),
-            Err(Refusal::AddressFull) => self.refuse("address_connections", address),
-        }
+        let permit = self.limits.admission.connection(address).map_err(|refusal| match refusal {
+            Refusal::Full => self.refuse(ConnectionRefusal::Full, address),
+            Refusal::AddressFull => self.refuse(ConnectionRefusal::AddressFull, address),
+        })?;
+        self.permits.insert(id, permit);
+        Ok(())
     }
 
     /// Adds a connection, unless its peer has too many.
     fn add(&mut self, connection: Connection) -> Result<Handler, ConnectionDenied> {
-        if self.per_peer.get(&connection.peer) >= self.limits.per_peer {
-            return self.refuse("peer", None);
+        if self.services.connections_of(&connection.peer).len() >= self.limits.per_peer {
+            return Err(self.refuse(ConnectionRefusal::PeerFull, None));
         }
         let connection = Arc::new(connection);
-        self.dials.add_origin(&connection);
         self.connections.insert(connection.id, connection.clone());
         Ok(Handler::new(connection, self.protocols.clone(), self.services.clone()))
     }
 
     fn remove(&mut self, id: ConnectionId) {
         self.permits.remove(&id);
-        self.handshakes.remove(id);
+        self.handshakes.remove(&id);
         self.dials.remove(id);
-        if let Some(connection) = self.connections.remove(&id) {
-            self.dials.remove_origin(&connection);
-        }
+        self.connections.remove(&id);
     }
 }
 
@@ -178,11 +145,12 @@ impl NetworkBehaviour for Behaviour {
         if !remote.iter().any(|part| matches!(part, Protocol::Udp(_))) {
             return self.admit(id, remote);
         }
-        if self.handshakes.add(id, ip_of(remote).map(AddressKey::from)) {
-            Ok(())
-        } else {
-            self.refuse("beginning", None)
-        }
+        let of_address = ip_of(remote).map(|ip| (Connections::Of(ip.into()), MAX_ADDRESS_HANDSHAKES, ()));
+        let permit =
+            self.handshake_quota.take(1, [(Connections::All, MAX_HANDSHAKES, ())].into_iter().chain(of_address));
+        let permit = permit.map_err(|()| self.refuse(ConnectionRefusal::Handshakes, None))?;
+        self.handshakes.insert(id, permit);
+        Ok(())
     }
 
     fn handle_established_inbound_connection(
@@ -193,7 +161,7 @@ impl NetworkBehaviour for Behaviour {
         remote: &Multiaddr,
     ) -> Result<THandler<Self>, ConnectionDenied> {
         // Over QUIC, the source address is proven only now.
-        if self.handshakes.remove(id) {
+        if self.handshakes.remove(&id).is_some() {
             self.admit(id, remote)?;
         }
         self.add(Connection::inbound(peer, id, remote))
@@ -206,10 +174,9 @@ impl NetworkBehaviour for Behaviour {
         addresses: &[Multiaddr],
         _role: Endpoint,
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
-        match self.dials.add(id, peer, addresses) {
-            Ok(()) => Ok(Vec::new()),
-            Err(reason) => self.refuse(reason, None),
-        }
+        let connections = peer.map(|peer| self.services.connections_of(&peer)).unwrap_or_default();
+        self.dials.add(id, &connections, addresses).map_err(|refusal| self.refuse(refusal, None))?;
+        Ok(Vec::new())
     }
 
     fn handle_established_outbound_connection(
@@ -230,13 +197,11 @@ impl NetworkBehaviour for Behaviour {
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
         match event {
             FromSwarm::ConnectionEstablished(event) => {
-                self.per_peer.add(event.peer_id, 1);
                 if let Some(connection) = self.connections.get(&event.connection_id) {
                     self.services.connected(connection);
                 }
             }
             FromSwarm::ConnectionClosed(event) => {
-                self.per_peer.subtract(&event.peer_id, 1);
                 if let Some(connection) = self.connections.get(&event.connection_id) {
                     connection.close();
                     self.services.disconnected(connection);
@@ -260,26 +225,39 @@ impl NetworkBehaviour for Behaviour {
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
+    use std::num::NonZeroU32;
 
     use super::*;
+    use crate::p2p::streams::handler::tests::Spawned;
+    use crate::security::admission::AdmissionLimits;
+
+    pub fn behaviour() -> Behaviour {
+        let admission = Admission::new(AdmissionLimits {
+            connections: 9,
+            connections_per_address: 9,
+            requests_per_minute: NonZeroU32::MAX,
+            tracked_addresses: 9,
+        });
+        let limits = ConnectionLimits { admission, per_peer: 9, metrics: Metrics::new() };
+        Behaviour::new(limits, Arc::new([StreamProtocol::new("/test")]), Arc::<Spawned>::default())
+    }
+
+    /// Whether a QUIC handshake from this host may begin.
+    fn may_begin(behaviour: &mut Behaviour, id: usize, host: usize) -> bool {
+        let remote = format!("/ip4/192.0.2.{host}/udp/4001/quic-v1").parse().unwrap();
+        behaviour.handle_pending_inbound_connection(ConnectionId::new_unchecked(id), &remote, &remote).is_ok()
+    }
 
     #[test]
     fn handshakes_are_limited_in_all_and_for_each_address() {
-        let (mut handshakes, id) = (Handshakes::default(), ConnectionId::new_unchecked);
-        let from = |host: u8| Some(AddressKey::from(IpAddr::from([192, 0, 2, host])));
-        let added = (0..1000).filter(|n| handshakes.add(id(*n), from(1))).count();
-        assert_eq!(added, MAX_ADDRESS_HANDSHAKES);
-        assert!(handshakes.add(id(2000), from(2)));
-        assert!(handshakes.remove(id(0)) && !handshakes.remove(id(0)));
-        assert!(handshakes.add(id(2001), from(1)));
-        for n in 0..3000 {
-            handshakes.add(id(3000 + n), from(u8::try_from(n % 200).unwrap()));
-        }
-        assert_eq!(handshakes.all.len(), MAX_HANDSHAKES);
-        for n in 0..6000 {
-            handshakes.remove(id(n));
-        }
-        assert!(handshakes.all.is_empty() && handshakes.per_address.is_empty());
+        let mut behaviour = behaviour();
+        assert_eq!((0..1000).filter(|id| may_begin(&mut behaviour, *id, 1)).count(), MAX_ADDRESS_HANDSHAKES);
+        assert!(may_begin(&mut behaviour, 2000, 2));
+        behaviour.remove(ConnectionId::new_unchecked(0));
+        assert!(may_begin(&mut behaviour, 2001, 1));
+        let more = (3000..6000).filter(|id| may_begin(&mut behaviour, *id, id % 200)).count();
+        assert_eq!(MAX_ADDRESS_HANDSHAKES + 1 + more, MAX_HANDSHAKES);
+        (0..6000).for_each(|id| behaviour.remove(ConnectionId::new_unchecked(id)));
+        assert_eq!((behaviour.handshakes.len(), behaviour.handshake_quota.used(&Connections::All)), (0, 0));
     }
 }

@@ -10,7 +10,7 @@ use futures::stream::FuturesUnordered;
 use libp2p::core::upgrade::{InboundUpgrade, ReadyUpgrade, UpgradeInfo};
 use libp2p::swarm::handler::{ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound};
 use libp2p::swarm::{ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol};
-use libp2p::{Stream, StreamProtocol};
+use libp2p::{PeerId, Stream, StreamProtocol};
 
 use super::connection::{Connection, ConnectionFuture, OpenError, Reply};
 
@@ -24,6 +24,9 @@ pub trait Services: Send + Sync + 'static {
 
     /// A connection has ended, and its streams with it.
     fn disconnected(&self, connection: &Arc<Connection>);
+
+    /// The connections of a peer that were opened and have not ended.
+    fn connections_of(&self, peer: &PeerId) -> Vec<Arc<Connection>>;
 
     /// Whether the connection stays open though its peer sends nothing: the peer waits for messages, or is expected to
     /// renew a registration.
@@ -161,22 +164,29 @@ impl InboundUpgrade<Stream> for SupportedProtocols {
 pub(super) mod tests {
     use futures::FutureExt;
     use futures::task::noop_waker;
-    use libp2p::PeerId;
     use libp2p::swarm::ConnectionId;
     use parking_lot::Mutex;
 
     use super::*;
 
-    /// Keeps the futures of connections that have ended.
+    /// Keeps the futures of connections that have ended, and the connections that are open.
     #[derive(Default)]
-    pub struct Spawned(Mutex<Vec<ConnectionFuture>>);
+    pub struct Spawned(Mutex<Vec<ConnectionFuture>>, Mutex<Vec<Arc<Connection>>>);
 
     impl Services for Spawned {
         fn inbound_stream(&self, _: &Arc<Connection>, _: StreamProtocol, _: Stream) {}
 
-        fn connected(&self, _: &Arc<Connection>) {}
+        fn connected(&self, connection: &Arc<Connection>) {
+            self.1.lock().push(connection.clone());
+        }
 
-        fn disconnected(&self, _: &Arc<Connection>) {}
+        fn disconnected(&self, connection: &Arc<Connection>) {
+            self.1.lock().retain(|open| open.id != connection.id);
+        }
+
+        fn connections_of(&self, peer: &PeerId) -> Vec<Arc<Connection>> {
+            self.1.lock().iter().filter(|open| open.peer == *peer).cloned().collect()
+        }
 
         fn keeps_open(&self, _: &Connection) -> bool {
             false

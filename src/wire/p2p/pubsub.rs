@@ -11,6 +11,8 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, encode_varint, encoded_len_varint, skip_field};
 
+use crate::observe::refusal::refusals;
+
 /// Largest RPC that stock peers read, and so the largest that is written.
 pub const MAX_RPC_BYTES: usize = 65_536;
 
@@ -81,20 +83,35 @@ pub fn read(rpc: Bytes) -> Result<Rpc, RpcError> {
     Ok(Rpc { subscriptions: rpc.subscriptions.into_iter().filter_map(subscription).collect(), messages: rpc.publish })
 }
 
+refusals! {
+    /// Why a published message is not forwarded, whoever sends it.
+    pub enum InvalidMessage {
+        Malformed = "malformed";
+        Source = "source";
+        Number = "number";
+        /// It has no topic, several, or one that the relay does not have.
+        Topic = "topic";
+        Unsigned = "unsigned";
+        Signature = "signature";
+        TooLarge = "too_large";
+        Duplicate = "duplicate";
+    }
+}
+
 /// Reads a published message.
 ///
 /// # Errors
-/// The first check that fails, as a metric label.
-pub fn read_message(bytes: Bytes) -> Result<Published, &'static str> {
-    let message = PubsubMessage::decode(bytes.clone()).map_err(|_| "malformed")?;
-    let signed = signed_parts(&bytes).ok_or("malformed")?;
-    let source = message.from.filter(|source| !source.is_empty()).ok_or("source")?;
-    let number = message.seqno.as_deref().and_then(|number| number.try_into().ok()).ok_or("number")?;
-    let [topic] = <[String; 1]>::try_from(message.topic).map_err(|_| "topic")?;
-    let signature = message.signature.filter(|signature| !signature.is_empty()).ok_or("unsigned")?;
+/// The first check that fails.
+pub fn read_message(bytes: Bytes) -> Result<Published, InvalidMessage> {
+    let message = PubsubMessage::decode(bytes.clone()).map_err(|_| InvalidMessage::Malformed)?;
+    let signed = signed_parts(&bytes).ok_or(InvalidMessage::Malformed)?;
+    let source = message.from.filter(|source| !source.is_empty()).ok_or(InvalidMessage::Source)?;
+    let number = message.seqno.as_deref().and_then(|number| number.try_into().ok()).ok_or(InvalidMessage::Number)?;
+    let [topic] = <[String; 1]>::try_from(message.topic).map_err(|_| InvalidMessage::Topic)?;
+    let signature = message.signature.filter(|signature| !signature.is_empty()).ok_or(InvalidMessage::Unsigned)?;
     let key = message.key.filter(|key| !key.is_empty());
     let message = Published { source, number, topic, signature, key, bytes, signed };
-    if message.rpc_bytes() > MAX_RPC_BYTES { Err("too_large") } else { Ok(message) }
+    if message.rpc_bytes() > MAX_RPC_BYTES { Err(InvalidMessage::TooLarge) } else { Ok(message) }
 }
 
 /// Returns the parts of a message that its signature covers, in order. `None` if the signature or the key occurs twice:
@@ -209,7 +226,7 @@ mod tests {
         }
     }
 
-    fn read_back(message: &PubsubMessage) -> Result<Published, &'static str> {
+    fn read_back(message: &PubsubMessage) -> Result<Published, InvalidMessage> {
         read_message(message.encode_to_vec().into())
     }
 
@@ -240,20 +257,20 @@ mod tests {
     #[test]
     fn an_incomplete_message_has_its_own_error() {
         let bad = [
-            (PubsubMessage { from: None, ..message() }, "source"),
-            (PubsubMessage { from: Some(Bytes::new()), ..message() }, "source"),
-            (PubsubMessage { seqno: None, ..message() }, "number"),
-            (PubsubMessage { seqno: Some(vec![7; 7].into()), ..message() }, "number"),
-            (PubsubMessage { topic: Vec::new(), ..message() }, "topic"),
-            (PubsubMessage { topic: vec!["a".into(), "b".into()], ..message() }, "topic"),
-            (PubsubMessage { signature: None, ..message() }, "unsigned"),
-            (PubsubMessage { signature: Some(Bytes::new()), ..message() }, "unsigned"),
-            (PubsubMessage { data: Some(vec![0; MAX_RPC_BYTES - 50].into()), ..message() }, "too_large"),
+            (PubsubMessage { from: None, ..message() }, InvalidMessage::Source),
+            (PubsubMessage { from: Some(Bytes::new()), ..message() }, InvalidMessage::Source),
+            (PubsubMessage { seqno: None, ..message() }, InvalidMessage::Number),
+            (PubsubMessage { seqno: Some(vec![7; 7].into()), ..message() }, InvalidMessage::Number),
+            (PubsubMessage { topic: Vec::new(), ..message() }, InvalidMessage::Topic),
+            (PubsubMessage { topic: vec!["a".into(), "b".into()], ..message() }, InvalidMessage::Topic),
+            (PubsubMessage { signature: None, ..message() }, InvalidMessage::Unsigned),
+            (PubsubMessage { signature: Some(Bytes::new()), ..message() }, InvalidMessage::Unsigned),
+            (PubsubMessage { data: Some(vec![0; MAX_RPC_BYTES - 50].into()), ..message() }, InvalidMessage::TooLarge),
         ];
         for (message, why) in bad {
             assert_eq!(read_back(&message), Err(why));
         }
-        assert_eq!(read_message(vec![0x0a, 9].into()), Err("malformed"));
+        assert_eq!(read_message(vec![0x0a, 9].into()), Err(InvalidMessage::Malformed));
     }
 
     #[test]
@@ -263,7 +280,7 @@ mod tests {
         assert!(longest > 65_000, "{longest}");
         let framed = with(longest).unwrap().framed();
         assert_eq!(framed.len(), 3 + MAX_RPC_BYTES);
-        assert_eq!(with(longest + 1), Err("too_large"));
+        assert_eq!(with(longest + 1), Err(InvalidMessage::TooLarge));
     }
 
     /// An unknown field: number 100, length-delimited.
@@ -288,7 +305,7 @@ mod tests {
     fn unsigned_data_is_not_forwarded() {
         let signature = PubsubMessage { signature: Some(b"anything".to_vec().into()), ..PubsubMessage::default() };
         let twice = [signature.encode_to_vec(), message().encode_to_vec()].concat();
-        assert_eq!(read_message(twice.into()), Err("malformed"));
+        assert_eq!(read_message(twice.into()), Err(InvalidMessage::Malformed));
     }
 
     proptest! {

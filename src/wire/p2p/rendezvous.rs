@@ -34,21 +34,6 @@ pub enum Status {
 }
 
 impl Status {
-    /// The metric label.
-    #[must_use]
-    pub fn label(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::InvalidNamespace => "namespace",
-            Self::InvalidSignedPeerRecord => "record",
-            Self::InvalidTtl => "ttl",
-            Self::InvalidCookie => "cookie",
-            Self::NotAuthorized => "not_authorized",
-            Self::InternalError => "failed",
-            Self::Unavailable => "full",
-        }
-    }
-
     /// The error text for the user.
     fn text(self) -> &'static str {
         match self {

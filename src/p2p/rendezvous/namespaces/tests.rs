@@ -117,8 +117,8 @@ fn limits_on_numbers_apply_to_new_registrations() {
     table.insert(registration("x", a, 1));
     table.insert(registration("x", b, 2));
     table.insert(registration("y", a, 3));
-    assert_eq!(check_limits(&table, "x", c), Err("namespace_full"));
-    assert_eq!(check_limits(&table, "z", a), Err("peer_full"));
+    assert_eq!(check_limits(&table, "x", c), Err(RendezvousRefusal::NamespaceFull));
+    assert_eq!(check_limits(&table, "z", a), Err(RendezvousRefusal::PeerFull));
     assert_eq!(check_limits(&table, "x", a), Ok(None));
     assert_eq!(check_limits(&table, "z", c), Ok(None));
 }
@@ -132,15 +132,15 @@ fn memory_is_limited_for_each_address_and_the_node() {
     };
     let (mut table, [a, b]) = (RegistrationTable::default(), [PeerId::random(), PeerId::random()]);
     table.insert(registration("z", a, 1));
-    assert_eq!(table.check_limits(&large(b, 9_000, None), &limits()), Err("full"));
-    assert_eq!(table.check_limits(&large(a, 9_900, None), &limits()), Err("full"), "a renewal");
+    assert_eq!(table.check_limits(&large(b, 9_000, None), &limits()), Err(RendezvousRefusal::Full));
+    assert_eq!(table.check_limits(&large(a, 9_900, None), &limits()), Err(RendezvousRefusal::Full), "a renewal");
     let account = Account::decode(1);
     let narrow = P2pConfig { registrations_bytes: 8 * 1_000, ..limits() };
     assert_eq!(table.check_limits(&large(b, 100, account), &narrow), Ok(account));
     table.insert(large(b, 100, account));
     assert_eq!(
         table.check_limits(&Registration { namespace: "y".into(), ..large(a, 400, account) }, &narrow),
-        Err("address_full")
+        Err(RendezvousRefusal::AddressFull)
     );
 }
 
@@ -158,7 +158,7 @@ fn a_peer_may_have_as_many_registrations_as_the_setting_allows_however_large_the
         assert_eq!(table.check_limits(&largest(number), &config), Ok(account), "{number}");
         table.insert(largest(number));
     }
-    assert_eq!(table.check_limits(&largest(0), &config), Err("peer_full"));
+    assert_eq!(table.check_limits(&largest(0), &config), Err(RendezvousRefusal::PeerFull));
 }
 
 #[test]
@@ -173,10 +173,10 @@ fn a_renewal_from_an_address_whose_share_is_full_stays_on_its_account() {
     table.insert(large(a, 100, 1));
     table.insert(large(b, 100, 2));
     assert_eq!(table.check_limits(&large(a, 100, 2), &limits), Ok(Account::decode(1)));
-    assert_eq!(table.check_limits(&large(a, 101, 2), &limits), Err("address_full"), "it takes more");
+    assert_eq!(table.check_limits(&large(a, 101, 2), &limits), Err(RendezvousRefusal::AddressFull), "it takes more");
     assert_eq!(
         table.check_limits(&Registration { namespace: "y".into(), ..large(c, 1, 2) }, &limits),
-        Err("address_full")
+        Err(RendezvousRefusal::AddressFull)
     );
     assert_eq!(table.check_limits(&large(a, 101, 3), &limits), Ok(Account::decode(3)), "there is room on that one");
 }
@@ -247,7 +247,7 @@ fn a_tombstone_may_arrive_before_its_registration() {
     assert!(table.insert(registration("x", peer, 11)), "registered again");
     assert_eq!(make(&table, "x", 12).unwrap().expires, registration("x", peer, 11).expires);
     assert!(table.insert(registration("y", peer, 13)));
-    assert_eq!(make(&table, "z", 14), Err("peer_full"));
+    assert_eq!(make(&table, "z", 14), Err(RendezvousRefusal::PeerFull));
 }
 
 #[test]

@@ -1,14 +1,15 @@
 //! Limits the connections that this relay opens. It dials only for AutoNAT, to tell peers whether they can be reached.
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
-use libp2p::{Multiaddr, PeerId};
 
 use crate::p2p::ip::ip_of;
+use crate::p2p::refusal::ConnectionRefusal;
 use crate::p2p::streams::Connection;
 use crate::security::address::{AddressKey, is_global};
-use crate::security::key_counts::KeyCounts;
 
 /// Maximum number of connections that this relay is opening.
 const MAX_DIALS: usize = 64;
@@ -16,89 +17,60 @@ const MAX_DIALS: usize = 64;
 /// Maximum number of these to one address. Each may take until its time-out if a firewall drops the packets.
 const MAX_ADDRESS_DIALS: usize = 8;
 
-/// The dials of this relay, and the addresses to which they may lead.
+/// The connections that this relay is opening, and the addresses that they lead to.
 #[derive(Default)]
-pub struct Dials {
-    /// Connections that this relay is opening, and the addresses that they lead to.
-    pending: HashMap<ConnectionId, AddressKey>,
-    /// Number of connections of each peer from each address.
-    per_origin: KeyCounts<(PeerId, AddressKey)>,
-}
+pub struct Dials(HashMap<ConnectionId, AddressKey>);
 
 impl Dials {
-    /// Adds a dial. The relay dials only the IP address that the peer is connected from, and only if that is public:
-    /// others must not use it to reach machines in its own network.
-    ///
-    /// # Errors
-    /// The metric label of the reason to refuse the dial.
-    pub fn add(&mut self, id: ConnectionId, peer: Option<PeerId>, addresses: &[Multiaddr]) -> Result<(), &'static str> {
-        if self.pending.len() >= MAX_DIALS {
-            return Err("dialling");
+    /// Adds a dial of the peer with these `connections`. The relay dials only an IP address that the peer is connected
+    /// from, and only if that is public: others must not use it to reach machines in its own network.
+    pub fn add(
+        &mut self,
+        id: ConnectionId,
+        connections: &[Arc<Connection>],
+        addresses: &[Multiaddr],
+    ) -> Result<(), ConnectionRefusal> {
+        if self.0.len() >= MAX_DIALS {
+            return Err(ConnectionRefusal::Dials);
         }
-        let origins: Option<Vec<_>> = addresses.iter().map(|address| self.origin(peer?, address)).collect();
-        let origin = origins.and_then(|origins| origins.first().copied()).ok_or("dial_elsewhere")?;
-        if self.pending.values().filter(|dialled| **dialled == origin).count() >= MAX_ADDRESS_DIALS {
-            return Err("dialling");
+        let origins: Option<Vec<_>> = addresses.iter().map(|address| origin(connections, address)).collect();
+        let origin = origins.and_then(|origins| origins.first().copied()).ok_or(ConnectionRefusal::DialElsewhere)?;
+        if self.0.values().filter(|dialled| **dialled == origin).count() >= MAX_ADDRESS_DIALS {
+            return Err(ConnectionRefusal::Dials);
         }
-        self.pending.insert(id, origin);
+        self.0.insert(id, origin);
         Ok(())
     }
 
     /// Removes a dial that has succeeded or failed.
     pub fn remove(&mut self, id: ConnectionId) {
-        self.pending.remove(&id);
+        self.0.remove(&id);
     }
+}
 
-    /// Lets the peer of a new connection be dialled at the address that the connection comes from.
-    pub fn add_origin(&mut self, connection: &Connection) {
-        if let Some(address) = connection.address {
-            self.per_origin.add((connection.peer, address), 1);
-        }
-    }
-
-    /// Ends this when the connection has closed.
-    pub fn remove_origin(&mut self, connection: &Connection) {
-        if let Some(address) = connection.address {
-            self.per_origin.subtract(&(connection.peer, address), 1);
-        }
-    }
-
-    /// The public address that a dial of `peer` leads to, if the peer is connected from there.
-    fn origin(&self, peer: PeerId, address: &Multiaddr) -> Option<AddressKey> {
-        let origin = ip_of(address).filter(|ip| is_global(*ip)).map(AddressKey::from)?;
-        (self.per_origin.get(&(peer, origin)) > 0).then_some(origin)
-    }
+/// The public address that a dial leads to, if one of these connections comes from there.
+fn origin(connections: &[Arc<Connection>], address: &Multiaddr) -> Option<AddressKey> {
+    let origin = ip_of(address).filter(|ip| is_global(*ip)).map(AddressKey::from)?;
+    connections.iter().any(|connection| connection.address == Some(origin)).then_some(origin)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::num::NonZeroU32;
-
     use libp2p::core::UpgradeInfo;
     use libp2p::swarm::ConnectionHandler;
 
+    use super::super::tests::behaviour;
     use super::super::*;
     use super::*;
     use crate::p2p::streams::KeepAlive;
-    use crate::p2p::streams::handler::tests::Spawned;
-    use crate::security::admission::AdmissionLimits;
-
-    fn behaviour() -> Behaviour {
-        let admission = Admission::new(AdmissionLimits {
-            connections: 9,
-            connections_per_address: 9,
-            requests_per_minute: NonZeroU32::MAX,
-            tracked_addresses: 9,
-        });
-        let limits = ConnectionLimits { admission: Arc::new(admission), per_peer: 9, metrics: Metrics::new() };
-        Behaviour::new(limits, Arc::new([StreamProtocol::new("/test")]), Arc::<Spawned>::default())
-    }
 
     /// Connects a peer from `remote`.
     fn connect(behaviour: &mut Behaviour, id: usize, remote: &str) -> (PeerId, Handler) {
         let (peer, id) = (PeerId::random(), ConnectionId::new_unchecked(id));
         let (local, remote) = ("/ip4/192.0.2.1/tcp/4001".parse().unwrap(), remote.parse().unwrap());
-        (peer, behaviour.handle_established_inbound_connection(id, peer, &local, &remote).unwrap())
+        let handler = behaviour.handle_established_inbound_connection(id, peer, &local, &remote).unwrap();
+        behaviour.services.connected(behaviour.connection(id).unwrap());
+        (peer, handler)
     }
 
     /// Whether the relay may dial this address to tell `peer` that it can be reached there. Nothing is dialled.
@@ -138,7 +110,7 @@ mod tests {
         assert!(may_dial(&mut behaviour, 200, other, "/ip4/8.8.4.4/tcp/4001"));
         behaviour.remove(ConnectionId::new_unchecked(allowed[0]));
         assert!(may_dial(&mut behaviour, 201, greedy, "/ip4/8.8.8.8/tcp/4001"), "a dial has ended");
-        behaviour.remove(ConnectionId::new_unchecked(2));
+        behaviour.services.disconnected(behaviour.connection(ConnectionId::new_unchecked(2)).unwrap());
         assert!(!may_dial(&mut behaviour, 202, other, "/ip4/8.8.4.4/tcp/4001"), "it has disconnected");
     }
 

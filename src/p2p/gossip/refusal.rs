@@ -1,0 +1,42 @@
+//! Why a valid message is refused, or does not reach a subscriber.
+
+use crate::observe::metrics::Metrics;
+use crate::observe::refusal::{Refusal, refusals};
+
+/// The name of the subscribers' queues in the metrics.
+pub const QUEUE: &str = "gossip";
+
+refusals! {
+    /// The limit on received messages that is exhausted.
+    pub enum OverRate {
+        PeerRate = "peer_rate", "RELAY_P2P_GOSSIP_RATE_LIMIT";
+        PeerBytes = "peer_bytes", "RELAY_P2P_GOSSIP_BYTES";
+        AddressRate = "address_rate", "RELAY_P2P_GOSSIP_ADDRESS_RATE_LIMIT";
+        AddressBytes = "address_bytes", "RELAY_P2P_GOSSIP_ADDRESS_BYTES";
+    }
+}
+
+refusals! {
+    /// Why subscribers miss a message.
+    pub enum DropReason {
+        SendRate = "send_rate", "RELAY_P2P_GOSSIP_SEND_BYTES";
+        SendShare = "send_share", "RELAY_P2P_GOSSIP_SEND_BYTES";
+        Memory = "memory", "RELAY_P2P_GOSSIP_QUEUE_BYTES";
+        Old = "old";
+        Full = "full";
+        /// The queue is paused or closed.
+        Shut = "shut";
+        Slow = "slow";
+        Broken = "broken";
+        /// The subscriber accepts no stream.
+        Refused = "refused";
+    }
+}
+
+impl DropReason {
+    /// Counts a dropped message, and logs the setting behind it.
+    pub fn count(self, metrics: &Metrics) {
+        metrics.drop_one(QUEUE, self.label());
+        metrics.refusal_log.log(&self, None);
+    }
+}

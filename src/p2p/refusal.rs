@@ -1,0 +1,42 @@
+//! Why connections and streams are refused, whatever their protocol. Each service has its own reasons for requests.
+
+use crate::observe::refusal::refusals;
+
+refusals! {
+    /// Why a connection is refused.
+    pub enum ConnectionRefusal {
+        Full = "connections", "RELAY_P2P_MAX_CONNECTIONS";
+        AddressFull = "address_connections", "RELAY_P2P_ADDRESS_MAX_CONNECTIONS";
+        PeerFull = "peer", "RELAY_P2P_PEER_MAX_CONNECTIONS";
+        AddressRate = "address_rate", "RELAY_P2P_ADDRESS_RATE_LIMIT";
+        /// Too many QUIC handshakes are in progress, in all or from the address.
+        Handshakes = "beginning";
+        /// The relay is opening too many connections, in all or to the address.
+        Dials = "dialling";
+        /// The dial leads to an address that is private, or not that of the peer.
+        DialElsewhere = "dial_elsewhere";
+        ProxyProtocol = "proxy_protocol";
+        ProxyBusy = "proxy_busy";
+        /// The WebSocket request is too long.
+        Headers = "headers";
+    }
+}
+
+refusals! {
+    /// Why a stream is not served, or no longer.
+    pub enum StreamRefusal {
+        /// The connection has too many requests of this kind.
+        Busy = "busy";
+        Relayed = "relayed";
+        Broken = "broken";
+        Slow = "slow";
+        Malformed = "malformed";
+        Unexpected = "unexpected";
+        /// Responses that peers have not read fill the memory for them.
+        ResponsesFull = "answers";
+        /// A gossipsub RPC has too many parts.
+        TooMany = "too_many";
+        /// Too many gossipsub messages of the peer were refused.
+        RefusedMuch = "refused_much";
+    }
+}
