@@ -11,7 +11,7 @@ use turn_types::attribute::{
 };
 
 use crate::domain::clock::Millis;
-use crate::observe::refusals::Refused;
+use crate::observe::metrics::count;
 use crate::security::address::AddressKey;
 
 use super::allocation::{Allocation, Relay};
@@ -19,6 +19,7 @@ use super::auth::{Credentials, Username};
 use super::client::Client;
 use super::ports::Port;
 use super::quota::UserDigest;
+use super::refusal::{TurnRefusal, label_of};
 use super::requests::{lifetime, optional, requested_family, seconds};
 use super::responses::{Attributes, Code, Response, refuse_with};
 use super::server::Server;
@@ -68,8 +69,7 @@ impl Server {
         };
         let at_other_nodes = counted.saturating_add(self.shared.remote_clients.allocations_of(user));
         let permit = self.shared.quota.take(user, at_other_nodes, address).map_err(|limit| {
-            self.shared.metrics.turn.refuse(limit);
-            self.shared.metrics.refusals.log(Refused::Turn, limit, Some(address));
+            self.shared.metrics.refuse(&self.shared.metrics.turn.refused, &limit, Some(address));
             ErrorCode::ALLOCATION_QUOTA_REACHED
         })?;
         let (relays, reservation) = self.open_relays(user, &request, expires, now, io)?;
@@ -119,7 +119,7 @@ impl Server {
             let nonce = self.shared.nonces.make_for_all_ports(client.address, now.wall);
             attributes.push(Box::new(Nonce::new(&nonce).ok()?));
         }
-        self.shared.metrics.turn.refuse_request(code);
+        count(&self.shared.metrics.turn.refused, label_of(code));
         refuse_with(message, code, &attributes, Some(key))
     }
 
@@ -215,7 +215,7 @@ impl Server {
     fn open_relay(&self, family: usize, port: Port, expires: Millis, io: &mut impl Io) -> Option<Relay> {
         let address = SocketAddr::new(self.shared.settings.public[family]?, port.number);
         if !io.open(family, port.number) {
-            self.shared.metrics.turn.refuse("port_in_use");
+            self.shared.refuse(TurnRefusal::PortInUse);
             return None;
         }
         Some(Relay { address, port, expires })

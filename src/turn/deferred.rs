@@ -5,9 +5,12 @@ use std::time::Duration;
 use stun_types::attribute::Nonce;
 use stun_types::message::{Message, MessageClass};
 
+use crate::observe::metrics::count;
+
 use super::client::Client;
 use super::look_ups::{Answer, Location, Purpose, Question};
 use super::quota::UserDigest;
+use super::refusal::DropReason;
 use super::server::Server;
 use super::socket_io::{Io, Now};
 
@@ -69,7 +72,7 @@ impl Server {
     }
 
     fn drop_unlocated(&self) -> Location {
-        self.shared.metrics.turn.drop_one("not_located");
+        self.shared.drop_datagram(DropReason::NotLocated);
         Location::Unknown
     }
 
@@ -92,7 +95,7 @@ impl Server {
         let has_begun = self.look_ups.may_begin(purpose, now.monotonic) && self.shared.ask(question);
         if has_begun {
             self.look_ups.open[purpose as usize].insert(client, Vec::new());
-            self.shared.metrics.turn.look_up(purpose.label());
+            count(&self.shared.metrics.turn.look_ups, purpose.label());
         }
         has_begun
     }

@@ -16,10 +16,12 @@
 use std::net::SocketAddr;
 
 use crate::domain::ids::NodeRun;
+use crate::observe::metrics::count;
 use crate::wire::turn_link::{Kind, Opened};
 
 use super::client::{Client, Ingress, Transport};
 use super::look_ups::Location;
+use super::refusal::DropReason;
 use super::server::Server;
 use super::shared::Shared;
 use super::socket_io::{Io, Now};
@@ -61,7 +63,7 @@ impl Server {
         // Clients repeat a request that gets no response. But browsers close their calls if it is refused.
         let may_be_elsewhere = !shared.knows_all_clients(now.monotonic);
         if may_be_elsewhere {
-            shared.metrics.turn.drop_one("no_allocation");
+            shared.drop_datagram(DropReason::NoAllocation);
         }
         may_be_elsewhere
     }
@@ -69,12 +71,11 @@ impl Server {
     /// Passes data between two relayed addresses to the node that has the second. If several nodes may have it, each
     /// gets the data, and drops it unless the address is its own.
     pub(super) fn pass_to_node(&mut self, from: SocketAddr, to: SocketAddr, data: &[u8], io: &mut impl Io) {
-        let metrics = &self.shared.metrics.turn;
         for node in self.shared.nodes.load().relaying(to) {
             if !node.key.seal(self.shared.next_number(), Kind::Data, [from, to], data, &mut self.sealed) {
-                return metrics.drop_one("too_large");
+                return self.shared.drop_datagram(DropReason::TooLarge);
             }
-            metrics.passed(0);
+            self.shared.sent_to_nodes.inc();
             io.to_node(node.link, &self.sealed);
         }
     }
@@ -84,13 +85,13 @@ impl Server {
         let nodes = self.shared.nodes.load();
         let (node, Opened { kind, from, to, data, .. }) = match nodes.open(datagram) {
             Ok(opened) => opened,
-            Err(rejected) => return self.shared.metrics.turn.refuse_passed(rejected.reason()),
+            Err(rejected) => return count(&self.shared.metrics.turn.link_refused, rejected.reason()),
         };
-        self.shared.metrics.turn.passed(1);
+        self.shared.received_from_nodes.inc();
         match kind {
             Kind::Data => match self.shared.worker_of(to) {
                 Some(worker) => self.pass_to_worker(worker, from, to, data, now, io),
-                None => self.shared.metrics.turn.drop_one("not_relayed"),
+                None => self.shared.drop_datagram(DropReason::NotRelayed),
             },
             Kind::FromClient => self.receive_handed_over(node, from, to, data, now, io),
             Kind::ToClient => io.to_client(Client::over_udp(to, from.ip()), data),
@@ -113,7 +114,7 @@ impl Server {
             }
             Some((_, worker)) => io.to_worker(worker, Some(node), from, to, datagram),
             // The other node has not yet learnt that the allocation has ended.
-            None => self.shared.metrics.turn.drop_one("no_allocation"),
+            None => self.shared.drop_datagram(DropReason::NoAllocation),
         }
     }
 
@@ -136,7 +137,7 @@ pub fn send_to_client(
         Ingress::Node(node, address) => {
             let to_client = (Kind::ToClient, [*address, client.address]);
             if !send_to_node(shared, sealed, node, to_client, message, io) {
-                shared.metrics.turn.drop_one("node_gone");
+                shared.drop_datagram(DropReason::NodeGone);
             }
         }
     }
@@ -154,10 +155,10 @@ fn send_to_node(
     let nodes = shared.nodes.load();
     let Some(node) = nodes.linked(node).filter(|node| node.supports(kind)) else { return false };
     if node.key.seal(shared.next_number(), kind, addresses, data, sealed) {
-        shared.metrics.turn.passed(0);
+        shared.sent_to_nodes.inc();
         io.to_node(node.link, sealed);
     } else {
-        shared.metrics.turn.drop_one("too_large");
+        shared.drop_datagram(DropReason::TooLarge);
     }
     true
 }

@@ -7,6 +7,7 @@
 //! | `requests` | authentication, Binding, and changes of an allocation |
 //! | `allocate` | the Allocate request |
 //! | `responses` | successes and errors |
+//! | `refusal` | the reasons for refusals and drops |
 //! | `relay` | data between clients and peers |
 //! | `handover` | datagrams between the TURN servers of two nodes |
 //! | `allocation` | one allocation: relayed addresses, permissions, channels |
@@ -49,6 +50,7 @@ mod ports;
 mod queries;
 mod quota;
 mod readable;
+mod refusal;
 mod relay;
 mod remote_clients;
 mod replays;

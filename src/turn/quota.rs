@@ -18,40 +18,39 @@ use crate::config::TurnServerConfig;
 use crate::domain::clock::Millis;
 use crate::domain::placement::KeyHash;
 use crate::security::address::AddressKey;
-use crate::security::key_counts::KeyCounts;
+use crate::security::quota::{self, Quota};
 
+use super::refusal::TurnRefusal;
 use super::socket_io::MAX_DATAGRAM_BYTES;
 
 type Bandwidth = RateLimiter<NotKeyed, InMemoryState, DefaultClock>;
 
-/// The allocations of this node; clones share the counts.
-#[derive(Clone)]
-pub struct Quota(Arc<Inner>);
-
-struct Inner {
+/// Counts the allocations of this node, and keeps the bandwidth of their users.
+pub struct AllocationQuota {
     config: TurnServerConfig,
-    counts: Mutex<Counts>,
+    allocations: Quota<Key>,
+    /// The users with a limit on their bandwidth.
+    users: Mutex<HashMap<UserDigest, User>>,
 }
 
-#[derive(Default)]
-struct Counts {
-    all: usize,
-    users: HashMap<UserDigest, User>,
-    addresses: KeyCounts<AddressKey>,
+/// A group of allocations that has a limit.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Key {
+    All,
+    User(UserDigest),
+    Address(AddressKey),
 }
 
 struct User {
-    allocations: usize,
-    bandwidth: Option<Arc<[Bandwidth; 2]>>,
+    /// The permits of the user's allocations share it.
+    bandwidth: Arc<[Bandwidth; 2]>,
     /// The time at which a sweep first found no allocations.
     idle_since: Option<Millis>,
 }
 
 /// The permit for one allocation. Dropping it returns the allocation to the quotas.
 pub struct Permit {
-    quota: Quota,
-    user: UserDigest,
-    address: AddressKey,
+    _counted: quota::Permit<Key>,
     /// The budgets for data to peers and to the client.
     bandwidth: Option<Arc<[Bandwidth; 2]>>,
     /// Relayed bytes to peers and to the client.
@@ -75,49 +74,43 @@ impl UserDigest {
     }
 }
 
-impl Quota {
+impl AllocationQuota {
     pub fn new(config: TurnServerConfig) -> Self {
-        Self(Arc::new(Inner { config, counts: Mutex::default() }))
+        Self { config, allocations: Quota::default(), users: Mutex::default() }
     }
 
     pub fn allocations(&self) -> usize {
-        self.0.counts.lock().all
+        self.allocations.used(&Key::All)
     }
 
     pub fn allocations_of(&self, user: UserDigest) -> usize {
-        self.0.counts.lock().users.get(&user).map_or(0, |user| user.allocations)
+        self.allocations.used(&Key::User(user))
     }
 
-    /// Returns a permit for one more allocation, or the label of the exceeded limit. `at_other_nodes` is the number of
-    /// the user's allocations there.
-    pub fn take(&self, user: UserDigest, at_other_nodes: usize, address: AddressKey) -> Result<Permit, &'static str> {
-        let config = &self.0.config;
-        let mut counts = self.0.counts.lock();
-        if counts.all >= config.allocations {
-            return Err("full");
-        }
-        if counts.users.get(&user).map_or(0, |user| user.allocations) + at_other_nodes >= config.user_allocations {
-            return Err("user_full");
-        }
-        if counts.addresses.get(&address) >= config.address_allocations {
-            return Err("address_full");
-        }
-        counts.all += 1;
-        counts.addresses.add(address, 1);
-        let new = || User { allocations: 0, bandwidth: config.user_rate.map(bandwidth), idle_since: None };
-        let counted = counts.users.entry(user).or_insert_with(new);
-        counted.allocations += 1;
-        counted.idle_since = None;
-        let (bandwidth, bytes) = (counted.bandwidth.clone(), Default::default());
-        Ok(Permit { quota: self.clone(), user, address, bandwidth, bytes })
+    /// Returns a permit for one more allocation. `at_other_nodes` is the number of the user's allocations there.
+    pub fn take(&self, user: UserDigest, at_other_nodes: usize, address: AddressKey) -> Result<Permit, TurnRefusal> {
+        let limits = [
+            (Key::All, self.config.allocations, TurnRefusal::Full),
+            (Key::User(user), self.config.user_allocations.saturating_sub(at_other_nodes), TurnRefusal::UserFull),
+            (Key::Address(address), self.config.address_allocations, TurnRefusal::AddressFull),
+        ];
+        let counted = self.allocations.take(1, limits)?;
+        let bandwidth = self.config.user_rate.map(|rate| {
+            let mut users = self.users.lock();
+            let user = users.entry(user).or_insert_with(|| User { bandwidth: bandwidth(rate), idle_since: None });
+            user.idle_since = None;
+            user.bandwidth.clone()
+        });
+        Ok(Permit { _counted: counted, bandwidth, bytes: Default::default() })
     }
 
-    /// Removes users without allocations once their budgets are full again. Must be called about once a minute.
+    /// Removes users without allocations once their budgets are full again.
     pub fn sweep(&self, now: Millis) {
-        let Some(rate) = self.0.config.user_rate else { return };
+        let Some(rate) = self.config.user_rate else { return };
         let refill = Duration::from_secs(burst(rate).get().div_ceil(rate.get()).into());
-        let mut counts = self.0.counts.lock();
-        counts.users.retain(|_, user| user.allocations > 0 || user.idle_since.get_or_insert(now).plus(refill) > now);
+        self.users.lock().retain(|_, user| {
+            Arc::strong_count(&user.bandwidth) > 1 || user.idle_since.get_or_insert(now).plus(refill) > now
+        });
     }
 }
 
@@ -148,19 +141,5 @@ impl Permit {
     /// Relayed bytes to peers and to the client.
     pub fn bytes(&self) -> [u64; 2] {
         self.bytes.each_ref().map(Cell::get)
-    }
-}
-
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut counts = self.quota.0.counts.lock();
-        counts.all -= 1;
-        counts.addresses.subtract(&self.address, 1);
-        if let Some(user) = counts.users.get_mut(&self.user) {
-            user.allocations -= 1;
-            if user.allocations == 0 && user.bandwidth.is_none() {
-                counts.users.remove(&self.user);
-            }
-        }
     }
 }

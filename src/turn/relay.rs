@@ -12,6 +12,7 @@ use crate::domain::clock::Millis;
 use super::allocation::Allocation;
 use super::client::{Client, Ingress};
 use super::handover::send_to_client;
+use super::refusal::{DropReason, TurnRefusal};
 use super::responses::is_unknown;
 use super::server::Server;
 use super::shared::{Route, Shared};
@@ -27,7 +28,7 @@ struct Exit {
 }
 
 impl Exit {
-    /// Finds the way to a peer with a permission, or the label of the reason to drop the data.
+    /// Finds the way to a peer with a permission, or the reason to drop the data.
     fn find(
         shared: &Shared,
         allocation: &mut Allocation,
@@ -35,17 +36,16 @@ impl Exit {
         peer: SocketAddr,
         bytes: usize,
         now: Millis,
-    ) -> Result<Self, &'static str> {
-        let relay = allocation.relay_for(peer.ip(), now).ok_or("no_allocation")?.address;
+    ) -> Result<Self, DropReason> {
+        let relay = allocation.relay_for(peer.ip(), now).ok_or(DropReason::NoAllocation)?.address;
         allocation.record_data(ingress, now);
         let route = shared.route(peer)?;
         // A stream can bring more than fits into a datagram.
         if bytes > MAX_DATAGRAM_BYTES {
-            return Err("too_large");
+            return Err(DropReason::TooLarge);
         }
         if !allocation.permit.may_relay(0, bytes) {
-            shared.metrics.refusals.log_at(shared.over_bandwidth, None);
-            return Err("bandwidth");
+            return Err(DropReason::Bandwidth);
         }
         Ok(Self { relay, route })
     }
@@ -65,16 +65,16 @@ impl Server {
         let [n0, n1, l0, l1] = *header;
         // The rest is padding.
         let Some(data) = rest.get(..usize::from(u16::from_be_bytes([l0, l1]))) else {
-            return self.shared.metrics.turn.refuse("malformed");
+            return self.shared.refuse(TurnRefusal::Malformed);
         };
         let Some(allocation) = self.allocations.get_mut(&client) else {
             if !self.hand_over(client, ingress, bytes, now, io) {
-                self.shared.metrics.turn.drop_one("no_allocation");
+                self.shared.drop_datagram(DropReason::NoAllocation);
             }
             return;
         };
         let Some(peer) = allocation.peer_of(u16::from_be_bytes([n0, n1]), now.monotonic) else {
-            return self.shared.metrics.turn.drop_one("no_channel");
+            return self.shared.drop_datagram(DropReason::NoChannel);
         };
         let exit = Exit::find(&self.shared, allocation, ingress, peer, data.len(), now.monotonic);
         self.forward(exit, peer, data, now, io);
@@ -90,28 +90,28 @@ impl Server {
         io: &mut impl Io,
     ) {
         let (Ok(peer), Ok(data)) = (message.attribute::<XorPeerAddress>(), message.attribute::<Data<'_>>()) else {
-            return self.shared.metrics.turn.refuse("malformed");
+            return self.shared.refuse(TurnRefusal::Malformed);
         };
         // For example DONT-FRAGMENT, which is not supported (RFC 8656, section 11.2).
         if message.iter_attributes().any(|(_, attribute)| is_unknown(attribute.get_type())) {
-            return self.shared.metrics.turn.drop_one("unknown_attribute");
+            return self.shared.drop_datagram(DropReason::UnknownAttribute);
         }
         let peer = peer.addr(message.transaction_id());
         let Some(allocation) = self.allocations.get_mut(&client) else {
-            return self.shared.metrics.turn.drop_one("no_allocation");
+            return self.shared.drop_datagram(DropReason::NoAllocation);
         };
         if !allocation.is_permitted(peer.ip(), now.monotonic) {
-            return self.shared.metrics.turn.drop_one("no_permission");
+            return self.shared.drop_datagram(DropReason::NoPermission);
         }
         let exit = Exit::find(&self.shared, allocation, ingress, peer, data.data().len(), now.monotonic);
         self.forward(exit, peer, data.data(), now, io);
     }
 
     /// Sends data to a peer. Data for a peer with a relayed address does not leave this node, or the cluster.
-    fn forward(&mut self, exit: Result<Exit, &'static str>, peer: SocketAddr, data: &[u8], now: Now, io: &mut impl Io) {
+    fn forward(&mut self, exit: Result<Exit, DropReason>, peer: SocketAddr, data: &[u8], now: Now, io: &mut impl Io) {
         let Exit { relay, route } = match exit {
             Ok(exit) => exit,
-            Err(reason) => return self.shared.metrics.turn.drop_one(reason),
+            Err(reason) => return self.shared.drop_datagram(reason),
         };
         self.relayed[0].add(data.len());
         match route {
@@ -140,16 +140,14 @@ impl Server {
 
     /// Handles a datagram of `peer` for the relayed address `relay`.
     pub fn receive_from_peer(&mut self, relay: SocketAddr, peer: SocketAddr, data: &[u8], now: Now, io: &mut impl Io) {
-        let metrics = &self.shared.metrics.turn;
         let Some(client) = self.clients[family(relay.ip())].get(&relay.port()) else { return };
         let Some(allocation) = self.allocations.get(client) else { return };
         let client = **client;
         if !allocation.is_permitted(peer.ip(), now.monotonic) {
-            return metrics.drop_one("no_permission");
+            return self.shared.drop_datagram(DropReason::NoPermission);
         }
         if !allocation.permit.may_relay(1, data.len()) {
-            self.shared.metrics.refusals.log_at(self.shared.over_bandwidth, None);
-            return metrics.drop_one("bandwidth");
+            return self.shared.drop_datagram(DropReason::Bandwidth);
         }
         self.relayed[1].add(data.len());
         let channel = allocation.channel_of(peer, now.monotonic);
@@ -164,7 +162,7 @@ impl Server {
             };
             match message {
                 Some(message) => send_to_client(&self.shared, &mut self.sealed, client, egress, &message, io),
-                None => metrics.drop_one("too_large"),
+                None => self.shared.drop_datagram(DropReason::TooLarge),
             }
         }
     }

@@ -8,6 +8,7 @@ use smallvec::SmallVec;
 
 use crate::cluster::proto::{TurnClient, TurnClients};
 use crate::domain::ids::NodeRun;
+use crate::security::key_counts::KeyCounts;
 
 use super::quota::UserDigest;
 
@@ -25,7 +26,7 @@ struct State {
     /// The nodes that serve a client over UDP. One client may have allocations at several.
     by_address: HashMap<SocketAddr, SmallVec<[NodeRun; 1]>>,
     /// Allocations of each user.
-    users: HashMap<UserDigest, usize>,
+    users: KeyCounts<UserDigest>,
 }
 
 struct RemoteClient {
@@ -60,7 +61,7 @@ impl RemoteClients {
 
     /// Allocations that a user has at other nodes.
     pub fn allocations_of(&self, user: UserDigest) -> usize {
-        self.0.read().users.get(&user).copied().unwrap_or(0)
+        self.0.read().users.get(&user)
     }
 
     /// The number of clients of all other nodes.
@@ -78,7 +79,7 @@ impl State {
         }
         let (address, user) = (client.udp.then(|| read_address(&client.address)).flatten(), UserDigest(client.user));
         clients.insert(client.number, RemoteClient { address, user });
-        *self.users.entry(user).or_default() += 1;
+        self.users.add(user, 1);
         if let Some(address) = address {
             self.by_address.entry(address).or_default().push(node.clone());
         }
@@ -102,12 +103,7 @@ impl State {
     }
 
     fn uncount(&mut self, node: &NodeRun, client: &RemoteClient) {
-        if let Some(count) = self.users.get_mut(&client.user) {
-            *count -= 1;
-            if *count == 0 {
-                self.users.remove(&client.user);
-            }
-        }
+        self.users.subtract(&client.user, 1);
         let Some(address) = client.address else { return };
         if let Some(nodes) = self.by_address.get_mut(&address) {
             if let Some(at) = nodes.iter().position(|other| other == node) {

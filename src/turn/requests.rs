@@ -18,6 +18,7 @@ use turn_types::attribute::{ChannelNumber, Lifetime, RequestedAddressFamily, Xor
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
 use crate::config::Secret;
+use crate::observe::metrics::count;
 use crate::security::turn_password::turn_password;
 
 use super::allocation::{Allocation, DEFAULT_LIFETIME, MAX_LIFETIME};
@@ -25,6 +26,7 @@ use super::auth::{self, Credentials};
 use super::client::{Client, Ingress, Transport};
 use super::nonce::Nonces;
 use super::peer_filter::canonical;
+use super::refusal::{TurnRefusal, label_of};
 use super::responses::{Attributes, Code, Response, refuse, refuse_unknown, sign, succeed};
 use super::server::Server;
 use super::shared::Shared;
@@ -62,9 +64,7 @@ impl Server {
     ) -> Option<Response> {
         let is_limited = client.transport == Transport::Udp && !self.shared.may_answer(client.address.ip());
         if is_limited && !self.is_signed_by_owner(client, message) {
-            self.shared.metrics.turn.refuse("rate");
-            // The address may be forged.
-            self.shared.metrics.refusals.log_at(self.shared.over_rate, None);
+            self.shared.refuse(TurnRefusal::Rate);
             return None;
         }
         response()
@@ -124,15 +124,14 @@ impl Server {
         match result {
             Ok(attributes) => succeed(message, &attributes, &key),
             Err(ErrorCode::UNAUTHORIZED) => {
-                self.shared.metrics.turn.refuse("expired");
+                self.shared.refuse(TurnRefusal::Expired);
                 self.challenge(client, message, ErrorCode::UNAUTHORIZED, Some(&key), now)
             }
             Err(ErrorCode::TRY_ALTERNATE) => self.redirect(client, message, &key, now),
             Err(code) => {
                 match code {
-                    // The allocation has no room for another peer, but the node has room for allocations.
-                    ErrorCode::INSUFFICIENT_CAPACITY if method != ALLOCATE => self.shared.metrics.turn.refuse("peers"),
-                    _ => self.shared.metrics.turn.refuse_request(code),
+                    ErrorCode::INSUFFICIENT_CAPACITY if method != ALLOCATE => self.shared.refuse(TurnRefusal::Peers),
+                    _ => count(&self.shared.metrics.turn.refused, label_of(code)),
                 }
                 refuse(message, code, Some(&key))
             }
@@ -174,7 +173,7 @@ impl Server {
             self.shared.metrics.used_secondary("cluster");
             return Ok(credentials);
         }
-        self.shared.metrics.turn.refuse("credentials");
+        self.shared.refuse(TurnRefusal::Credentials);
         Err(ErrorCode::UNAUTHORIZED)
     }
 

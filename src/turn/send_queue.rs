@@ -16,6 +16,7 @@ use smallvec::SmallVec;
 use crate::domain::clock::Millis;
 
 use super::buffers::HEADROOM;
+use super::refusal::DropReason;
 use super::udp_socket::UdpSocket;
 
 /// Most datagrams of one message, by the limit of older kernels.
@@ -133,7 +134,7 @@ impl SendQueue {
     }
 
     /// Sends all datagrams. `on_drop` gets the reason and the number of those that are lost.
-    pub fn send(&mut self, buffers: &mut [u8], now: Millis, mut on_drop: impl FnMut(&'static str, usize)) {
+    pub fn send(&mut self, buffers: &mut [u8], now: Millis, mut on_drop: impl FnMut(DropReason, usize)) {
         self.datagrams.iter_mut().for_each(|datagram| datagram.write_header(buffers));
         self.datagrams.sort_by_key(|datagram| datagram.flow);
         self.refusal = self.refusal.take().filter(|refusal| refusal.until > now);
@@ -184,7 +185,7 @@ fn send_run(
     socket: &UdpSocket,
     (from, to): (IpAddr, SocketAddr),
     run: &[IoSlice<'_>],
-    on_drop: &mut impl FnMut(&'static str, usize),
+    on_drop: &mut impl FnMut(DropReason, usize),
 ) -> Option<i32> {
     let mut refusal = None;
     if run.len() > 1 {
@@ -207,8 +208,8 @@ fn send_run(
     refusal.filter(|_| sent > 0)
 }
 
-fn reason(error: &io::Error) -> &'static str {
-    if error.kind() == io::ErrorKind::WouldBlock { "socket_full" } else { "unreachable" }
+fn reason(error: &io::Error) -> DropReason {
+    if error.kind() == io::ErrorKind::WouldBlock { DropReason::SocketFull } else { DropReason::Unreachable }
 }
 
 #[cfg(test)]
@@ -278,7 +279,7 @@ mod tests {
         receiver.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         let datagrams = [1, 2].map(|byte| vec![byte; 40_000]);
         let (run, to) = (datagrams.each_ref().map(|data| IoSlice::new(data)), receiver.local_addr().unwrap());
-        let refusal = send_run(&UdpSocket::new(sender, ip), (ip, to), &run, &mut |reason, _| panic!("{reason}"));
+        let refusal = send_run(&UdpSocket::new(sender, ip), (ip, to), &run, &mut |reason, _| panic!("{reason:?}"));
         assert_eq!(refusal, Some(EMSGSIZE));
         for sent in datagrams {
             let mut received = vec![0; MAX_DATAGRAM_BYTES];

@@ -4,15 +4,17 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
+use prometheus_client::metrics::counter::Counter;
 use stun_types::message::{Message, MessageClass};
 use turn_types::message::{CHANNEL_BIND, CREATE_PERMISSION, REFRESH, SEND};
 
 use crate::domain::clock::Millis;
-use crate::observe::metrics::Metrics;
+use crate::observe::metrics::{DirectionLabel, Metrics, TurnMetrics};
 
 use super::allocation::Allocation;
 use super::client::{Client, Ingress};
 use super::look_ups::{LookUps, Purpose, REQUEST_TIMEOUT};
+use super::refusal::{DropReason, TurnRefusal};
 use super::settings::TurnSettings;
 use super::shared::Shared;
 use super::socket_io::{Io, MAX_DATAGRAM_BYTES, Now};
@@ -21,13 +23,20 @@ use super::socket_io::{Io, MAX_DATAGRAM_BYTES, Now};
 const SWEEP_STEP: usize = 100;
 
 /// Datagrams and bytes that a worker has relayed since the metrics were updated.
-#[derive(Default)]
 pub(super) struct Relayed {
     datagrams: u64,
     bytes: u64,
+    all_datagrams: Counter,
+    all_bytes: Counter,
 }
 
 impl Relayed {
+    fn new(metrics: &TurnMetrics, direction: &'static str) -> Self {
+        let all_datagrams = metrics.datagrams.get_or_create(&DirectionLabel { direction }).clone();
+        let all_bytes = metrics.bytes.get_or_create(&DirectionLabel { direction }).clone();
+        Self { datagrams: 0, bytes: 0, all_datagrams, all_bytes }
+    }
+
     pub(super) fn add(&mut self, bytes: usize) {
         self.datagrams += 1;
         self.bytes += bytes as u64;
@@ -60,7 +69,8 @@ pub struct Server {
 
 impl Server {
     pub(super) fn new(worker: usize, shared: Arc<Shared>) -> Self {
-        let (allocations, clients, sealed, ended, look_ups, relayed, clock, next_swept, in_use) = Default::default();
+        let (allocations, clients, sealed, ended, look_ups, clock, next_swept, in_use) = Default::default();
+        let relayed = ["to_peer", "to_client"].map(|direction| Relayed::new(&shared.metrics.turn, direction));
         Self { worker, shared, allocations, clients, sealed, ended, look_ups, relayed, clock, next_swept, in_use }
     }
 
@@ -82,7 +92,7 @@ impl Server {
             // Longer messages come over streams only, and their data would not fit into a datagram.
             Some(0x00..=0x3f) if bytes.len() <= MAX_DATAGRAM_BYTES => {
                 let Ok(message) = Message::from_bytes(bytes) else {
-                    return self.shared.metrics.turn.refuse("malformed");
+                    return self.shared.refuse(TurnRefusal::Malformed);
                 };
                 let needs_allocation = match message.class() {
                     MessageClass::Request => [REFRESH, CREATE_PERMISSION, CHANNEL_BIND].contains(&message.method()),
@@ -94,7 +104,7 @@ impl Server {
                     // Requests keep their order behind an Allocate request that waits.
                     if *ingress == Ingress::Here && self.look_ups.is_allocating(client) {
                         if !self.wait(Purpose::Quota, client, bytes) {
-                            self.shared.metrics.turn.drop_one("allocating");
+                            self.shared.drop_datagram(DropReason::Allocating);
                         }
                         return;
                     }
@@ -108,7 +118,7 @@ impl Server {
                     _ => {}
                 }
             }
-            _ => self.shared.metrics.turn.refuse("malformed"),
+            _ => self.shared.refuse(TurnRefusal::Malformed),
         }
     }
 
@@ -142,11 +152,9 @@ impl Server {
 
     /// Updates the metrics of relayed data. All workers share them, so they are not updated for each datagram.
     pub(super) fn count_relayed(&mut self) {
-        for (direction, relayed) in self.relayed.iter_mut().enumerate() {
-            let Relayed { datagrams, bytes } = std::mem::take(relayed);
-            if datagrams > 0 {
-                self.shared.metrics.turn.relayed(direction, datagrams, bytes);
-            }
+        for relayed in self.relayed.iter_mut().filter(|relayed| relayed.datagrams > 0) {
+            relayed.all_datagrams.inc_by(std::mem::take(&mut relayed.datagrams));
+            relayed.all_bytes.inc_by(std::mem::take(&mut relayed.bytes));
         }
     }
 

@@ -9,16 +9,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use governor::clock::DefaultClock;
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 use tokio::sync::mpsc;
 
 use crate::cluster::view::View;
 use crate::config::Secret;
 use crate::domain::clock::Millis;
 use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::observe::refusals::{CauseIndex, Refused};
+use crate::observe::metrics::{DirectionLabel, Metrics};
 use crate::security::address::AddressKey;
 use crate::security::admission::{Admission, AdmissionLimits};
 use crate::security::limiter::{DigestKey, KeyedLimiter};
@@ -29,7 +28,8 @@ use super::nodes::{Nodes, Windows};
 use super::nonce::Nonces;
 use super::own_clients::OwnClients;
 use super::ports::{Ports, Reservations};
-use super::quota::Quota;
+use super::quota::AllocationQuota;
+use super::refusal::{DropReason, TurnRefusal};
 use super::remote_clients::RemoteClients;
 use super::settings::TurnSettings;
 use super::socket_io::family;
@@ -38,14 +38,11 @@ use super::socket_io::family;
 /// yet to announce them, and one that has gone may only be paused.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Interval at which addresses and users with full budgets are removed.
-const RATE_SWEEP_INTERVAL: Duration = Duration::from_secs(60);
-
 pub struct Shared {
     pub settings: TurnSettings,
     /// Signs the credentials of nodes that have not replaced their secret yet, or have done so before this one.
     pub secondary_secret: OnceLock<Secret>,
-    pub quota: Quota,
+    pub quota: AllocationQuota,
     /// The ports of IPv4 and IPv6.
     pub ports: [Ports; 2],
     pub reservations: Reservations,
@@ -58,16 +55,14 @@ pub struct Shared {
     /// and use up its budget.
     address_hasher: RandomState,
     pub metrics: Arc<Metrics>,
-    /// The causes of refusals that a flood of datagrams can bring. They are looked up once.
-    pub over_rate: CauseIndex,
-    pub over_bandwidth: CauseIndex,
+    /// The counters of datagrams on the link. They are looked up once, because every datagram counts there.
+    pub sent_to_nodes: Counter,
+    pub received_from_nodes: Counter,
     warnings: Mutex<LogLimiter>,
     /// The worker of each port by address family, counted from 1; 0 if the port is free.
     workers: [Vec<AtomicU16>; 2],
     /// Allocations of each worker that are in use.
     in_use: Vec<AtomicUsize>,
-    /// By the monotonic clock, in milliseconds.
-    next_rate_sweep: AtomicU64,
     draining: AtomicBool,
     /// The addresses of this machine's interfaces.
     pub own_ips: ArcSwap<HashSet<IpAddr>>,
@@ -95,8 +90,9 @@ pub enum Route {
 impl Shared {
     pub fn new(settings: TurnSettings, metrics: Arc<Metrics>, workers: usize) -> Self {
         let (config, tracked_addresses) = (&settings.config, settings.tracked_addresses);
+        let on_link = |direction| metrics.turn.link_datagrams.get_or_create(&DirectionLabel { direction }).clone();
         Self {
-            quota: Quota::new(config.clone()),
+            quota: AllocationQuota::new(config.clone()),
             ports: [(); 2].map(|()| Ports::new(&config.ports)),
             reservations: Reservations::default(),
             secondary_secret: OnceLock::new(),
@@ -107,15 +103,14 @@ impl Shared {
                 requests_per_minute: config.address_rate,
                 tracked_addresses,
             }),
-            unauthenticated: KeyedLimiter::new(config.address_rate, tracked_addresses, DefaultClock::default()),
+            unauthenticated: KeyedLimiter::per_minute(config.address_rate, tracked_addresses),
             address_hasher: RandomState::new(),
-            over_rate: metrics.refusals.find(Refused::Turn, "rate"),
-            over_bandwidth: metrics.refusals.find(Refused::Turn, "bandwidth"),
+            sent_to_nodes: on_link("to_node"),
+            received_from_nodes: on_link("from_node"),
             warnings: Mutex::new(LogLimiter::once_a_minute()),
             metrics,
             workers: [(); 2].map(|()| config.ports.clone().map(|_| AtomicU16::new(0)).collect()),
             in_use: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
-            next_rate_sweep: AtomicU64::new(0),
             draining: AtomicBool::new(false),
             own_ips: ArcSwap::default(),
             nodes: ArcSwap::default(),
@@ -177,12 +172,17 @@ impl Shared {
     /// Removes expired reservations and full budgets. Must be called every few seconds.
     pub fn sweep(&self, now: Millis) {
         self.reservations.sweep(now);
-        if now.0 >= self.next_rate_sweep.load(Ordering::Relaxed) {
-            self.next_rate_sweep.store(now.plus(RATE_SWEEP_INTERVAL).0, Ordering::Relaxed);
-            self.admission.sweep();
-            self.unauthenticated.sweep();
-            self.quota.sweep(now);
-        }
+        self.quota.sweep(now);
+    }
+
+    /// Counts a refusal. Its log line names no address, because that of a datagram may be forged.
+    pub fn refuse(&self, refusal: TurnRefusal) {
+        self.metrics.refuse(&self.metrics.turn.refused, &refusal, None);
+    }
+
+    /// Counts a datagram that is not relayed.
+    pub fn drop_datagram(&self, reason: DropReason) {
+        self.metrics.refuse(&self.metrics.turn.dropped, &reason, None);
     }
 
     /// Whether an unauthenticated request over UDP may get a response now. Its address may be forged. With a budget for
@@ -204,8 +204,8 @@ impl Shared {
         usize::from(number).checked_sub(1)
     }
 
-    /// The next hop of data for a peer, or the label of the reason to drop it.
-    pub fn route(&self, peer: SocketAddr) -> Result<Route, &'static str> {
+    /// The next hop of data for a peer, or the reason to drop it.
+    pub fn route(&self, peer: SocketAddr) -> Result<Route, DropReason> {
         if let Some(worker) = self.worker_of(peer) {
             return Ok(Route::Worker(worker));
         }
@@ -214,10 +214,10 @@ impl Shared {
             Ok(Route::Node)
         } else if self.is_own(peer.ip()) || nodes.relays_ip(peer.ip()) || nodes.is_internal(peer) {
             // The ports of operators and of the cluster are closed to clients, whatever networks are allowed.
-            Err("own_address")
+            Err(DropReason::OwnAddress)
         } else if !self.settings.peers.allows(peer.ip()) {
             // The permission was installed when the address belonged to a node that has left since.
-            Err("peer_denied")
+            Err(DropReason::PeerDenied)
         } else {
             Ok(Route::Peer)
         }

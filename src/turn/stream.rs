@@ -13,7 +13,6 @@ use tokio::net::TcpListener;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::observe::refusals::Refused;
 use crate::runtime::listener::{Listener, secure};
 use crate::runtime::supervisor::Supervisor;
 use crate::security::address::AddressKey;
@@ -21,6 +20,7 @@ use crate::security::admission::Refusal;
 
 use super::client::Transport;
 use super::outbox::Outbox;
+use super::refusal::TurnRefusal;
 use super::settings::TurnTls;
 use super::socket_io::CHANNEL_HEADER_BYTES;
 use super::worker::Workers;
@@ -70,9 +70,11 @@ pub async fn accept(workers: Arc<Workers>, listener: TcpListener, tls: Option<Tu
         let permit = match shared.admission.connection(Some(key)) {
             Ok(permit) => permit,
             Err(refusal) => {
-                let limit = if refusal == Refusal::Full { "full" } else { "address_full" };
-                shared.metrics.turn.refuse("connections");
-                shared.metrics.refusals.log(Refused::Turn, limit, Some(key));
+                let refusal = match refusal {
+                    Refusal::Full => TurnRefusal::Connections,
+                    Refusal::AddressFull => TurnRefusal::AddressConnections,
+                };
+                shared.metrics.refuse(&shared.metrics.turn.refused, &refusal, Some(key));
                 continue;
             }
         };
@@ -107,7 +109,7 @@ pub async fn serve_stream(
         loop {
             let has_allocation = workers.has_allocation(client);
             if !is_turn(&buffer) {
-                return workers.shared.metrics.turn.refuse("malformed");
+                return workers.shared.refuse(TurnRefusal::Malformed);
             }
             match message_bytes(&buffer) {
                 Some(length) if !has_allocation && length > MAX_REQUEST_BYTES => return,

@@ -25,6 +25,7 @@ use super::client::{Client, Transport};
 use super::control::AllocationInfo;
 use super::outbox::Outbox;
 use super::readable::Readable;
+use super::refusal::DropReason;
 use super::relay::{channel_header, padded};
 use super::send_queue::{Data, SendQueue};
 use super::server::Server;
@@ -158,7 +159,7 @@ impl Workers {
             });
         }
         outgoing.queue.send(buffers, now.monotonic, |reason, datagrams| {
-            (0..datagrams).for_each(|_| self.shared.metrics.turn.drop_one(reason));
+            (0..datagrams).for_each(|_| self.shared.drop_datagram(reason));
         });
     }
 
@@ -225,7 +226,7 @@ impl Sockets<'_> {
     /// Queues a message for a client over TCP or TLS, if its connection is still open.
     fn push_to_stream(&self, client: Client, message: Vec<u8>) {
         if self.streams.get(&client.stream).is_some_and(|outbox| !outbox.push(message)) {
-            self.shared.metrics.turn.drop_one("slow_client");
+            self.shared.drop_datagram(DropReason::SlowClient);
         }
     }
 }

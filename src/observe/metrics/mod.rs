@@ -69,7 +69,7 @@ pub use offload::OffloadMetrics;
 pub use p2p::P2pMetrics;
 pub use postgres::{DurabilityLevel, PostgresMetrics};
 pub use store::StoreMetrics;
-pub use turn::TurnMetrics;
+pub use turn::{DirectionLabel, TurnMetrics};
 pub use vault::VaultMetrics;
 
 /// The label `reason`, such as why something was rejected.

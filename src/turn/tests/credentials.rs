@@ -186,7 +186,7 @@ fn above_the_rate_unauthenticated_requests_get_no_response() {
     for method in [BINDING, ALLOCATE, CONNECT] {
         assert_eq!(node.response(&neighbour, &request(method, &[]).finish()), None);
     }
-    assert_eq!(node.shared.metrics.refusals.since_last_line("RELAY_TURN_ADDRESS_RATE_LIMIT"), 3);
+    assert_eq!(node.shared.metrics.refusal_log.since_last_line("RELAY_TURN_ADDRESS_RATE_LIMIT"), 3);
     let elsewhere = User::new("bob", 1).at([198, 51, 100, 2]);
     assert!(node.response(&elsewhere, &request(BINDING, &[]).finish()).is_some());
     // The address of a connection cannot be forged, and requests with valid credentials are not limited.

@@ -118,7 +118,7 @@ fn each_flow_keeps_its_order_whatever_the_sizes() {
             let copy = data.to_vec();
             queue.push(&outbound, to[2], Some([0x40, 1, 0, data[0]]), &copy);
         }
-        queue.send(buffers.memory(), Millis(0), |reason, lost| panic!("{lost} datagrams are lost: {reason}"));
+        queue.send(buffers.memory(), Millis(0), |reason, lost| panic!("{lost} datagrams are lost: {reason:?}"));
     }
     for datagram in &datagrams {
         let expected = [

@@ -73,7 +73,7 @@ fn a_user_has_one_bandwidth_each_way_for_all_allocations() {
     let out = users.each_ref().map(|user| node.receive(user, &on_channel(0x4000, &large)).len());
     let back = relays.map(|relay| node.receive_from_peer(relay, peer(1), &large).len());
     assert_eq!((out, back), ([1, 0, 1], [1, 0, 1]));
-    assert_eq!(node.shared.metrics.refusals.since_last_line("RELAY_TURN_USER_RATE"), 2);
+    assert_eq!(node.shared.metrics.refusal_log.since_last_line("RELAY_TURN_USER_RATE"), 2);
 }
 
 #[test]
