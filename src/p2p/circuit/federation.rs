@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::federation_api::{ClusterAnswer, ClusterName};
 use crate::cluster::links::RemoteHalf;
 use crate::cluster::negative_cache::NegativeCache;
+use crate::cluster::proto::CircuitOpen;
 use crate::domain::principal::Principal;
 use crate::observe::metrics::count;
 use crate::p2p::context::Context;
@@ -22,7 +23,7 @@ use crate::runtime::time;
 use crate::wire::p2p::circuit::Status;
 
 use super::refusal::{CircuitRefusal, Refused};
-use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, circuit_request, remote_refusal};
+use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, remote_refusal};
 
 /// Maximum number of concurrent look-ups at one federated cluster: a quarter of what a cluster allows each caller.
 const MAX_LOOKUPS: usize = 64;
@@ -42,7 +43,7 @@ impl FederatedCircuits {
 
     /// Connects the circuit through the first federated cluster that has the target, and through the next one if that
     /// fails or takes longer than [`STOP_DELAY`]. Returns `None` if no cluster has the target.
-    pub async fn connect(&self, source: PeerId, target: PeerId) -> Option<Result<Box<RemoteHalf>, Refused>> {
+    pub async fn connect(&self, request: &CircuitOpen, target: PeerId) -> Option<Result<Box<RemoteHalf>, Refused>> {
         let (federation, metrics) = (&self.context.cluster.federation, &self.context.metrics.federation);
         let clusters = self.candidates(&target, federation.client.get()?.serving_clusters());
         if clusters.is_empty() {
@@ -62,7 +63,7 @@ impl FederatedCircuits {
             if (connecting.is_empty() || delay.is_elapsed())
                 && let Some(cluster) = found.pop_front()
             {
-                connecting.push(self.connect_at(cluster, source, target));
+                connecting.push(self.connect_at(cluster, request, target));
                 delay.as_mut().reset(Instant::now() + STOP_DELAY);
             }
             tokio::select! {
@@ -89,12 +90,12 @@ impl FederatedCircuits {
     async fn connect_at(
         &self,
         cluster: ClusterName,
-        source: PeerId,
+        request: &CircuitOpen,
         target: PeerId,
     ) -> Result<Box<RemoteHalf>, Refused> {
         let failed = (Status::ConnectionFailed, CircuitRefusal::RegionFailed);
         let client = self.context.cluster.federation.client.get().ok_or(failed)?;
-        match client.circuit(&cluster, circuit_request(source, target), REMOTE_TIMEOUT).await {
+        match client.circuit(&cluster, request.clone(), REMOTE_TIMEOUT).await {
             Ok(half) => half.map(Box::new).map_err(remote_refusal),
             Err(error) => {
                 tracing::debug!(%cluster, %error, "could not connect a circuit through a federated cluster");

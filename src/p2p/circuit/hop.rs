@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either, ready, select};
 use libp2p::{PeerId, Stream};
+use tracing::Span;
 
 use crate::cluster::presence::Located;
 use crate::cluster::proto::CircuitOpen;
@@ -20,6 +21,7 @@ use super::Circuits;
 use super::quota::{CircuitPermit, Origin};
 use super::refusal::{CircuitRefusal, Refused};
 use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, circuit_request, peer_id, remote_refusal};
+use super::span;
 use super::splice::CircuitLimits;
 use super::stop::{EndMetric, TargetHalf};
 
@@ -76,7 +78,14 @@ impl Circuits {
     }
 
     /// Connects the peer of `connection` to `target`, at whichever node that has its reservation.
-    async fn connect(&self, connection: &Arc<Connection>, target: &[u8]) -> Result<Circuit, Refused> {
+    async fn connect(&self, connection: &Connection, target: &[u8]) -> Result<Circuit, Refused> {
+        let span = span::open();
+        let circuit = self.connect_within(&span, connection, target).await;
+        span::end(span, circuit.as_ref().map(|circuit| &circuit.half));
+        circuit
+    }
+
+    async fn connect_within(&self, span: &Span, connection: &Connection, target: &[u8]) -> Result<Circuit, Refused> {
         let inner = &self.inner;
         if connection.relayed {
             return Err((Status::PermissionDenied, CircuitRefusal::Relayed));
@@ -95,9 +104,10 @@ impl Circuits {
         }
         let origin = address.map_or(Origin::Uncharged, Origin::Address);
         let permit = self.permit(source, target, origin)?;
-        let in_cluster = self.connect_in_cluster(circuit_request(source, target), source, target, &limits);
+        let request = circuit_request(source, target, span);
+        let in_cluster = self.connect_in_cluster(&request, source, target, &limits);
         let federated = async {
-            let half = inner.federation.connect(source, target).await;
+            let half = inner.federation.connect(&request, target).await;
             half.unwrap_or(Err((Status::NoReservation, CircuitRefusal::NoReservation))).map(TargetHalf::Federation)
         };
         let half = or_elsewhere(in_cluster.boxed(), federated.boxed()).await?;
@@ -107,13 +117,13 @@ impl Circuits {
     /// Connects the half that leads to the target, if the target has a reservation in this cluster.
     pub(super) async fn connect_in_cluster(
         &self,
-        request: CircuitOpen,
+        request: &CircuitOpen,
         source: PeerId,
         target: PeerId,
         limits: &CircuitLimits,
     ) -> Result<TargetHalf, Refused> {
         let here = self.stop(source, target, limits);
-        or_elsewhere(here.boxed(), self.connect_at_other_node(&request, target).boxed()).await
+        or_elsewhere(here.boxed(), self.connect_at_other_node(request, target).boxed()).await
     }
 
     /// Has a node that holds the target connect the circuit, and another one if that fails: presence may be out of

@@ -9,6 +9,7 @@
 //! - `hop` and `stop` are the two protocols of the specification: `hop` handles the requests of peers, `stop` offers
 //!   circuits to their targets.
 //! - `reserve` grants and removes reservations, `quota` limits circuits, and `splice` copies their data.
+//! - `refusal` has the reasons to refuse either, and `span` traces the opening of a circuit.
 
 mod federation;
 mod hop;
@@ -17,6 +18,7 @@ mod refusal;
 mod remote;
 mod reservations;
 mod reserve;
+mod span;
 mod splice;
 mod stop;
 mod throttle;

@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use libp2p::PeerId;
+use tracing::Span;
 
 use crate::cluster::proto::CircuitOpen;
+use crate::observe::trace;
 use crate::wire::p2p::circuit::Status;
 
 use super::refusal::{CircuitRefusal, Refused};
@@ -16,10 +18,11 @@ pub const REMOTE_TIMEOUT: Duration = Duration::from_secs(12);
 /// may be dead, and the target somewhere else. Stock sources give up after ten seconds.
 pub const STOP_DELAY: Duration = Duration::from_secs(2);
 
-/// A request to connect a circuit between these peers.
-pub fn circuit_request(source: PeerId, target: PeerId) -> CircuitOpen {
+/// A request to connect a circuit between these peers. The callee's span becomes a child of `span`.
+pub fn circuit_request(source: PeerId, target: PeerId, span: &Span) -> CircuitOpen {
     let bytes = |peer: PeerId| peer.to_bytes().into();
-    CircuitOpen { hello: None, source: bytes(source), target: bytes(target), crossed: false }
+    let traceparent = trace::traceparent_of(span).unwrap_or_default();
+    CircuitOpen { hello: None, source: bytes(source), target: bytes(target), crossed: false, traceparent }
 }
 
 /// The error for a circuit that another node or cluster has refused with this status code.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::{PeerId, Stream, StreamProtocol};
 use prometheus_client::metrics::counter::Counter;
+use tracing::Span;
 
 use crate::cluster::links::{CircuitHandler, RemoteHalf};
 use crate::cluster::proto::CircuitOpen;
@@ -19,6 +20,7 @@ use super::Circuits;
 use super::quota::{CircuitPermit, Origin};
 use super::refusal::{CircuitRefusal, Refused};
 use super::remote::{circuit_request, peer_id};
+use super::span;
 use super::splice::{CircuitEnd, CircuitLimits, splice};
 
 const STOP: StreamProtocol = StreamProtocol::new("/libp2p/circuit/relay/0.2.0/stop");
@@ -118,7 +120,10 @@ impl Circuits {
     /// Connects a circuit that arrives from another node or cluster, and copies its data until it ends. `tenant`: the
     /// relay of another cluster that requests it.
     async fn accept(&self, tenant: Option<Tenant>, request: &CircuitOpen, mut source: RemoteHalf) {
-        match self.connect_remote(tenant, request).await {
+        let span = span::accept(&request.traceparent);
+        let connected = self.connect_remote(tenant, request, &span).await;
+        span::end(span, connected.as_ref().map(|(half, ..)| half));
+        match connected {
             Ok((target, limits, permit)) => {
                 source.answer(Status::Ok as i32).await;
                 let connection = match &target {
@@ -149,6 +154,7 @@ impl Circuits {
         &self,
         tenant: Option<Tenant>,
         open: &CircuitOpen,
+        span: &Span,
     ) -> Result<(TargetHalf, CircuitLimits, CircuitPermit), Refused> {
         let (source, target) = (peer_id(&open.source)?, peer_id(&open.target)?);
         let (origin, is_federated) = match &tenant {
@@ -169,8 +175,8 @@ impl Circuits {
             // Another node of this cluster has forwarded the circuit already.
             None => self.stop(source, target, &limits).await?,
             Some(_) => {
-                let open = CircuitOpen { crossed: true, ..circuit_request(source, target) };
-                self.connect_in_cluster(open, source, target, &limits).await?
+                let open = CircuitOpen { crossed: true, ..circuit_request(source, target, span) };
+                self.connect_in_cluster(&open, source, target, &limits).await?
             }
         };
         Ok((half, limits, permit))

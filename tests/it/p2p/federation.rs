@@ -131,10 +131,9 @@ async fn the_circuits_of_another_cluster_are_limited() {
         async move {
             let (sender, parts) = mpsc::unbounded_channel();
             let open = CircuitOpen {
-                hello: None,
                 source: PeerId::random().to_bytes().into(),
                 target: target.to_bytes().into(),
-                crossed: false,
+                ..CircuitOpen::default()
             };
             let part = Some(CircuitPart { part: Some(Part::Open(open)) });
             sender.send(CircuitCall { hello: Some(hello_of("greedy")), part }).unwrap();
