@@ -22,7 +22,7 @@ use waystation::config::{Config, Secret, TurnServerConfig};
 use waystation::domain::ids::{Generation, NodeRun};
 use waystation::observe::metrics::Metrics;
 use waystation::security::turn_password::turn_password;
-use waystation::turn::{Client, Io, Now, PeerFilter, RemoteClients, Server, ServerInfo, TurnSettings};
+use waystation::turn::{Client, Family, Io, Now, PeerFilter, RemoteClients, Server, ServerInfo, TurnSettings};
 
 use super::NOW;
 
@@ -119,17 +119,17 @@ fn server_info() {
 /// Sends nothing.
 #[derive(Default)]
 struct Sockets {
-    open: HashSet<(usize, u16)>,
+    open: HashSet<(Family, u16)>,
     /// The last message to the client.
     answer: Vec<u8>,
 }
 
 impl Io for Sockets {
-    fn open(&mut self, family: usize, port: u16) -> bool {
+    fn open(&mut self, family: Family, port: u16) -> bool {
         self.open.insert((family, port))
     }
 
-    fn close(&mut self, family: usize, port: u16) {
+    fn close(&mut self, family: Family, port: u16) {
         assert!(self.open.remove(&(family, port)));
     }
 
@@ -142,7 +142,7 @@ impl Io for Sockets {
         panic!("no peer has sent anything");
     }
 
-    fn to_peer(&mut self, family: usize, port: u16, peer: SocketAddr, _: &[u8]) {
+    fn to_peer(&mut self, family: Family, port: u16, peer: SocketAddr, _: &[u8]) {
         assert!(self.open.contains(&(family, port)) && peer.ip() == PEER.ip());
     }
 

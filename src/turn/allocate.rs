@@ -17,6 +17,7 @@ use crate::security::address::AddressKey;
 use super::allocation::{Allocation, Relay};
 use super::auth::{Credentials, Username};
 use super::client::Client;
+use super::family::Family;
 use super::ports::Port;
 use super::quota::UserDigest;
 use super::refusal::{TurnRefusal, label_of};
@@ -24,7 +25,7 @@ use super::requests::{lifetime, optional, requested_family, seconds};
 use super::responses::{Attributes, Code, Response, refuse_with};
 use super::server::Server;
 use super::server_info::ServerInfo;
-use super::socket_io::{Io, Now, family};
+use super::socket_io::{Io, Now};
 
 /// Attempts to open a port for one allocation: another program may use some of the range.
 const MAX_PORT_ATTEMPTS: usize = 16;
@@ -74,8 +75,8 @@ impl Server {
         })?;
         let (relays, reservation) = self.open_relays(user, &request, expires, now, io)?;
         let owner = Arc::new(client);
-        for (family, relay) in relays.iter().enumerate() {
-            if let Some(relay) = relay {
+        for family in Family::ALL {
+            if let Some(relay) = &relays[family] {
                 self.clients[family].insert(relay.port.number, owner.clone());
                 self.shared.set_worker(family, relay.port.number, Some(self.worker));
             }
@@ -103,7 +104,7 @@ impl Server {
     ) -> Option<Response> {
         // A reservation token names a port of this node.
         let request = AllocateRequest::read(message).ok().filter(|request| request.token.is_none());
-        let (family, nodes) = (family(client.address.ip()), self.shared.nodes.load());
+        let (family, nodes) = (Family::of(client.address.ip()), self.shared.nodes.load());
         let reached_at = |server: &ServerInfo| server.address(family, client.transport);
         let server = request.and_then(|request| {
             nodes.open_server(|server| request.is_served(&server.ips) && reached_at(server).is_some())
@@ -128,8 +129,8 @@ impl Server {
         let transaction = message.transaction_id();
         let wants_both = message.has_attribute(AdditionalAddressFamily::TYPE);
         let mut attributes = Attributes::new();
-        for (family, relay) in allocation.relays.iter().enumerate() {
-            match relay {
+        for family in Family::ALL {
+            match &allocation.relays[family] {
                 Some(relay) => attributes.push(Box::new(XorRelayedAddress::new(relay.address, transaction))),
                 None if wants_both => attributes.extend(self.address_error(family)),
                 None => {}
@@ -144,12 +145,12 @@ impl Server {
     }
 
     /// The ADDRESS-ERROR-CODE for a family that the client has requested in vain besides the other one.
-    fn address_error(&self, family: usize) -> Option<Box<dyn AttributeWrite>> {
+    fn address_error(&self, family: Family) -> Option<Box<dyn AttributeWrite>> {
         let code = match self.shared.settings.public[family] {
             Some(_) => ErrorCode::INSUFFICIENT_CAPACITY,
             None => ErrorCode::ADDRESS_FAMILY_NOT_SUPPORTED,
         };
-        let named = if family == 0 { AddressFamily::IPV4 } else { AddressFamily::IPV6 };
+        let named = if family == Family::V4 { AddressFamily::IPV4 } else { AddressFamily::IPV6 };
         Some(Box::new(AddressErrorCode::new(named, ErrorCode::builder(code).build().ok()?)))
     }
 
@@ -177,7 +178,7 @@ impl Server {
             return Err(ErrorCode::ADDRESS_FAMILY_NOT_SUPPORTED);
         }
         let mut reservation = None;
-        for family in [0, 1].into_iter().filter(|family| request.families[*family]) {
+        for family in Family::ALL.into_iter().filter(|family| request.families[*family]) {
             let Some((relay, next)) = self.open_free_relay(family, request.even, expires, io) else { continue };
             if let Some(next) = next {
                 reservation = self.shared.reservations.add(user, family, next, now.monotonic);
@@ -194,7 +195,7 @@ impl Server {
     /// Opens any free port, or an even one, and takes the port after it if that is to be reserved.
     fn open_free_relay(
         &self,
-        family: usize,
+        family: Family,
         even: Option<bool>,
         expires: Millis,
         io: &mut impl Io,
@@ -212,7 +213,7 @@ impl Server {
         None
     }
 
-    fn open_relay(&self, family: usize, port: Port, expires: Millis, io: &mut impl Io) -> Option<Relay> {
+    fn open_relay(&self, family: Family, port: Port, expires: Millis, io: &mut impl Io) -> Option<Relay> {
         let address = SocketAddr::new(self.shared.settings.public[family]?, port.number);
         if !io.open(family, port.number) {
             self.shared.refuse(TurnRefusal::PortInUse);
@@ -245,7 +246,8 @@ impl AllocateRequest {
         if is_wrong {
             return Err(ErrorCode::BAD_REQUEST);
         }
-        Ok(Self { families: [wants_both || family != Some(1), wants_both || family == Some(1)], even, token })
+        let families = Family::ALL.map(|each| wants_both || each == family.unwrap_or(Family::V4));
+        Ok(Self { families, even, token })
     }
 
     /// Whether a server with these public addresses has any of the requested families.

@@ -10,12 +10,13 @@ use crate::domain::clock::Millis;
 
 use super::auth::{Credentials, Username};
 use super::client::Ingress;
+use super::family::Family;
 use super::own_clients::Announcement;
 use super::ports::Port;
 use super::quota::Permit;
 use super::replays::SeenRequests;
 use super::responses::Code;
-use super::socket_io::{Now, family};
+use super::socket_io::Now;
 use super::sorted_map::SortedMap;
 
 /// Lifetimes of RFC 8656: of allocations by default and at most, of permissions, and of channels.
@@ -163,11 +164,11 @@ impl Allocation {
     }
 
     /// Removes the relayed address of a family, with its permissions and channels.
-    pub fn remove_relay(&mut self, number: usize) -> Option<Relay> {
-        self.permissions.retain(|peer, _| family(*peer) != number);
-        self.channels.retain(|_, channel| family(channel.peer.ip()) != number);
-        self.numbers.retain(|peer, _| family(peer.ip()) != number);
-        self.relays[number].take()
+    pub fn remove_relay(&mut self, family: Family) -> Option<Relay> {
+        self.permissions.retain(|peer, _| Family::of(*peer) != family);
+        self.channels.retain(|_, channel| Family::of(channel.peer.ip()) != family);
+        self.numbers.retain(|peer, _| Family::of(peer.ip()) != family);
+        self.relays[family].take()
     }
 
     /// Installs or refreshes the permission for a peer's address. Returns false if there are too many.
@@ -228,7 +229,7 @@ impl Allocation {
 
     /// The relayed address of the same family as a peer's address.
     pub fn relay_for(&self, peer: IpAddr, now: Millis) -> Option<&Relay> {
-        self.relays[family(peer)].as_ref().filter(|relay| relay.expires > now)
+        self.relays[Family::of(peer)].as_ref().filter(|relay| relay.expires > now)
     }
 
     pub fn sweep(&mut self, now: Millis) {

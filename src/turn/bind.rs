@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 
 use socket2::{Domain, Protocol, Socket, Type};
 
+use super::family::Family;
 use super::settings::TurnSettings;
 use super::udp_socket::UdpSocket;
 
@@ -54,8 +55,8 @@ fn bind(socket: Socket, address: SocketAddr, is_shared: bool) -> io::Result<StdS
 
 /// The address at which the relayed ports of a family are opened: the public one if this machine has it, because data
 /// must leave from the address to which peers send.
-pub fn relay_ip(settings: &TurnSettings, family: usize) -> IpAddr {
-    let any = if family == 0 { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
+pub fn relay_ip(settings: &TurnSettings, family: Family) -> IpAddr {
+    let any = if family == Family::V4 { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
     let listen = settings.listen[family].unwrap_or(any);
     let public = settings.public[family].filter(|ip| listen.is_unspecified() && StdSocket::bind((*ip, 0)).is_ok());
     public.unwrap_or(listen)

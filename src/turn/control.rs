@@ -7,8 +7,9 @@ use crate::domain::clock::Millis;
 
 use super::allocation::Allocation;
 use super::client::Transport;
+use super::family::Family;
 use super::server::Server;
-use super::socket_io::{Io, family};
+use super::socket_io::Io;
 
 /// An allocation as operators see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +47,7 @@ pub struct Unresponsive;
 impl Server {
     /// Describes the allocation with this first relayed address. One with two addresses is listed once.
     pub(super) fn describe(&self, relayed: SocketAddr, now: Millis) -> Option<AllocationInfo> {
-        let client = self.clients[family(relayed.ip())].get(&relayed.port())?;
+        let client = self.clients[Family::of(relayed.ip())].get(&relayed.port())?;
         let allocation = self.allocations.get(client)?;
         let addresses: Vec<_> = allocation.relays.iter().flatten().map(|relay| relay.address).collect();
         (addresses.first() == Some(&relayed)).then(|| AllocationInfo {

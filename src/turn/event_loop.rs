@@ -18,6 +18,7 @@ use crate::runtime::supervisor::Supervisor;
 
 use super::buffers::{Buffers, MAX_DATAGRAMS};
 use super::client::Client;
+use super::family::Family;
 use super::readable::Readable;
 use super::server::Server;
 use super::socket_io::Now;
@@ -67,8 +68,8 @@ fn start_one(workers: &Arc<Workers>, index: usize, link: Option<UdpSocket>) -> i
     let (stopper, stopped) = UnixStream::pair()?;
     let Worker { epoll, clients, .. } = &workers.all[index];
     epoll.add(&stopped, Readable::Stop.event())?;
-    for (family, socket) in clients.iter().enumerate() {
-        socket.iter().try_for_each(|socket| epoll.add(socket, Readable::Clients(family).event()))?;
+    for family in Family::ALL {
+        clients[family].iter().try_for_each(|socket| epoll.add(socket, Readable::Clients(family).event()))?;
     }
     link.iter().try_for_each(|socket| epoll.add(socket, Readable::Link.event()))?;
 

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `server` | the protocol, without sockets: takes datagrams and the time, and calls [`Io`] |
 //! | `client`, `socket_io` | clients, and the interface to sockets and clocks |
+//! | `family`, `direction` | address families, and the directions of data |
 //! | `requests` | authentication, Binding, and changes of an allocation |
 //! | `allocate` | the Allocate request |
 //! | `responses` | successes and errors |
@@ -37,7 +38,9 @@ mod buffers;
 mod client;
 mod control;
 mod deferred;
+mod direction;
 mod event_loop;
+mod family;
 mod handover;
 mod interfaces;
 mod look_ups;
@@ -87,6 +90,7 @@ use crate::runtime::time;
 
 pub use client::{Client, Transport};
 pub use control::{AllocationInfo, Selector, Unresponsive};
+pub use family::Family;
 pub use nodes::LINK_INFO_KEY;
 use nodes::Windows;
 pub use peer_filter::PeerFilter;
@@ -142,7 +146,7 @@ impl TurnServer {
         let mut sockets = Vec::new();
         for _ in 0..workers {
             let bind = |ip: Option<IpAddr>| ip.map(|ip| bind::bind_clients((ip, udp_port).into())).transpose();
-            sockets.push([bind(listen[0])?, bind(listen[1])?]);
+            sockets.push([bind(listen[Family::V4])?, bind(listen[Family::V6])?]);
         }
         let link = settings.link.as_ref().and_then(|link| {
             let failed = |error: &io::Error| {

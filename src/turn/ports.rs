@@ -11,6 +11,7 @@ use rand::seq::SliceRandom;
 
 use crate::domain::clock::Millis;
 
+use super::family::Family;
 use super::quota::UserDigest;
 
 /// Time for which a reserved port waits for its allocation (RFC 8656, section 7.2).
@@ -97,14 +98,14 @@ pub struct Reservations(Mutex<HashMap<u64, Reserved>>);
 #[derive(Debug)]
 struct Reserved {
     user: UserDigest,
-    family: usize,
+    family: Family,
     port: Port,
     until: Millis,
 }
 
 impl Reservations {
     /// Reserves a port for a user, and returns its token; `None`: too many are reserved.
-    pub fn add(&self, user: UserDigest, family: usize, port: Port, now: Millis) -> Option<u64> {
+    pub fn add(&self, user: UserDigest, family: Family, port: Port, now: Millis) -> Option<u64> {
         let (token, mut reserved) = (rand::random(), self.0.lock());
         let of_user = reserved.values().filter(|reserved| reserved.user == user && reserved.until > now).count();
         if reserved.len() >= MAX_RESERVATIONS || of_user >= MAX_USER_RESERVATIONS {
@@ -115,7 +116,7 @@ impl Reservations {
     }
 
     /// Takes the reserved port of a token, with its address family.
-    pub fn take(&self, token: u64, now: Millis) -> Option<(usize, Port)> {
+    pub fn take(&self, token: u64, now: Millis) -> Option<(Family, Port)> {
         let Reserved { family, port, until, .. } = self.0.lock().remove(&token)?;
         (until > now).then_some((family, port))
     }
@@ -160,11 +161,11 @@ mod tests {
     #[test]
     fn a_reserved_port_is_taken_once_and_in_time() {
         let (ports, reservations) = (Ports::new(&(10..=11)), Reservations::default());
-        let token = reservations.add(USER, 0, ports.take().unwrap(), Millis(0)).unwrap();
+        let token = reservations.add(USER, Family::V4, ports.take().unwrap(), Millis(0)).unwrap();
         assert!(reservations.take(token, Millis(1)).is_some() && reservations.take(token, Millis(1)).is_none());
-        let late = reservations.add(USER, 1, ports.take().unwrap(), Millis(0)).unwrap();
+        let late = reservations.add(USER, Family::V6, ports.take().unwrap(), Millis(0)).unwrap();
         assert!(reservations.take(late, Millis(0).plus(RESERVATION_LIFETIME)).is_none());
-        let _unused = reservations.add(USER, 0, ports.take().unwrap(), Millis(0));
+        let _unused = reservations.add(USER, Family::V4, ports.take().unwrap(), Millis(0));
         reservations.sweep(Millis(0).plus(RESERVATION_LIFETIME));
         assert!(ports.take().is_some() && ports.take().is_some(), "both are free again");
     }
@@ -172,7 +173,7 @@ mod tests {
     #[test]
     fn one_user_cannot_reserve_all_ports() {
         let (ports, reservations) = (Ports::new(&(1..=2000)), Reservations::default());
-        let reserve = |user, now| reservations.add(UserDigest(user), 0, ports.take().unwrap(), now).is_some();
+        let reserve = |user, now| reservations.add(UserDigest(user), Family::V4, ports.take().unwrap(), now).is_some();
         let reserved = (0..=MAX_USER_RESERVATIONS).filter(|_| reserve(1, Millis(0))).count();
         assert_eq!(reserved, MAX_USER_RESERVATIONS);
         assert!(reserve(2, Millis(0)) && reserve(1, Millis(0).plus(RESERVATION_LIFETIME)));

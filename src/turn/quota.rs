@@ -20,6 +20,7 @@ use crate::domain::placement::KeyHash;
 use crate::security::address::AddressKey;
 use crate::security::quota::{self, Quota};
 
+use super::direction::Direction;
 use super::refusal::TurnRefusal;
 use super::socket_io::MAX_DATAGRAM_BYTES;
 
@@ -124,9 +125,8 @@ fn burst(rate: NonZeroU32) -> NonZeroU32 {
 }
 
 impl Permit {
-    /// Whether the user's budget allows so many bytes now, to peers (direction 0) or to the client (1). Counts them if
-    /// so.
-    pub fn may_relay(&self, direction: usize, bytes: usize) -> bool {
+    /// Whether the user's budget allows so many bytes now in this direction. Counts them if so.
+    pub fn may_relay(&self, direction: Direction, bytes: usize) -> bool {
         let wanted = NonZeroU32::new(u32::try_from(bytes).unwrap_or(u32::MAX));
         if let (Some(bandwidth), Some(wanted)) = (&self.bandwidth, wanted)
             && !matches!(bandwidth[direction].check_n(wanted), Ok(Ok(())))

@@ -2,12 +2,14 @@
 
 use nix::sys::epoll::{EpollEvent, EpollFlags};
 
+use super::family::Family;
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readable {
     /// The socket of a relayed address, by address family and port.
-    Relay(usize, u16),
+    Relay(Family, u16),
     /// The socket for clients of an address family.
-    Clients(usize),
+    Clients(Family),
     Link,
     Stop,
 }
@@ -28,8 +30,8 @@ impl Readable {
     pub fn of(event: &EpollEvent) -> Self {
         let [.., kind, n0, n1] = event.data().to_be_bytes();
         match kind {
-            0 | 1 => Self::Relay(kind.into(), u16::from_be_bytes([n0, n1])),
-            2 | 3 => Self::Clients(usize::from(kind) - 2),
+            0 | 1 => Self::Relay(Family::ALL[usize::from(kind)], u16::from_be_bytes([n0, n1])),
+            2 | 3 => Self::Clients(Family::ALL[usize::from(kind) - 2]),
             4 => Self::Link,
             _ => Self::Stop,
         }
@@ -42,8 +44,9 @@ mod tests {
 
     #[test]
     fn the_kernel_reports_the_registered_events() {
-        let clients = [0, 1].map(Readable::Clients);
-        let relays = [(0, 1), (0, 65_535), (1, 49_152)].map(|(family, port)| Readable::Relay(family, port));
+        let clients = Family::ALL.map(Readable::Clients);
+        let relays = [(Family::V4, 1), (Family::V4, 65_535), (Family::V6, 49_152)]
+            .map(|(family, port)| Readable::Relay(family, port));
         for readable in clients.into_iter().chain(relays).chain([Readable::Link, Readable::Stop]) {
             assert_eq!(Readable::of(&readable.event()), readable);
         }

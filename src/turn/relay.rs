@@ -11,12 +11,14 @@ use crate::domain::clock::Millis;
 
 use super::allocation::Allocation;
 use super::client::{Client, Ingress};
+use super::direction::Direction;
+use super::family::Family;
 use super::handover::send_to_client;
 use super::refusal::{DropReason, TurnRefusal};
 use super::responses::is_unknown;
 use super::server::Server;
 use super::shared::{Route, Shared};
-use super::socket_io::{CHANNEL_HEADER_BYTES, Io, MAX_DATAGRAM_BYTES, Now, family};
+use super::socket_io::{CHANNEL_HEADER_BYTES, Io, MAX_DATAGRAM_BYTES, Now};
 
 /// Most data of an indication. With the peer's address and padding, the length still fits into 16 bits.
 const MAX_INDICATION_DATA: usize = 65_504;
@@ -44,7 +46,7 @@ impl Exit {
         if bytes > MAX_DATAGRAM_BYTES {
             return Err(DropReason::TooLarge);
         }
-        if !allocation.permit.may_relay(0, bytes) {
+        if !allocation.permit.may_relay(Direction::ToPeer, bytes) {
             return Err(DropReason::Bandwidth);
         }
         Ok(Self { relay, route })
@@ -113,11 +115,11 @@ impl Server {
             Ok(exit) => exit,
             Err(reason) => return self.shared.drop_datagram(reason),
         };
-        self.relayed[0].add(data.len());
+        self.relayed[Direction::ToPeer].add(data.len());
         match route {
             Route::Worker(worker) => self.pass_to_worker(worker, relay, peer, data, now, io),
             Route::Node => self.pass_to_node(relay, peer, data, io),
-            Route::Peer => io.to_peer(family(relay.ip()), relay.port(), peer, data),
+            Route::Peer => io.to_peer(Family::of(relay.ip()), relay.port(), peer, data),
         }
     }
 
@@ -140,16 +142,16 @@ impl Server {
 
     /// Handles a datagram of `peer` for the relayed address `relay`.
     pub fn receive_from_peer(&mut self, relay: SocketAddr, peer: SocketAddr, data: &[u8], now: Now, io: &mut impl Io) {
-        let Some(client) = self.clients[family(relay.ip())].get(&relay.port()) else { return };
+        let Some(client) = self.clients[Family::of(relay.ip())].get(&relay.port()) else { return };
         let Some(allocation) = self.allocations.get(client) else { return };
         let client = **client;
         if !allocation.is_permitted(peer.ip(), now.monotonic) {
             return self.shared.drop_datagram(DropReason::NoPermission);
         }
-        if !allocation.permit.may_relay(1, data.len()) {
+        if !allocation.permit.may_relay(Direction::ToClient, data.len()) {
             return self.shared.drop_datagram(DropReason::Bandwidth);
         }
-        self.relayed[1].add(data.len());
+        self.relayed[Direction::ToClient].add(data.len());
         let channel = allocation.channel_of(peer, now.monotonic);
         for egress in allocation.egresses(now.monotonic) {
             let message = match (channel, egress) {

@@ -24,6 +24,7 @@ use crate::security::turn_password::turn_password;
 use super::allocation::{Allocation, DEFAULT_LIFETIME, MAX_LIFETIME};
 use super::auth::{self, Credentials};
 use super::client::{Client, Ingress, Transport};
+use super::family::Family;
 use super::nonce::Nonces;
 use super::peer_filter::canonical;
 use super::refusal::{TurnRefusal, label_of};
@@ -222,11 +223,11 @@ impl Server {
                 let lifetime = lifetime(message)?;
                 // If the allocation has two relayed addresses, the request is about the named family, or about both
                 // (RFC 8656, section 8.1).
-                let is_meant = |family: &usize| wanted.is_none_or(|wanted| wanted == *family);
+                let is_meant = |family: &Family| wanted.is_none_or(|wanted| wanted == *family);
                 if lifetime.is_zero() {
-                    [0, 1].into_iter().filter(is_meant).for_each(|family| self.end_relay(client, family, io));
+                    Family::ALL.into_iter().filter(is_meant).for_each(|family| self.end_relay(client, family, io));
                 } else {
-                    for family in [0, 1].into_iter().filter(is_meant) {
+                    for family in Family::ALL.into_iter().filter(is_meant) {
                         if let Some(relay) = &mut allocation.relays[family] {
                             relay.expires = now.monotonic.plus(lifetime);
                         }
@@ -290,9 +291,9 @@ pub(super) fn optional<'a, A: AttributeFromRaw<'a> + AttributeStaticType>(
 }
 
 /// Reads the requested address family. `unknown` is the error if there is no such family.
-pub(super) fn requested_family(message: &Message<'_>, unknown: Code) -> Result<Option<usize>, Code> {
+pub(super) fn requested_family(message: &Message<'_>, unknown: Code) -> Result<Option<Family>, Code> {
     let wanted = optional::<RequestedAddressFamily>(message).map_err(|_| unknown)?;
-    Ok(wanted.map(|wanted| usize::from(wanted.family() == AddressFamily::IPV6)))
+    Ok(wanted.map(|wanted| if wanted.family() == AddressFamily::IPV6 { Family::V6 } else { Family::V4 }))
 }
 
 pub(super) fn lifetime(message: &Message<'_>) -> Result<Duration, Code> {

@@ -13,6 +13,8 @@ use crate::observe::metrics::{DirectionLabel, Metrics, TurnMetrics};
 
 use super::allocation::Allocation;
 use super::client::{Client, Ingress};
+use super::direction::Direction;
+use super::family::Family;
 use super::look_ups::{LookUps, Purpose, REQUEST_TIMEOUT};
 use super::refusal::{DropReason, TurnRefusal};
 use super::settings::TurnSettings;
@@ -31,9 +33,10 @@ pub(super) struct Relayed {
 }
 
 impl Relayed {
-    fn new(metrics: &TurnMetrics, direction: &'static str) -> Self {
-        let all_datagrams = metrics.datagrams.get_or_create(&DirectionLabel { direction }).clone();
-        let all_bytes = metrics.bytes.get_or_create(&DirectionLabel { direction }).clone();
+    fn new(metrics: &TurnMetrics, direction: Direction) -> Self {
+        let label = DirectionLabel { direction: direction.label() };
+        let all_datagrams = metrics.datagrams.get_or_create(&label).clone();
+        let all_bytes = metrics.bytes.get_or_create(&label).clone();
         Self { datagrams: 0, bytes: 0, all_datagrams, all_bytes }
     }
 
@@ -70,7 +73,7 @@ pub struct Server {
 impl Server {
     pub(super) fn new(worker: usize, shared: Arc<Shared>) -> Self {
         let (allocations, clients, sealed, ended, look_ups, clock, next_swept, in_use) = Default::default();
-        let relayed = ["to_peer", "to_client"].map(|direction| Relayed::new(&shared.metrics.turn, direction));
+        let relayed = Direction::ALL.map(|direction| Relayed::new(&shared.metrics.turn, direction));
         Self { worker, shared, allocations, clients, sealed, ended, look_ups, relayed, clock, next_swept, in_use }
     }
 
@@ -135,9 +138,9 @@ impl Server {
         for (_, family, port) in part {
             let Some(client) = self.clients[family].get(&port).map(|client| **client) else { continue };
             self.end_expired(client, now, io);
-            // An allocation with two relayed addresses is found at both.
+            // An allocation with two relayed addresses is found at both, and counts at the first.
             if let Some(allocation) = self.allocations.get_mut(&client)
-                && allocation.relays.iter().position(Option::is_some) == Some(family)
+                && (family == Family::V4 || allocation.relays[Family::V4].is_none())
             {
                 allocation.sweep(now.monotonic);
                 self.in_use += usize::from(allocation.is_in_use(now.monotonic));
@@ -167,12 +170,12 @@ impl Server {
     /// Ends the allocation of a client, if it has one.
     pub fn end(&mut self, client: Client, io: &mut impl Io) {
         self.look_ups.cancel(client);
-        [0, 1].into_iter().for_each(|family| self.end_relay(client, family, io));
+        Family::ALL.into_iter().for_each(|family| self.end_relay(client, family, io));
     }
 
     /// Removes the expired relayed addresses of a client.
     pub(super) fn end_expired(&mut self, client: Client, now: Now, io: &mut impl Io) {
-        for family in [0, 1] {
+        for family in Family::ALL {
             let relay = self.allocations.get(&client).and_then(|allocation| allocation.relays[family].as_ref());
             if relay.is_some_and(|relay| relay.expires <= now.monotonic) {
                 self.end_relay(client, family, io);
@@ -181,7 +184,7 @@ impl Server {
     }
 
     /// Removes a client's relayed address of a family, and with the last one its allocation.
-    pub(super) fn end_relay(&mut self, client: Client, family: usize, io: &mut impl Io) {
+    pub(super) fn end_relay(&mut self, client: Client, family: Family, io: &mut impl Io) {
         let Some(allocation) = self.allocations.get_mut(&client) else { return };
         if let Some(relay) = allocation.remove_relay(family) {
             self.clients[family].remove(&relay.port.number);

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::client::Transport;
-use super::socket_io::family;
+use super::family::Family;
 
 /// The addresses at which clients reach a TURN server.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,13 +37,13 @@ impl ServerInfo {
         let (udp_port, tcp_port, tls_port) = (port()?, port()?, port().filter(|port| *port != 0));
         let mut ips = [None; 2];
         for ip in words.filter_map(|word| word.parse::<IpAddr>().ok()) {
-            ips[family(ip)].get_or_insert(ip);
+            ips[Family::of(ip)].get_or_insert(ip);
         }
         Some(Self { host, udp_port, tcp_port, tls_port, ips })
     }
 
     /// The address of a family at which clients reach the server over a transport.
-    pub(super) fn address(&self, family: usize, transport: Transport) -> Option<SocketAddr> {
+    pub(super) fn address(&self, family: Family, transport: Transport) -> Option<SocketAddr> {
         let port = match transport {
             Transport::Udp => Some(self.udp_port),
             Transport::Tcp => Some(self.tcp_port),
@@ -76,8 +76,8 @@ mod tests {
     fn each_transport_has_its_port_and_each_family_its_address() {
         let info = ServerInfo::parse("turn.example 1 2 0 203.0.113.7").unwrap();
         let address = |family, transport| info.address(family, transport).map(|address| address.to_string());
-        assert_eq!(address(0, Transport::Udp).as_deref(), Some("203.0.113.7:1"));
-        assert_eq!(address(0, Transport::Tcp).as_deref(), Some("203.0.113.7:2"));
-        assert_eq!((address(0, Transport::Tls), address(1, Transport::Udp)), (None, None));
+        assert_eq!(address(Family::V4, Transport::Udp).as_deref(), Some("203.0.113.7:1"));
+        assert_eq!(address(Family::V4, Transport::Tcp).as_deref(), Some("203.0.113.7:2"));
+        assert_eq!((address(Family::V4, Transport::Tls), address(Family::V6, Transport::Udp)), (None, None));
     }
 }

@@ -22,6 +22,7 @@ use crate::security::address::AddressKey;
 use crate::security::admission::{Admission, AdmissionLimits};
 use crate::security::limiter::{DigestKey, KeyedLimiter};
 
+use super::family::Family;
 use super::interfaces;
 use super::look_ups::Question;
 use super::nodes::{Nodes, Windows};
@@ -32,7 +33,6 @@ use super::quota::AllocationQuota;
 use super::refusal::{DropReason, TurnRefusal};
 use super::remote_clients::RemoteClients;
 use super::settings::TurnSettings;
-use super::socket_io::family;
 
 /// Time after a change of the cluster in which other nodes may have clients that this one does not know: a new node has
 /// yet to announce them, and one that has gone may only be paused.
@@ -149,24 +149,24 @@ impl Shared {
     }
 
     /// Sets the worker that relays a port; `None`: the port is free.
-    pub fn set_worker(&self, family: usize, port: u16, worker: Option<usize>) {
+    pub fn set_worker(&self, family: Family, port: u16, worker: Option<usize>) {
         let number = worker.map_or(0, |worker| u16::try_from(worker + 1).unwrap_or(0));
         if let Some(slot) = self.worker_slot(family, port) {
             slot.store(number, Ordering::Relaxed);
         }
     }
 
-    fn worker_slot(&self, family: usize, port: u16) -> Option<&AtomicU16> {
+    fn worker_slot(&self, family: Family, port: u16) -> Option<&AtomicU16> {
         self.workers[family].get(usize::from(port.checked_sub(*self.settings.config.ports.start())?))
     }
 
     /// The ports that a worker relays, beginning at slot `from`. Each comes with the number of the next slot, and its
     /// address family.
-    pub fn relayed_by(&self, worker: usize, from: usize) -> impl Iterator<Item = (usize, usize, u16)> {
-        let (first, ports) = (*self.settings.config.ports.start(), self.workers[0].len());
+    pub fn relayed_by(&self, worker: usize, from: usize) -> impl Iterator<Item = (usize, Family, u16)> {
+        let (first, ports) = (*self.settings.config.ports.start(), self.workers[Family::V4].len());
         let slots = self.workers.iter().flatten().enumerate().skip(from);
         let own = slots.filter(move |(_, number)| usize::from(number.load(Ordering::Relaxed)) == worker + 1);
-        own.map(move |(slot, _)| (slot + 1, slot / ports, first + (slot % ports) as u16))
+        own.map(move |(slot, _)| (slot + 1, Family::ALL[slot / ports], first + (slot % ports) as u16))
     }
 
     /// Removes expired reservations and full budgets. Must be called every few seconds.
@@ -196,7 +196,7 @@ impl Shared {
 
     /// The worker with the relayed address `address`, if it is one of this node.
     pub fn worker_of(&self, address: SocketAddr) -> Option<usize> {
-        let family = family(address.ip());
+        let family = Family::of(address.ip());
         if self.settings.public[family] != Some(address.ip()) {
             return None;
         }

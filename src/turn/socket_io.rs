@@ -1,11 +1,12 @@
 //! The interface of the protocol to sockets and clocks.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 
 use crate::domain::clock::Millis;
 use crate::domain::ids::NodeRun;
 
 use super::client::Client;
+use super::family::Family;
 
 /// Size of the header of data on a channel: the channel's number and the length of the data.
 pub const CHANNEL_HEADER_BYTES: usize = 4;
@@ -22,27 +23,21 @@ pub struct Now {
     pub wall: Millis,
 }
 
-/// The sockets of a worker. Address families are numbered: 0 for IPv4, 1 for IPv6.
+/// The sockets of a worker.
 pub trait Io {
     /// Opens the socket of a relayed port. Returns false if another program uses the port.
-    fn open(&mut self, family: usize, port: u16) -> bool;
+    fn open(&mut self, family: Family, port: u16) -> bool;
     /// Closes the socket of a relayed port.
-    fn close(&mut self, family: usize, port: u16);
+    fn close(&mut self, family: Family, port: u16);
     /// Sends a STUN message to a client.
     fn to_client(&mut self, client: Client, message: &[u8]);
     /// Sends data to a client on a channel.
     fn channel_to_client(&mut self, client: Client, channel: u16, data: &[u8]);
     /// Sends data from a relayed port to a peer.
-    fn to_peer(&mut self, family: usize, port: u16, peer: SocketAddr, data: &[u8]);
+    fn to_peer(&mut self, family: Family, port: u16, peer: SocketAddr, data: &[u8]);
     /// Passes data between two relayed addresses to the worker of the second. If `node` is given, the data is a
     /// client's datagram that has come in there, and goes to the worker with the client's allocation.
     fn to_worker(&mut self, worker: usize, node: Option<&NodeRun>, from: SocketAddr, to: SocketAddr, data: &[u8]);
     /// Sends a datagram to the link of another node.
     fn to_node(&mut self, link: SocketAddr, datagram: &[u8]);
-}
-
-/// The number of an address family.
-#[inline]
-pub fn family(ip: IpAddr) -> usize {
-    usize::from(ip.is_ipv6())
 }

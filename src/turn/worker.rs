@@ -23,6 +23,7 @@ use super::bind::{bind_relay, relay_ip};
 use super::buffers::HEADROOM;
 use super::client::{Client, Transport};
 use super::control::AllocationInfo;
+use super::family::Family;
 use super::outbox::Outbox;
 use super::readable::Readable;
 use super::refusal::DropReason;
@@ -30,7 +31,7 @@ use super::relay::{channel_header, padded};
 use super::send_queue::{Data, SendQueue};
 use super::server::Server;
 use super::shared::Shared;
-use super::socket_io::{Io, Now, family};
+use super::socket_io::{Io, Now};
 use super::udp_socket::UdpSocket;
 
 /// Source address of datagrams that are sent from the address to which their socket is bound.
@@ -106,7 +107,7 @@ impl Workers {
         shared: Arc<Shared>,
         sockets: impl IntoIterator<Item = ([Option<UdpSocket>; 2], Option<UdpSocket>)>,
     ) -> io::Result<Self> {
-        let relay_ips = [0, 1].map(|family| relay_ip(&shared.settings, family));
+        let relay_ips = Family::ALL.map(|family| relay_ip(&shared.settings, family));
         let workers = sockets.into_iter().enumerate().map(|(index, (clients, link))| {
             let server = Server::new(index, shared.clone());
             let (relays, streams, last_stream) = Default::default();
@@ -207,7 +208,7 @@ impl Workers {
 }
 
 impl Worker {
-    pub fn relay(&self, family: usize, port: u16) -> Option<Arc<UdpSocket>> {
+    pub fn relay(&self, family: Family, port: u16) -> Option<Arc<UdpSocket>> {
         self.state.lock().relays[family].get(&port).cloned()
     }
 
@@ -218,7 +219,7 @@ impl Worker {
 
 impl Sockets<'_> {
     fn send_to_client(&mut self, client: Client, header: Option<[u8; HEADROOM]>, data: &[u8]) {
-        if let Some(socket) = &self.worker.clients[family(client.address.ip())] {
+        if let Some(socket) = &self.worker.clients[Family::of(client.address.ip())] {
             self.outgoing.queue.push(socket, (client.server, client.address), header, data);
         }
     }
@@ -232,7 +233,7 @@ impl Sockets<'_> {
 }
 
 impl Io for Sockets<'_> {
-    fn open(&mut self, family: usize, port: u16) -> bool {
+    fn open(&mut self, family: Family, port: u16) -> bool {
         let ip = self.worker.relay_ips[family];
         let opened = bind_relay(ip, port).map(Arc::new).and_then(|socket| {
             self.worker.epoll.add(&socket, Readable::Relay(family, port).event())?;
@@ -250,7 +251,7 @@ impl Io for Sockets<'_> {
         }
     }
 
-    fn close(&mut self, family: usize, port: u16) {
+    fn close(&mut self, family: Family, port: u16) {
         self.relays[family].remove(&port);
     }
 
@@ -269,7 +270,7 @@ impl Io for Sockets<'_> {
         }
     }
 
-    fn to_peer(&mut self, family: usize, port: u16, peer: SocketAddr, data: &[u8]) {
+    fn to_peer(&mut self, family: Family, port: u16, peer: SocketAddr, data: &[u8]) {
         if let Some(relay) = self.relays[family].get(&port) {
             self.outgoing.queue.push(relay, (UNSPECIFIED, peer), None, data);
         }

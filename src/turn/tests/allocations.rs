@@ -10,6 +10,7 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 use super::messages::{UDP, User, With, request};
 use super::support::{Node, PORTS, PUBLIC, peer};
 use crate::config::TurnServerConfig;
+use crate::turn::Family;
 use crate::turn::auth::Credentials;
 use crate::turn::ports::Ports;
 use crate::turn::quota::UserDigest;
@@ -282,7 +283,8 @@ fn the_port_after_an_even_one_is_reserved_for_the_client_with_the_token() {
 fn a_pair_is_refused_when_too_many_ports_are_reserved() {
     let (mut node, alice) = (Node::new(), User::new("alice", 1));
     let others = Ports::new(&(1..=2000));
-    let reserve = |user| node.shared.reservations.add(UserDigest(user), 0, others.take().unwrap(), node.now.monotonic);
+    let reserve =
+        |user| node.shared.reservations.add(UserDigest(user), Family::V4, others.take().unwrap(), node.now.monotonic);
     assert_eq!((0..).take_while(|user| reserve(*user).is_some()).count(), 1000);
     assert_eq!(node.ask(&alice, ALLOCATE, &[UDP, With::EvenPort { and_next: true }]).error(), Some(508));
     node.assert_idle();
@@ -294,7 +296,7 @@ fn a_pair_is_refused_when_too_many_ports_are_reserved() {
 fn ports_of_other_programs_are_skipped_and_all_others_are_used() {
     let mut node = Node::new();
     let busy = [50_000, 50_002, 50_004, 50_006, 50_008, 50_010, 50_012, 50_014];
-    node.sockets.busy.extend(busy.map(|port| (0, port)));
+    node.sockets.busy.extend(busy.map(|port| (Family::V4, port)));
     let user = |index| User::new("alice", index);
     for index in 0..2 {
         let even = node.ask(&user(index), ALLOCATE, &[UDP, With::EvenPort { and_next: index == 0 }]);

@@ -14,6 +14,7 @@ use tracing::subscriber::with_default;
 use super::support::{Node, PUBLIC};
 use crate::domain::clock::Millis;
 use crate::runtime::loopback::has_ipv6;
+use crate::turn::Family;
 use crate::turn::Io as _;
 use crate::turn::buffers::Buffers;
 use crate::turn::event_loop;
@@ -151,7 +152,8 @@ fn the_log_says_why_ports_cannot_be_opened_after_the_machine_has_lost_an_address
     let workers = Workers::new(shared, [([None, None], None)]).unwrap();
     let (mut log, writer) = io::pipe().unwrap();
     let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(writer)).finish();
-    let is_open = with_default(subscriber, || workers.run(&workers.all[0], |_, sockets| sockets.open(0, 50_000)));
+    let is_open =
+        with_default(subscriber, || workers.run(&workers.all[0], |_, sockets| sockets.open(Family::V4, 50_000)));
     let mut lines = String::new();
     log.read_to_string(&mut lines).unwrap();
     assert!(!is_open && lines.contains(&io::Error::from(Errno::EADDRNOTAVAIL).to_string()), "{lines}");

@@ -10,6 +10,7 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
 use super::messages::{UDP, User, With, on_channel, send};
 use super::support::{Node, Sent, peer};
+use crate::turn::Family;
 
 /// Clients; two of them are one user.
 const CLIENTS: usize = 5;
@@ -154,7 +155,7 @@ impl Run {
         assert!(count <= MAX_ALLOCATIONS && !self.users[..2].iter().all(|user| server.has_allocation(user.client)));
         let mut ports = HashSet::new();
         for (client, allocation) in &server.allocations {
-            for (family, relay) in allocation.relays.iter().enumerate() {
+            for (family, relay) in Family::ALL.into_iter().zip(&allocation.relays) {
                 let Some(relay) = relay else { continue };
                 assert_eq!(server.clients[family].get(&relay.port.number), Some(client));
                 assert_eq!(shared.worker_of(relay.address), Some(0));

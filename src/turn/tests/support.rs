@@ -15,7 +15,7 @@ use crate::domain::clock::Millis;
 use crate::domain::ids::{Generation, NodeRun};
 use crate::observe::metrics::Metrics;
 use crate::turn::shared::Shared;
-use crate::turn::{Client, Io, Now, PeerFilter, Server, TurnSettings};
+use crate::turn::{Client, Family, Io, Now, PeerFilter, Server, TurnSettings};
 
 /// The node's public addresses. Like those of peers, they are reserved for documentation.
 pub const PUBLIC: [IpAddr; 2] =
@@ -46,14 +46,14 @@ pub enum Sent {
 /// The open relayed ports, and the datagrams that were sent.
 #[derive(Debug, Default)]
 pub struct Sockets {
-    pub open: HashSet<(usize, u16)>,
+    pub open: HashSet<(Family, u16)>,
     /// Ports that another program uses.
-    pub busy: HashSet<(usize, u16)>,
+    pub busy: HashSet<(Family, u16)>,
     pub sent: Vec<Sent>,
 }
 
 impl Io for Sockets {
-    fn open(&mut self, family: usize, port: u16) -> bool {
+    fn open(&mut self, family: Family, port: u16) -> bool {
         if self.busy.contains(&(family, port)) {
             return false;
         }
@@ -61,7 +61,7 @@ impl Io for Sockets {
         true
     }
 
-    fn close(&mut self, family: usize, port: u16) {
+    fn close(&mut self, family: Family, port: u16) {
         assert!(self.open.remove(&(family, port)), "port {port} is not open");
     }
 
@@ -73,8 +73,8 @@ impl Io for Sockets {
         self.sent.push(Sent::OnChannel(client, channel, data.to_vec()));
     }
 
-    fn to_peer(&mut self, family: usize, port: u16, peer: SocketAddr, data: &[u8]) {
-        assert!(self.open.contains(&(family, port)) && peer.is_ipv6() == (family == 1));
+    fn to_peer(&mut self, family: Family, port: u16, peer: SocketAddr, data: &[u8]) {
+        assert!(self.open.contains(&(family, port)) && Family::of(peer.ip()) == family);
         self.sent.push(Sent::ToPeer(port, peer, data.to_vec()));
     }
 
