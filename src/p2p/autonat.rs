@@ -2,6 +2,8 @@
 //!
 //! The relay dials only the IP address that a peer is connected from, and only if that is public: peers must not use it
 //! to reach machines in its own network. If it does not dial an address, it does not call that unreachable.
+//!
+//! The crate libp2p-autonat is not used, because its server of version 2 dials private addresses (rust-libp2p#6610).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

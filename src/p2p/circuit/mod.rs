@@ -4,7 +4,7 @@
 //! A reservation is presence: the node tells its cluster that it holds the peer. A peer may ask any node for a circuit.
 //! The half that leads to the target is at the same node, at the node that holds the target
 //! ([`crate::cluster::links`]), or in a federated cluster ([`crate::cluster::federation_api`]); a single call connects
-//! it.
+//! it. The crate libp2p-relay is not used, because it joins only connections of one process.
 //!
 //! - `hop` and `stop` are the two protocols of the specification: `hop` handles the requests of peers, `stop` offers
 //!   circuits to their targets.

@@ -6,6 +6,9 @@
 //! explicit peer, which is in nobody's mesh. Every new message with a valid signature is sent to all subscribers, and
 //! once to every other node, which sends it to its own peers and to no other node.
 //!
+//! The crate libp2p-gossipsub is not used, because it cannot publish a message that another peer has signed, and bounds
+//! its queues by count, not by bytes.
+//!
 //! A peer that does not speak gossipsub costs nothing.
 //!
 //! `dusk/relay/federation` is not among the default topics. Dusk's relays announce registrations there, which nobody

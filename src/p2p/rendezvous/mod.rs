@@ -1,6 +1,7 @@
 //! Rendezvous: peers register in a namespace, and others discover them there, at any node.
 //!
 //! Registrations are a [replicated](super::replicated) table that is divided among the nodes. `owners` says how.
+//! The crate libp2p-rendezvous is not used, because it can neither load registrations nor share them with other nodes.
 
 mod codec;
 mod cookie;
