@@ -1,5 +1,8 @@
 //! Posting lists of the name index. Each holds the positions of all profiles with a common n-gram. Most n-grams are in
 //! one name or in few, so short lists take little memory.
+//!
+//! A tree for every list would take 190 bytes for an n-gram of one name, more than its profile is charged. One tree of
+//! all n-grams and positions would make the index of ordinary names almost twice as large.
 
 use std::collections::BTreeSet;
 
