@@ -22,4 +22,4 @@ if [ -z "${WAYSTATION_RELEASED:-}" ]; then
     fi
 fi
 export WAYSTATION_RELEASED
-scripts/prepare.sh cargo test --test it "$1" -- --nocapture
+scripts/prepare.sh cargo test --test it "$1" -- --include-ignored --nocapture

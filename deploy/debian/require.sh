@@ -19,5 +19,6 @@ if [ "$(id -u)" != 0 ]; then
     root=(sudo -n)
 fi
 root+=(env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=600)
+echo "installing ${missing[*]}" >&2
 "${root[@]}" update >&2 || echo "apt-get update failed; trying with the package lists there are" >&2
 "${root[@]}" install -y --no-install-recommends "${missing[@]}" >&2

@@ -56,7 +56,7 @@ fi
 # LLVM is the largest library by far, and only compiles long queries.
 mapfile -t libraries < <(apt-cache depends "${packages[@]}" | sed -n 's/^ *Depends: \(lib[^ ]*\|tzdata\)$/\1/p' | grep -v llvm)
 
-say "fetching ${packages[*]} once for this machine, into $out"
+say "fetching ${packages[*]} once for this machine, into $out, and installing what is missing of: ${libraries[*]}"
 DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends --no-upgrade "${libraries[@]}" >&2 ||
     fail "apt-get could not install: ${libraries[*]}; install them by hand, then repeat"
 work=$(mktemp -d "$out/fetch.XXXXXX")

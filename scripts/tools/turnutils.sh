@@ -35,7 +35,7 @@ if ! apt-cache show coturn >/dev/null 2>&1; then
     [ "$(id -u)" = 0 ] || root=(sudo -n)
     "${root[@]}" apt-get update -q >&2 || fail "there are no package lists; type: sudo apt-get update"
 fi
-say "fetching coturn's clients once for this machine"
+say "fetching coturn's clients once for this machine, into $out"
 mapfile -t libraries < <(apt-cache depends coturn | sed -n 's/^ *Depends: \(lib\(event\|ssl\)[^ ]*\)$/\1/p')
 (cd "$work" && apt-get download -q coturn "${libraries[@]}" >&2) ||
     fail "apt-get could not download coturn; install it by hand, then repeat"

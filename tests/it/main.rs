@@ -6,6 +6,9 @@
 //!
 //! A test starts its own nodes, on free ports. It waits for conditions, and never for a fixed time. Helpers that
 //! several files need are in `tests/support/`.
+//!
+//! A test that needs root or a program beyond a base system has `#[ignore = "needs …"]`, and fails without it.
+//! `scripts/test.sh` gets the programs, and runs those tests too.
 
 // Clippy allows `unwrap` and `expect` in tests, but not in their helpers.
 #![allow(clippy::unwrap_used, clippy::expect_used)]

@@ -1,7 +1,7 @@
 //! A data folder that a released version wrote opens whole, and moves whole into a database: see
 //! `tests/stored/README.md`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -19,18 +19,27 @@ fn key(seed: &Value) -> SigningKey {
     SigningKey::from_seed(&hex::decode(seed.as_str().unwrap()).unwrap().try_into().unwrap()).unwrap()
 }
 
+/// The folders of all released formats.
+fn formats() -> Vec<PathBuf> {
+    let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").read_dir().unwrap();
+    let folders: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
+    assert!(!folders.is_empty());
+    folders
+}
+
 #[tokio::test]
 async fn the_data_of_every_released_format_can_be_read() {
-    let mut formats = 0;
-    for entry in Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").read_dir().unwrap() {
-        let folder = entry.unwrap().path();
-        if folder.is_dir() {
-            formats += 1;
-            open(&folder, &[]).await;
-            open(&folder, &Database::new().await.settings()).await;
-        }
+    for folder in formats() {
+        open(&folder, &[]).await;
     }
-    assert!(formats > 0);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn the_data_of_every_released_format_moves_into_a_database() {
+    for folder in formats() {
+        open(&folder, &Database::new().await.settings()).await;
+    }
 }
 
 async fn open(folder: &Path, backend: &[(&str, &str)]) {

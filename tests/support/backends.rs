@@ -6,8 +6,8 @@
 //! async fn a_blob_is_stored() { … }
 //! ```
 //!
-//! This defines `a_blob_is_stored` and `a_blob_is_stored::on_postgres`. The filter `::on_postgres` runs all of the second
-//! kind, and `--skip ::on_postgres` all others.
+//! This defines `a_blob_is_stored` and `a_blob_is_stored::on_postgres`. The second needs PostgreSQL, so it is
+//! ignored. `--ignored ::on_postgres` runs all of that kind.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -37,6 +37,7 @@ macro_rules! on_both_backends {
             pub async fn run() $body
 
             $(#[$attribute])*
+            #[ignore = "needs PostgreSQL"]
             async fn on_postgres() {
                 $crate::support::backends::with_postgres(Box::pin(run())).await;
             }

@@ -16,16 +16,14 @@ pub struct SmallDisk {
 }
 
 impl SmallDisk {
-    /// Mounts one of this size, which takes root. Otherwise it prints that the test is skipped, and returns `None`.
-    pub fn mount(mebibytes: u32) -> Option<Self> {
+    /// Mounts one of this size, which takes root.
+    pub fn mount(mebibytes: u32) -> Self {
         let directory = TempDir::new().unwrap();
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={mebibytes}m"), "tmpfs"]).arg(directory.path());
-        if mount.output().is_ok_and(|output| output.status.success()) {
-            return Some(Self { directory });
-        }
-        eprintln!("SKIPPED: a small disk could not be mounted; run this test as root to have it fill up");
-        None
+        let mounted = mount.output().unwrap();
+        assert!(mounted.status.success(), "no disk was mounted: {}", String::from_utf8_lossy(&mounted.stderr));
+        Self { directory }
     }
 
     /// Its mount point.

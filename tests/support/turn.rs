@@ -1,9 +1,7 @@
 //! TURN: the settings of a node that serves it on loopback, a small client over UDP, and coturn's own clients.
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -304,19 +302,13 @@ impl TurnClient {
     }
 }
 
-/// The folder with coturn's clients. A script fetches them where they are missing.
-static COTURN: LazyLock<PathBuf> = LazyLock::new(|| {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/tools/turnutils.sh");
-    let found = std::process::Command::new(script).stderr(Stdio::inherit()).output().unwrap();
-    assert!(found.status.success(), "coturn's clients are missing and could not be fetched: install coturn");
-    String::from_utf8(found.stdout).unwrap().trim_end().into()
-});
+const COTURN_MISSING: &str = "coturn's clients are not on PATH: run this test by scripts/test.sh, or install coturn";
 
 /// Starts coturn's peer, which sends back what it is sent, and waits until it does. It is killed when dropped.
 pub async fn coturn_peer(address: SocketAddr) -> Child {
-    let mut command = Command::new(COTURN.join("turnutils_peer"));
+    let mut command = Command::new("turnutils_peer");
     command.args(["-L", &address.ip().to_string(), "-p", &address.port().to_string()]);
-    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn().unwrap();
+    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true).spawn().expect(COTURN_MISSING);
     let probe = UdpSocket::bind((address.ip(), 0)).await.unwrap();
     probe.connect(address).await.unwrap();
     in_time("coturn's peer answers", async {
@@ -336,10 +328,10 @@ pub async fn coturn_peer(address: SocketAddr) -> Child {
 
 /// Runs coturn's client: two clients that send five messages each, and exit when they have got them back.
 pub async fn coturn_client(server: SocketAddr, options: &[&str]) {
-    let mut command = Command::new(COTURN.join("turnutils_uclient"));
+    let mut command = Command::new("turnutils_uclient");
     command.args(["-u", "north", "-W", TURN_SECRET.1, "-m", "2", "-n", "5", "-p", &server.port().to_string()]);
     command.args(options).arg(server.ip().to_string()).stdin(Stdio::null()).kill_on_drop(true);
-    let output = within(LONG_TIMEOUT, "coturn's client ends", command.output()).await.unwrap();
+    let output = within(LONG_TIMEOUT, "coturn's client ends", command.output()).await.expect(COTURN_MISSING);
     let text = String::from_utf8_lossy(&output.stdout);
     let is_whole = text.contains("Total lost packets 0 (") && text.contains("total send dropped 0 (");
     assert!(output.status.success() && is_whole, "{options:?}: {}\n{text}", output.status);

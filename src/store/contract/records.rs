@@ -331,28 +331,30 @@ async fn a_large_scan_returns_pages<B: Backend>() {
     assert!(pages > 1, "2.5 MiB came in one page");
 }
 
-/// Defines all tests of the contract for one backend.
+/// Defines all tests of the contract for one backend. Those of PostgreSQL are `ignored`, because they need its server.
 macro_rules! contract {
-    ($name:ident, $backend:ty, [$($promise:ident),* $(,)?]) => {
+    ($name:ident, $backend:ty, $ignored:tt, [$($promise:ident),* $(,)?]) => {
         mod $name {
             use super::*;
 
             #[test]
+            #[cfg_attr($ignored, ignore = "needs PostgreSQL")]
             fn random_scripts_match_the_model() {
                 super::random_scripts_match_the_model::<$backend>();
             }
 
             $(
                 #[tokio::test]
+                #[cfg_attr($ignored, ignore = "needs PostgreSQL")]
                 async fn $promise() {
                     super::$promise::<$backend>().await;
                 }
             )*
         }
     };
-    ($($name:ident: $backend:ty),* $(,)?) => {
+    ($($name:ident: $backend:ty, ignored: $ignored:tt;)*) => {
         $(
-            contract!($name, $backend, [
+            contract!($name, $backend, $ignored, [
                 of_concurrent_puts_of_a_new_key_one_succeeds,
                 concurrent_changes_of_several_keys_lose_no_update,
                 an_expired_record_is_absent_at_once,
@@ -365,4 +367,8 @@ macro_rules! contract {
     };
 }
 
-contract!(memory: Memory, rocks: Rocks, postgres: Postgres);
+contract! {
+    memory: Memory, ignored: false;
+    rocks: Rocks, ignored: false;
+    postgres: Postgres, ignored: true;
+}

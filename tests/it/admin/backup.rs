@@ -135,8 +135,9 @@ async fn invalid_backup_names_and_missing_backups_are_refused() {
 
 /// Volumes of a container are often folders of one disk, and each is a mount of its own.
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn a_backup_that_cannot_have_links_to_the_store_must_leave_the_reserve_free() {
-    let Some(disk) = SmallDisk::mount(1) else { return };
+    let disk = SmallDisk::mount(1);
     let (folder, mounted) = (tempfile::tempdir().unwrap(), disk.path().join("backups"));
     std::fs::create_dir(&mounted).unwrap();
     // Unmounting the small disk ends this mount too.

@@ -66,8 +66,9 @@ async fn the_status_of_any_node_ends_with_the_problems_of_all() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn a_node_that_cannot_write_leaves_its_names_to_the_others_until_it_can() {
-    let Some(disk) = SmallDisk::mount(448) else { return };
+    let disk = SmallDisk::mount(448);
     let healthy = TestNode::start(&[]).await;
     let nodes = healthy.joined_by(1, &on_disk(disk.path())).await;
     let (healthy, full) = (&nodes[0], &nodes[1]);
@@ -105,6 +106,7 @@ async fn a_node_that_cannot_write_leaves_its_names_to_the_others_until_it_can() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn a_node_whose_database_is_away_says_so_and_owns_no_names() {
     let (directory, server) = (tempfile::tempdir().unwrap(), block_in_place(|| Server::start(&[])));
     let settings = [

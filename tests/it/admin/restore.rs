@@ -168,12 +168,11 @@ async fn a_restore_replaces_the_store_and_all_keys_and_keeps_the_former_ones() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to give files to another user"]
 async fn a_restore_by_root_gives_the_files_to_the_owner_of_the_data_directory() {
     const USER: u32 = 65_532;
     let volume = TempDir::new().unwrap();
-    if let Err(error) = chown(volume.path(), Some(USER), Some(USER)) {
-        return eprintln!("skipped, because it needs root: {error}");
-    }
+    chown(volume.path(), Some(USER), Some(USER)).expect("only root can give a file away");
     let (stopped, data) = (Stopped::new().await, volume.path().join("data"));
     assert_eq!(waystation("restore", copy_of(&stopped.monday).path(), &data).await.0, 0);
     for name in read_all(&data).keys().flat_map(|name| name.ancestors()) {

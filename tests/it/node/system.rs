@@ -134,12 +134,11 @@ async fn a_node_with_a_blocked_standard_output_serves_and_stops() {
 
 /// Networks of container engines have no IPv6 by default. The node must not wait for addresses that never open.
 #[tokio::test]
+#[ignore = "needs root and iproute2, to make a network namespace"]
 async fn a_node_without_ipv6_opens_its_ports_for_libp2p_peers_without_a_time_out() {
     const NETWORK: &str = "ip link set lo up && { ip -6 address flush dev lo; exec \"$0\"; }";
-    let probe = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output().await;
-    if !probe.is_ok_and(|probe| probe.status.success()) {
-        return eprintln!("SKIPPED: a network namespace could not be made");
-    }
+    let probe = Command::new("unshare").args(["-rn", "ip", "link", "set", "lo", "up"]).output().await.unwrap();
+    assert!(probe.status.success(), "no network namespace: {}", String::from_utf8_lossy(&probe.stderr));
     let mut node = command("unshare", free_address());
     node.args(["-rn", "/bin/sh", "-c", NETWORK, BINARY])
         .envs([("RELAY_P2P_ENABLED", "true"), ("RELAY_LOG_LEVEL", "info")]);

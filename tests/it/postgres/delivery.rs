@@ -28,6 +28,7 @@ pub async fn idle_recipient(node: &TestNode, through: &TestNode) -> TestMailbox 
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_blob_outlives_the_node_that_stored_it_and_its_data_directory() {
     let (database, mut nodes) = (Database::new().await, RestartableNode::cluster(&[]));
     let settings = database.settings();
@@ -41,6 +42,7 @@ async fn a_blob_outlives_the_node_that_stored_it_and_its_data_directory() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_blob_wakes_its_recipient_at_another_node_and_no_node_is_asked_for_it() {
     let database = Database::new().await;
     let nodes = database.cluster(3, &[]).await;
@@ -61,6 +63,7 @@ async fn a_blob_wakes_its_recipient_at_another_node_and_no_node_is_asked_for_it(
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_unannounced_blob_is_delivered_when_its_sender_repeats_it() {
     let database = Database::new().await;
     let nodes = database.cluster(2, &[]).await;
@@ -71,6 +74,7 @@ async fn an_unannounced_blob_is_delivered_when_its_sender_repeats_it() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_unannounced_blob_is_delivered_when_a_node_of_its_store_has_died() {
     let database = Database::new().await;
     let mut nodes = database.cluster(2, &[]).await;
@@ -81,6 +85,7 @@ async fn an_unannounced_blob_is_delivered_when_a_node_of_its_store_has_died() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_node_with_a_store_of_its_own_gets_an_unannounced_blob_from_the_node_that_is_left() {
     let database = Database::new().await;
     let mut nodes = database.cluster(2, &[]).await;
@@ -93,6 +98,7 @@ async fn a_node_with_a_store_of_its_own_gets_an_unannounced_blob_from_the_node_t
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_unannounced_blob_is_delivered_when_a_link_is_new() {
     let database = Database::new().await;
     let mut nodes = database.cluster(1, &[]).await;
@@ -103,6 +109,7 @@ async fn an_unannounced_blob_is_delivered_when_a_link_is_new() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_unannounced_blob_is_delivered_when_the_database_is_back() {
     let database = Database::new().await;
     let nodes = database.cluster(1, &[]).await;
@@ -137,6 +144,7 @@ impl FrameHandler for Delayed {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_blob_that_is_stored_while_the_subscription_is_on_its_way_is_delivered() {
     let database = Database::new().await;
     let nodes = database.cluster(2, &[]).await;

@@ -29,6 +29,7 @@ async fn caller_of(node: &TestNode, more: &[(&str, &str)]) -> TestNode {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn another_cluster_gets_the_blobs_of_a_node_that_has_died() {
     let database = Database::new().await;
     let mut nodes = called(&database, 2).await;
@@ -44,6 +45,7 @@ async fn another_cluster_gets_the_blobs_of_a_node_that_has_died() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_database_counts_once_in_the_capacity_of_its_cluster() {
     let database = Database::new().await;
     let nodes = called(&database, 3).await;
@@ -60,6 +62,7 @@ async fn a_database_counts_once_in_the_capacity_of_its_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn no_blob_is_offloaded_to_a_cluster_with_the_same_store() {
     let database = Database::new().await;
     let nodes = called(&database, 1).await;
@@ -75,6 +78,7 @@ async fn no_blob_is_offloaded_to_a_cluster_with_the_same_store() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_stranger_in_another_cluster_gets_no_access_while_the_database_with_the_binding_is_away() {
     let database = Database::new().await;
     let nodes = called(&database, 1).await;

@@ -49,6 +49,7 @@ async fn status(admin: SocketAddr) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_move_shows_its_progress_waits_for_the_database_and_keeps_clients_waiting() {
     let (database, mover) = (Database::new().await, Mover::new());
     let node = mover.alone(&[]).await;
@@ -79,6 +80,7 @@ async fn a_move_shows_its_progress_waits_for_the_database_and_keeps_clients_wait
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn all_blobs_move_in_whatever_the_quota_and_none_stays_to_come_back() {
     let (database, mover) = (Database::new().await, Mover::new());
     let node = mover.alone(&[]).await;
@@ -102,6 +104,7 @@ async fn all_blobs_move_in_whatever_the_quota_and_none_stays_to_come_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_move_that_ended_before_it_deleted_anything_is_repeated_without_copies() {
     let (database, mover, copy) = (Database::new().await, Mover::new(), Mover::new());
     let node = mover.alone(&[]).await;
@@ -122,6 +125,7 @@ async fn a_move_that_ended_before_it_deleted_anything_is_repeated_without_copies
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn what_was_acknowledged_or_purged_while_a_node_was_away_does_not_move_in() {
     let (database, mover) = (Database::new().await, Mover::new());
     let mut nodes = database.cluster(1, &[]).await;
@@ -151,6 +155,7 @@ async fn what_was_acknowledged_or_purged_while_a_node_was_away_does_not_move_in(
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_older_binding_that_moves_in_takes_the_name_back_from_a_stranger() {
     let (database, mover) = (Database::new().await, Mover::new());
     let node = mover.alone(&[]).await;
@@ -164,6 +169,7 @@ async fn an_older_binding_that_moves_in_takes_the_name_back_from_a_stranger() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_evacuation_moves_nothing_while_another_node_of_the_database_is_in_service() {
     let database = Database::new().await;
     let mut nodes = database.cluster(2, &[]).await;
@@ -175,6 +181,7 @@ async fn an_evacuation_moves_nothing_while_another_node_of_the_database_is_in_se
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_last_node_of_a_database_hands_over_bindings_and_blobs() {
     let database = Database::new().await;
     let mut nodes = database.cluster(1, &[]).await;
@@ -199,6 +206,7 @@ async fn the_last_node_of_a_database_hands_over_bindings_and_blobs() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_last_node_of_a_database_hands_over_tombstones_and_nonces() {
     let database = Database::new().await;
     let mut nodes = database.cluster(1, &[]).await;
@@ -224,6 +232,7 @@ async fn the_last_node_of_a_database_hands_over_tombstones_and_nonces() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_backup_is_refused_because_it_would_lack_the_blobs() {
     let database = Database::new().await;
     let nodes = database.cluster(1, &[]).await;

@@ -95,16 +95,19 @@ async fn outage(begin: fn(&Server), end: fn(&Server)) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn a_node_outlasts_a_stopped_database() {
     outage(Server::stop, Server::restart).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn a_node_outlasts_a_frozen_database() {
     outage(Server::freeze, Server::thaw).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn the_queue_for_a_frozen_database_stays_bounded_and_empties() {
     const SENDERS: [char; 4] = ['a', 'b', 'c', 'd'];
     let directory = tempfile::tempdir().unwrap();

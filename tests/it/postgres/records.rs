@@ -29,6 +29,7 @@ async fn loses_access(node: &TestNode) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn strangers_at_all_nodes_lose_access_when_the_owner_proves_its_key() {
     let database = Database::new().await;
     let nodes = database.cluster(4, &[]).await;
@@ -48,6 +49,7 @@ async fn strangers_at_all_nodes_lose_access_when_the_owner_proves_its_key() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_stranger_loses_access_although_the_node_that_bound_the_name_has_died_before_it_told_anybody() {
     let database = Database::new().await;
     let mut nodes = database.cluster(2, &[]).await;
@@ -61,6 +63,7 @@ async fn a_stranger_loses_access_although_the_node_that_bound_the_name_has_died_
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_binding_outlives_all_nodes_that_knew_it() {
     let database = Database::new().await;
     let nodes = database.cluster(1, &[]).await;
@@ -73,6 +76,7 @@ async fn a_binding_outlives_all_nodes_that_knew_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn libp2p_registrations_stay_in_the_data_directory() {
     let database = Database::new().await;
     let settings = database.of_new_node(P2P);

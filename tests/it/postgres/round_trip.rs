@@ -12,6 +12,7 @@ use crate::support::metrics::metric_is;
 use crate::support::{Process, RestartableNode, free_address, is_open};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn three_nodes_move_in_and_out_under_load_and_lose_nothing() {
     let (database, nodes) = (Database::new().await, RestartableNode::cluster(SETTINGS));
     let binary = std::env::var(RELEASED).unwrap_or_else(|_| env!("CARGO_BIN_EXE_waystation").to_owned());

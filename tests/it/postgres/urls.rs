@@ -16,6 +16,7 @@ use crate::support::{
 const BACKEND: (&str, &str) = ("RELAY_STORAGE_BACKEND", "postgres");
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn nodes_work_through_a_pooler_in_transaction_mode() {
     let pooler = block_in_place(|| PgBouncer::start(shared(), 3));
     let (url, schema) = (format!("{}?pgbouncer=true", pooler.url()), new_schema());
@@ -44,6 +45,7 @@ async fn nodes_work_through_a_pooler_in_transaction_mode() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn a_password_is_rotated_without_a_restart_and_never_shown() {
     const NEW: &str = "the-n3xt-one";
     let (server, directory) = (block_in_place(|| Server::start(&[])), tempfile::tempdir().unwrap());
@@ -82,6 +84,7 @@ async fn a_password_is_rotated_without_a_restart_and_never_shown() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
 async fn a_node_that_cannot_connect_says_why_in_one_line_without_the_password() {
     let (url, directory) = (block_in_place(|| shared().url()), tempfile::tempdir().unwrap());
     for (command, url, cause) in [

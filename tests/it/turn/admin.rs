@@ -96,6 +96,7 @@ async fn allocations_are_listed_once_in_pages() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs coturn's clients"]
 async fn the_transport_of_each_client_is_listed() {
     let ports = TurnPorts::new();
     let files = TlsFiles::new(&Authority::new(), &["turn.example"]);

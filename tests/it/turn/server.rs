@@ -49,6 +49,7 @@ async fn allocations_end_with_their_connections(node: &TestNode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs coturn's clients"]
 async fn stock_clients_lose_no_data_over_udp() {
     let ports = TurnPorts::new();
     let node = TestNode::start(&ports.with(&[TURN_SECRET])).await;
@@ -56,6 +57,7 @@ async fn stock_clients_lose_no_data_over_udp() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs coturn's clients"]
 async fn stock_clients_lose_no_data_over_tcp() {
     let ports = TurnPorts::new();
     let node = TestNode::start(&ports.with(&[TURN_SECRET])).await;
@@ -64,6 +66,7 @@ async fn stock_clients_lose_no_data_over_tcp() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs coturn's clients"]
 async fn stock_clients_lose_no_data_over_tls() {
     let ports = TurnPorts::new();
     let files = TlsFiles::new(&Authority::new(), &["turn.example"]);

@@ -87,28 +87,30 @@ fn at(now: u64) -> Moment {
     Moment { now: Millis(now), horizon: Millis(0) }
 }
 
-/// Defines all tests of the contract for one backend.
+/// Defines all tests of the contract for one backend. Those of PostgreSQL are `ignored`, because they need its server.
 macro_rules! contract {
-    ($name:ident, $backend:ty, [$($file:ident::$promise:ident),* $(,)?]) => {
+    ($name:ident, $backend:ty, $ignored:tt, [$($file:ident::$promise:ident),* $(,)?]) => {
         mod $name {
             use super::*;
 
             #[test]
+            #[cfg_attr($ignored, ignore = "needs PostgreSQL")]
             fn random_scripts_match_the_model() {
                 scripts::random_scripts_match_the_model::<$backend>();
             }
 
             $(
                 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+                #[cfg_attr($ignored, ignore = "needs PostgreSQL")]
                 async fn $promise() {
                     $file::$promise::<$backend>().await;
                 }
             )*
         }
     };
-    ($($name:ident: $backend:ty),* $(,)?) => {
+    ($($name:ident: $backend:ty, ignored: $ignored:tt;)*) => {
         $(
-            contract!($name, $backend, [
+            contract!($name, $backend, $ignored, [
                 races::of_concurrent_puts_of_one_message_one_stores_it,
                 races::quotas_hold_for_concurrent_puts,
                 races::a_message_is_marked_delivered_once,
@@ -139,4 +141,8 @@ macro_rules! contract {
     };
 }
 
-contract!(memory: Memory, rocks: Rocks, postgres: Postgres);
+contract! {
+    memory: Memory, ignored: false;
+    rocks: Rocks, ignored: false;
+    postgres: Postgres, ignored: true;
+}

@@ -51,6 +51,7 @@ fn role(options: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn both_forms_reach_the_server_over_tcp_and_its_socket() {
     let server = Server::start(&[]);
     server.write("pg_hba.conf", "local all postgres trust\nlocal all all md5\nhost all all 127.0.0.1/32 md5\n");
@@ -71,6 +72,7 @@ async fn both_forms_reach_the_server_over_tcp_and_its_socket() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn without_a_user_the_one_of_the_process_is_taken_as_peer_authentication_needs() {
     let server = Server::start(&[]);
     let own = String::from_utf8(std::process::Command::new("id").arg("-un").output().unwrap().stdout).unwrap();
@@ -83,6 +85,7 @@ async fn without_a_user_the_one_of_the_process_is_taken_as_peer_authentication_n
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_awkward_password_and_options_reach_the_server() {
     let name = role("PASSWORD 'a/b?c#d%e @\u{e4}'");
     for password in ["a/b?c#d%e @\u{e4}", "a%2Fb%3Fc%23d%25e%20%40%C3%A4"] {
@@ -93,6 +96,7 @@ async fn an_awkward_password_and_options_reach_the_server() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn each_refusal_is_one_line_with_its_cause() {
     let server = Server::start(&[]);
     let url = server.url();
@@ -115,6 +119,7 @@ async fn each_refusal_is_one_line_with_its_cause() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_primary_is_found_behind_a_standby_and_a_frozen_host() {
     let first = Server::start(&[]);
     let second = first.standby();
@@ -136,6 +141,7 @@ async fn the_primary_is_found_behind_a_standby_and_a_frozen_host() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_caller_that_gives_up_on_a_silent_host_begins_with_the_next() {
     let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = shared().url().replace('@', &format!("@{},", silent.local_addr().unwrap()));
@@ -151,6 +157,7 @@ async fn a_caller_that_gives_up_on_a_silent_host_begins_with_the_next() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_rotated_password_is_used_for_the_next_connection() {
     let (name, file) = (role("PASSWORD 'old'"), tempfile::NamedTempFile::new().unwrap());
     let write = |password: &str| {
@@ -169,6 +176,7 @@ async fn a_rotated_password_is_used_for_the_next_connection() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_warning_is_counted_before_its_statement_returns() {
     let connection = connect(&shared().url()).await.unwrap();
     for count in 1..=20 {
@@ -178,6 +186,7 @@ async fn a_warning_is_counted_before_its_statement_returns() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "needs PostgreSQL"]
 async fn dropping_a_connection_closes_its_socket_in_the_middle_of_a_statement() {
     let url = format!("{}?options=-c%20client_connection_check_interval%3D10", shared().url());
     let connection = connect(&url).await.unwrap();
@@ -191,6 +200,7 @@ async fn dropping_a_connection_closes_its_socket_in_the_middle_of_a_statement() 
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn a_pooler_gives_connections_and_its_refusals_have_their_causes() {
     let pooler = PgBouncer::start(shared(), 1);
     let url = format!("{}?pgbouncer=true", pooler.url());

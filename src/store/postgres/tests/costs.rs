@@ -39,6 +39,7 @@ const FILL: &str = "
 
 /// A queue is often empty when it is analyzed, and a session keeps its plans.
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn plans_that_were_made_for_empty_tables_read_few_pages_of_full_ones() {
     let server = Server::start(&[("autovacuum", "off"), ("fsync", "off")]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -69,6 +70,7 @@ async fn plans_that_were_made_for_empty_tables_read_few_pages_of_full_ones() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_plain_role_sees_dead_rows_and_the_snapshot_of_another_that_keeps_them() {
     let server = Server::start(&[("autovacuum", "off")]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);

@@ -44,6 +44,7 @@ async fn assert_holds(node: &Node, states: [&str; 4], entries: &[ForwardingEntry
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_imported_tombstone_wins() {
     let node = node_with_each_state().await;
     for _ in 0..2 {
@@ -58,6 +59,7 @@ async fn an_imported_tombstone_wins() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn an_imported_forwarding_entry_yields_unless_its_message_is_acknowledged() {
     let node = node_with_each_state().await;
     let import = async |ack_pending| {
@@ -76,6 +78,7 @@ async fn an_imported_forwarding_entry_yields_unless_its_message_is_acknowledged(
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn tombstones_above_the_maximum_are_deleted_before_they_expire() {
     let (node, admin) = (Node::start(shared()).await, Admin::of(shared()).await);
     let tombstones = (1..=5).map(|id| (mailbox(), message(id), Millis(2_000 + id as u64))).collect();
@@ -89,6 +92,7 @@ async fn tombstones_above_the_maximum_are_deleted_before_they_expire() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_counts_of_writers_that_are_gone_are_taken_over() {
     let (node, admin) = (node_with_each_state().await, Admin::of(shared()).await);
     let before = (node.store.usage().await, node.store.last_time().await);
@@ -103,6 +107,7 @@ async fn the_counts_of_writers_that_are_gone_are_taken_over() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn each_node_has_its_own_doubts_about_its_clock() {
     let doubting = Node::start(shared()).await;
     let other = Node::open(&shared().url(), &doubting.schema).await;

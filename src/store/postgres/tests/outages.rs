@@ -32,16 +32,19 @@ async fn outage(begin: fn(&Server), end: fn(&Server)) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn calls_fail_while_the_server_is_dead() {
     outage(Server::kill, Server::restart).await;
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn calls_fail_while_the_server_is_frozen() {
     outage(Server::freeze, Server::thaw).await;
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn calls_outlast_the_loss_of_all_connections_and_keep_their_order() {
     let server = Server::start(&[]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -58,6 +61,7 @@ async fn calls_outlast_the_loss_of_all_connections_and_keep_their_order() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_write_waits_for_a_server_that_accepts_writes_again() {
     let server = Server::start(&[]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -70,6 +74,7 @@ async fn a_write_waits_for_a_server_that_accepts_writes_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn queues_are_bounded_in_calls_and_bytes_and_keep_writes_whose_callers_left() {
     let node = Node::start(shared()).await;
     // This thread runs the store's tasks too, so they take nothing from the queues before it waits.
@@ -84,6 +89,7 @@ async fn queues_are_bounded_in_calls_and_bytes_and_keep_writes_whose_callers_lef
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_dropped_store_sends_its_writes_and_closes_its_connections() {
     let server = Server::start(&[]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -95,6 +101,7 @@ async fn a_dropped_store_sends_its_writes_and_closes_its_connections() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn another_store_in_the_place_of_the_first_is_not_used() {
     let (node, admin) = (Node::start(shared()).await, Admin::of(shared()).await);
     node.assert_stores(1).await;
@@ -111,6 +118,7 @@ async fn another_store_in_the_place_of_the_first_is_not_used() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn nothing_is_written_or_swept_while_the_clocks_differ() {
     let (node, admin) = (Node::start(shared()).await, Admin::of(shared()).await);
     let shift_clock = async |minutes: i64| {
@@ -135,6 +143,7 @@ async fn nothing_is_written_or_swept_while_the_clocks_differ() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_batch_that_arrives_after_a_later_one_of_its_writer_changes_nothing() {
     let (node, admin) = (Node::start(shared()).await, Admin::of(shared()).await);
     let close_time = |batch: u8| format!("SELECT {}.close_time_v1('{}', 7, {batch})", node.schema, node.store.id());

@@ -25,6 +25,7 @@ async fn assert_works(node: &Node) {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn nodes_that_start_at_once_make_one_store() {
     let (url, schema) = (shared().url(), new_schema());
     let nodes = join_all((0..6).map(|_| Node::open(&url, &schema))).await;
@@ -39,6 +40,7 @@ async fn nodes_that_start_at_once_make_one_store() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_newer_schema_is_used_only_while_it_says_that_it_is_compatible() {
     let (node, admin, next) = (Node::start(shared()).await, Admin::of(shared()).await, VERSION + 1);
     admin.sql(&format!("UPDATE {}.meta SET version = {next}", node.schema)).await;
@@ -50,6 +52,7 @@ async fn a_newer_schema_is_used_only_while_it_says_that_it_is_compatible() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_role_without_ddl_uses_a_schema_that_was_made_from_the_printed_sql() {
     let (admin, name) = (Admin::of(shared()).await, new_schema());
     let url = new_role(&admin, &name).await;
@@ -69,6 +72,7 @@ async fn a_role_without_ddl_uses_a_schema_that_was_made_from_the_printed_sql() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_role_that_may_not_create_schemas_uses_an_empty_one() {
     let (admin, name) = (Admin::of(shared()).await, new_schema());
     let url = new_role(&admin, &name).await;
@@ -79,6 +83,7 @@ async fn a_role_that_may_not_create_schemas_uses_an_empty_one() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_role_with_a_stricter_isolation_is_refused() {
     let (admin, name) = (Admin::of(shared()).await, new_schema());
     let url = new_role(&admin, &name).await;
@@ -88,6 +93,7 @@ async fn a_role_with_a_stricter_isolation_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL and PgBouncer"]
 async fn the_store_works_through_a_pooler_in_transaction_mode() {
     let server = Server::start(&[]);
     let pooler = PgBouncer::start(&server, 2);

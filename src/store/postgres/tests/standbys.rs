@@ -29,6 +29,7 @@ async fn next_waiting(admin: &Admin, former: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_put_whose_wait_for_the_standby_is_cancelled_is_repeated_and_waits_again() {
     // Under these settings a commit would not wait, and the server would not send its warning.
     let server = Server::start(&[("synchronous_commit", "off"), ("client_min_messages", "error")]);
@@ -47,6 +48,7 @@ async fn a_put_whose_wait_for_the_standby_is_cancelled_is_repeated_and_waits_aga
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn answers_that_change_nothing_wait_for_the_standby_too() {
     let server = Server::start(&[]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -63,6 +65,7 @@ async fn answers_that_change_nothing_wait_for_the_standby_too() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_change_of_records_whose_answer_is_lost_is_applied_and_answered_once() {
     let server = Server::start(&[]);
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -82,6 +85,7 @@ async fn a_change_of_records_whose_answer_is_lost_is_applied_and_answered_once()
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn without_its_standby_the_database_is_read_but_gets_no_more_writes() {
     let (server, log) = (Server::start(&[]), Log::capture());
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);
@@ -107,6 +111,7 @@ async fn without_its_standby_the_database_is_read_but_gets_no_more_writes() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_durability_in_effect_is_shown_and_each_risk_is_logged() {
     let (server, log) = (Server::start(&[]), Log::capture());
     let (node, admin) = (Node::start(&server).await, Admin::of(&server).await);

@@ -1,8 +1,7 @@
-//! A disk that really fills up: a small file system in memory. Mounting one needs root; without it these tests report
-//! that they were skipped.
+//! A disk that really fills up: a small file system in memory. Mounting one needs root.
 
 use std::fs::{self, File};
-use std::io::{self, Write as _};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -27,17 +26,12 @@ struct Disk {
 }
 
 impl Disk {
-    fn mount() -> Option<Self> {
+    fn mount() -> Self {
         let directory = TempDir::new().unwrap();
         let mut mount = Command::new("mount");
-        let mounted = mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(directory.path()).output();
-        if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self { directory });
-        }
-        // `eprintln!` would show this only for tests that fail.
-        let note = "SKIPPED: a small disk could not be mounted; run this test as root to have it fill up";
-        writeln!(io::stderr(), "{note}").unwrap_or_default();
-        None
+        let mounted = mount.args(["-t", "tmpfs", "-o", DISK, "tmpfs"]).arg(directory.path()).output().unwrap();
+        assert!(mounted.status.success(), "no disk was mounted: {}", String::from_utf8_lossy(&mounted.stderr));
+        Self { directory }
     }
 
     fn store(&self) -> PathBuf {
@@ -81,8 +75,9 @@ async fn put_until_stored(store: &RocksStore, id: usize) {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn only_new_blobs_are_refused_within_the_reserve() {
-    let Some(disk) = Disk::mount() else { return };
+    let disk = Disk::mount();
     let options = RocksOptions { reserve_bytes: 32 << 20, ..OPTIONS };
     let store = RocksStore::open_with(&disk.store(), options, StoreMetrics::default()).unwrap();
     for id in 0..3 {
@@ -104,9 +99,10 @@ async fn only_new_blobs_are_refused_within_the_reserve() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn acknowledged_blobs_make_room_for_new_ones_on_a_full_disk() {
     const BLOBS: usize = 80;
-    let Some(disk) = Disk::mount() else { return };
+    let disk = Disk::mount();
     let open = |reserve_bytes| {
         let options = RocksOptions { reserve_bytes, ..OPTIONS };
         RocksStore::open_with(&disk.store(), options, StoreMetrics::default()).unwrap()
@@ -133,8 +129,9 @@ async fn acknowledged_blobs_make_room_for_new_ones_on_a_full_disk() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn the_store_recovers_after_a_full_disk() {
-    let Some(disk) = Disk::mount() else { return };
+    let disk = Disk::mount();
     let store = RocksStore::open_with(&disk.store(), OPTIONS, StoreMetrics::default()).unwrap();
     for id in 0..50 {
         assert!(matches!(put(&store, id, vec![1; 20_000]).await, Ok(Put::Stored(_))));

@@ -57,8 +57,9 @@ async fn receives(client: &mut TestMailbox, numbers: impl IntoIterator<Item = us
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn within_the_reserve_only_senders_are_refused_until_the_disk_grows() {
-    let Some(disk) = SmallDisk::mount(DISK_MIB) else { return };
+    let disk = SmallDisk::mount(DISK_MIB);
     let process = start(disk.path()).await;
     let mut sender = TestMailbox::plain(process.public, &id('a')).await;
     store_some(&mut sender).await;
@@ -85,8 +86,9 @@ async fn within_the_reserve_only_senders_are_refused_until_the_disk_grows() {
 }
 
 #[tokio::test]
+#[ignore = "needs root, to mount a small disk"]
 async fn on_a_full_disk_blobs_can_be_read_once_and_all_operations_resume_when_there_is_space() {
-    let Some(disk) = SmallDisk::mount(DISK_MIB) else { return };
+    let disk = SmallDisk::mount(DISK_MIB);
     let process = start(disk.path()).await;
     let mut sender = TestMailbox::plain(process.public, &id('a')).await;
     store_some(&mut sender).await;

@@ -113,6 +113,7 @@ async fn round(site: &mut Site, load: &Load, number: u64, rng: &mut StdRng) -> D
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn with_a_synchronous_standby_no_blob_is_lost_returns_or_is_skipped() {
     let (rounds, seed) = (variable("FAILOVER_ROUNDS", ROUNDS), variable("FAILOVER_SEED", rand::random()));
     eprintln!("FAILOVER_ROUNDS={rounds} FAILOVER_SEED={seed}");
@@ -133,6 +134,7 @@ async fn with_a_synchronous_standby_no_blob_is_lost_returns_or_is_skipped() {
 
 /// The control: the same load and the same checks notice a loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs PostgreSQL"]
 async fn with_an_asynchronous_standby_blobs_are_lost() {
     let mut site = Site::start(false).await;
     let load = Load::new(site.nodes.live.clone());

@@ -62,6 +62,7 @@ impl Secured {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn each_mode_encrypts_as_in_libpq() {
     let secured = Secured::start();
     for (admitted, expected) in [
@@ -85,6 +86,7 @@ async fn each_mode_encrypts_as_in_libpq() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn each_mode_verifies_as_in_libpq() {
     let secured = Secured::start();
     let (root, other) = (&secured.root, secured.trusting(&Authority::new(params("root", &[]))));
@@ -105,6 +107,7 @@ async fn each_mode_verifies_as_in_libpq() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn the_certificates_of_postgresqls_manual_are_taken_from_ones_own_roots_only() {
     let secured = Secured::start();
     let own = Authority::new(params("db.test", &[]));
@@ -128,6 +131,7 @@ async fn the_certificates_of_postgresqls_manual_are_taken_from_ones_own_roots_on
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn expiry_and_the_constraints_of_an_authority_hold_for_all_kinds_of_certificates() {
     let secured = Secured::start();
     let mut expired = params("db.test", &[]);
@@ -153,6 +157,7 @@ async fn expiry_and_the_constraints_of_an_authority_hold_for_all_kinds_of_certif
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn channel_binding_is_used_when_it_is_required() {
     let secured = Secured::start();
     secured.is_refused("channel_binding=require", "did not use channel binding").await;
@@ -163,6 +168,7 @@ async fn channel_binding_is_used_when_it_is_required() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_client_proves_itself_by_its_certificate() {
     let secured = Secured::start();
     secured.server.write("root.crt", &secured.authority.itself().certificate);
@@ -183,6 +189,7 @@ async fn a_client_proves_itself_by_its_certificate() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL"]
 async fn a_changed_file_is_used_for_the_next_connection() {
     let secured = Secured::start();
     let connector = connector(&secured.url(&format!("sslmode=verify-full {}", secured.root))).unwrap();
