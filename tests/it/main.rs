@@ -22,6 +22,7 @@ mod node;
 mod p2p;
 mod postgres;
 mod protos;
+mod released_api;
 mod settings_table;
 mod stored;
 #[path = "../support/mod.rs"]
