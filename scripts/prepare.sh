@@ -100,18 +100,8 @@ install_packages
 exec 8>&-
 
 if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    ROCKSDB_LIB_DIR=$("$here/rocksdb.sh" --where "$WAYSTATION_CACHE")
+    ROCKSDB_LIB_DIR=$("$here/rocksdb.sh" "$WAYSTATION_CACHE")
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
-    if [ ! -f "$ROCKSDB_LIB_DIR/librocksdb.a" ]; then
-        # Other commands may end before RocksDB is compiled, and with them the step that builds a layer of an image.
-        if [ "$1" = cargo ] && [ -z "${RUSTC_WRAPPER:-}" ]; then
-            # RocksDB is compiled beside the crates that do not need it. As a background job it would ignore Ctrl-C.
-            (trap - INT QUIT; exec "$here/rocksdb.sh" "$WAYSTATION_CACHE" >/dev/null) &
-            export RUSTC_WRAPPER=$here/rustc.sh
-        else
-            "$here/rocksdb.sh" "$WAYSTATION_CACHE" >/dev/null
-        fi
-    fi
 fi
 forget_other_clone
 exec "$@"

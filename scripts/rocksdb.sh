@@ -6,17 +6,13 @@
 # outside the source tree, keyed by everything that shapes it, and is linked through the crate's own
 # ROCKSDB_LIB_DIR and ROCKSDB_STATIC. A plain `cargo build` does not need this script: it is only slower.
 #
-# usage: rocksdb.sh [--where] CACHE_DIR
-#   --where   only print the folder
+# usage: rocksdb.sh CACHE_DIR
 set -euo pipefail
 
 UNITS=14
 OPTIMISE=-O2
-only_where=
-[ "${1:-}" != --where ] || { only_where=1; shift; }
-cache=$(realpath -m "${1:?usage: rocksdb.sh [--where] CACHE_DIR}")
+cache=$(realpath -m "${1:?usage: rocksdb.sh CACHE_DIR}")
 mkdir -p "$cache"
-# Cargo runs rustc.sh in the folder of librocksdb-sys, which has a lock file of its own.
 cd "$(dirname "$0")/.."
 
 say() { printf 'rocksdb: %s\n' "$*" >&2; }
@@ -46,7 +42,7 @@ flags=(
 
 key=$(printf '%s\n' "$(basename "$sys")" "$(g++ -dumpfullversion)" "$UNITS" "${flags[@]##*/}" | sha256sum | cut -c1-16)
 out="$cache/rocksdb-$key"
-[ -n "$only_where" ] || [ -f "$out/librocksdb.a" ] && { printf '%s\n' "$out"; exit 0; }
+[ -f "$out/librocksdb.a" ] && { printf '%s\n' "$out"; exit 0; }
 
 # One builder at a time; whoever waited finds it done.
 exec 9>"$cache/rocksdb.lock"
