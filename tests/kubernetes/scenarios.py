@@ -3,12 +3,13 @@
 import asyncio
 import json
 
+from websockets.asyncio.client import connect
+
 import release
 from load import Load
 from nodes import fixed
 from release import NAME
 from shell import attempt, get, printed, refused, run
-from websockets.asyncio.client import connect
 
 UPGRADE = "helm upgrade relay helm/waystation --values values.yaml"
 ROLLOUT = f"kubectl rollout status statefulset/{NAME}"

@@ -1,0 +1,91 @@
+#!/usr/bin/env bash
+# Check what the Rust compiler does not see. The linters are fetched once, by micromamba, pip and npm.
+#
+# Every file that git does not ignore is checked, unless the configuration of its linter lists it: ruff.toml,
+# .shellcheckignore, scripts/lint/eslint.config.js. Types are checked in all that lies outside tests/.
+#
+# usage: lint.sh CHECK…
+#   CHECK   shell, python, javascript, workflows, dependencies or advisories
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+ACTIONLINT=1.7.12
+CARGO_DENY=0.19.0
+SHELLCHECK=0.11.0
+FETCH_TIMEOUT_SECS=60
+
+say() { printf 'lint: %s\n' "$*" >&2; }
+fail() { say "$*"; exit 1; }
+
+# Puts a program of conda-forge on the PATH.
+use() {
+    local folder
+    folder=$(scripts/tools/conda.sh "$@")
+    PATH=$folder:$PATH
+}
+
+# Prints the files that match git's patterns, with new ones and without deleted ones.
+files() {
+    local file
+    git ls-files --cached --others --exclude-standard -- "$@" | while read -r file; do
+        [ ! -f "$file" ] || printf '%s\n' "$file"
+    done
+}
+
+shell_scripts() {
+    files '*.sh'
+    files ':!*.sh' | xargs -d '\n' awk '/^#!.*[ \/](ba|da)?sh( |$)/ { print FILENAME } { nextfile }'
+}
+
+check_shell() {
+    use shellcheck $SHELLCHECK
+    shell_scripts | grep -vxFf .shellcheckignore | xargs -d '\n' shellcheck
+}
+
+check_python() {
+    local modules
+    modules=$(scripts/tools/python.sh scripts/lint/requirements.txt)
+    "$modules/bin/ruff" check --no-cache --quiet
+    files '*.py' ':!tests' |
+        PYTHONPATH=$modules xargs -d '\n' --no-run-if-empty python3 -m mypy --strict --cache-dir /dev/null
+}
+
+check_javascript() {
+    local programs=scripts/lint/node_modules/.bin
+    command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
+    make -s scripts/lint/node_modules/.package-lock.json >&2
+    files '*.js' '*.mjs' '*.cjs' |
+        xargs -d '\n' $programs/eslint --config scripts/lint/eslint.config.js --max-warnings 0 --no-warn-ignored
+    files '*.js' '*.mjs' '*.cjs' ':!tests' |
+        xargs -d '\n' $programs/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext \
+            --typeRoots scripts/lint/node_modules/@types
+}
+
+check_workflows() {
+    # Actionlint has shellcheck read the commands of the steps.
+    use shellcheck $SHELLCHECK
+    use actionlint $ACTIONLINT
+    actionlint
+}
+
+check_dependencies() {
+    use cargo-deny $CARGO_DENY
+    # Its warnings are long lists of crates that are there in two versions.
+    cargo-deny --locked --log-level error check --show-stats licenses bans sources
+}
+
+check_advisories() {
+    use cargo-deny $CARGO_DENY
+    if ! timeout $FETCH_TIMEOUT_SECS cargo-deny fetch db </dev/null; then
+        say "the database of advisories cannot be fetched here, so advisories were NOT CHECKED"
+        return
+    fi
+    cargo-deny --locked check --disable-fetch advisories
+}
+
+[ $# -gt 0 ] || fail "usage: lint.sh CHECK…"
+for check in "$@"; do
+    declare -F "check_$check" >/dev/null || fail "there is no check '$check'; the first lines of $0 list them"
+    say "$check"
+    "check_$check"
+done
