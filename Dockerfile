@@ -13,8 +13,6 @@ WORKDIR /data
 FROM ${BASE} AS runtime
 LABEL org.opencontainers.image.title="Waystation" \
       org.opencontainers.image.description="A clustered relay for end-to-end encrypted traffic" \
-      org.opencontainers.image.source="https://github.com/waystation-relay/waystation" \
-      org.opencontainers.image.documentation="https://github.com/waystation-relay/waystation/blob/main/docs/containers.md" \
       org.opencontainers.image.licenses="MIT"
 # A new volume takes its owner from the folder that it covers.
 COPY --from=empty --chown=65532:65532 /data /data

@@ -25,5 +25,5 @@ PYTHONPATH=$(scripts/tools/python.sh $tests/requirements.txt)
 export BINARY DOCKER_HOST PYTHONPATH PYTHONDONTWRITEBYTECODE=1
 
 say "testing $BINARY"
-BASE=${BASE:-waystation-base} scripts/image.sh >/dev/null
+BASE=${BASE:-waystation-base} SOURCE_URL=https://git.example/waystation scripts/image.sh >/dev/null
 python3 $tests/main.py

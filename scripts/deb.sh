@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Build a Debian package with the relay, its systemd unit and a settings file that explains itself; print its path.
 #
-# BINARY names a ready binary; without it, one is built for speed.
+# BINARY names a ready binary; without it, one is built for speed. SOURCE_URL names the package's home page.
 #
 # usage: deb.sh [FOLDER]
 #   FOLDER   where to put the package [default: debian/ beside what cargo builds]
@@ -12,14 +12,14 @@ cd "$(dirname "$0")/.."
 
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 folder=${folder:-$target/debian}
-version=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)
+version=$(scripts/version.sh)
 
 fail() { printf 'deb: %s\n' "$*" >&2; exit 1; }
 
 # Debian sorts 1.0~rc.1 before 1.0, and 1.0-rc.1 after it.
 changelog() {
     printf 'waystation (%s) stable; urgency=medium\n\n' "${version/-/\~}"
-    printf '  * Waystation %s: https://github.com/waystation-relay/waystation\n\n' "$version"
+    printf '  * Waystation %s%s\n\n' "$version" "${SOURCE_URL:+: $SOURCE_URL}"
     printf ' -- %s  %s\n' "$(sed -n 's/^Maintainer: //p' deploy/debian/control)" "$(date -R -d "@$SOURCE_DATE_EPOCH")"
 }
 
@@ -41,6 +41,10 @@ work=$(mktemp -d "$folder/build.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 mkdir "$work/source"
 cp -r deploy/debian "$work/source/debian"
+if [ -n "${SOURCE_URL:-}" ]; then
+    sed --in-place "/^Standards-Version:/a Homepage: $SOURCE_URL" "$work/source/debian/control"
+    sed --in-place "/^Upstream-Name:/a Source: $SOURCE_URL" "$work/source/debian/copyright"
+fi
 cp deploy/systemd/waystation.service "$work/source/debian/"
 cp "$BINARY" "$work/source/waystation"
 changelog >"$work/source/debian/changelog"

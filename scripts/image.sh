@@ -4,13 +4,16 @@
 # Where nothing can be pulled, the base is made of Debian's packages, and the binary is compiled on this machine instead
 # of in a container.
 #
-# usage: [BASE=IMAGE] [BINARY=FILE] image.sh
+# usage: [BASE=IMAGE] [BINARY=FILE [NOTICES=FILE]] [SOURCE_URL=URL] image.sh
 #        image.sh --debian IMAGE PACKAGE…
 #   BASE       the image to build on [default: the Dockerfile's]; waystation-base is the one made of Debian's packages
 #   BINARY     a binary to take instead of compiling
+#   NOTICES    what notices.sh wrote where BINARY was compiled [default: written now]
+#   SOURCE_URL the repository that the image's labels name [default: none]
 #   --debian   only make IMAGE of the files of Debian's packages, without what their scripts would do
 set -euo pipefail
 [ -z "${BINARY:-}" ] || BINARY=$(realpath -m "$BINARY")
+[ -z "${NOTICES:-}" ] || NOTICES=$(realpath -m "$NOTICES")
 cd "$(dirname "$0")/.."
 
 DEBIAN_BASE=waystation-base
@@ -66,9 +69,12 @@ choose_base() {
 build() {
     local label=org.opencontainers.image
     set -- --tag waystation:latest --build-arg "BASE=$base" \
-        --label "$label.version=$(sed -n '0,/^version = /s/^version = "\(.*\)"/\1/p' Cargo.toml)" \
+        --label "$label.version=$(scripts/version.sh)" \
         --label "$label.revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)" \
         --label "$label.created=$(date -u +%Y-%m-%dT%H:%M:%SZ)"
+    if [ -n "${SOURCE_URL:-}" ]; then
+        set -- "$@" --label "$label.source=$SOURCE_URL" --label "$label.documentation=$SOURCE_URL/blob/HEAD/docs/containers.md"
+    fi
     if [ -z "${BINARY:-}" ]; then
         # The stage that compiles keeps what cargo has built in a mount, which the classic builder has not.
         DOCKER_BUILDKIT=1 docker build "$@" .
@@ -76,7 +82,7 @@ build() {
     fi
     mkdir "$work/context"
     strip -o "$work/context/waystation" "$BINARY"
-    scripts/notices.sh "$work/context/NOTICES"
+    if [ -n "${NOTICES:-}" ]; then cp "$NOTICES" "$work/context/NOTICES"; else scripts/notices.sh "$work/context/NOTICES"; fi
     docker build "$@" --file Dockerfile --target prebuilt "$work/context"
 }
 

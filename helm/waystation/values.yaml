@@ -21,7 +21,7 @@ listenHost: "[::]"
 clusterDomain: cluster.local
 
 image:
-  # -- Image without its tag
+  # -- Image without its tag. Set it, unless this chart comes from a release, which names its own image
   repository: ghcr.io/waystation-relay/waystation
   # -- Tag; unset: the chart's `appVersion`
   tag: ""
