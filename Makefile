@@ -12,10 +12,12 @@ FAILOVER_ROUNDS ?= 30
 EVACUATION_BINDINGS ?= 100000
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages lint format-check bench fuzz clean
+.PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages bench fuzz clean
+.PHONY: lint lint-scripts deny doc format-check version
+.PHONY: release-check release-packages release-image release-publish release-announce release-test
 
 help: ## list what can be made
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 	@echo
 	@echo "  CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and LIBCLANG_PATH are respected if set."
 
@@ -31,15 +33,14 @@ build: ## build the relay for speed
 where: ## print the folder into which `make build` puts the binary
 	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/release"'
 
-test: ## build and pass every test
-	$(POSTGRES)
-	$(PREPARE) cargo test
+test: ## build and pass every test; fetches PostgreSQL, PgBouncer and coturn's clients, and names the tests that lack root
+	scripts/test.sh
 
 torture: ## kill a relay, and two of a cluster's three in turn, and have nodes join and leave, TORTURE_ROUNDS (50) times and miss no blob; TORTURE_SEED repeats
-	TORTURE_ROUNDS=$(TORTURE_ROUNDS) $(PREPARE) cargo test --test it mailbox::torture -- --nocapture --test-threads 1
+	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
 
 evacuation: ## evacuate a node with EVACUATION_BINDINGS (100000) key bindings and every other kind of record, also with kills
-	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) $(PREPARE) cargo test --test it cluster::evacuation -- --nocapture --test-threads 1
+	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) scripts/test.sh --test it cluster::evacuation -- --nocapture --test-threads 1
 
 moves: ## move data directories of the last release into PostgreSQL under load, and out again; builds that release once
 	$(POSTGRES)
@@ -49,15 +50,14 @@ upgrade: ## roll three nodes from the last release to this version and back, und
 	$(PREPARE) --only-paths scripts/with-release.sh cluster::upgrade
 
 failovers: ## lose PostgreSQL's primary under load FAILOVER_ROUNDS (30) times and miss no blob; FAILOVER_SEED repeats
-	$(POSTGRES)
-	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) $(PREPARE) cargo test --test it postgres::failover -- --nocapture --test-threads 1
+	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) scripts/test.sh --test it postgres::failover -- --nocapture --test-threads 1
 
 interop: tests/interop/node_modules/.package-lock.json ## have js-libp2p dial through a cluster; needs Node 20 or newer, and npm
 	$(PREPARE) sh -c 'cargo build && exec node tests/interop/main.js "$$CARGO_TARGET_DIR/debug/waystation"'
 
 # npm writes this file last.
-tests/interop/node_modules/.package-lock.json: tests/interop/package-lock.json
-	cd tests/interop && npm ci && touch node_modules/.package-lock.json
+%/node_modules/.package-lock.json: %/package-lock.json
+	cd $* && npm ci && touch node_modules/.package-lock.json
 
 webrtc: ## have aioice and Chromium connect through the TURN servers of a cluster, also after a node has died
 	$(PREPARE) --only-paths scripts/webrtc.sh
@@ -88,6 +88,37 @@ format-check: ## check that the code is formatted
 
 lint: format-check ## check formatting, and that the compiler and clippy have nothing to say
 	$(PREPARE) cargo clippy --all-targets -- -D warnings
+
+lint-scripts: ## check shell, Python, JavaScript and the workflows; fetches the linters with micromamba, pip and npm
+	$(PREPARE) --only-paths scripts/lint.sh shell python javascript workflows
+
+deny: ## check the dependencies' licences, bans and sources, and advisories where they can be fetched
+	$(PREPARE) --only-paths scripts/lint.sh dependencies advisories
+
+doc: ## build the documentation of the crate; a warning fails
+	RUSTDOCFLAGS="-D warnings" $(PREPARE) cargo doc --no-deps --lib
+
+version: ## copy the version of Cargo.toml into Cargo.lock and the chart
+	@scripts/version.sh --write
+
+# The steps of a release take TAG and REPOSITORY. scripts/release.sh lists their other variables.
+release-check: ## fail unless TAG is that of the version
+	scripts/release.sh check
+
+release-packages: ## write the tarball and the Debian package of this architecture into dist/
+	scripts/release.sh packages
+
+release-image: ## build the image of this architecture from its tarball, and push it
+	scripts/release.sh image
+
+release-publish: ## push the image for all architectures and the chart, and write the checksums
+	scripts/release.sh publish
+
+release-announce: ## make a release on GitHub of the files in dist/
+	scripts/release.sh announce
+
+release-test: ## run the steps of a release against a registry on loopback, with the binary that was built last
+	$(PREPARE) --only-paths tests/release/run.sh
 
 bench: ## measure the relay against the bare work
 	$(POSTGRES)
