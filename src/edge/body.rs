@@ -29,7 +29,7 @@ const MAX_DISCARDED_BYTES: usize = 128 << 20;
 /// Reads a body that is one JSON value, and returns its text unchanged.
 ///
 /// # Errors
-/// As [`read`], and [`BodyError::InvalidJson`]. `null` counts as an empty body ([`BodyError::Empty`]).
+/// As `read`, and [`BodyError::InvalidJson`]. `null` counts as an empty body ([`BodyError::Empty`]).
 pub async fn json(request: Request, settings: &EdgeSettings) -> Result<String, BodyError> {
     let text = String::from_utf8(read(request, settings).await?.into()).map_err(|_| BodyError::InvalidJson)?;
     match serde_json::from_str::<IgnoredAny>(&text) {

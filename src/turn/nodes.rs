@@ -17,7 +17,7 @@ use super::peer_filter::canonical;
 use super::server_info::ServerInfo;
 use super::settings::{LinkSettings, TurnSettings};
 
-/// Metadata key of a node's [`LinkInfo`].
+/// Metadata key of a node's `LinkInfo`.
 pub const LINK_INFO_KEY: &str = "turn.link";
 
 /// Metadata key of a node's [`ServerInfo`]. Nodes that publish it understand `TurnClients`.

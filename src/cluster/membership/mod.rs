@@ -1,8 +1,8 @@
 //! Cluster membership: keeps the [`View`] of live nodes.
 //!
 //! chitchat (scuttlebutt gossip) spreads which nodes there are and their metadata: quickly while something changes,
-//! and slowly at rest ([`rounds`]). Its own failure detector needs quick gossip at all times, so [`detector`] decides
-//! which nodes are live. [`roster`] joins the two, and [`view_updater`] makes the view of that.
+//! and slowly at rest (`rounds`). Its own failure detector needs quick gossip at all times, so `detector` decides
+//! which nodes are live. `roster` joins the two, and `view_updater` makes the view of that.
 //!
 //! A node is dead after two seconds of silence. One that was taken for dead, because it was paused or partitioned, is
 //! live again after its next two heartbeats, and keeps its run. A node that shuts down in order announces that it

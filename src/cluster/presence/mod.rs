@@ -10,7 +10,7 @@
 //! An owner's word is not enough to report a principal absent: first, every live node that may serve the principal is
 //! asked itself; for vaults, the [index](super::index) says which those are. So nodes that come and go can make a
 //! look-up slower, but never wrong. Nor is a principal reported absent while all its owners have just been lost
-//! ([`lost`]), or before a node whose process was paused has seen the other nodes again ([`pauses`]).
+//! ([`lost`]), or before a node whose process was paused has seen the other nodes again (`pauses`).
 //!
 //! A node at which a vault registers notifies the nodes that know the vault. One that it could not reach learns it from
 //! the owners, when it announces the older session that it still has.

@@ -3,7 +3,7 @@
 //! Its origin is the GitHub project `vauchi/relay`. A WebSocket message is a frame: a length of four bytes, then JSON
 //! in which byte strings are arrays of integers. [`incoming`] reads the messages of clients, [`outgoing`] writes those
 //! of the relay, and [`payload`] defines the content of both. The bytes of a blob are written once when it is received,
-//! into a buffer of their own, and once when it is delivered, into the frame ([`array`]).
+//! into a buffer of their own, and once when it is delivered, into the frame ([`mod@array`]).
 
 pub mod array;
 mod cursor;
