@@ -18,8 +18,9 @@ use super::context::Context;
 use super::delivery::Delivery;
 use super::nodes::Nodes;
 use super::parts::Parts;
+use super::refusal::HandshakeRefusal;
 use super::session::{Channel, Identity, MailboxKind, Registry, SHARDS, Session, frame};
-use crate::cluster::claims::{ClaimError, Proof};
+use crate::cluster::claims::Proof;
 use crate::cluster::index::Topic;
 use crate::cluster::links::{AskError, LinkRefused};
 use crate::domain::clock::Millis;
@@ -59,40 +60,42 @@ impl AccessControl {
         Arc::new(Self { context, sessions, nodes, delivery, next: AtomicU64::new(1) })
     }
 
-    /// Claims the client's names for the key that it proved. A nonce is accepted once in the whole cluster. The error
-    /// says why the handshake is rejected, as a metric label.
-    pub async fn claim(&self, who: &Identity, signed: &Signed) -> Result<(), &'static str> {
+    /// Claims the client's names for the key that it proved. A nonce is accepted once in the whole cluster.
+    pub async fn claim(&self, who: &Identity, signed: &Signed) -> Result<(), HandshakeRefusal> {
         let proof = Proof {
             key: Bytes::copy_from_slice(&signed.key.0),
             nonce: Bytes::copy_from_slice(&signed.nonce),
             nonce_until: Millis(signed.timestamp.saturating_mul(1000)).plus(NONCE_MEMORY),
         };
         let claims = &self.context.cluster.claims;
-        let refused = |error| match error {
-            ClaimError::KeyMismatch => "key_mismatch",
-            ClaimError::NonceReused => "nonce_reused",
-            ClaimError::Unbound | ClaimError::Unavailable => "unavailable",
-        };
-        claims.claim(&Principal::mailbox_client(&who.client_id), &proof, true).await.map_err(refused)?;
+        claims.claim(&Principal::mailbox_client(&who.client_id), &proof, true).await?;
         if who.has_token() {
             match self.is_claimed(&Principal::mailbox_client(&who.routing_id), OWNER_TIMEOUT).await {
                 Some(false) => {}
-                Some(true) => return Err("token_is_id"),
-                None => return Err("unavailable"),
+                Some(true) => return Err(HandshakeRefusal::TokenIsId),
+                None => return Err(HandshakeRefusal::Unavailable),
             }
             let token = Principal::mailbox_token(&who.routing_id);
             // A claim in this cluster takes precedence over claims in federated clusters.
             let is_here = claims.is_owned(&token).await;
             if is_here != Ok(true) {
-                let owner = self.context.cluster.federation.owner(&token).await.map_err(|_| "unavailable")?;
-                if owner.is_some_and(|(_, owner)| owner != proof.key) {
+                let owner = self.context.cluster.federation.owner(&token).await;
+                if owner.map_err(|_| HandshakeRefusal::Unavailable)?.is_some_and(|(_, owner)| owner != proof.key) {
                     // If a node of this cluster is silent, the token may be claimed here all the same.
-                    return Err(if is_here.is_ok() { "key_mismatch" } else { "unavailable" });
+                    return Err(is_here.map_or(HandshakeRefusal::Unavailable, |_| HandshakeRefusal::KeyMismatch));
                 }
             }
-            claims.claim(&token, &proof, true).await.map_err(refused)?;
+            claims.claim(&token, &proof, true).await?;
         }
         Ok(())
+    }
+
+    /// Counts a rejected handshake, and cuts its connection.
+    pub fn reject(&self, channel: &Channel, why: HandshakeRefusal) {
+        let metrics = &self.context.metrics;
+        metrics.refuse(&metrics.mailbox.rejected_handshakes, &why, None);
+        metrics.mailbox.handshake_errors.inc();
+        channel.outbox.cut("handshake");
     }
 
     /// Opens a session: sends `HandshakeAck` and adds the session to the registry, which subscribes to its mailboxes.
@@ -188,8 +191,7 @@ impl AccessControl {
             (client, client, token)
         };
         if who.has_token() && mailbox == Some(true) {
-            self.context.metrics.mailbox.reject_handshake("token_is_id");
-            session.channel.outbox.cut("handshake");
+            self.reject(&session.channel, HandshakeRefusal::TokenIsId);
         }
         for (kind, owned) in [(MailboxKind::Devices, [client, client]), (MailboxKind::Blobs, [mailbox, token])] {
             match owned {

@@ -19,6 +19,7 @@
 //! | `local_store/` | this node's store, with its metrics and device records |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
+//! | `refusal` | the reasons for which clients are refused |
 
 mod access;
 mod acks;
@@ -30,6 +31,7 @@ mod nodes;
 mod offload;
 mod parts;
 mod purges;
+mod refusal;
 mod server;
 mod service;
 mod session;

@@ -27,9 +27,6 @@ use crate::runtime::supervisor::Supervisor;
 use crate::security::noise::Responder;
 use crate::store::{Mailboxes, Moment, Record, Records, StoreError};
 
-/// Interval between sweeps of the rate limiters.
-const RATES_INTERVAL: Duration = Duration::from_secs(60);
-
 /// Maximum time before the first sweep. The clock of a machine that has just started may be far ahead until it is
 /// synchronized, and a sweep would delete blobs that have not expired.
 const FIRST_SWEEP: Duration = Duration::from_secs(300);
@@ -100,14 +97,6 @@ impl MailboxService {
                 tokio::time::sleep(pause).await;
                 of.store.sweep().await;
                 pause = interval;
-            }
-        });
-        let (acks, connections) = (parts.acks.clone(), connections.clone());
-        context.run("mailbox rates", async move {
-            loop {
-                tokio::time::sleep(RATES_INTERVAL).await;
-                connections.rates.sweep();
-                acks.sweep_quota();
             }
         });
         offload.start();

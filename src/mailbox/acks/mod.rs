@@ -94,8 +94,4 @@ impl Acks {
         let this = self.clone();
         self.context.supervisor.spawn_quiet(async move { this.record_nodes().await });
     }
-
-    pub fn sweep_quota(&self) {
-        self.quota.sweep();
-    }
 }

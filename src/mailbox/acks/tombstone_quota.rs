@@ -8,10 +8,9 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use governor::clock::DefaultClock;
-
 use crate::cluster::quota::{Group, Tenant};
 use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::refusal::TombstoneRefusal;
 use crate::mailbox::session::{Session, short};
 use crate::security::address::AddressKey;
 use crate::security::limiter::{ConnectionLimiter, DigestKey, KeyedLimiter};
@@ -73,7 +72,7 @@ struct Half {
 
 impl Half {
     fn new(ttl: Duration) -> Self {
-        let of_address = KeyedLimiter::with_period(ADDRESS_QUOTA, ttl, TRACKED, DefaultClock::default());
+        let of_address = KeyedLimiter::per(ttl, ADDRESS_QUOTA, TRACKED);
         Self { all: ConnectionLimiter::with_period(HALF_QUOTA, ttl), of_address }
     }
 }
@@ -82,35 +81,28 @@ impl TombstoneQuota {
     /// Creates the quotas. They refill within `ttl`, the lifetime of a tombstone.
     pub fn new(ttl: Duration) -> Self {
         Self {
-            of_mailbox: KeyedLimiter::with_period(MAILBOX_QUOTA, ttl, TRACKED, DefaultClock::default()),
+            of_mailbox: KeyedLimiter::per(ttl, MAILBOX_QUOTA, TRACKED),
             owners: Half::new(ttl),
             others: Half::new(ttl),
-            of_cluster: KeyedLimiter::with_period(CLUSTER_QUOTA, ttl, TRACKED_CLUSTERS, DefaultClock::default()),
+            of_cluster: KeyedLimiter::per(ttl, CLUSTER_QUOTA, TRACKED_CLUSTERS),
         }
     }
 
     /// Takes a permit for one tombstone. The requester's own quota comes first, so that a requester who exceeds it does
-    /// not use up the shared ones. The error is the quota that is used up, as a metric label.
-    pub fn check(&self, mailbox: MailboxKey, by: Requester) -> Result<(), &'static str> {
+    /// not use up the shared ones.
+    pub fn check(&self, mailbox: MailboxKey, by: Requester) -> Result<(), TombstoneRefusal> {
         let half = if let Requester::Owner(_) = by { &self.owners } else { &self.others };
         match by {
             Requester::Owner(address) | Requester::Anybody(address) => {
-                half.of_address.check(address).map_err(|_| "address")?;
+                half.of_address.check(address).map_err(|_| TombstoneRefusal::Address)?;
             }
             Requester::Cluster(group) => {
                 let key = DigestKey(short(&[b"group", group.to_string().as_bytes()]));
-                self.of_cluster.check(key).map_err(|_| "cluster")?;
+                self.of_cluster.check(key).map_err(|_| TombstoneRefusal::Cluster)?;
             }
         }
-        self.of_mailbox.check(mailbox).map_err(|_| "mailbox")?;
-        if half.all.check() { Ok(()) } else { Err("all") }
-    }
-
-    pub fn sweep(&self) {
-        self.of_mailbox.sweep();
-        self.owners.of_address.sweep();
-        self.others.of_address.sweep();
-        self.of_cluster.sweep();
+        self.of_mailbox.check(mailbox).map_err(|_| TombstoneRefusal::Mailbox)?;
+        if half.all.check() { Ok(()) } else { Err(TombstoneRefusal::All) }
     }
 }
 
@@ -143,10 +135,10 @@ mod tests {
     fn a_mailbox_and_an_address_have_a_share_each() {
         let (quota, by) = (quota(), Requester::Anybody(address(1)));
         assert_eq!(spent(&quota, "one", by, 5000), 4096);
-        assert_eq!(quota.check(MailboxKey::blobs("one"), by), Err("mailbox"));
+        assert_eq!(quota.check(MailboxKey::blobs("one"), by), Err(TombstoneRefusal::Mailbox));
         // A refused tombstone is still charged to its address.
         assert_eq!(all_of(&quota, by), ADDRESS_QUOTA.get() - 5001);
-        assert_eq!(quota.check(MailboxKey::blobs("other"), by), Err("address"));
+        assert_eq!(quota.check(MailboxKey::blobs("other"), by), Err(TombstoneRefusal::Address));
         assert_eq!(quota.check(MailboxKey::blobs("other"), Requester::Anybody(address(2))), Ok(()));
     }
 
@@ -155,7 +147,7 @@ mod tests {
         let quota = quota();
         let all: u32 = (0..20).map(|n| all_of(&quota, Requester::Anybody(address(n)))).sum();
         assert_eq!(all, HALF_QUOTA.get());
-        assert_eq!(quota.check(MailboxKey::blobs("b"), Requester::Anybody(address(99))), Err("all"));
+        assert_eq!(quota.check(MailboxKey::blobs("b"), Requester::Anybody(address(99))), Err(TombstoneRefusal::All));
         assert_eq!(quota.check(MailboxKey::blobs("b"), Requester::Owner(address(99))), Ok(()));
         let all: u32 = (0..20).map(|n| all_of(&quota, Requester::Owner(address(n)))).sum();
         assert_eq!(all, HALF_QUOTA.get() - 1);

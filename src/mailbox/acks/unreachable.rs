@@ -9,7 +9,6 @@ use super::{Acks, Requester};
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::nodes::Confirmed;
-use crate::observe::metrics::count;
 use crate::runtime::time;
 use crate::store::{Record, RecordKind, StoreError};
 
@@ -85,7 +84,7 @@ impl Acks {
         Ok(match self.quota.check(mailbox, by) {
             Ok(()) => unconfirmed,
             Err(exceeded) => {
-                count(&self.context.metrics.mailbox.tombstones_refused, exceeded);
+                self.context.metrics.refuse(&self.context.metrics.mailbox.tombstones_refused, &exceeded, None);
                 Unconfirmed::default()
             }
         })

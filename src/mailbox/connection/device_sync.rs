@@ -9,6 +9,7 @@ use super::{Connections, Request, message_key};
 use crate::domain::mailbox::{MailboxKey, Quota};
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::DeviceHeader;
+use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
 use crate::mailbox::session::{MailboxKind, Session};
 use crate::store::NewBlob;
 use crate::wire::vauchi::payload::DeviceSyncMessage;
@@ -18,10 +19,10 @@ impl Connections {
     pub(super) fn device_message(self: &Arc<Self>, request: Request<'_>, message: DeviceSyncMessage<'_>) {
         let client = &request.session.who.client_id;
         if message.identity_id != *client {
-            return self.context.metrics.mailbox.ignore("identity");
+            return self.ignore(FrameRefusal::Identity);
         }
         if message.target_device_id.len() > MAX_NAME_BYTES || message.sender_device_id.len() > MAX_NAME_BYTES {
-            return self.refuse(request, "name");
+            return self.refuse(request, BlobRefusal::Name);
         }
         let device = message.target_device_id.to_string();
         let blob = NewBlob {
@@ -49,17 +50,17 @@ impl Connections {
         });
     }
 
-    /// Records the device if the session may send to it. The error is the reason if it may not, as a metric label.
-    async fn add_device(&self, session: &Session, device: &str) -> Result<(), &'static str> {
+    /// Records the device if the session may send to it.
+    async fn add_device(&self, session: &Session, device: &str) -> Result<(), BlobRefusal> {
         if !session.may_read(MailboxKind::Devices).await {
-            return Err("unproven");
+            return Err(BlobRefusal::Unproven);
         }
         match self.store.add_device(&session.who.client_id, device).await {
             Ok(true) => Ok(()),
-            Ok(false) => Err("devices"),
+            Ok(false) => Err(BlobRefusal::TooManyDevices),
             Err(error) => {
                 self.context.store_failed("device", &error);
-                Err("store")
+                Err(BlobRefusal::StoreFailed)
             }
         }
     }

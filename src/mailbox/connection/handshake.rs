@@ -1,8 +1,8 @@
 //! The handshake of a connection: says who connects, and with what proof. A Noise handshake may come before it.
 
 use super::MailboxProtocol;
+use crate::mailbox::refusal::HandshakeRefusal;
 use crate::mailbox::session::{Channel, Identity};
-use crate::observe::refusals::Refused;
 use crate::runtime::outbox::Outgoing;
 use crate::runtime::protocol::{Incoming, Step};
 use crate::runtime::time;
@@ -22,17 +22,18 @@ impl MailboxProtocol {
     pub(super) fn handshake(&mut self, first: Incoming<'_>) -> Step {
         let is_sealed = self.channel.is_sealed();
         let step = match first {
-            Incoming::Text(_) => Err("text"),
+            Incoming::Text(_) => Err(HandshakeRefusal::Text),
             Incoming::Binary(bytes) if !is_sealed && starts_noise(bytes) => self.start_noise(bytes),
-            Incoming::Binary(_) if !is_sealed && self.shared.require_noise => Err("not_sealed"),
+            Incoming::Binary(_) if !is_sealed && self.shared.require_noise => Err(HandshakeRefusal::NoiseRequired),
             Incoming::Binary(bytes) => self.open(bytes),
         };
         step.unwrap_or_else(|why| self.reject(why))
     }
 
     /// Answers a Noise handshake. All later frames are encrypted.
-    fn start_noise(&mut self, message: &[u8]) -> Result<Step, &'static str> {
-        let (answer, transport) = self.shared.noise.respond(&message[NOISE_MAGIC.len()..]).map_err(|_| "noise")?;
+    fn start_noise(&mut self, message: &[u8]) -> Result<Step, HandshakeRefusal> {
+        let (answer, transport) =
+            self.shared.noise.respond(&message[NOISE_MAGIC.len()..]).map_err(|_| HandshakeRefusal::Noise)?;
         if transport.by_secondary {
             self.shared.context.metrics.used_secondary("noise");
         }
@@ -44,12 +45,12 @@ impl MailboxProtocol {
     }
 
     /// Opens the session, at once or when the client's proof has been checked.
-    fn open(&mut self, message: &[u8]) -> Result<Step, &'static str> {
+    fn open(&mut self, message: &[u8]) -> Result<Step, HandshakeRefusal> {
         self.greeted = true;
-        let frame = self.channel.receive(message).ok_or("sealed")?;
-        let message = Message::decode(&frame).map_err(|_| "malformed")?;
-        let ClientPayload::Handshake(handshake) = message.payload else { return Err("no_handshake") };
-        let proof = handshake.check(time::now()).map_err(|_| "invalid")?;
+        let frame = self.channel.receive(message).ok_or(HandshakeRefusal::Undecryptable)?;
+        let message = Message::decode(&frame).map_err(|_| HandshakeRefusal::Malformed)?;
+        let ClientPayload::Handshake(handshake) = message.payload else { return Err(HandshakeRefusal::NoHandshake) };
+        let proof = handshake.check(time::now()).map_err(|_| HandshakeRefusal::Invalid)?;
         let who = Identity::new(&handshake, proof.as_ref().map(|proof| proof.key), self.address);
         let Some(proof) = proof else {
             self.session.get_or_init(|| self.shared.access.open_unproven(who, self.channel.clone()));
@@ -61,19 +62,14 @@ impl MailboxProtocol {
                 Ok(()) => {
                     session.get_or_init(|| shared.access.open_proven(who, channel.clone()));
                 }
-                Err(refused) => {
-                    shared.context.metrics.mailbox.reject_handshake(refused);
-                    channel.outbox.cut("handshake");
-                }
+                Err(why) => shared.access.reject(&channel, why),
             }
         })))
     }
 
-    pub(super) fn reject(&mut self, why: &'static str) -> Step {
+    pub(super) fn reject(&mut self, why: HandshakeRefusal) -> Step {
         self.greeted = true;
-        self.shared.context.metrics.mailbox.reject_handshake(why);
-        self.shared.context.metrics.refusals.log(Refused::Mailbox, why, None);
-        self.channel.outbox.cut("handshake");
+        self.shared.access.reject(&self.channel, why);
         Step::Continue
     }
 }

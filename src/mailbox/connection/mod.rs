@@ -28,10 +28,10 @@ use super::local_store::{BlobHeader, LocalStore, Receipt};
 use super::nodes::Nodes;
 use super::parts::Parts;
 use super::purges::Purges;
+use super::refusal::{BlobRefusal, FrameRefusal, HandshakeRefusal};
 use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session, Turn, acknowledgment, random_id};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
-use crate::observe::refusals::Refused;
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::address::AddressKey;
@@ -70,7 +70,7 @@ pub struct Connections {
     purges: Arc<Purges>,
     acks: Arc<Acks>,
     delivery: Arc<Delivery>,
-    pub rates: Rates,
+    rates: Rates,
     shares: AddressShare,
 }
 
@@ -87,11 +87,11 @@ impl Protocol for MailboxProtocol {
             return if self.greeted { Step::Continue } else { self.handshake(message) };
         };
         let ignore = |why| {
-            self.shared.context.metrics.mailbox.ignore(why);
+            self.shared.ignore(why);
             Step::Continue
         };
-        let Incoming::Binary(message) = message else { return ignore("text") };
-        let Some(frame) = self.channel.receive(message) else { return ignore("sealed") };
+        let Incoming::Binary(message) = message else { return ignore(FrameRefusal::Text) };
+        let Some(frame) = self.channel.receive(message) else { return ignore(FrameRefusal::Undecryptable) };
         self.shared.handle(session, &mut self.pipeline, &frame);
         if self.pipeline.has_room() { Step::Continue } else { Step::Wait(Box::pin(self.pipeline.wait_for_room())) }
     }
@@ -121,7 +121,9 @@ impl Protocol for MailboxProtocol {
             Some(_) if !self.pipeline.is_idle() => Step::Continue,
             _ if is_draining => Step::Close(1012, "service restart"),
             Some(session) if session.idle() >= limits.idle_timeout => Step::Close(1000, "Idle timeout"),
-            None if !self.greeted && self.opened.elapsed() >= limits.handshake_timeout => self.reject("timeout"),
+            None if !self.greeted && self.opened.elapsed() >= limits.handshake_timeout => {
+                self.reject(HandshakeRefusal::Timeout)
+            }
             _ => Step::Continue,
         }
     }
@@ -184,19 +186,18 @@ impl Connections {
     /// Handles a frame: adds a request to the connection's pipeline, whose outcome is for [`Self::answer`]. Invalid
     /// frames are counted and get no answer.
     fn handle(self: &Arc<Self>, session: &Arc<Session>, pipeline: &mut Pipeline, frame: &[u8]) {
-        let (metrics, refusals) = (&self.context.metrics.mailbox, &self.context.metrics.refusals);
+        let metrics = &self.context.metrics;
         session.touch();
-        metrics.received.inc();
+        metrics.mailbox.received.inc();
         if frame.len() > self.context.limits.max_message_size {
-            refusals.log(Refused::Mailbox, "oversize", None);
-            return metrics.ignore("oversize");
+            return self.ignore(FrameRefusal::Oversize);
         }
         let message = Message::decode(frame).ok().filter(|message| message.message_id.len() <= MAX_NAME_BYTES);
-        let Some(message) = message else { return metrics.ignore("malformed") };
+        let Some(message) = message else { return self.ignore(FrameRefusal::Malformed) };
         let request = Request { session, pipeline, id: &message.message_id, bytes: frame.len() };
         if let Err(limited) = self.rates.check(session, &message.payload) {
-            refusals.log(Refused::Mailbox, limited, Some(session.address));
-            return metrics.limit(limited);
+            metrics.mailbox.rate_limited.inc();
+            return metrics.refuse(&metrics.mailbox.limited, &limited, Some(session.address));
         }
         match message.payload {
             ClientPayload::EncryptedUpdate(update) => self.update(request, update),
@@ -212,14 +213,14 @@ impl Connections {
             ClientPayload::RecoveryProofQuery(query) => self.recovery_query(request, query),
             ClientPayload::PurgeRequest(purge) => self.purge(request, purge),
             ClientPayload::AccountRevoked(ref revoked) => self.revocation(request, &message, revoked),
-            _ => metrics.ignore("ignored"),
+            _ => self.ignore(FrameRefusal::Unexpected),
         }
     }
 
     fn update(self: &Arc<Self>, request: Request<'_>, update: EncryptedUpdate<'_>) {
         let sender_id = update.sender_id.as_deref().unwrap_or_default();
         if update.recipient_id.len() > MAX_NAME_BYTES || sender_id.len() > MAX_NAME_BYTES {
-            return self.refuse(request, "name");
+            return self.refuse(request, BlobRefusal::Name);
         }
         let receipt = Receipt::encode(&request.session.who.routing_id, request.id);
         self.store(request, update, receipt, self.context.quota);
@@ -228,10 +229,10 @@ impl Connections {
     /// Stores an account revocation as a blob whose body is the original message. Its sender gets no receipts.
     fn revocation(self: &Arc<Self>, request: Request<'_>, message: &Message<'_>, revoked: &AccountRevoked<'_>) {
         if !is_id(&revoked.recipient_id) || revoked.sender_id.len() > MAX_NAME_BYTES {
-            return self.refuse(request, "name");
+            return self.refuse(request, BlobRefusal::Name);
         }
         if request.bytes > MAX_REVOCATION_BYTES {
-            return self.refuse(request, "revocation_size");
+            return self.refuse(request, BlobRefusal::RevocationSize);
         }
         let (recipient_id, sender_id) = (revoked.recipient_id.clone(), Some(revoked.sender_id.clone()));
         let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode() };
@@ -286,10 +287,10 @@ impl Connections {
                 metrics.duplicates.inc();
                 Outcome::answer(acknowledgment(id, Status::Stored))
             }
-            Ok(Put::Refused(full)) => self.failed(id, reason(full)),
+            Ok(Put::Refused(full)) => self.failed(id, full.into()),
             Err(error) => {
                 self.context.store_failed("put", &error);
-                self.failed(id, "store")
+                self.failed(id, BlobRefusal::StoreFailed)
             }
         }
     }
@@ -317,16 +318,24 @@ impl Connections {
         put
     }
 
+    /// Counts a frame that is dropped without an answer.
+    fn ignore(&self, why: FrameRefusal) {
+        let metrics = &self.context.metrics;
+        metrics.refuse(&metrics.mailbox.ignored, &why, None);
+        metrics.mailbox.rejected.inc();
+    }
+
     /// Answers `Failed`, in order with the other answers of the session.
-    fn refuse(&self, request: Request<'_>, why: &'static str) {
+    fn refuse(&self, request: Request<'_>, why: BlobRefusal) {
         let outcome = self.failed(request.id, why);
         request.run(false, async move { outcome });
     }
 
     /// Counts a message that was not stored, and returns the answer `Failed`.
-    fn failed(&self, id: &str, why: &'static str) -> Outcome {
-        self.context.metrics.mailbox.fail(why);
-        self.context.metrics.refusals.log(Refused::Blob, why, None);
+    fn failed(&self, id: &str, why: BlobRefusal) -> Outcome {
+        let metrics = &self.context.metrics;
+        metrics.refuse(&metrics.mailbox.failed, &why, None);
+        metrics.mailbox.rejected.inc();
         Outcome::answer(acknowledgment(id, Status::Failed))
     }
 
@@ -345,13 +354,4 @@ impl Connections {
 /// Returns the key that identifies repeats of a message. A message without an id is never a repeat.
 fn message_key(sender: &str, recipient: &str, id: &str) -> MessageKey {
     if id.is_empty() { MessageKey::of(sender, recipient, &random_id()) } else { MessageKey::of(sender, recipient, id) }
-}
-
-fn reason(full: QuotaExceeded) -> &'static str {
-    match full {
-        QuotaExceeded::Mailbox => "mailbox_full",
-        QuotaExceeded::Sender => "sender_share",
-        QuotaExceeded::Store => "store_full",
-        QuotaExceeded::Disk => "disk_full",
-    }
 }

@@ -12,6 +12,7 @@ use futures::future::join_all;
 use super::{Connections, Request};
 use crate::cluster::proto::SharedRecord;
 use crate::domain::clock::{Epoch, HybridClock, Millis};
+use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
 use crate::mailbox::session::{Outcome, Session, acknowledgment, frame};
 use crate::runtime::time;
 use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
@@ -52,14 +53,14 @@ struct StoredProof {
 
 impl Connections {
     pub(super) fn recovery_store(self: &Arc<Self>, request: Request<'_>, store: RecoveryProofStore) {
-        let Some(hash) = store.key_hash else { return self.context.metrics.mailbox.ignore("hash") };
+        let Some(hash) = store.key_hash else { return self.ignore(FrameRefusal::Hash) };
         if store.proof_data.len() > MAX_PROOF_BYTES {
-            return self.refuse(request, "proof_size");
+            return self.refuse(request, BlobRefusal::ProofSize);
         }
         let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
         request.run(true, async move {
             match this.write_proof(&session, hash, Some(store.proof_data)).await {
-                Ok(Written::Refused) => this.failed(&id, "unproven"),
+                Ok(Written::Refused) => this.failed(&id, BlobRefusal::Unproven),
                 Ok(written) => {
                     this.context.metrics.mailbox.recovery_stored.inc();
                     if written == Written::New {
@@ -69,7 +70,7 @@ impl Connections {
                 }
                 Err(error) => {
                     this.context.store_failed("recovery", &error);
-                    this.failed(&id, "store")
+                    this.failed(&id, BlobRefusal::StoreFailed)
                 }
             }
         });

@@ -13,6 +13,7 @@ use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
 use crate::domain::offload::{StorageCapacity, expiry_tolerance};
+use crate::observe::metrics::count;
 use crate::store::{CopyState, Import, StoreError, TransferBlob};
 
 /// Number of moves between clusters that an accepted blob may have, this one included.
@@ -52,7 +53,7 @@ impl Offload {
             .zip(outcomes)
             .map(|(id, (outcome, there))| {
                 if !matches!(outcome, MailMoveOutcome::Taken | MailMoveOutcome::Done) {
-                    metrics.refuse_received(reason(outcome));
+                    count(&metrics.refused_here, reason(outcome));
                 }
                 let there = there.map(|there| Bytes::copy_from_slice(&there.to_bytes())).unwrap_or_default();
                 MailMoved { id, outcome: outcome.into(), there }

@@ -10,6 +10,7 @@ use crate::domain::mailbox::{BlobId, charge};
 use crate::mailbox::ClusterName;
 use crate::mailbox::local_store::LeaseGuard;
 use crate::mailbox::nodes::convert;
+use crate::observe::metrics::count;
 use crate::store::{ForwardResult, ForwardedBlob, StoreError, TransferBlob};
 
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -72,7 +73,7 @@ impl Offload {
                 Some(answer) if answer.outcome() == MailMoveOutcome::Failed => {
                     sent.closed = true;
                     self.targets.lock().close(&target, Instant::now());
-                    self.context.metrics.offload.refuse_sent(reason(MailMoveOutcome::Failed));
+                    count(&self.context.metrics.offload.refused_there, reason(MailMoveOutcome::Failed));
                     open.push(item);
                 }
                 Some(answer) => {
@@ -85,14 +86,14 @@ impl Offload {
         // One write deletes the blobs and records where they are now, so an acknowledgment finds one or the other.
         let forwarded =
             self.store.blobs.forward(moved.clone(), convert::destination(&target), self.context.moment()).await?;
-        let (mut count, mut bytes, mut acknowledged) = (0, 0, Vec::<Item>::new());
+        let mut acknowledged = Vec::new();
         for (moving, result) in moved.iter().zip(forwarded) {
             match result {
                 ForwardResult::Forwarded => {
-                    count += 1;
+                    sent.blobs += 1;
                     let is_it = |blob: &&TransferBlob| (blob.mailbox, blob.position.id) == (moving.mailbox, moving.id);
                     let blob = blobs.iter().find(is_it);
-                    bytes += blob.map_or(0, |blob| charge(blob.body.len()));
+                    sent.bytes += blob.map_or(0, |blob| charge(blob.body.len()));
                 }
                 ForwardResult::Absent => {}
                 // The message was acknowledged here during the transfer.
@@ -102,11 +103,10 @@ impl Offload {
         // If answers are missing, these acknowledgments are sent when the journal entry is recovered.
         let unconfirmed = if broken_off { acknowledged } else { self.forward_acks(&target, acknowledged).await.0 };
         open.extend(unconfirmed);
-        (sent.blobs, sent.bytes) = (count, bytes);
         let metrics = &self.context.metrics;
-        self.context.count_blobs(0, count);
-        metrics.offload.blobs_sent.inc_by(count);
-        metrics.offload.bytes_sent.inc_by(bytes);
+        self.context.count_blobs(0, sent.blobs);
+        metrics.offload.blobs_sent.inc_by(sent.blobs);
+        metrics.offload.bytes_sent.inc_by(sent.bytes);
         self.journal.write(&JournalEntry { key, target, items: open }).await?;
         Ok(sent)
     }
@@ -128,7 +128,7 @@ impl Offload {
                     // The answer is invalid, so the blob is kept here.
                     sent.refused.push((blob.mailbox, blob.position.id));
                     self.targets.lock().refused(target, blob.position.id, Instant::now());
-                    self.context.metrics.offload.refuse_sent("nonsense");
+                    count(&self.context.metrics.offload.refused_there, "nonsense");
                 }
                 return Ok(there);
             }
@@ -141,7 +141,7 @@ impl Offload {
         }
         if outcome != MailMoveOutcome::Done {
             sent.refused.push((blob.mailbox, blob.position.id));
-            self.context.metrics.offload.refuse_sent(reason(outcome));
+            count(&self.context.metrics.offload.refused_there, reason(outcome));
         }
         Ok(None)
     }

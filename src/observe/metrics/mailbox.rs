@@ -3,7 +3,7 @@
 
 use prometheus_client::registry::Registry;
 
-use super::{Counter, Family, Gauge, Histogram, Reason, count, exponential_buckets};
+use super::{Counter, Family, Gauge, Histogram, Reason, exponential_buckets};
 
 metrics! {
     /// Metrics of mailbox sessions and of the blobs that they store and receive.
@@ -69,30 +69,6 @@ metrics! {
 }
 
 impl MailboxMetrics {
-    /// Counts a frame that is dropped without an answer.
-    pub fn ignore(&self, reason: &'static str) {
-        count(&self.ignored, reason);
-        self.rejected.inc();
-    }
-
-    /// Counts a blob that is refused with `Failed`.
-    pub fn fail(&self, reason: &'static str) {
-        count(&self.failed, reason);
-        self.rejected.inc();
-    }
-
-    /// Counts a frame over a rate limit.
-    pub fn limit(&self, limit: &'static str) {
-        count(&self.limited, limit);
-        self.rate_limited.inc();
-    }
-
-    /// Counts a connection that is rejected because of its handshake.
-    pub fn reject_handshake(&self, reason: &'static str) {
-        count(&self.rejected_handshakes, reason);
-        self.handshake_errors.inc();
-    }
-
     /// Registers the metrics that the original relay has, under its names.
     pub(super) fn register_vauchi(&self, r: &mut Registry) {
         r.register("connections", "Mailbox sessions since start", self.sessions_opened.clone());

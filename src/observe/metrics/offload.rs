@@ -1,6 +1,6 @@
 //! Metrics of offload: blobs that move between clusters.
 
-use super::{Counter, Family, Gauge, Reason, count};
+use super::{Counter, Family, Gauge, Reason};
 
 metrics! {
     /// Blobs moved to federated clusters, and received from them.
@@ -17,16 +17,4 @@ metrics! {
         "Blobs offered by other clusters and refused here, by reason";
     hints: Gauge = "offload_hints", "Blobs known to be stored by federated clusters";
     journal_entries: Gauge = "offload_notes", "Journal entries of offers in doubt: batches whose outcome is unknown";
-}
-
-impl OffloadMetrics {
-    /// Counts a blob that a federated cluster refused.
-    pub fn refuse_sent(&self, reason: &'static str) {
-        count(&self.refused_there, reason);
-    }
-
-    /// Counts a blob of another cluster that this node refused.
-    pub fn refuse_received(&self, reason: &'static str) {
-        count(&self.refused_here, reason);
-    }
 }

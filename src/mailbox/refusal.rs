@@ -1,0 +1,102 @@
+//! The reasons for which clients are refused, with their metric labels and the settings behind them.
+
+use crate::cluster::claims::ClaimError;
+use crate::domain::mailbox::QuotaExceeded;
+use crate::observe::refusal::refusals;
+
+refusals! {
+    /// A reason to close a connection before it has a session.
+    pub enum HandshakeRefusal {
+        Timeout = "timeout";
+        Text = "text";
+        NoiseRequired = "not_sealed", "RELAY_REQUIRE_NOISE_ENCRYPTION";
+        /// The Noise handshake has failed.
+        Noise = "noise";
+        Undecryptable = "sealed";
+        Malformed = "malformed";
+        NoHandshake = "no_handshake";
+        /// An id or the proof is invalid.
+        Invalid = "invalid";
+        KeyMismatch = "key_mismatch";
+        NonceReused = "nonce_reused";
+        /// The routing token is the id of a client that has proved its key.
+        TokenIsId = "token_is_id";
+        /// No node could say who owns a name.
+        Unavailable = "unavailable";
+    }
+}
+
+refusals! {
+    /// A reason to drop a frame without an answer.
+    pub enum FrameRefusal {
+        Text = "text";
+        Undecryptable = "sealed";
+        Oversize = "oversize", "RELAY_MAX_MESSAGE_SIZE";
+        Malformed = "malformed";
+        /// A message between devices names another client.
+        Identity = "identity";
+        /// A recovery proof has no valid hash.
+        Hash = "hash";
+        /// The type of the payload is unknown, or not expected after the handshake.
+        Unexpected = "ignored";
+    }
+}
+
+refusals! {
+    /// The rate limit that a frame has exceeded. The frame gets no answer.
+    pub enum RateRefusal {
+        Client = "name", "RELAY_RATE_LIMIT";
+        Address = "address", "RELAY_ADDRESS_RATE_LIMIT";
+        Recovery = "recovery", "RELAY_RECOVERY_RATE_LIMIT";
+    }
+}
+
+refusals! {
+    /// A reason to answer `Failed` to a blob, a message between devices or a recovery proof.
+    pub enum BlobRefusal {
+        /// A name is too long, or is not an id where one is needed.
+        Name = "name";
+        RevocationSize = "revocation_size";
+        ProofSize = "proof_size";
+        /// The session has not proved the key that owns the devices or the recovery proof.
+        Unproven = "unproven";
+        TooManyDevices = "devices";
+        MailboxFull = "mailbox_full",
+            "RELAY_MAX_BLOBS_PER_USER", "RELAY_MAX_STORAGE_PER_USER", "RELAY_MAX_MESSAGES_PER_DEVICE";
+        SenderShare = "sender_share", "RELAY_MAX_SENDER_SHARE";
+        StoreFull = "store_full", "RELAY_MAX_STORAGE_BYTES";
+        DiskFull = "disk_full";
+        StoreFailed = "store";
+    }
+}
+
+refusals! {
+    /// The quota that is used up, so that a tombstone is not written.
+    pub enum TombstoneRefusal {
+        Address = "address";
+        Cluster = "cluster";
+        Mailbox = "mailbox";
+        All = "all";
+    }
+}
+
+impl From<ClaimError> for HandshakeRefusal {
+    fn from(error: ClaimError) -> Self {
+        match error {
+            ClaimError::KeyMismatch => Self::KeyMismatch,
+            ClaimError::NonceReused => Self::NonceReused,
+            ClaimError::Unbound | ClaimError::Unavailable => Self::Unavailable,
+        }
+    }
+}
+
+impl From<QuotaExceeded> for BlobRefusal {
+    fn from(full: QuotaExceeded) -> Self {
+        match full {
+            QuotaExceeded::Mailbox => Self::MailboxFull,
+            QuotaExceeded::Sender => Self::SenderShare,
+            QuotaExceeded::Store => Self::StoreFull,
+            QuotaExceeded::Disk => Self::DiskFull,
+        }
+    }
+}
