@@ -1,18 +1,17 @@
 //! Evacuates a node: moves all blobs of its store to the other stores of its cluster, and those that these refuse to
 //! federated clusters. A store that another node keeps in service is left as it is.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::journal::Offered;
 use super::run::Goal;
 use super::select::Scope;
 use super::{Devices, Offload};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved};
 use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::mailbox::nodes::convert;
 use crate::mailbox::session::Receipts;
 use crate::store::{ForwardResult, ForwardedBlob, PageLimit, StoreError, TransferBlob};
@@ -44,7 +43,7 @@ impl Offload {
         let (offered, unanswerable) = (self.journal.offered().await?, self.unanswerable_offers().await?);
         let may_move = |blob: &TransferBlob| {
             let (mailbox, message) = (blob.mailbox, blob.position.id.message());
-            !offered.contains(mailbox, message) || unanswerable.contains(&(mailbox, message))
+            !offered.contains(mailbox, message) || unanswerable.contains(mailbox, message)
         };
         self.count_for_evacuation().await?;
         let devices = self.store.devices().await?;
@@ -95,17 +94,10 @@ impl Offload {
 
     /// Returns the messages that were offered to federated clusters which cannot be reached. Such a cluster may have
     /// stored some of them; its copies are recognized, like those of a message that was sent to two clusters.
-    async fn unanswerable_offers(&self) -> Result<HashSet<(MailboxKey, MessageKey)>, StoreError> {
+    async fn unanswerable_offers(&self) -> Result<Offered, StoreError> {
         let reachable = self.context.cluster.federation.linked_clusters();
-        let (mut after, mut messages) = (None, HashSet::new());
-        loop {
-            let page = self.journal.page(after.as_ref()).await?;
-            let Some(last) = page.last() else { return Ok(messages) };
-            after = Some(last.key.clone());
-            let entries = page.into_iter().filter(|entry| !reachable.contains(&entry.target));
-            let items = entries.filter(|entry| !self.in_flight.has(entry)).flat_map(|entry| entry.items);
-            messages.extend(items.map(|(mailbox, id)| (mailbox, id.message())));
-        }
+        let entries = self.journal.entries().await?.into_iter();
+        Ok(Offered::by(entries.filter(|entry| !reachable.contains(&entry.target) && !self.in_flight.has(entry))))
     }
 
     /// Transfers blobs to another node, and deletes those that it stored durably. Returns those that it refused, and

@@ -62,10 +62,15 @@ impl JournalEntry {
 }
 
 /// Messages that are offered to a target, or may be stored there.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Offered(HashSet<(MailboxKey, MessageKey)>);
 
 impl Offered {
+    /// Returns the messages of these entries.
+    pub fn by(entries: impl IntoIterator<Item = JournalEntry>) -> Self {
+        Self(entries.into_iter().flat_map(|entry| entry.items).map(|(mailbox, id)| (mailbox, id.message())).collect())
+    }
+
     pub fn contains(&self, mailbox: MailboxKey, message: MessageKey) -> bool {
         self.0.contains(&(mailbox, message))
     }
@@ -81,21 +86,21 @@ impl Journal {
         Self { records }
     }
 
-    /// Reads which messages are offered now. The journal has a few entries for each target.
+    /// Reads which messages are offered now.
     pub async fn offered(&self) -> Result<Offered, StoreError> {
-        let (mut offered, mut after) = (Offered::default(), None);
-        loop {
-            let page = self.page(after.as_ref()).await?;
-            let Some(last) = page.last() else { return Ok(offered) };
-            after = Some(last.key.clone());
-            let items = page.into_iter().flat_map(|entry| entry.items);
-            offered.0.extend(items.map(|(mailbox, id)| (mailbox, id.message())));
-        }
+        Ok(Offered::by(self.entries().await?))
     }
 
-    pub async fn page(&self, after: Option<&Bytes>) -> Result<Vec<JournalEntry>, StoreError> {
-        let page = self.records.scan(PREFIX, after.map(|after| &after[..]), PAGE, time::now()).await?;
-        Ok(page.into_iter().filter_map(|(key, record)| JournalEntry::decode(key, record.value)).collect())
+    /// Reads all entries. The journal has a few for each target.
+    pub async fn entries(&self) -> Result<Vec<JournalEntry>, StoreError> {
+        let mut entries = Vec::new();
+        let mut after: Option<Bytes> = None;
+        loop {
+            let page = self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await?;
+            let Some((last, _)) = page.last() else { return Ok(entries) };
+            after = Some(last.clone());
+            entries.extend(page.into_iter().filter_map(|(key, record)| JournalEntry::decode(key, record.value)));
+        }
     }
 
     /// Reads the current entry at a key; `None` if the outcome of all its blobs is known.

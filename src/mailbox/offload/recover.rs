@@ -14,27 +14,23 @@ impl Offload {
     /// Returns the reachable federated clusters with offers of unknown outcome. Drops offers to clusters that are no
     /// longer configured.
     pub(super) async fn open_targets(&self) -> Result<BTreeSet<ClusterName>, StoreError> {
-        let (mut after, mut open, mut targets) = (None, 0, BTreeSet::new());
-        loop {
-            let page = self.journal.page(after.as_ref()).await?;
-            let Some(last) = page.last() else { break };
-            after = Some(last.key.clone());
-            for entry in page {
-                if self.in_flight.has(&entry) {
-                    continue;
-                }
-                let federation = self.context.federation();
-                if federation.is_some_and(|federation| !federation.knows(&entry.target)) {
-                    // The node that has the lease may know the cluster, and wait for its answer.
-                    let Some(_lease) = self.lease.try_acquire().await? else { continue };
-                    // No answer will come. Blobs that are still here may go to other clusters.
-                    let blobs = entry.items.len();
-                    tracing::warn!(cluster = %entry.target, blobs, "dropped offer to a removed cluster");
-                    self.journal.write(&JournalEntry { items: Vec::new(), ..entry }).await?;
-                } else {
-                    open += 1;
-                    targets.insert(entry.target);
-                }
+        let mut open = 0;
+        let mut targets = BTreeSet::new();
+        for entry in self.journal.entries().await? {
+            if self.in_flight.has(&entry) {
+                continue;
+            }
+            let federation = self.context.federation();
+            if federation.is_some_and(|federation| !federation.knows(&entry.target)) {
+                // The node that has the lease may know the cluster, and wait for its answer.
+                let Some(_lease) = self.lease.try_acquire().await? else { continue };
+                // No answer will come. Blobs that are still here may go to other clusters.
+                let blobs = entry.items.len();
+                tracing::warn!(cluster = %entry.target, blobs, "dropped offer to a removed cluster");
+                self.journal.write(&JournalEntry { items: Vec::new(), ..entry }).await?;
+            } else {
+                open += 1;
+                targets.insert(entry.target);
             }
         }
         self.context.metrics.offload.journal_entries.set(open);
@@ -48,22 +44,17 @@ impl Offload {
     pub(super) async fn recover(&self, target: &ClusterName) -> Result<(), StoreError> {
         // An entry may be in flight at another node of this store.
         let lease = self.lease.acquire().await?;
-        let mut after = None;
-        loop {
-            let page = self.journal.page(after.as_ref()).await?;
-            let Some(last) = page.last() else { return Ok(()) };
-            after = Some(last.key.clone());
-            for entry in page.into_iter().filter(|entry| entry.target == *target) {
-                let Some(guard) = self.in_flight.begin(&entry, Instant::now()) else { continue };
-                // Reads the entry again: the task that made it may have received the answer meanwhile.
-                let Some(entry) = self.journal.get(&entry.key).await? else { continue };
-                let answers = self.recover_entry(entry, &lease).await?;
-                drop(guard);
-                if !answers {
-                    return Ok(());
-                }
+        for entry in self.journal.entries().await?.into_iter().filter(|entry| entry.target == *target) {
+            let Some(guard) = self.in_flight.begin(&entry, Instant::now()) else { continue };
+            // Reads the entry again: the task that made it may have received the answer meanwhile.
+            let Some(entry) = self.journal.get(&entry.key).await? else { continue };
+            let answers = self.recover_entry(entry, &lease).await?;
+            drop(guard);
+            if !answers {
+                break;
             }
         }
+        Ok(())
     }
 
     /// Recovers one entry as far as the target answers; false if it stops answering.

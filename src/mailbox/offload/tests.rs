@@ -140,7 +140,7 @@ async fn a_node_offers_nothing_while_another_of_its_store_has_the_lease() {
     one_blob(&parts).await;
     let _moving = a.lease.acquire().await.unwrap();
     b.run_unless_leased(Goal::Below(0.0)).await.unwrap();
-    assert_eq!(a.journal.page(None).await.unwrap(), []);
+    assert_eq!(a.journal.entries().await.unwrap(), []);
     a.run_unless_leased(Goal::Below(0.0)).await.unwrap();
-    assert_eq!(b.journal.page(None).await.unwrap().len(), 1);
+    assert_eq!(b.journal.entries().await.unwrap().len(), 1);
 }
