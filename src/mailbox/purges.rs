@@ -82,7 +82,7 @@ impl Purges {
         let epoch = self.context.cluster.claims.next_epoch(Epoch(0)).0;
         let purge = MailPurge { until_ms: time::now().0, epoch, ..purge };
         // As on other nodes, blobs that come from now on stay. Their senders are told that they are stored.
-        let your_until_ms = self.apply(&MailPurge::default()).await?;
+        let your_until_ms = self.cutoff().await?.0;
         let here = self.apply(&MailPurge { your_until_ms, ..purge.clone() }).await?;
         Ok(here + self.purge_at(self.nodes.remotes(), &purge).await)
     }
@@ -129,7 +129,7 @@ impl Purges {
         let (mut backoff, begun) = (Backoff::new(RETRY.0, RETRY.1), Instant::now());
         while self.nodes.is_live(remote) {
             if purge.your_until_ms == 0
-                && let Some(theirs) = self.ask(remote, &MailPurge::default()).await
+                && let Some(theirs) = self.ask(remote, &cutoff_query()).await
                 // After the time-out the client has its answer, and blobs that arrived since must stay.
                 && begun.elapsed() < PURGE_TIMEOUT
             {
@@ -169,19 +169,14 @@ impl Purges {
     }
 
     /// Applies a purge on this node, unless it is a repetition and this purge, or a later one of the same mailbox, was
-    /// applied already. Returns the number of deleted blobs or, if the purge names no mailbox, the time in milliseconds
-    /// up to which this node has dated blobs.
+    /// applied already. Returns the number of deleted blobs.
+    ///
+    /// A purge that names no mailbox asks for a time in milliseconds: it is a [`cutoff_query`] or, if it has a time
+    /// itself, the query by which a sweep compares the clocks.
     pub async fn apply(&self, purge: &MailPurge) -> Result<u64, StoreError> {
-        let now = time::now();
         let Some(key) = record_key(purge) else {
-            // A node that sends a time compares the clocks: see `LocalStore::sweep`.
-            if purge.until_ms > 0 {
-                return Ok(now.0);
-            }
-            // Blobs are dated ahead of the clock if that was set back. Those that come from now on must stay.
-            let is_ahead = self.store.blobs.last_time().await? > now;
-            let until = if is_ahead { self.store.blobs.close_time().await? } else { now };
-            return Ok(until.0);
+            let is_clock_query = purge.until_ms > 0;
+            return Ok(if is_clock_query { time::now().0 } else { self.cutoff().await?.0 });
         };
         let is_known = self.recorded(&key).await?.is_some_and(|(_, newest)| newest.epoch >= purge.epoch);
         if is_known && purge.your_until_ms == 0 {
@@ -195,6 +190,14 @@ impl Purges {
         // now.
         deleted += self.delete(purge, Millis(purge.until_ms)).await?;
         Ok(deleted)
+    }
+
+    /// Returns the time up to which this node has dated blobs. A purge up to it spares the blobs that come from now on.
+    async fn cutoff(&self) -> Result<Millis, StoreError> {
+        let now = time::now();
+        // Blobs are dated ahead of the clock if that was set back.
+        let is_ahead = self.store.blobs.last_time().await? > now;
+        if is_ahead { self.store.blobs.close_time().await } else { Ok(now) }
     }
 
     /// Applies a purge that is recorded in the store which this node had before. False if the record is of another kind.
@@ -286,6 +289,12 @@ impl Purges {
         }
         self.kept.store(count, Ordering::Relaxed);
     }
+}
+
+/// Returns the request for the [cutoff](Purges::cutoff) of another node. On the wire it is an empty purge, because nodes
+/// of all releases answer that.
+fn cutoff_query() -> MailPurge {
+    MailPurge::default()
 }
 
 /// Key of the record of a purge; `None` if it names no mailbox.

@@ -73,10 +73,7 @@ impl Acks {
                 };
                 before.other_stores().filter_map(run).collect()
             };
-            let ask = |run: NodeRun| {
-                let question = Body::MailHolds(MailHolds::default());
-                async move { self.context.cluster.links.ask(&run, question, ANSWER_TIMEOUT).await.ok() }.boxed()
-            };
+            let ask = |run: NodeRun| async move { cluster.links.ask(&run, ping(), ANSWER_TIMEOUT).await.ok() }.boxed();
             let round = RETRY.ask_all(nodes, unresponsive, ask);
             if self.context.supervisor.token().run_until_cancelled(round).await.is_some() {
                 waited.store(count, Ordering::Release);
@@ -89,6 +86,11 @@ impl Acks {
         }
         waited
     }
+}
+
+/// Returns a request that nodes of all releases answer at once: the question for the blobs of no mailbox.
+fn ping() -> Body {
+    Body::MailHolds(MailHolds::default())
 }
 
 fn pauses(cluster: &Cluster) -> u64 {

@@ -100,7 +100,7 @@ impl Acks {
             cluster.records.nodes_with_tag(KIND, &tag)
         );
         nodes.extend(tagged);
-        nodes.extend(self.nodes.others().into_iter().filter(|run| !self.nodes.pending.has_purges_of(run)));
+        nodes.extend(self.nodes.others().into_iter().filter(|run| !self.nodes.pending.has_received_purges_of(run)));
         cluster.nodes().other_stores_of(&nodes).map(|member| member.store.clone()).collect()
     }
 

@@ -75,8 +75,8 @@ impl Connections {
         // This node is the first, so that its copy is not delivered again while another node does not answer.
         for holder in holders.iter().copied() {
             let result = match holder {
-                Holder::HERE => Some(self.delete_here(session, mailbox, ack).await),
-                _ => self.delete_at(session, holder, ack).await,
+                Holder::Here => Some(self.delete_here(session, mailbox, ack).await),
+                Holder::Other(_) => self.delete_at(session, holder, ack).await,
             };
             let Some(result) = result else {
                 silent.push(holder);

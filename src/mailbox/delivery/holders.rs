@@ -49,8 +49,8 @@ impl Delivery {
         self.context.supervisor.spawn_quiet(async move {
             // If this fails, the copy is deleted when the next delivery finds it.
             match holder {
-                Holder::HERE => drop(this.store.acknowledge(mailbox, message).await),
-                _ => drop(this.nodes.acknowledge_at(&session, holder, ack).await),
+                Holder::Here => drop(this.store.acknowledge(mailbox, message).await),
+                Holder::Other(_) => drop(this.nodes.acknowledge_at(&session, holder, ack).await),
             }
         });
     }
@@ -65,7 +65,7 @@ impl Delivery {
         join_all(of_holder.map(async |part| {
             let messages: Vec<_> = part.iter().map(|(_, message)| *message).collect();
             match part.first() {
-                Some((Holder::HERE, _)) => match self.store.mark_delivered(to.mailbox, messages).await {
+                Some((Holder::Here, _)) => match self.store.mark_delivered(to.mailbox, messages).await {
                     Ok(receipts) => self.nodes.send_receipts(&receipts, Status::Delivered),
                     // The blob is marked with its acknowledgment, or when it is sent again. While the disk is full, the
                     // blobs behind it are still delivered, and none is delivered twice.

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use super::acks::Acks;
 use super::context::Context;
 use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
-use super::nodes::Nodes;
+use super::nodes::{Nodes, Unreadable};
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session, frame_as};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::runtime::backoff::Backoff;
@@ -203,20 +203,20 @@ impl Delivery {
         position: BlobPosition,
     ) -> Result<(), Stop> {
         let Recipient { session, kind, mailbox } = to;
-        let is_paused = session.delivery.lock().is_paused(holder);
+        if session.delivery.lock().is_paused(holder) {
+            session.delivery.lock().add_out_of_order(kind, holder, position);
+            return Ok(());
+        }
         let found = match holder {
-            Holder::HERE => Some(self.store.blobs.get(mailbox, position, self.context.moment()).await?),
-            _ if is_paused => None,
-            _ => self.nodes.pull_at(session, holder, mailbox, position).await,
+            Holder::Here => Ok(self.store.blobs.get(mailbox, position, self.context.moment()).await?),
+            Holder::Other(_) => self.nodes.pull_at(session, holder, mailbox, position).await,
         };
         match found {
-            Some(Some(blob)) => self.send_batch(to, &[(holder, blob)]).await?,
-            Some(None) => {}
-            None => {
+            Ok(Some(blob)) => self.send_batch(to, &[(holder, blob)]).await?,
+            Ok(None) => {}
+            Err(Unreadable) => {
                 session.delivery.lock().add_out_of_order(kind, holder, position);
-                if !is_paused {
-                    self.leave_out(to, holder);
-                }
+                self.leave_out(to, holder);
             }
         }
         Ok(())
@@ -249,7 +249,7 @@ impl Delivery {
     async fn read_page(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) -> Result<Option<Page>, StoreError> {
         let Recipient { session, kind, mailbox } = to;
         let after = session.delivery.lock().cursor(kind, holder);
-        if holder == Holder::HERE {
+        if holder == Holder::Here {
             return self.store.blobs.page(mailbox, after, PAGE, self.context.moment()).await.map(Some);
         }
         if session.delivery.lock().is_paused(holder) {
@@ -259,7 +259,7 @@ impl Delivery {
         }
         if self.flush_marks(session, holder).await
             && self.flush_acks(session, holder).await
-            && let Some(page) = self.nodes.pull(session, holder, mailbox, after, PAGE).await
+            && let Ok(page) = self.nodes.pull(session, holder, mailbox, after, PAGE).await
         {
             session.delivery.lock().answered(holder);
             return Ok(Some(page));

@@ -16,15 +16,19 @@ impl LocalStore {
     /// Whether more of the other nodes have another time than have the same. Of two nodes that differ, each is in
     /// doubt.
     pub(super) async fn is_clock_doubtful(&self) -> bool {
-        // A purge that names no mailbox asks for the time.
-        let question = Body::MailPurge(MailPurge { until_ms: time::now().0, ..MailPurge::default() });
-        let answers = self.context.cluster.ask_all(&question, TIMEOUT).await.into_iter();
+        let answers = self.context.cluster.ask_all(&clock_query(), TIMEOUT).await.into_iter();
         let times = answers.filter_map(|(_, answer)| match answer {
             Ok(reply::Body::Done(done)) => Some(Millis(done.count)),
             _ => None,
         });
         is_doubtful(time::now(), times)
     }
+}
+
+/// Returns the request for a node's clock. On the wire it is a purge that has a time and names no mailbox, because nodes
+/// of all releases answer that.
+fn clock_query() -> Body {
+    Body::MailPurge(MailPurge { until_ms: time::now().0, ..MailPurge::default() })
 }
 
 #[cfg(test)]

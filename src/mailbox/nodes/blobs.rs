@@ -16,6 +16,10 @@ use crate::domain::mailbox::{BlobPosition, MailboxKey};
 use crate::mailbox::session::{Holder, Location, Session};
 use crate::store::{Page, PageLimit, StoredBlob};
 
+/// A holder cannot be read now: it is gone, has not answered, or has not confirmed all purges.
+#[derive(Debug)]
+pub struct Unreadable;
+
 impl Nodes {
     /// Notifies the subscribers of a mailbox that a blob was stored on this node.
     pub fn announce_blob(self: &Arc<Self>, mailbox: MailboxKey, position: BlobPosition, out_of_order: bool) {
@@ -95,7 +99,7 @@ impl Nodes {
         }
     }
 
-    /// Reads a page of a mailbox from another holder, from after a position; `None` if it does not answer.
+    /// Reads a page of a mailbox from another holder, from after a position.
     pub async fn pull(
         &self,
         session: &Session,
@@ -103,7 +107,7 @@ impl Nodes {
         mailbox: MailboxKey,
         after: Option<BlobPosition>,
         limit: PageLimit,
-    ) -> Option<Page> {
+    ) -> Result<Page, Unreadable> {
         let request = PullRequest {
             mailbox: convert::mailbox(&mailbox),
             after: after.map(convert::position),
@@ -111,42 +115,41 @@ impl Nodes {
             bytes: u32::try_from(limit.bytes).unwrap_or(u32::MAX),
             ..PullRequest::default()
         };
-        let PullPage { blobs, more } = self.pull_page(session, holder, request).await?;
-        Some(Page { blobs: blobs.into_iter().filter_map(convert::blob_from).collect(), more })
+        self.pull_page(session, holder, request).await
     }
 
-    /// Reads the blob at a position from another holder. The inner `None`: it no longer exists; the outer `None`: the
-    /// node did not answer.
+    /// Reads the blob at a position from another holder; `None` if it no longer exists.
     pub async fn pull_at(
         &self,
         session: &Session,
         holder: Holder,
         mailbox: MailboxKey,
         position: BlobPosition,
-    ) -> Option<Option<StoredBlob>> {
+    ) -> Result<Option<StoredBlob>, Unreadable> {
         let (mailbox, at) = (convert::mailbox(&mailbox), vec![convert::position(position)]);
         let page = self.pull_page(session, holder, PullRequest { mailbox, at, ..PullRequest::default() }).await?;
-        Some(page.blobs.into_iter().find_map(convert::blob_from))
+        Ok(page.blobs.into_iter().next())
     }
 
-    async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Option<PullPage> {
+    async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Page, Unreadable> {
         // Until the holder has confirmed all purges, it may store blobs that were purged while it was away.
-        let (from, store) = self.holder(session, holder).filter(|(from, _)| self.pending.has_purges(from))?;
+        let ready = self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from));
+        let (from, store) = ready.ok_or(Unreadable)?;
         let page = match &from {
             Remote::Node(run) => self.context.cluster.links.pull(run, request, NODE_TIMEOUT).await,
             Remote::Cluster(cluster) => {
-                self.context.federation()?.pull(cluster, &store, request, CLUSTER_TIMEOUT).await
+                self.context.federation().ok_or(Unreadable)?.pull(cluster, &store, request, CLUSTER_TIMEOUT).await
             }
-            Remote::Caller(_) => return None,
+            Remote::Caller(_) => return Err(Unreadable),
         };
         match page {
-            Ok(page) => {
-                self.context.metrics.mailbox.pulled.inc_by(page.blobs.len() as u64);
-                Some(page)
+            Ok(PullPage { blobs, more }) => {
+                self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
+                Ok(Page { blobs: blobs.into_iter().filter_map(convert::blob_from).collect(), more })
             }
             Err(error) => {
                 tracing::debug!(?from, %store, %error, "could not read blobs from another node; will retry");
-                None
+                Err(Unreadable)
             }
         }
     }

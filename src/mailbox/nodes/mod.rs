@@ -36,6 +36,7 @@ pub use crate::cluster::remote::Remote;
 use crate::domain::ids::{NodeId, NodeRun, StoreId};
 use crate::domain::mailbox::MailboxKey;
 
+pub use blobs::Unreadable;
 pub use client::{AckResult, Confirmed, NODE_TIMEOUT, ack, ack_result};
 use lookups::Lookups;
 use pending::Pending;

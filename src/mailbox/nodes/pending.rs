@@ -25,9 +25,9 @@ pub struct Pending {
     /// Remotes that may have missed purges or subscriptions.
     pub resync: Resync<Remote>,
     /// Whether each remote has confirmed all purges from before its latest link.
-    has_purges: Mutex<HashMap<Remote, Arc<AtomicBool>>>,
+    purge_confirmations: Mutex<HashMap<Remote, Arc<AtomicBool>>>,
     /// The nodes that have repeated all their purges here since their latest stream began.
-    has_sent_purges: Mutex<HashSet<NodeRun>>,
+    purges_received_from: Mutex<HashSet<NodeRun>>,
     /// The notifications that wait, and the number of positions in them.
     notifications: Mutex<(Notifications, usize)>,
     changed: Notify,
@@ -36,44 +36,45 @@ pub struct Pending {
 impl Pending {
     /// Begins a resync over a new link to a remote, with the purges that it may have missed.
     pub fn link_up(&self, to: Remote) {
-        self.has_purges.lock().insert(to.clone(), Arc::default());
+        self.purge_confirmations.lock().insert(to.clone(), Arc::default());
         self.resync.restart(to);
     }
 
-    /// Whether a remote has confirmed all purges from before its latest link. The next link has a flag of its own.
-    pub fn purges_confirmed(&self, to: &Remote) -> Arc<AtomicBool> {
-        self.has_purges.lock().get(to).cloned().unwrap_or_default()
+    /// Returns the flag that is set once a remote has confirmed all purges from before its latest link. The next link has
+    /// a flag of its own.
+    pub fn purge_confirmation(&self, to: &Remote) -> Arc<AtomicBool> {
+        self.purge_confirmations.lock().get(to).cloned().unwrap_or_default()
     }
 
     /// Whether a remote has confirmed all purges that this node knows.
-    pub fn has_purges(&self, to: &Remote) -> bool {
-        self.purges_confirmed(to).load(Ordering::Relaxed)
+    pub fn has_confirmed_purges(&self, to: &Remote) -> bool {
+        self.purge_confirmation(to).load(Ordering::Relaxed)
     }
 
     /// A stream from a node begins, on which it repeats its purges, or the node is gone.
     pub fn forget_purges_of(&self, from: &NodeRun) {
-        self.has_sent_purges.lock().remove(from);
+        self.purges_received_from.lock().remove(from);
     }
 
     /// A node has begun to send its subscriptions anew, which it does after all its purges are confirmed.
     pub fn purges_received(&self, from: &NodeRun) {
-        self.has_sent_purges.lock().insert(from.clone());
+        self.purges_received_from.lock().insert(from.clone());
     }
 
     /// Whether this node has applied all purges that another has known for long.
-    pub fn has_purges_of(&self, node: &NodeRun) -> bool {
-        self.has_sent_purges.lock().contains(node)
+    pub fn has_received_purges_of(&self, node: &NodeRun) -> bool {
+        self.purges_received_from.lock().contains(node)
     }
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
-        self.has_purges.lock().retain(|to, _| match to {
+        self.purge_confirmations.lock().retain(|to, _| match to {
             Remote::Node(run) => is_live(run),
             Remote::Cluster(_) | Remote::Caller(_) => true,
         });
     }
 
     pub fn remove(&self, to: &Remote) {
-        self.has_purges.lock().remove(to);
+        self.purge_confirmations.lock().remove(to);
     }
 
     /// Queues a notification: `holder` stores blobs of the mailbox. `out_of_order`: the position of one that arrived
@@ -146,13 +147,13 @@ mod tests {
     fn purges_confirmed_on_an_older_link_do_not_count_for_a_newer_one() {
         let (pending, to) = (Pending::default(), Remote::Node(run()));
         pending.link_up(to.clone());
-        let older = pending.purges_confirmed(&to);
+        let older = pending.purge_confirmation(&to);
         pending.link_up(to.clone());
         older.store(true, Ordering::Relaxed);
-        assert!(!pending.has_purges(&to));
-        pending.purges_confirmed(&to).store(true, Ordering::Relaxed);
-        assert!(pending.has_purges(&to));
+        assert!(!pending.has_confirmed_purges(&to));
+        pending.purge_confirmation(&to).store(true, Ordering::Relaxed);
+        assert!(pending.has_confirmed_purges(&to));
         pending.keep(|_| false);
-        assert!(!pending.has_purges(&to));
+        assert!(!pending.has_confirmed_purges(&to));
     }
 }

@@ -240,7 +240,7 @@ impl Server {
     }
 
     async fn answer_known(&self, requester: &Remote, known: &MailKnown) -> Result<reply::Body, StoreError> {
-        if !self.nodes.pending.has_purges(requester) {
+        if !self.nodes.pending.has_confirmed_purges(requester) {
             return Ok(reply::Body::Failed("the requester has not confirmed all purges yet".to_owned()));
         }
         let Some((mailbox, messages)) = decode_known(known) else { return Ok(malformed()) };

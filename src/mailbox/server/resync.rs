@@ -51,12 +51,12 @@ impl Server {
     }
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let has_purges = self.nodes.pending.purges_confirmed(to);
+        let is_confirmed = self.nodes.pending.purge_confirmation(to);
         // Purges go before subscriptions: these make the receiver report its blobs, which include purged ones until it
         // has the purges.
-        if !has_purges.load(Ordering::Relaxed) {
+        if !is_confirmed.load(Ordering::Relaxed) {
             self.purges.repeat(to).await?;
-            has_purges.store(true, Ordering::Relaxed);
+            is_confirmed.store(true, Ordering::Relaxed);
         }
         if let Remote::Cluster(cluster) = to {
             self.access.check_owners_at(cluster).await?;

@@ -84,7 +84,7 @@ impl DeliveryState {
     pub fn add_holder(&mut self, location: Option<&Location>, kind: MailboxKind) -> Holder {
         let Some(location) = location else {
             self.here[kind as usize].has_more = true;
-            return Holder::HERE;
+            return Holder::Here;
         };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
             let (location, cursors, pending) = (location.clone(), Cursors::default(), PendingAcks::default());
@@ -122,7 +122,7 @@ impl DeliveryState {
     pub fn take_holders(&mut self, kind: MailboxKind) -> SmallVec<[Holder; 2]> {
         let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.is_paused);
         let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
-        let ready = std::iter::once((Holder::HERE, &mut self.here)).chain(others);
+        let ready = std::iter::once((Holder::Here, &mut self.here)).chain(others);
         ready.filter_map(|(holder, of)| std::mem::take(&mut of[kind as usize].has_more).then_some(holder)).collect()
     }
 
@@ -225,7 +225,7 @@ impl DeliveryState {
     }
 
     fn holder_of(&self, store: Option<&StoreId>) -> Option<Holder> {
-        let Some(store) = store else { return Some(Holder::HERE) };
+        let Some(store) = store else { return Some(Holder::Here) };
         let is_it = |other: &RemoteHolder| matches!(&other.location, Location::Store(at) if at == store);
         self.others.iter().position(is_it).map(Holder::other)
     }
@@ -274,14 +274,14 @@ mod tests {
     #[test]
     fn a_blob_that_arrives_before_the_cursor_is_delivered_unless_a_page_had_it() {
         let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        state.advance(kind, Holder::HERE, position(5));
+        state.advance(kind, Holder::Here, position(5));
         for stamp in [3, 7, 9] {
-            state.add_out_of_order(kind, Holder::HERE, position(stamp));
+            state.add_out_of_order(kind, Holder::Here, position(stamp));
         }
-        state.advance(kind, Holder::HERE, position(7));
-        state.advance(kind, Holder::HERE, position(10));
+        state.advance(kind, Holder::Here, position(7));
+        state.advance(kind, Holder::Here, position(10));
         assert_eq!(state.take_out_of_order(MailboxKind::Devices), []);
-        assert_eq!(state.take_out_of_order(kind), [(Holder::HERE, position(3)), (Holder::HERE, position(9))]);
+        assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3)), (Holder::Here, position(9))]);
         assert_eq!(state.take_out_of_order(kind), []);
     }
 
@@ -291,10 +291,10 @@ mod tests {
         let holder = state.add_holder(Some(&Location::Store("a".parse().unwrap())), kind);
         state.advance(kind, holder, position(5));
         state.add_out_of_order(kind, holder, position(3));
-        state.add_out_of_order(kind, Holder::HERE, position(3));
-        state.advance(kind, Holder::HERE, position(5));
+        state.add_out_of_order(kind, Holder::Here, position(3));
+        state.advance(kind, Holder::Here, position(5));
         let (_, pause) = state.failed(holder).unwrap();
-        assert_eq!(state.take_out_of_order(kind), [(Holder::HERE, position(3))]);
+        assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3))]);
         assert!(state.end_pause(holder, pause));
         assert_eq!(state.take_out_of_order(kind), [(holder, position(3))]);
     }
@@ -317,8 +317,8 @@ mod tests {
     #[test]
     fn a_mailbox_is_read_from_its_start_after_too_many_out_of_order_blobs() {
         let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        state.advance(kind, Holder::HERE, position(5000));
-        (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, Holder::HERE, position(stamp)));
-        assert_eq!(state.cursor(kind, Holder::HERE), None);
+        state.advance(kind, Holder::Here, position(5000));
+        (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, Holder::Here, position(stamp)));
+        assert_eq!(state.cursor(kind, Holder::Here), None);
     }
 }

@@ -1,25 +1,36 @@
 //! The stores from which a session gets blobs.
 
+use std::num::NonZeroU32;
+
 use crate::domain::ids::StoreId;
 use crate::mailbox::ClusterName;
 
-/// A store with blobs of a session's mailboxes, as that session numbers it: first the store of this node, then the others
-/// in the order in which they first reported blobs. A number takes less memory than a [`Location`].
+/// A store with blobs of a session's mailboxes. It takes four bytes, far less than a [`Location`]. The store of this node
+/// sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Holder(u32);
+pub enum Holder {
+    /// The store of this node, whichever node has put the blobs there.
+    Here,
+    /// Another store.
+    Other(HolderNumber),
+}
+
+/// A session numbers the other stores from one, in the order in which they first reported blobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HolderNumber(NonZeroU32);
 
 impl Holder {
-    /// The store of this node, whichever node has put the blobs there.
-    pub const HERE: Self = Self(0);
-
-    /// The holder at this index among the other stores.
+    /// Returns the holder at this index among the other stores.
     pub fn other(index: usize) -> Self {
-        Self(u32::try_from(index + 1).unwrap_or(u32::MAX))
+        Self::Other(HolderNumber(NonZeroU32::MIN.saturating_add(u32::try_from(index).unwrap_or(u32::MAX))))
     }
 
-    /// Its index among the other stores; `None` for [`Holder::HERE`].
+    /// Returns its index among the other stores; `None` for the store of this node.
     pub(super) fn index(self) -> Option<usize> {
-        (self.0 as usize).checked_sub(1)
+        match self {
+            Self::Here => None,
+            Self::Other(HolderNumber(number)) => Some(number.get() as usize - 1),
+        }
     }
 }
 

@@ -64,7 +64,7 @@ impl RecentlySent {
                 holders.push(copy.holder);
             }
         }
-        // This node has the lowest number.
+        // The store of this node sorts first.
         holders.sort_unstable();
         holders
     }
@@ -89,12 +89,12 @@ mod tests {
     #[test]
     fn a_message_is_sent_once_however_many_nodes_have_copies() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        assert_eq!(sent.check(kind, id(1, "m"), Holder::HERE), DedupResult::New);
-        sent.record(kind, id(1, "m"), Holder::HERE);
-        assert_eq!(sent.check(kind, id(1, "m"), Holder::HERE), DedupResult::Repeat);
+        assert_eq!(sent.check(kind, id(1, "m"), Holder::Here), DedupResult::New);
+        sent.record(kind, id(1, "m"), Holder::Here);
+        assert_eq!(sent.check(kind, id(1, "m"), Holder::Here), DedupResult::Repeat);
         assert_eq!(sent.check(kind, id(2, "m"), Holder::other(0)), DedupResult::Repeat);
         assert_eq!(sent.check(MailboxKind::Devices, id(2, "m"), Holder::other(0)), DedupResult::New);
-        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::HERE, Holder::other(0)]);
+        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::Here, Holder::other(0)]);
         assert_eq!(sent.check(kind, id(3, "m"), Holder::other(1)), DedupResult::Acknowledged);
         assert!(sent.acknowledge(kind, id(1, "n").message()).is_empty());
     }
@@ -103,24 +103,24 @@ mod tests {
     fn this_node_is_the_first_holder_of_an_acknowledged_message() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
         sent.record(kind, id(1, "m"), Holder::other(0));
-        assert_eq!(sent.check(kind, id(2, "m"), Holder::HERE), DedupResult::Repeat);
-        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::HERE, Holder::other(0)]);
+        assert_eq!(sent.check(kind, id(2, "m"), Holder::Here), DedupResult::Repeat);
+        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::Here, Holder::other(0)]);
     }
 
     #[test]
     fn a_message_that_its_holder_stores_again_is_sent_again() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        sent.record(kind, id(1, "m"), Holder::HERE);
+        sent.record(kind, id(1, "m"), Holder::Here);
         sent.acknowledge(kind, id(1, "m").message());
-        assert_eq!(sent.check(kind, id(9, "m"), Holder::HERE), DedupResult::New);
+        assert_eq!(sent.check(kind, id(9, "m"), Holder::Here), DedupResult::New);
     }
 
     #[test]
     fn a_moved_copy_is_sent_once_and_acknowledged_at_all_its_holders() {
         let (mut sent, kind) = (RecentlySent::default(), MailboxKind::Blobs);
-        sent.record(kind, id(1, "m"), Holder::HERE);
+        sent.record(kind, id(1, "m"), Holder::Here);
         assert_eq!(sent.check(kind, id(1, "m"), Holder::other(0)), DedupResult::Repeat);
-        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::HERE, Holder::other(0)]);
+        assert_eq!(sent.acknowledge(kind, id(1, "m").message())[..], [Holder::Here, Holder::other(0)]);
         assert_eq!(sent.check(kind, id(1, "m"), Holder::other(1)), DedupResult::Acknowledged);
     }
 
@@ -128,9 +128,9 @@ mod tests {
     fn the_oldest_entries_are_dropped_above_the_limit() {
         let mut sent = RecentlySent::default();
         for n in 0..=MAX_SENT as u64 {
-            sent.record(MailboxKind::Blobs, id(n, &n.to_string()), Holder::HERE);
+            sent.record(MailboxKind::Blobs, id(n, &n.to_string()), Holder::Here);
         }
         assert_eq!(sent.ring.len(), MAX_SENT);
-        assert_eq!(sent.check(MailboxKind::Blobs, id(0, "0"), Holder::HERE), DedupResult::New);
+        assert_eq!(sent.check(MailboxKind::Blobs, id(0, "0"), Holder::Here), DedupResult::New);
     }
 }
