@@ -19,6 +19,7 @@
 //! | `local_store/` | this node's store, with its metrics and device records |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
+//! | `span` | trace spans of blobs |
 //! | `refusal` | the reasons for which clients are refused |
 
 mod access;
@@ -35,6 +36,7 @@ mod refusal;
 mod server;
 mod service;
 mod session;
+mod span;
 
 use crate::cluster::federation_api::ClusterName;
 

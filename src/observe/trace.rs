@@ -1,9 +1,10 @@
 //! Distributed tracing: exports spans to an OTLP collector, and passes the trace context of a message from node to
-//! node.
+//! node. Things that are stored carry no context, and have a [`DerivedTrace`].
 //!
 //! Only spans of this crate at level `INFO` and above are exported, so the exporter does not trace itself. Code that
 //! runs for every message calls [`enabled`] before it makes a span, so tracing costs one atomic load while it is off.
 
+mod derived;
 mod export;
 mod otlp_http;
 
@@ -19,7 +20,7 @@ use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkError;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 use opentelemetry_sdk::resource::TelemetryResourceDetector;
-use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider};
+use opentelemetry_sdk::trace::{Sampler, SdkTracerProvider, TracerProviderBuilder};
 use rustls::RootCertStore;
 use tokio::runtime::Handle;
 use tracing::level_filters::LevelFilter;
@@ -31,6 +32,8 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::TraceConfig;
 use crate::domain::ids::NodeId;
+pub use derived::{DerivedSpan, DerivedTrace, Timer};
+use derived::{Ids, TracerLayer};
 use export::Exporter;
 pub(super) use export::is_logged_by_exporter;
 
@@ -68,9 +71,9 @@ pub enum TraceError {
     Interrupted,
 }
 
-/// The exporter of a node's spans; it is empty if tracing is off.
+/// The exporter of a node's spans, and the sampler of derived traces; it is empty if tracing is off.
 #[derive(Debug)]
-pub struct Traces(Option<SdkTracerProvider>);
+pub struct Traces(Option<(SdkTracerProvider, Sampler)>);
 
 impl Traces {
     /// Exports nothing.
@@ -91,17 +94,17 @@ impl Traces {
         let exporter = Exporter::new(endpoint, config, roots)
             .map_err(|reason| TraceError::Endpoint { endpoint: endpoint.clone(), reason })?;
         let share = Sampler::TraceIdRatioBased(config.sample_ratio);
+        let sampler = if config.follows_parent { Sampler::ParentBased(Box::new(share.clone())) } else { share.clone() };
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(exporter)
-            .with_sampler(if config.follows_parent { Sampler::ParentBased(Box::new(share)) } else { share })
-            .with_resource(resource(config, node))
-            .build();
-        Ok(Self::of(provider))
+            .with_sampler(sampler)
+            .with_resource(resource(config, node));
+        Ok(Self::of(provider, share))
     }
 
-    fn of(provider: SdkTracerProvider) -> Self {
+    fn of(provider: TracerProviderBuilder, share: Sampler) -> Self {
         EXPORTERS.fetch_add(1, Ordering::Relaxed);
-        Self(Some(provider))
+        Self(Some((provider.with_id_generator(Ids::default()).build(), share)))
     }
 
     /// The subscriber layer that collects the spans; `None` if tracing is off.
@@ -110,9 +113,11 @@ impl Traces {
     where
         S: Subscriber + for<'a> LookupSpan<'a> + Send + Sync,
     {
-        let tracer = self.0.as_ref()?.tracer(SERVICE);
+        let (provider, share) = self.0.as_ref()?;
+        let tracer = provider.tracer(SERVICE);
+        let derived = TracerLayer { tracer: tracer.clone(), share: share.clone() };
         let ours = Targets::new().with_target(SERVICE, LevelFilter::INFO);
-        Some(tracing_opentelemetry::layer().with_tracer(tracer).with_filter(ours).boxed())
+        Some(tracing_opentelemetry::layer().with_tracer(tracer).and_then(derived).with_filter(ours).boxed())
     }
 
     /// Exports the remaining spans and stops, within `limit`.
@@ -127,7 +132,7 @@ impl Traces {
     }
 
     fn stop(&mut self) -> Option<SdkTracerProvider> {
-        let provider = self.0.take()?;
+        let (provider, _) = self.0.take()?;
         EXPORTERS.fetch_sub(1, Ordering::Relaxed);
         Some(provider)
     }
@@ -220,7 +225,7 @@ mod tests {
 
     /// Runs `work` while spans are sampled by `sampler`.
     fn traced<T>(sampler: Sampler, work: impl FnOnce() -> T) -> T {
-        let traces = Traces::of(SdkTracerProvider::builder().with_sampler(sampler).build());
+        let traces = Traces::of(SdkTracerProvider::builder().with_sampler(sampler.clone()), sampler);
         with_default(Registry::default().with(traces.layer()), work)
     }
 

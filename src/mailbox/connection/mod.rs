@@ -30,6 +30,7 @@ use super::parts::Parts;
 use super::purges::Purges;
 use super::refusal::{BlobRefusal, FrameRefusal, HandshakeRefusal};
 use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session, Turn, acknowledgment, random_id};
+use super::span::{self, Timer};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
 use crate::runtime::outbox::Outbox;
@@ -267,7 +268,11 @@ impl Connections {
         turn: Turn,
     ) -> Outcome {
         let (mailbox, rank) = (blob.mailbox, blob.rank);
+        let traced = Timer::start().map(|timer| (timer, blob.body.clone()));
         let put = self.put_in_turn(from, blob, quota, turn).await;
+        if let Some((timer, body)) = traced {
+            span::store(timer, &body, &put);
+        }
         let metrics = &self.context.metrics.mailbox;
         metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
         match put {

@@ -23,6 +23,7 @@ use super::context::Context;
 use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
 use super::nodes::{Nodes, Unreadable};
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session, frame_as};
+use super::span::{self, Timer};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::runtime::backoff::Backoff;
 use crate::store::{Page, PageLimit, StoreError, StoredBlob};
@@ -272,6 +273,11 @@ impl Delivery {
     /// receipts to their senders.
     async fn send_batch(self: &Arc<Self>, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
         let Recipient { session, kind, .. } = to;
+        let timer = Timer::start();
+        let trace = |sent: &[(Holder, MessageKey)], is_written| {
+            let blobs = batch.iter().filter(|(holder, blob)| sent.contains(&(*holder, blob.position.id.message())));
+            span::deliver(timer, blobs.map(|(_, blob)| blob), is_written);
+        };
         let known = self.known_messages(to, batch).await?;
         // With a single holder its cursor suffices to recognize repeats.
         let remember = kind == MailboxKind::Devices || self.nodes.has_remotes();
@@ -309,16 +315,19 @@ impl Delivery {
                 continue;
             };
             session.channel.outbox.wait_for_room(frame.len(), WINDOW_BYTES).await;
+            sent.push((*holder, id.message()));
             if !session.send(frame) {
+                trace(&sent, false);
                 return Err(Stop::Closed);
             }
             self.context.metrics.mailbox.sent.inc();
-            sent.push((*holder, id.message()));
             if remember {
                 session.delivery.lock().record_sent(kind, id, *holder);
             }
         }
-        if !session.channel.outbox.flushed().await {
+        let is_written = session.channel.outbox.flushed().await;
+        trace(&sent, is_written);
+        if !is_written {
             return Err(Stop::Closed);
         }
         session.touch();

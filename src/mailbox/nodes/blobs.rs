@@ -14,6 +14,7 @@ use crate::cluster::proto::{MailHolds, MailWaiting, PullPage, PullRequest, frame
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 use crate::mailbox::session::{Holder, Location, Session};
+use crate::mailbox::span::{self, Timer};
 use crate::store::{Page, PageLimit, StoredBlob};
 
 /// A holder cannot be read now: it is gone, has not answered, or has not confirmed all purges.
@@ -135,6 +136,7 @@ impl Nodes {
         // Until the holder has confirmed all purges, it may store blobs that were purged while it was away.
         let ready = self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from));
         let (from, store) = ready.ok_or(Unreadable)?;
+        let timer = Timer::start();
         let page = match &from {
             Remote::Node(run) => self.context.cluster.links.pull(run, request, NODE_TIMEOUT).await,
             Remote::Cluster(cluster) => {
@@ -145,7 +147,9 @@ impl Nodes {
         match page {
             Ok(PullPage { blobs, more }) => {
                 self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
-                Ok(Page { blobs: blobs.into_iter().filter_map(convert::blob_from).collect(), more })
+                let blobs: Vec<_> = blobs.into_iter().filter_map(convert::blob_from).collect();
+                span::pull(timer, &blobs, store.as_str());
+                Ok(Page { blobs, more })
             }
             Err(error) => {
                 tracing::debug!(?from, %store, %error, "could not read blobs from another node; will retry");

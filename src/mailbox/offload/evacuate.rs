@@ -9,11 +9,12 @@ use bytes::Bytes;
 use super::journal::Offered;
 use super::run::Goal;
 use super::select::Scope;
-use super::{Devices, Offload};
+use super::{Devices, Offload, span};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved};
 use crate::domain::ids::NodeRun;
 use crate::mailbox::nodes::convert;
 use crate::mailbox::session::Receipts;
+use crate::mailbox::span::Timer;
 use crate::store::{ForwardResult, ForwardedBlob, PageLimit, StoreError, TransferBlob};
 
 const BATCH: PageLimit = PageLimit { blobs: 128, bytes: 1 << 20 };
@@ -110,11 +111,13 @@ impl Offload {
     ) -> Result<(Vec<TransferBlob>, bool), StoreError> {
         let at = self.context.moment();
         let moving = blobs.iter().map(|blob| self.encode(blob, blob.hops, devices, at));
+        let timer = Timer::start();
         let answers = self.context.cluster.links.move_to(to, moving.collect(), NODE_TIMEOUT).await;
         let answers = answers.unwrap_or_else(|error| {
             tracing::debug!(node = %to.node, %error, "could not transfer blobs to a node; trying the next");
             Vec::new()
         });
+        span::sent(timer, "node", to.node.as_str(), blobs, &answers);
         let (mut moved, mut refused, mut accepts) = (Vec::new(), Vec::new(), answers.len() == blobs.len());
         for (number, blob) in blobs.iter().enumerate() {
             let (mailbox, id, answer) = (blob.mailbox, blob.position.id, answers.get(number));

@@ -35,6 +35,7 @@
 //! | `move_in` | moves all blobs from the store that this node had before into its present one |
 //! | `receive` | accepts blobs from federated clusters, and from evacuated nodes of this cluster |
 //! | `existing_copies` | finds copies of offered blobs on other nodes of this cluster |
+//! | `span` | trace spans of blobs that move |
 
 mod codec;
 mod entries;
@@ -49,6 +50,7 @@ mod recover;
 mod run;
 mod select;
 mod send;
+mod span;
 mod targets;
 #[cfg(test)]
 mod tests;

@@ -8,11 +8,12 @@ use futures::future::join_all;
 
 use super::existing_copies::ExistingCopies;
 use super::send::reason;
-use super::{Offload, codec};
+use super::{Offload, codec, span};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
 use crate::domain::offload::{StorageCapacity, expiry_tolerance};
+use crate::mailbox::span::Timer;
 use crate::observe::metrics::count;
 use crate::store::{CopyState, Import, StoreError, TransferBlob};
 
@@ -37,6 +38,7 @@ impl Offload {
     /// Stores offered blobs as far as they fit, and returns the outcome of each, in their order. Accepted blobs are
     /// durable.
     pub async fn receive(&self, moving: Vec<MailMoving>, from: Origin) -> Vec<MailMoved> {
+        let traced = Timer::start().map(|timer| (timer, moving.clone()));
         let ids: Vec<_> = moving.iter().map(|blob| blob.place.clone().unwrap_or_default().id).collect();
         let is_leaving = from == Origin::Cluster && moving.iter().all(|blob| blob.leaving);
         let from = if is_leaving { Origin::LeavingCluster } else { from };
@@ -49,7 +51,8 @@ impl Offload {
             }
         };
         let metrics = &self.context.metrics.offload;
-        ids.into_iter()
+        let answers: Vec<_> = ids
+            .into_iter()
             .zip(outcomes)
             .map(|(id, (outcome, there))| {
                 if !matches!(outcome, MailMoveOutcome::Taken | MailMoveOutcome::Done) {
@@ -58,7 +61,11 @@ impl Offload {
                 let there = there.map(|there| Bytes::copy_from_slice(&there.to_bytes())).unwrap_or_default();
                 MailMoved { id, outcome: outcome.into(), there }
             })
-            .collect()
+            .collect();
+        if let Some((timer, moving)) = traced {
+            span::received(timer, &moving, &answers);
+        }
+        answers
     }
 
     async fn receive_all(&self, moving: Vec<MailMoving>, from: Origin) -> Result<Vec<Received>, StoreError> {

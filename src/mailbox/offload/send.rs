@@ -4,12 +4,13 @@ use std::time::{Duration, Instant};
 
 use super::journal::{Item, JournalEntry};
 use super::select::may_move;
-use super::{Devices, Offload};
+use super::{Devices, Offload, span};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved};
 use crate::domain::mailbox::{BlobId, charge};
 use crate::mailbox::ClusterName;
 use crate::mailbox::local_store::LeaseGuard;
 use crate::mailbox::nodes::convert;
+use crate::mailbox::span::Timer;
 use crate::observe::metrics::count;
 use crate::store::{ForwardResult, ForwardedBlob, StoreError, TransferBlob};
 
@@ -44,11 +45,13 @@ impl Offload {
         let devices = if blobs.iter().all(may_move) { Devices::new() } else { self.store.devices().await? };
         let at = self.context.moment();
         let moving = blobs.iter().map(|blob| self.encode(blob, HOPS, &devices, at)).collect();
+        let timer = Timer::start();
         let offered = self.context.federation().map(|federation| federation.offload(&target, moving, OFFER_TIMEOUT));
         let (answers, error) = match offered {
             Some(offered) => offered.await,
             None => (Vec::new(), None),
         };
+        span::sent(timer, "cluster", &target.0, &blobs, &answers);
         if let Some(error) = &error {
             tracing::debug!(
                 cluster = %target, %error, answered = answers.len(), of = blobs.len(), "offload batch interrupted"

@@ -19,6 +19,7 @@ use super::offload::{Offload, Origin};
 use super::parts::Parts;
 use super::purges::Purges;
 use super::session::{Location, Receipts};
+use super::span::{self, Timer};
 use crate::cluster::FrameHandler;
 use crate::cluster::links::MailboxHandler;
 use crate::cluster::links::pending_requests::busy;
@@ -29,7 +30,7 @@ use crate::cluster::proto::{
 use crate::cluster::view::View;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, PageLimit, StoreError};
+use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
 use crate::wire::vauchi::payload::Status;
 
 /// Maximum number of requests from other nodes that use the disk at a time; more are refused as busy.
@@ -194,23 +195,30 @@ impl Server {
     /// Answers a request for a page of a mailbox, or for blobs by position.
     async fn answer_pull(&self, request: &PullRequest) -> Result<PullPage, StoreError> {
         let Some(mailbox) = convert::mailbox_from(&request.mailbox) else { return Ok(PullPage::default()) };
-        if !request.at.is_empty() {
-            return self.answer_pull_at(mailbox, request).await;
-        }
+        let timer = Timer::start();
+        let page = match request.at.is_empty() {
+            true => self.read_page(mailbox, request).await?,
+            false => self.read_positions(mailbox, request).await?,
+        };
+        span::read(timer, &page.blobs);
+        Ok(PullPage { blobs: page.blobs.into_iter().map(convert::blob).collect(), more: page.more })
+    }
+
+    async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
         let limit = PageLimit {
             blobs: (request.blobs as usize).clamp(1, MAX_PAGE_BLOBS),
             bytes: (request.bytes as usize).clamp(1, MAX_PAGE_BLOB_BYTES),
         };
         let after = request.after.as_ref().and_then(convert::position_from);
-        let page = self.store.blobs.page(mailbox, after, limit, self.context.moment()).await?;
-        Ok(PullPage { blobs: page.blobs.into_iter().map(convert::blob).collect(), more: page.more })
+        self.store.blobs.page(mailbox, after, limit, self.context.moment()).await
     }
 
-    async fn answer_pull_at(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<PullPage, StoreError> {
+    async fn read_positions(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
         // A request by position need not have a byte limit.
         let most =
             if request.bytes == 0 { MAX_PAGE_BLOB_BYTES } else { MAX_PAGE_BLOB_BYTES.min(request.bytes as usize) };
-        let (mut page, mut bytes) = (PullPage::default(), 0);
+        let mut page = Page::default();
+        let mut bytes = 0;
         for position in request.at.iter().filter_map(convert::position_from).take(MAX_POSITIONS) {
             // The byte limit of pages applies: a few large blobs could exceed what the requester accepts, and the
             // memory that one request may use here.
@@ -220,7 +228,7 @@ impl Server {
             }
             if let Some(blob) = self.store.blobs.get(mailbox, position, self.context.moment()).await? {
                 bytes += blob.body.len();
-                page.blobs.push(convert::blob(blob));
+                page.blobs.push(blob);
             }
         }
         Ok(page)

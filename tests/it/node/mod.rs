@@ -1,5 +1,6 @@
 //! A node as operators and monitoring see it.
 
+mod blob_traces; // spans of blobs
 mod data_dir; // warnings about its files
 mod health; // probes
 mod metrics; // metrics and their second port

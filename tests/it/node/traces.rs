@@ -43,10 +43,10 @@ impl TraceService for Collector {
     }
 }
 
-type Batches = mpsc::UnboundedReceiver<ExportTraceServiceRequest>;
+pub(super) type Batches = mpsc::UnboundedReceiver<ExportTraceServiceRequest>;
 
 /// Starts a collector. Returns its URL, and the batches that it receives.
-async fn collector() -> (String, Batches) {
+pub(super) async fn collector() -> (String, Batches) {
     let (address, batches) = collect(Server::builder()).await;
     (format!("http://{address}"), batches)
 }
