@@ -4,6 +4,8 @@
 //! in which byte strings are arrays of integers. [`incoming`] reads the messages of clients, [`outgoing`] writes those
 //! of the relay, and [`payload`] defines the content of both. The bytes of a blob are written once when it is received,
 //! into a buffer of their own, and once when it is delivered, into the frame ([`mod@array`]).
+//!
+//! The reader stands in for serde, which takes seven times as long for arrays of bytes. Tests compare the two.
 
 pub mod array;
 mod cursor;
