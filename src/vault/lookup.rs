@@ -5,10 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use smallvec::SmallVec;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::federation_api::ClusterName;
 use crate::cluster::index::Topic;
 use crate::cluster::presence::Located;
 use crate::cluster::proto::{Done, Find, Notify, frame::Body};
@@ -50,16 +48,8 @@ impl Vaults {
     }
 
     pub async fn ask_federation(self: Arc<Self>, vault: VaultId) {
-        let found = self.context.federation.find_vault(&vault, &[]).await;
+        let found = self.context.federation.find_vault(&vault).await;
         self.with_known(vault.as_str(), |state, context| state.handle_federation_lookup(found, context));
-    }
-
-    /// Looks the vault up in the federated clusters other than `asked`, which have not answered its requests in time.
-    pub async fn ask_other_clusters(self: Arc<Self>, vault: VaultId, asked: SmallVec<[ClusterName; 1]>) {
-        let found = self.context.federation.find_vault(&vault, &asked).await;
-        if let Some((_, cluster)) = found.filter(|(liveness, _)| *liveness > Liveness::Waiting) {
-            self.with_known(vault.as_str(), |state, context| state.handle_hedge_lookup(&cluster, context));
-        }
     }
 
     /// Asks the nodes that keep answers of the vault for that of the request. A node that has it sends it before it

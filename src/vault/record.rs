@@ -21,8 +21,8 @@ const OVERHEAD: usize = 512;
 /// told.
 pub const MAX_REPLICAS: usize = 4;
 
-/// Most other clusters that may have one request at a time.
-pub const MAX_CLUSTERS: usize = 3;
+/// Most other clusters whose answer to one request is accepted. A request goes to another one when a link is lost.
+const MAX_CLUSTERS: usize = 3;
 
 /// Most previous nodes that are remembered for one record, the latest first.
 const MAX_PREVIOUS_NODES: usize = 4;
@@ -139,8 +139,6 @@ pub struct Record {
     /// The other clusters that were sent the request and have not refused it, oldest first. Their answers are accepted
     /// wherever the vault is now. See [`MAX_CLUSTERS`].
     pub sent_to_clusters: SmallVec<[ClusterName; 1]>,
-    /// When the request was sent to the last of them, by the monotonic clock.
-    pub sent_to_cluster_at: Millis,
     /// Whether its agent has been told that it is accepted.
     pub accepted: bool,
     /// Other nodes that have the request and are told of its end: one that keeps a copy in case this node dies, and
@@ -176,7 +174,6 @@ impl Record {
             location: Location::Unknown,
             from_federation: false,
             sent_to_clusters: SmallVec::new(),
-            sent_to_cluster_at: Millis::default(),
             accepted: false,
             replicas: SmallVec::new(),
             previous_nodes: SmallVec::new(),
@@ -211,13 +208,12 @@ impl Record {
 
     /// Notes that the request is sent to that cluster. If too many have it, the oldest is dropped, and its answer would
     /// be ignored.
-    pub fn add_cluster(&mut self, cluster: &ClusterName, now: Millis) {
+    pub fn add_cluster(&mut self, cluster: &ClusterName) {
         if !self.sent_to_clusters.contains(cluster) {
             if self.sent_to_clusters.len() >= MAX_CLUSTERS {
                 self.sent_to_clusters.remove(0);
             }
             self.sent_to_clusters.push(cluster.clone());
-            self.sent_to_cluster_at = now;
         }
     }
 

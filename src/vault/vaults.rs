@@ -275,7 +275,6 @@ impl Vaults {
             }
             Effect::LocateVault { anew } => context.spawn(self.clone().locate(vault, anew)),
             Effect::AskFederation => context.spawn(self.clone().ask_federation(vault)),
-            Effect::AskOtherClusters(asked) => context.spawn(self.clone().ask_other_clusters(vault, asked)),
             Effect::RecordTimeout(cluster) => context.federation.record_timeout(&cluster),
             Effect::FindAnswer(request, id) => context.spawn(self.clone().find_answer(vault, request, id)),
             Effect::SetTimer(after) => {

@@ -29,7 +29,7 @@ metrics! {
     lookups: Family<Reason, Counter> = "federation_lookups",
         "Look-ups of vaults and libp2p peers at federated clusters, by outcome";
     silent: Counter = "federation_silent", "Federated clusters that did not answer a look-up in time";
-    /// Before their time-out, or before another cluster that was asked later.
+    /// The requests have expired there.
     unanswered: Family<ClusterLabel, Counter> = "federation_lapsed",
         "Requests that a federated cluster accepted and did not answer in time";
     names_refused: Family<ClusterLabel, Counter> = "federation_names_refused",

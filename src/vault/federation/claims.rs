@@ -86,7 +86,7 @@ impl Federation {
         if presence.session(&principal).is_some() || presence.locate(&principal).await != Located::Absent {
             return None;
         }
-        if let Some((_, cluster)) = self.find_vault(vault, &[]).await {
+        if let Some((_, cluster)) = self.find_vault(vault).await {
             return Some(cluster);
         }
         // A cluster that is too busy to reply is treated as one that does not reply.

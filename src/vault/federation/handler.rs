@@ -83,12 +83,7 @@ impl FederationHandler for Parts {
             match outcome {
                 _ if !was_sent => {}
                 Outcome::Accepted(remaining) => state.handle_accepted(&request, id, remaining, context),
-                Outcome::Answer(answer) => {
-                    // Only the first answer improves the cluster's health.
-                    if state.handle_federated_answer(cluster, &request, id, answer, context) {
-                        self.context.federation.cluster_health.lock().record_answer(cluster);
-                    }
-                }
+                Outcome::Answer(answer) => state.handle_answer(&request, id, answer, context),
                 Outcome::Refused(refused) => {
                     if is_not_connected(&refused) {
                         // Cached, so that the request is not sent back there at once and bounced between clusters.

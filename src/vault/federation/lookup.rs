@@ -51,19 +51,15 @@ impl Federation {
     /// A federated cluster has accepted a request and not answered it in time.
     pub fn record_timeout(&self, cluster: &ClusterName) {
         self.metrics.federation.unanswered.get_or_create(&ClusterLabel { peer: cluster.to_string() }).inc();
-        self.cluster_health.lock().record_timeout(cluster, time::monotonic());
     }
 
-    /// The federated cluster that has the vault with the highest liveness, if one replies in time. An unhealthy one is
-    /// chosen only if no other has the vault.
-    pub async fn find_vault(&self, vault: &VaultId, except: &[ClusterName]) -> Option<(Liveness, ClusterName)> {
+    /// The federated cluster that has the vault with the highest liveness, if one replies in time.
+    pub async fn find_vault(&self, vault: &VaultId) -> Option<(Liveness, ClusterName)> {
         let lookups = &self.metrics.federation.lookups;
         let client = self.cluster.federation.client.get()?;
-        let clusters: Vec<_> = {
-            let (now, absent_vaults) = (time::monotonic(), self.absent_vaults.lock());
-            let others = client.serving_clusters().into_iter().filter(|cluster| !except.contains(cluster));
-            others.filter(|cluster| !absent_vaults.contains(vault, cluster, now)).collect()
-        };
+        let mut clusters = client.serving_clusters();
+        let now = time::monotonic();
+        clusters.retain(|cluster| !self.absent_vaults.lock().contains(vault, cluster, now));
         if clusters.is_empty() {
             count(lookups, "known");
             return None;
@@ -76,10 +72,7 @@ impl Federation {
         let (mut best, mut busy) = (None, false);
         while let Some((answer, cluster)) = asked.next().await {
             match answer {
-                ClusterAnswer::Serves(liveness) => {
-                    let is_healthy = !self.cluster_health.lock().is_unhealthy(&cluster, time::monotonic());
-                    best = best.max(Some((liveness > Liveness::Waiting, is_healthy, liveness, cluster)));
-                }
+                ClusterAnswer::Serves(liveness) => best = best.max(Some((liveness, cluster))),
                 // Not cached, so it is asked for the vault again the next time.
                 ClusterAnswer::Busy => busy = true,
                 ClusterAnswer::Absent => self.cache_absence(vault, &cluster),
@@ -88,7 +81,7 @@ impl Federation {
                     self.cache_absence(vault, &cluster);
                 }
             }
-            if matches!(best, Some((_, true, Liveness::Live, _))) {
+            if matches!(best, Some((Liveness::Live, _))) {
                 break;
             }
         }
@@ -98,7 +91,7 @@ impl Federation {
             (None, false) => "absent",
         };
         count(lookups, outcome);
-        best.map(|(_, _, liveness, cluster)| (liveness, cluster))
+        best
     }
 
     /// Caches that the cluster does not have the vault, so that it is not asked again for a while.

@@ -6,12 +6,10 @@
 //! |---|---|
 //! | `handler` | requests of callers, and outcomes of requests that were sent to federated clusters |
 //! | `lookup` | looks up a vault in federated clusters, and answers the lookups of callers |
-//! | `cluster_health` | federated clusters that accepted requests and did not answer them |
 //! | `quota` | memory quota for the requests of calling clusters |
 //! | `claims` | pairing claims that are forwarded to the cluster of their vault |
 
 mod claims;
-mod cluster_health;
 mod handler;
 mod lookup;
 mod quota;
@@ -36,7 +34,6 @@ use crate::wire::dcp::envelope::RecordId;
 use super::frames;
 
 use claims::CallerClaims;
-use cluster_health::ClusterHealth;
 use quota::Callers;
 
 /// Most concurrent queries to one federated cluster: half of what it allows one tenant.
@@ -50,7 +47,6 @@ pub struct Federation {
     queries: QueryPermits,
     callers: Mutex<Callers>,
     claims: CallerClaims,
-    cluster_health: Mutex<ClusterHealth>,
     log: Mutex<LogLimiter>,
 }
 
@@ -64,7 +60,6 @@ impl Federation {
             queries: QueryPermits::default(),
             callers: Mutex::new(Callers::new(bytes)),
             claims: CallerClaims::default(),
-            cluster_health: Mutex::default(),
             log: Mutex::new(LogLimiter::once_a_minute()),
         }
     }

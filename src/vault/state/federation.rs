@@ -34,8 +34,6 @@ pub(super) struct FederationLookup {
     requests: Vec<(RequestId, RecordId)>,
     /// When the federated cluster to which the route leads reported the vault.
     found_at: Millis,
-    /// When other clusters may be asked again because one does not answer (hedging).
-    pub(super) next_hedge_at: Millis,
 }
 
 impl VaultState {

@@ -20,11 +20,9 @@
 //! | `registered_at`, `higher_rank` and `handover_done` of other nodes | `handover` |
 //! | `located`, `answer_not_found`, `outranked`, `node_lost`, `link_up`, `send_failed`, `timer` | `routing` |
 //! | `federated_request`, `federation_lookup`, `federation_notice` | `federation` |
-//! | `federated_answer`, `hedge_lookup` | `hedging` |
 
 mod federation;
 mod handover;
-mod hedging;
 mod outcomes;
 mod requests;
 mod routing;
@@ -77,10 +75,7 @@ pub enum Effect {
     },
     /// Ask the federated clusters whether they have the vault, then call [`VaultState::handle_federation_lookup`].
     AskFederation,
-    /// Ask all federated clusters but these, then call [`VaultState::handle_hedge_lookup`] if one has the vault.
-    AskOtherClusters(SmallVec<[ClusterName; 1]>),
-    /// Record that a federated cluster accepted a request and did not answer it before it expired, or before a cluster
-    /// that was asked later did.
+    /// Count that a federated cluster did not answer a request before it expired.
     RecordTimeout(ClusterName),
     /// Ask every node for a kept answer to this request, then call [`VaultState::handle_answer_not_found`].
     FindAnswer(RequestId, RecordId),

@@ -15,7 +15,6 @@ use crate::vault::span;
 use crate::vault::waiter::{Outcome, Waiter};
 use crate::wire::dcp::envelope::RecordId;
 
-use super::hedging::HEDGE_DELAY;
 use super::outcomes::accept;
 use super::{Context, Effect, Route, VaultState};
 
@@ -145,22 +144,16 @@ impl VaultState {
     }
 
     pub(super) fn send_to(&mut self, request: &RequestId, id: RecordId, node: Remote, context: &mut Context<'_>) {
-        let is_federated = matches!(node, Remote::Cluster(_));
-        if is_federated && self.find(request, id).is_some_and(|record| record.from_federation) {
+        if matches!(node, Remote::Cluster(_)) && self.find(request, id).is_some_and(|record| record.from_federation) {
             return self.return_to_caller(request, id, context);
         }
         let vault = self.vault.clone();
         let Some(record) = self.find_mut(request, id) else { return };
         record.set_location(Location::Remote(node.clone()));
         if let Remote::Cluster(cluster) = &node {
-            record.add_cluster(cluster, context.monotonic);
+            record.add_cluster(cluster);
         }
         context.effects.push(Effect::SendFrame(node, frames::deliver(&vault, record)));
-        if is_federated {
-            // The timer finds all slow requests at once, because scanning all requests for each one sent would cost too
-            // much.
-            self.set_timer(HEDGE_DELAY, context);
-        }
     }
 
     /// Whether requests are delivered here: this node is the vault's home, and no session of higher rank is known

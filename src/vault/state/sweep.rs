@@ -1,15 +1,16 @@
 //! Expiry of records: unanswered requests end when their time is over, answers after their retention time or when
 //! memory runs short.
 
+use crate::cluster::remote::Remote;
 use crate::domain::clock::Millis;
 use crate::domain::ids::RequestId;
 use crate::domain::limits::AGENT_TIMEOUT;
-use crate::vault::record::{Origin, Record};
+use crate::vault::record::{Location, Origin, Record};
 use crate::vault::refusal::Refusal;
 use crate::vault::waiter::Waiter;
 use crate::wire::dcp::envelope::RecordId;
 
-use super::{Context, VaultState};
+use super::{Context, Effect, VaultState};
 
 impl VaultState {
     /// Gives up every unanswered request that has expired, and tells its agent.
@@ -18,7 +19,11 @@ impl VaultState {
         // A busy vault has far more kept answers than open requests, so they are not searched at every sweep.
         if self.open > 0 && self.next_expiry <= now {
             for (request, id) in self.open_requests(|record| record.expires <= now) {
-                self.report_timeouts(&request, id, context);
+                if let Some(Record { location: Location::Remote(Remote::Cluster(cluster)), .. }) =
+                    self.find(&request, id)
+                {
+                    context.effects.push(Effect::RecordTimeout(cluster.clone()));
+                }
                 self.give_up(&request, id, &Refusal::Expired, context);
             }
             let open = self.records.values().flatten().filter(|record| record.is_open());

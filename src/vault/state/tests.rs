@@ -1,6 +1,6 @@
 //! Tests of the state machine: examples on one node ([`origin`], [`home`]), between nodes ([`forwarding`], [`moves`],
-//! [`double_delivery`], [`failures`]) and between clusters ([`federation`], [`hedging`]), while a node drains
-//! ([`drain`]), and random runs ([`model`]).
+//! [`double_delivery`], [`failures`]) and between clusters ([`federation`]), while a node drains ([`drain`]), and
+//! random runs ([`model`]).
 
 mod cluster;
 mod double_delivery;
@@ -8,7 +8,6 @@ mod drain;
 mod failures;
 mod federation;
 mod forwarding;
-mod hedging;
 mod home;
 mod model;
 mod moves;

@@ -10,7 +10,7 @@ use waystation::wire::dcp::envelope::RecordId;
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located, patient_node};
 use crate::support::metrics::{metric, metric_is};
 use crate::support::vault::{key, registration};
-use crate::support::{SEED, TestAgent, TestNode, TestVault, VAULT, envelope, exchange};
+use crate::support::{SEED, TestAgent, TestVault, VAULT, envelope, exchange};
 
 const NOT_CONNECTED: &str = "RELAY_VAULT_NOT_CONNECTED";
 
@@ -93,77 +93,24 @@ async fn a_cluster_that_refuses_requests_for_a_vault_that_it_claims_gets_no_more
     assert_eq!(link.next().await.1, locate(VAULT));
 }
 
-/// A node with an agent that is linked to two fake clusters.
-async fn rivals() -> (TestNode, TestAgent, [FakeCluster; 2], [FakeLink; 2]) {
-    let (mut liar, mut honest) = (FakeCluster::listen().await, FakeCluster::listen().await);
-    let (node, links) = FakeCluster::linked_node([&mut liar, &mut honest]).await;
-    let agent = TestAgent::connect(node.public).await;
-    (node, agent, [liar, honest], links)
-}
-
-/// The next request to a cluster, which claims to have every vault that it is asked for.
-async fn sent_to(link: &mut FakeLink) -> Deliver {
-    loop {
-        match link.next().await {
-            (_, Body::Deliver(sent)) => return *sent,
-            (ask, Body::Locate(_)) => link.reply(ask, located()),
-            other => panic!("{other:?}"),
-        }
-    }
-}
-
-fn answer_to(sent: &Deliver) -> Body {
-    let Refused { record_id, vault_id, request_id, .. } = refused(sent);
-    let payload = json!({"version": "1", "request_id": request_id, "encrypted_payload": "EjRW",
-        "timestamp": "2026-01-02T03:04:06.100Z"});
-    let frame = json!({"type": "response", "payload": payload, "timestamp": "2026-01-02T03:04:06.100Z"}).to_string();
-    Body::Answer(proto::Answer { record_id, vault_id, request_id, frame: frame.into() })
-}
-
 #[tokio::test]
-async fn a_cluster_that_lets_requests_expire_gets_only_those_for_vaults_that_no_other_has() {
-    let (node, mut agent, [liar, _honest], [mut lying, mut answering]) = rivals().await;
+async fn a_request_that_expires_at_a_cluster_is_counted_for_that_cluster() {
+    let mut cluster = FakeCluster::listen().await;
+    let (node, [mut link]) = FakeCluster::linked_node([&mut cluster]).await;
+    let mut agent = TestAgent::connect(node.public).await;
     let mut asked = envelope("vault_1", "req_1");
     asked["expires_at"] = waystation::wire::dcp::time::format(now().plus(std::time::Duration::from_secs(6))).into();
     agent.send_frame("request", asked).await;
-    let (ask, _) = lying.next().await;
-    lying.reply(ask, located());
-    let taken = sent_to(&mut lying).await;
-    let Refused { record_id, vault_id, request_id, .. } = refused(&taken);
-    lying.send(0, Body::Accepted(proto::Accepted { record_id, vault_id, request_id, remaining: None }));
-    assert_eq!(answering.next().await.1, locate("vault_1"));
-    let lapsed = format!(r#"waystation_federation_lapsed_total{{peer="{}"}}"#, liar.url);
-    metric_is(node.public, &lapsed, |lapsed| lapsed == 1.0).await;
-
-    // The first cluster answers sooner again, but the other one has the vault, too.
-    let mut agent = TestAgent::connect(node.public).await;
-    agent.send_frame("request", envelope("vault_2", "req_2")).await;
-    let (ask, _) = lying.next().await;
-    lying.reply(ask, located());
-    let sent = sent_to(&mut answering).await;
-    answering.send(0, answer_to(&sent));
-    assert_eq!(agent.expect_response("req_2").await, "EjRW");
-
-    // It still gets requests for vaults that no other cluster has.
-    agent.send_frame("request", envelope("vault_3", "req_3")).await;
-    let (ask, _) = answering.next().await;
-    answering.reply(ask, reply::Body::Located(proto::Located::default()));
-    let sent = sent_to(&mut lying).await;
-    assert_eq!(sent.request_id, "req_3");
-}
-
-#[tokio::test]
-async fn a_request_without_a_response_after_ten_seconds_is_sent_to_another_cluster() {
-    let (node, mut agent, [liar, _honest], [mut lying, mut answering]) = rivals().await;
-    agent.send_frame("request", envelope("vault_1", "req_1")).await;
-    let (ask, _) = lying.next().await;
-    lying.reply(ask, located());
-    let kept = sent_to(&mut lying).await;
-    let sent = sent_to(&mut answering).await;
-    assert_eq!((sent.request_id.as_str(), sent.crossings), (kept.request_id.as_str(), 1));
-    answering.send(0, answer_to(&sent));
-    assert_eq!(agent.expect_response("req_1").await, "EjRW");
-    let lapsed = format!(r#"waystation_federation_lapsed_total{{peer="{}"}}"#, liar.url);
+    let sent = loop {
+        match link.next().await {
+            (_, Body::Deliver(sent)) => break sent,
+            (ask, Body::Locate(_)) => link.reply(ask, located()),
+            other => panic!("{other:?}"),
+        }
+    };
+    let Refused { record_id, vault_id, request_id, .. } = refused(&sent);
+    link.send(0, Body::Accepted(proto::Accepted { record_id, vault_id, request_id, remaining: None }));
+    let lapsed = format!(r#"waystation_federation_lapsed_total{{peer="{}"}}"#, cluster.url);
     metric_is(node.public, &lapsed, |lapsed| lapsed == 1.0).await;
 }
 

@@ -166,8 +166,8 @@ impl Cluster {
             }
             // Links refuse frames only to nodes that have died.
             Effect::RetryFrame(..) => {}
-            // There is no third cluster.
-            Effect::AskOtherClusters(_) | Effect::RecordTimeout(_) => {}
+            // This one is only counted.
+            Effect::RecordTimeout(_) => {}
             Effect::AskFederation => self.tasks.push(Task::AskFederation { node: at }),
             Effect::LocateVault { anew } => self.tasks.push(Task::Locate { node: at, anew }),
             Effect::FindAnswer(request, id) => self.find(at, request, id),

@@ -333,3 +333,17 @@ fn two_clusters_that_both_have_lost_a_vaults_node_send_each_other_nothing() {
     let effects = node.call(|state, context| state.handle_federation_lookup(waits, context));
     assert_eq!(frames_to(&effects, &remote_cluster("as")), ["deliver"]);
 }
+
+#[test]
+fn a_cluster_times_out_if_a_request_expires_there_but_not_if_its_link_is_lost() {
+    for is_lost in [false, true] {
+        let (mut node, agent) = origin();
+        found(&mut node, Some("eu"));
+        node.call(|state, context| state.handle_accepted(&"r1".into(), agent.id("r1"), None, context));
+        if is_lost {
+            node.lose(&remote_cluster("eu"));
+        }
+        node.now = START.plus(TTL);
+        assert_eq!(node.call(VaultState::expire).contains(&Effect::RecordTimeout(cluster("eu"))), !is_lost);
+    }
+}
