@@ -18,12 +18,11 @@ use tokio::sync::watch;
 
 use super::trust_on_first_use::FirstKeys;
 pub use super::trust_on_first_use::Rejected;
-use crate::cluster::links::stream::Origin;
 use crate::cluster::quota::Tenant;
 use crate::config::Pins;
 use crate::domain::ids::NodeId;
 use crate::security::federation_tls::{FederationTls, PresentedCertificates};
-use crate::security::relay_certificate::{KeyDigest, RelayCertificate, RelayMatch};
+use crate::security::relay_certificate::{RelayCertificate, RelayMatch};
 use crate::security::reload::Reloaded;
 use crate::security::tls::ClusterTls;
 
@@ -75,33 +74,13 @@ impl ClusterAuth {
         }
     }
 
-    /// The tenant whose quota a connection uses before its sender has said which relay it is.
-    pub fn connection_tenant(&self, address: IpAddr, shown: &PresentedCertificates) -> Tenant {
-        match self.proven_key(shown) {
-            Some((key, true)) => Tenant::SomeOf(key),
-            Some((key, false)) => Tenant::Key(key),
-            None => Tenant::at(address),
+    /// The tenant whose quotas a connection uses: its certificate's key, or else its address.
+    pub fn tenant(&self, address: Option<IpAddr>, shown: &PresentedCertificates) -> Tenant {
+        match shown.leaf().filter(|_| matches!(self, Self::Certificates(..))).and_then(RelayCertificate::read) {
+            Some(certificate) => Tenant::Key(certificate.key),
+            // A connection that is closed already has no address; all of these share one quota.
+            None => Tenant::at(address.unwrap_or(Ipv4Addr::UNSPECIFIED.into())),
         }
-    }
-
-    /// The tenant of a relay whose id has been [checked](Self::check).
-    pub fn relay_tenant(&self, relay: &NodeId, origin: &Origin) -> Tenant {
-        // A connection that is closed already has no address; all of these share one quota.
-        let address = origin.address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
-        match self.proven_key(&origin.shown) {
-            Some((key, true)) => Tenant::OneOf(key, relay.clone()),
-            Some((key, false)) => Tenant::Key(key),
-            None => Tenant::Relay(relay.clone(), address.into()),
-        }
-    }
-
-    /// The proven key, and whether it is valid for several relays: its certificate names them, or the operator lists
-    /// the key for them. `None` with a shared secret: all nodes have the same, so it identifies no one.
-    fn proven_key(&self, shown: &PresentedCertificates) -> Option<(KeyDigest, bool)> {
-        let Self::Certificates(_, pins) = self else { return None };
-        let certificate = shown.leaf().and_then(RelayCertificate::read)?;
-        let mut listed = pins.values().filter(|keys| keys.contains(&certificate.key));
-        Some((certificate.key, certificate.relays().nth(1).is_some() || listed.nth(1).is_some()))
     }
 
     /// Whether the other side was accepted because of a secondary secret.
@@ -230,6 +209,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
+    use crate::security::relay_certificate::KeyDigest;
 
     fn of(names: &[&str]) -> RelayCertificate {
         let params = CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();

@@ -23,7 +23,7 @@ use crate::runtime::time;
 /// How long a cluster still counts as serving after its link has ended: another of its nodes may answer at once.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
-/// Most pages of mailboxes that this node reads from a cluster at a time: half of what that allows one tenant.
+/// Most pages of mailboxes that this node reads from a cluster at a time: half of what older releases allow a node.
 const MAX_PULLS: usize = 64;
 
 /// A federated cluster that this node calls.

@@ -186,8 +186,8 @@ async fn call(
     let first = time::timeout(timeout, answers.message()).await??;
     let hello = first.and_then(|batch| batch.hello).ok_or(CallError::Closed)?;
     let origin = origin.lock().clone();
-    let relay = inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
-    admission.admit(BATCH_LIMIT, &inner.inbound.reading, &inner.settings.auth.relay_tenant(&relay, &origin));
+    inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
+    admission.admit(BATCH_LIMIT, &inner.inbound.reading, &inner.settings.auth.tenant(origin.address, &origin.shown));
     let (relay_id, region) = (&hello.relay_id, &hello.region);
     tracing::info!(cluster = %cluster.name, relay = relay_id, region, "linked to a federated cluster");
     cluster.up(queue.clone(), hello.clone());

@@ -35,8 +35,8 @@ pub const BATCH_BYTES: usize = 64 << 10;
 /// Messages up to this length need no permit.
 const SHORT_BYTES: usize = 1 << 20;
 
-/// Quota for the bytes of longer messages that are being read: each tenant can send one of the largest.
-pub const READ_QUOTA: Limits = Limits { tenant: BATCH_LIMIT, group: 2 * BATCH_LIMIT, all: 4 * BATCH_LIMIT };
+/// Quota for the bytes of longer messages that are being read: each tenant can send two of the largest.
+pub const READ_QUOTA: Limits = Limits { tenant: 2 * BATCH_LIMIT, all: 4 * BATCH_LIMIT };
 
 /// How often to check whether the quota has room.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -72,7 +72,7 @@ impl Admission {
     /// `permits`.
     pub fn admit(&self, limit: usize, permits: &Permits, tenant: &Tenant) {
         // Only the first call counts.
-        self.0.admitted.get_or_init(|| Admitted { limit, permits: permits.clone(), tenant: tenant.clone() });
+        self.0.admitted.get_or_init(|| Admitted { limit, permits: permits.clone(), tenant: *tenant });
         self.0.waker.wake();
     }
 
@@ -297,8 +297,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_admitted_sender_may_send_long_messages_in_turn() {
-        let (admission, permits) =
-            (Admission::default(), Permits::new(Limits { tenant: 3 << 20, group: 3 << 20, all: 3 << 20 }));
+        let (admission, permits) = (Admission::default(), Permits::new(Limits { tenant: 3 << 20, all: 3 << 20 }));
         admission.admit(2 << 20, &permits, &tenant(1));
         let long = [message(2 << 20), message(2 << 20), message(1)].concat();
         let (body, _) = limited_body(&long, 5000, &admission);
@@ -312,7 +311,7 @@ mod tests {
     #[tokio::test]
     async fn a_long_message_waits_for_the_quota_of_its_own_tenant_only() {
         let (mine, other) = (Admission::default(), Admission::default());
-        let permits = Permits::new(Limits { tenant: 2 << 20, group: 2 << 20, all: 8 << 20 });
+        let permits = Permits::new(Limits { tenant: 2 << 20, all: 8 << 20 });
         mine.admit(2 << 20, &permits, &tenant(1));
         other.admit(2 << 20, &permits, &tenant(2));
         let permit = permits.take(&tenant(1), 1).unwrap();

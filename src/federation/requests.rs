@@ -64,12 +64,12 @@ pub async fn read(
 
 fn handle_frame(inner: &Arc<Inner>, caller: Caller, Frame { ask, body }: Frame) {
     let Some(link) = inner.inbound.get(caller) else { return };
-    if matches!(body, Some(frame::Body::Mail(_) | frame::Body::Vault(_))) && !link.begin_request(ask) {
+    if matches!(body, Some(frame::Body::Mail(_) | frame::Body::Vault(_))) && !inner.inbound.begin_request(&link, ask) {
         inner.metrics.drop_one("federation", "busy");
-        return link.reply(ask, pending_requests::busy()).unwrap_or_default();
+        return link.reply(ask, pending_requests::busy());
     }
     match body {
-        Some(frame::Body::Ping(_)) => link.reply(ask, reply::Body::Done(Done::default())).unwrap_or_default(),
+        Some(frame::Body::Ping(_)) => link.reply(ask, reply::Body::Done(Done::default())),
         Some(frame::Body::Mail(mail)) => handle_mail(inner, caller, ask, mail),
         Some(frame::Body::Vault(vault)) => handle_vault(inner, caller, ask, vault),
         // Only the clusters that call the sender use its capacity.
@@ -189,7 +189,7 @@ mod tests {
         let metrics = Metrics::new();
         let inner = federation(config, &metrics).inner;
         let (queue, reports) = Queue::new(metrics);
-        let link = inner.inbound.register(&Tenant::at(Ipv4Addr::LOCALHOST.into()), &queue).unwrap();
+        let link = inner.inbound.register(Tenant::at(Ipv4Addr::LOCALHOST.into()), Default::default(), &queue).unwrap();
         let body = StreamBody::new(stream::pending::<Result<hyper::body::Frame<Bytes>, Status>>());
         let silent = Streaming::new_request(ClusterCodec::<Batch, Batch>::default().decoder(), body, None, None);
         tokio::select! {

@@ -12,7 +12,6 @@ use tower::util::MapRequestLayer;
 
 use super::auth::Side;
 use super::flow_control::{Window, remote_half};
-use super::inbound::CIRCUITS;
 use super::proto::federation_server::{Federation, FederationServer};
 use super::proto::{Batch, CircuitCall, Hello, OffloadPart, PullRequest};
 use super::queue::Queue;
@@ -23,11 +22,15 @@ use crate::cluster::links::circuits::{PART_LIMIT, PARTS};
 use crate::cluster::links::response_permit::{WithPermits, until_sent};
 use crate::cluster::links::stream::Origin;
 use crate::cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
-use crate::cluster::quota::{Permit, Permits, Tenant};
+use crate::cluster::quota::{CallingRelay, Permit, Permits, Tenant};
 use crate::security::federation_tls::handshake_error_label;
+use crate::security::quota::Quota;
 
-/// Most concurrent calls on one connection: all circuits that a tenant may have, and 64 more.
-const MAX_STREAMS: u32 = CIRCUITS.tenant as u32 + 64;
+/// Most concurrent calls on one connection, authenticated or not. Further ones wait.
+const MAX_STREAMS: u32 = 320;
+
+/// Most circuits of one relay. They share a connection, on which a further one must be refused rather than wait.
+const RELAY_CIRCUITS: usize = MAX_STREAMS as usize - 64;
 
 /// Most calls of one connection that are cancelled before this node has seen them. After the network has stalled, all
 /// that callers have given up arrive at once. By default, the 21st would end the connection with all its circuits.
@@ -73,7 +76,7 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
         request.extensions_mut().insert(admission.clone());
         request.map(|body| tonic::body::Body::new(LimitedBody::new(body, admission, too_long.clone())))
     };
-    let service = FederationServer::new(Service { inner })
+    let service = FederationServer::new(Service { inner, relay_circuits: Quota::default() })
         .max_decoding_message_size(BATCH_LIMIT)
         .max_encoding_message_size(BATCH_LIMIT);
     let serving = tonic::transport::Server::builder()
@@ -91,6 +94,7 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
 
 struct Service {
     inner: Arc<Inner>,
+    relay_circuits: Quota<CallingRelay>,
 }
 
 #[tonic::async_trait]
@@ -101,14 +105,15 @@ impl Federation for Service {
         let inner = &self.inner;
         let (requester, mut batches) = Requester::of(request);
         let hello = self.first(&mut batches).await?.and_then(|batch| batch.hello);
-        let (hello, tenant) = self.admit(hello, &requester, false).await?;
+        let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, false).await?;
         if inner.has_left() {
             return Err(Status::unavailable("this node has left service"));
         }
         let (queue, outgoing) = Queue::new(inner.metrics.clone());
-        let link = inner.inbound.register(&tenant, &queue).ok_or_else(|| self.quota_exceeded("links", &tenant))?;
+        let names = (hello.cluster_id.clone(), hello.region.clone());
+        let link =
+            inner.inbound.register(tenant, names, &queue).ok_or_else(|| self.quota_exceeded("links", &tenant))?;
         requester.admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
-        link.set_names((hello.cluster_id.clone(), hello.region.clone()));
         inner.metrics.federation.callers.inc();
         let caller = link.caller.0;
         tracing::info!(caller, relay = hello.relay_id, region = hello.region, "a node of another cluster connected");
@@ -119,7 +124,7 @@ impl Federation for Service {
 
     async fn pull(&self, request: Request<PullRequest>) -> Result<Response<PullPage>, Status> {
         let (requester, PullRequest { hello, node, what }) = Requester::of(request);
-        let (_, tenant) = self.admit(hello, &requester, true).await?;
+        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("pulls", &self.inner.inbound.pulls, &tenant)?;
         let store = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
         let mut what = what.ok_or_else(|| Status::invalid_argument("no request"))?;
@@ -135,7 +140,7 @@ impl Federation for Service {
     async fn offload(&self, request: Request<Streaming<OffloadPart>>) -> Result<Response<Self::OffloadStream>, Status> {
         let (requester, mut parts) = Requester::of(request);
         let hello = self.first(&mut parts).await?.and_then(|part| part.hello);
-        let (_, tenant) = self.admit(hello, &requester, true).await?;
+        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("offers", &self.inner.inbound.offers, &tenant)?;
         requester.admission.admit(OFFER_LIMIT, &self.inner.inbound.reading, &tenant);
         Ok(Response::new(offload::answer(&self.inner, permit, requester.origin.shown, parts)))
@@ -146,8 +151,10 @@ impl Federation for Service {
     async fn circuit(&self, request: Request<Streaming<CircuitCall>>) -> Result<Response<Self::CircuitStream>, Status> {
         let (requester, mut calls) = Requester::of(request);
         let CircuitCall { hello, part } = self.first(&mut calls).await?.unwrap_or_default();
-        let (_, tenant) = self.admit(hello, &requester, true).await?;
-        let permit = self.permit("circuits", &self.inner.inbound.circuits, &tenant)?;
+        let (_, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let of_relay = self.relay_circuits.take_one(relay.clone(), RELAY_CIRCUITS);
+        let of_relay = of_relay.ok_or_else(|| self.quota_exceeded("circuits", &tenant))?;
+        let of_tenant = self.permit("circuits", &self.inner.inbound.circuits, &tenant)?;
         requester.admission.admit(PART_LIMIT, &self.inner.inbound.reading, &tenant);
         let Some(Part::Open(open)) = part.and_then(|part| part.part) else {
             return Err(Status::invalid_argument("no request"));
@@ -167,9 +174,9 @@ impl Federation for Service {
         };
         // Data that is still to be sent after a circuit has ended counts for its caller too, so the response keeps the
         // permit.
-        let permit = Arc::new(permit);
+        let permit = Arc::new((of_relay, of_tenant));
         let half = remote_half(window, sender, incoming, invalidated, permit.clone(), &self.inner.supervisor);
-        handler.circuit(Some(tenant), open, half);
+        handler.circuit(Some(relay), open, half);
         Ok(until_sent(outgoing, permit))
     }
 }
@@ -181,17 +188,18 @@ impl Service {
         first.map_err(|_| Status::deadline_exceeded("no hello in time"))?
     }
 
-    /// Authenticates the sender; returns its hello, and the tenant whose quota it uses.
+    /// Authenticates the sender; returns its hello, and who it is.
     async fn admit(
         &self,
         hello: Option<Hello>,
         requester: &Requester,
         beside_link: bool,
-    ) -> Result<(Hello, Tenant), Status> {
+    ) -> Result<(Hello, CallingRelay), Status> {
         let hello = hello.ok_or_else(|| Status::invalid_argument("no hello"))?;
         let admitted = self.inner.admit(Side::Called, &hello, &requester.origin.shown, beside_link).await;
         let relay = admitted.map_err(|rejected| Status::permission_denied(rejected.detail))?;
-        Ok((hello, self.inner.settings.auth.relay_tenant(&relay, &requester.origin)))
+        let tenant = self.inner.settings.auth.tenant(requester.origin.address, &requester.origin.shown);
+        Ok((hello, CallingRelay(tenant, relay)))
     }
 
     fn permit(&self, what: &'static str, permits: &Permits, tenant: &Tenant) -> Result<Permit, Status> {

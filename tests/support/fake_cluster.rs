@@ -184,8 +184,17 @@ pub async fn pull_unread(
     at: &StoreId,
     what: proto::PullRequest,
 ) -> Result<Streaming<PullPage>, Status> {
-    let endpoint = endpoint(node).initial_stream_window_size(WINDOW).initial_connection_window_size(WINDOW);
-    let mut grpc = Grpc::new(endpoint.connect().await.unwrap()).max_decoding_message_size(64 << 20);
+    pull_on(narrow_connection(node).await, at, what).await
+}
+
+/// A connection that accepts few bytes that nobody reads.
+pub async fn narrow_connection(node: &TestNode) -> Channel {
+    endpoint(node).initial_stream_window_size(WINDOW).initial_connection_window_size(WINDOW).connect().await.unwrap()
+}
+
+/// Like [`pull_unread`], on this connection.
+pub async fn pull_on(channel: Channel, at: &StoreId, what: proto::PullRequest) -> Result<Streaming<PullPage>, Status> {
+    let mut grpc = Grpc::new(channel).max_decoding_message_size(64 << 20);
     grpc.ready().await.unwrap();
     let request = PullRequest { hello: Some(hello_of("remote")), node: at.to_string(), what: Some(what) };
     let codec = ProstCodec::<PullRequest, PullPage>::default();

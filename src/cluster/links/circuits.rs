@@ -23,7 +23,7 @@ use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
 use crate::cluster::proto::{CircuitEnd, CircuitOpen, CircuitPart, circuit_part::Part};
-use crate::cluster::quota::Tenant;
+use crate::cluster::quota::CallingRelay;
 use crate::domain::ids::NodeRun;
 
 use super::client::{circuits_channel, hello};
@@ -45,8 +45,8 @@ pub trait CircuitHandler: Send + Sync {
     /// Connects the remote half of a circuit to a libp2p peer here. The handler must first report the status with
     /// [`RemoteHalf::answer`].
     ///
-    /// `tenant`: the relay of a federated cluster that requests the circuit, to a peer at any node of this one.
-    fn circuit(&self, tenant: Option<Tenant>, open: CircuitOpen, half: RemoteHalf);
+    /// `relay`: the relay of a federated cluster that requests the circuit, to a peer at any node of this one.
+    fn circuit(&self, relay: Option<CallingRelay>, open: CircuitOpen, half: RemoteHalf);
 }
 
 impl Links {

@@ -84,7 +84,7 @@ fn reject(inner: &Inner, warnings: &Warnings, reason: &'static str, from: Option
 
 /// Source address of a request, for the log.
 pub fn caller<T>(request: &Request<T>) -> Option<IpAddr> {
-    request.extensions().get::<Origin>()?.address.map(|address| address.ip())
+    request.extensions().get::<Origin>()?.address
 }
 
 /// The methods that other nodes call.

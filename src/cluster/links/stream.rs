@@ -1,7 +1,7 @@
 //! The transport of a link: a TCP connection, with or without TLS.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub struct Origin {
     /// Certificates that the other side showed.
     pub shown: PresentedCertificates,
     /// Address of the other side. `None` if it has already disconnected.
-    pub address: Option<SocketAddr>,
+    pub address: Option<IpAddr>,
 }
 
 impl AsyncRead for NodeStream {
@@ -112,7 +112,7 @@ impl Connected for NodeStream {
             Either::Left(tcp) => tcp,
             Either::Right(tls) => tls.get_ref().0,
         };
-        Origin { shown: self.shown(), address: tcp.peer_addr().ok() }
+        Origin { shown: self.shown(), address: tcp.peer_addr().ok().map(|address| address.ip()) }
     }
 }
 

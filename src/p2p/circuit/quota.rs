@@ -3,7 +3,7 @@
 use libp2p::PeerId;
 use prometheus_client::metrics::gauge::Gauge;
 
-use crate::cluster::quota::Tenant;
+use crate::cluster::quota::CallingRelay;
 use crate::config::P2pConfig;
 use crate::p2p::rate_limiter::peer_key;
 use crate::security::address::AddressKey;
@@ -37,7 +37,7 @@ enum Key {
     Pair(DigestKey, DigestKey),
     Address(AddressKey),
     AddressTo(AddressKey, DigestKey),
-    ClusterTo(Box<Tenant>, DigestKey),
+    ClusterTo(Box<CallingRelay>, DigestKey),
     /// Circuits from all federated clusters to one target, whichever node of this cluster they called.
     ClustersTo(DigestKey),
 }
@@ -51,7 +51,7 @@ pub enum Origin {
     /// source.
     Uncharged,
     /// In a federated cluster that calls this node.
-    Cluster(Tenant),
+    Cluster(CallingRelay),
     /// In a federated cluster that has called another node of this cluster.
     ClusterViaNode,
 }
@@ -143,6 +143,10 @@ mod tests {
     use super::*;
     use crate::config::Config;
 
+    fn relay_at(host: u8) -> CallingRelay {
+        CallingRelay(crate::cluster::quota::Tenant::at([192, 0, 2, host].into()), "relay".parse().unwrap())
+    }
+
     fn limits() -> P2pConfig {
         Config::from_pairs([]).unwrap().p2p
     }
@@ -191,7 +195,7 @@ mod tests {
     fn federated_clusters_use_a_share_of_the_target_and_no_quota_of_the_source() {
         let ([victim, b], quota) = ([(); 2].map(|()| PeerId::random()), CircuitQuota::default());
         let limits = P2pConfig { peer_max_circuits: 8, ..limits() };
-        let cluster = |host| Origin::Cluster(Tenant::at(IpAddr::from([192, 0, 2, host])));
+        let cluster = |host| Origin::Cluster(relay_at(host));
         let from = |origin, source| Endpoints { origin, ..endpoints(source, b, 1) };
         let acquire = |origin: &Origin| quota.acquire(&limits, from(origin.clone(), victim));
         let first: Vec<_> = std::iter::from_fn(|| acquire(&cluster(1)).ok()).collect();
@@ -212,7 +216,7 @@ mod tests {
         let limits = P2pConfig { peer_max_circuits: 8, ..limits() };
         let acquire = |origin| quota.acquire(&limits, Endpoints { origin, ..endpoints(source, target, 1) });
         let via_node = acquire(Origin::ClusterViaNode).unwrap();
-        let cluster = |host| Origin::Cluster(Tenant::at(IpAddr::from([192, 0, 2, host])));
+        let cluster = |host| Origin::Cluster(relay_at(host));
         let direct: Vec<_> = (1..=8).filter_map(|host| acquire(cluster(host)).ok()).collect();
         assert_eq!(direct.len(), 8 / SHARE_OF_CLUSTERS - 1);
         assert_eq!(acquire(Origin::ClusterViaNode).unwrap_err(), CircuitRefusal::ClusterShare);

@@ -10,7 +10,7 @@ use tracing::Span;
 
 use crate::cluster::links::{CircuitHandler, RemoteHalf};
 use crate::cluster::proto::CircuitOpen;
-use crate::cluster::quota::Tenant;
+use crate::cluster::quota::CallingRelay;
 use crate::observe::metrics::{P2pMetrics, count};
 use crate::p2p::framing::{self, FrameError};
 use crate::p2p::streams::KeepAlive;
@@ -117,11 +117,11 @@ impl Circuits {
         Ok(TargetHalf::Local(stream, KeepAlive::new(&connection)))
     }
 
-    /// Connects a circuit that arrives from another node or cluster, and copies its data until it ends. `tenant`: the
+    /// Connects a circuit that arrives from another node or cluster, and copies its data until it ends. `caller`: the
     /// relay of another cluster that requests it.
-    async fn accept(&self, tenant: Option<Tenant>, request: &CircuitOpen, mut source: RemoteHalf) {
+    async fn accept(&self, caller: Option<CallingRelay>, request: &CircuitOpen, mut source: RemoteHalf) {
         let span = span::accept(&request.traceparent);
-        let connected = self.connect_remote(tenant, request, &span).await;
+        let connected = self.connect_remote(caller, request, &span).await;
         span::end(span, connected.as_ref().map(|(half, ..)| half));
         match connected {
             Ok((target, limits, permit)) => {
@@ -152,13 +152,13 @@ impl Circuits {
     /// Connects the half of a remote circuit that leads to the target.
     async fn connect_remote(
         &self,
-        tenant: Option<Tenant>,
+        caller: Option<CallingRelay>,
         open: &CircuitOpen,
         span: &Span,
     ) -> Result<(TargetHalf, CircuitLimits, CircuitPermit), Refused> {
         let (source, target) = (peer_id(&open.source)?, peer_id(&open.target)?);
-        let (origin, is_federated) = match &tenant {
-            Some(tenant) => (Origin::Cluster(tenant.clone()), true),
+        let (origin, is_federated) = match &caller {
+            Some(caller) => (Origin::Cluster(caller.clone()), true),
             None if open.crossed => (Origin::ClusterViaNode, true),
             // The node that the source asked has charged it for the circuit.
             None => (Origin::Uncharged, false),
@@ -171,7 +171,7 @@ impl Circuits {
             return Err((Status::ConnectionFailed, CircuitRefusal::Draining));
         }
         let permit = self.permit(source, target, origin)?;
-        let half = match tenant {
+        let half = match caller {
             // Another node of this cluster has forwarded the circuit already.
             None => self.stop(source, target, &limits).await?,
             Some(_) => {
@@ -184,8 +184,8 @@ impl Circuits {
 }
 
 impl CircuitHandler for Circuits {
-    fn circuit(&self, tenant: Option<Tenant>, open: CircuitOpen, half: RemoteHalf) {
+    fn circuit(&self, caller: Option<CallingRelay>, open: CircuitOpen, half: RemoteHalf) {
         let this = self.clone();
-        self.inner.context.spawn(async move { this.accept(tenant, &open, half).await });
+        self.inner.context.spawn(async move { this.accept(caller, &open, half).await });
     }
 }

@@ -27,8 +27,8 @@ use super::Federation;
 /// How long other clusters may take to accept a claim, or to report its state.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The quota for claims of callers that are kept here: half of all claims, an eighth for one tenant.
-const LIMITS: Limits = Limits { tenant: MAX_NAMED_CLAIMS / 8, group: MAX_NAMED_CLAIMS / 4, all: MAX_NAMED_CLAIMS / 2 };
+/// The quota for claims of callers that are kept here: half of all claims, a quarter for one tenant.
+const LIMITS: Limits = Limits { tenant: MAX_NAMED_CLAIMS / 4, all: MAX_NAMED_CLAIMS / 2 };
 
 /// The permits of claims that callers have sent, for as long as the claims are kept.
 #[derive(Debug)]
@@ -197,15 +197,12 @@ fn is_id(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use super::*;
 
     #[test]
     fn a_tenant_has_a_quota_of_claims_until_they_are_forgotten() {
         let (claims, now) = (CallerClaims::default(), Millis(1_767_323_046_000));
-        let relay = |name: &str| Tenant::Relay(name.parse().unwrap(), IpAddr::from([10, 0, 0, 1]).into());
-        let (one, other) = (relay("a"), relay("b"));
+        let [one, other] = [1, 2].map(|host| Tenant::at([10, 0, 0, host].into()));
         let fill = |tenant: &Tenant, now: Millis| {
             let taken = (0..MAX_NAMED_CLAIMS).map_while(|_| claims.take(tenant, now));
             taken.map(|permit| claims.keep(permit, now)).count()

@@ -1,7 +1,7 @@
 //! Memory quota for the open requests of calling clusters. All callers together may use a part of the memory for
-//! requests, and each tenant a part of that, over all its links: a tenant that floods this cluster is refused, and no
-//! other is.
+//! requests, and each tenant half of that, over all its links.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
@@ -9,18 +9,13 @@ use smallvec::SmallVec;
 
 use crate::cluster::federation_api::Caller;
 use crate::cluster::index::Listing;
-use crate::cluster::quota::{Limits, Quota, Tenant};
+use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
 use crate::domain::clock::Millis;
 use crate::domain::ids::VaultId;
 use crate::wire::dcp::envelope::RecordId;
 
 /// Approximate memory of a request without its text, in bytes.
 const OVERHEAD_BYTES: usize = 512;
-
-/// The divisors of the total quota: for one tenant, and for a group, which is all tenants with one key, or all without
-/// a key that call from one address.
-const TENANT_DIVISOR: usize = 4;
-const GROUP_DIVISOR: usize = 2;
 
 /// How long after a lookup that found no vault the caller is still told when the vault registers: the default reconnect
 /// grace.
@@ -33,8 +28,8 @@ const MAX_WATCHERS: usize = 8;
 /// Open requests of callers, and vaults that they looked up while these were not connected.
 #[derive(Debug)]
 pub struct Callers {
-    quota: Quota,
-    callers: HashMap<Caller, OpenRequests>,
+    permits: Permits,
+    requests: HashMap<Caller, HashMap<RecordId, (VaultId, Permit)>>,
     /// The callers that looked up each vault, with the time of the first lookup.
     watchers: HashMap<VaultId, (Millis, SmallVec<[Caller; 1]>)>,
     /// The vaults of `watchers`, in the order of the lookups. Vaults that have registered since stay in it.
@@ -45,53 +40,41 @@ pub struct Callers {
     registrations: u64,
 }
 
-#[derive(Debug)]
-struct OpenRequests {
-    tenant: Tenant,
-    requests: HashMap<RecordId, (VaultId, usize)>,
-}
-
 impl Callers {
     /// Creates the quota: all callers together may use `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        let limits = Limits { tenant: limit / TENANT_DIVISOR, group: limit / GROUP_DIVISOR, all: limit };
-        let quota = Quota::new(limits);
-        let (callers, watchers, watched, listings) = Default::default();
-        Self { quota, callers, watchers, watched, listings, registrations: 0 }
+        Self {
+            permits: Permits::new(Limits { tenant: limit / 2, all: limit }),
+            requests: HashMap::new(),
+            watchers: HashMap::new(),
+            watched: VecDeque::new(),
+            listings: VecDeque::new(),
+            registrations: 0,
+        }
     }
 
     pub fn open(&self) -> usize {
-        self.callers.values().map(|open| open.requests.len()).sum()
+        self.requests.values().map(HashMap::len).sum()
     }
 
     /// Reserves memory for a request of a caller, which belongs to `tenant`. A repeat costs nothing. Returns false if
     /// the quota is exhausted.
     pub fn take(&mut self, (caller, tenant): (Caller, &Tenant), id: RecordId, vault: &VaultId, text: usize) -> bool {
-        let new = || OpenRequests { tenant: tenant.clone(), requests: HashMap::new() };
-        let (bytes, open) = (text + OVERHEAD_BYTES, self.callers.entry(caller).or_insert_with(new));
-        if open.requests.contains_key(&id) {
-            return true;
-        }
-        let is_taken = self.quota.take(&open.tenant, bytes);
-        if is_taken {
-            open.requests.insert(id, (vault.clone(), bytes));
-        }
-        is_taken
+        let Entry::Vacant(new) = self.requests.entry(caller).or_default().entry(id) else { return true };
+        self.permits.take(tenant, text + OVERHEAD_BYTES).map(|permit| new.insert((vault.clone(), permit))).is_some()
     }
 
     /// Releases the memory of a request, because the caller is told its end.
     pub fn release(&mut self, caller: Caller, id: RecordId) {
-        let Some(open) = self.callers.get_mut(&caller) else { return };
-        if let Some((_, bytes)) = open.requests.remove(&id) {
-            self.quota.give_back(&open.tenant, bytes);
+        if let Some(requests) = self.requests.get_mut(&caller) {
+            requests.remove(&id);
         }
     }
 
     /// The link of a caller has closed: releases its requests, and returns their vaults.
     pub fn disconnected(&mut self, caller: Caller) -> Vec<VaultId> {
-        let Some(open) = self.callers.remove(&caller) else { return Vec::new() };
-        self.quota.give_back(&open.tenant, open.requests.values().map(|(_, bytes)| bytes).sum());
-        let mut vaults: Vec<_> = open.requests.into_values().map(|(vault, _)| vault).collect();
+        let requests = self.requests.remove(&caller).unwrap_or_default();
+        let mut vaults: Vec<_> = requests.into_values().map(|(vault, _)| vault).collect();
         vaults.sort_unstable();
         vaults.dedup();
         vaults
@@ -141,8 +124,6 @@ impl Callers {
 
 #[cfg(test)]
 mod tests {
-    use std::net::IpAddr;
-
     use super::*;
     use crate::security::relay_certificate::KeyDigest;
 
@@ -160,26 +141,18 @@ mod tests {
             let tenant = whose(tenant);
             (0..50).filter(|n| callers.take((Caller(caller), &tenant), id(*n), &vault, 0)).count()
         };
-        assert_eq!(fill(&mut callers, 1, 1), 10);
+        assert_eq!(fill(&mut callers, 1, 1), 20);
         assert_eq!(fill(&mut callers, 7, 1), 0, "another call gets it no more");
         assert!(callers.take((Caller(1), &whose(1)), id(0), &vault, 0), "a repeat costs nothing");
         callers.release(Caller(1), id(0));
         callers.release(Caller(1), id(0));
         assert!(callers.take((Caller(7), &whose(1)), id(40), &vault, 0));
-        assert!(!callers.take((Caller(2), &whose(2)), id(0), &vault, 11 * OVERHEAD_BYTES));
-        assert_eq!((2..=6).map(|n| fill(&mut callers, n.into(), n)).collect::<Vec<_>>(), [10, 10, 10, 0, 0]);
+        assert!(!callers.take((Caller(2), &whose(2)), id(0), &vault, 20 * OVERHEAD_BYTES));
+        assert_eq!((2..=6).map(|n| fill(&mut callers, n.into(), n)).collect::<Vec<_>>(), [20, 0, 0, 0, 0]);
         assert_eq!((callers.open(), callers.disconnected(Caller(2))), (40, vec![vault.clone()]));
-        assert_eq!(fill(&mut callers, 5, 5), 10);
+        assert_eq!(fill(&mut callers, 5, 5), 20);
         (1..=7).for_each(|caller| drop(callers.disconnected(Caller(caller))));
-        assert_eq!((callers.open(), callers.quota.used()), (0, 0));
-    }
-
-    #[test]
-    fn relays_without_a_certificate_share_half_whatever_names_they_claim() {
-        let (mut callers, vault) = (Callers::new(40 * OVERHEAD_BYTES), VaultId::from("v"));
-        let named = |n: u8| Tenant::Relay(format!("relay-{n}").parse().unwrap(), IpAddr::from([10, 0, 0, 1]).into());
-        let taken = (0..40).filter(|n| callers.take((Caller(u64::from(*n)), &named(*n)), id(*n), &vault, 0)).count();
-        assert_eq!(taken, 20);
+        assert_eq!((callers.open(), callers.permits.used()), (0, 0));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-//! Quotas of federated clusters: links, calls, offers and requests of one relay and of one address, and the size of
-//! messages. A cluster that uses up its quotas takes nothing from others.
+//! Quotas of federated clusters: links, calls, offers and requests of one key or one address, and the size of
+//! messages.
 
 use futures::stream;
 use serde_json::json;
@@ -17,11 +17,9 @@ use crate::support::{
     LONG_TIMEOUT, SEED, TestAgent, TestVault, VAULT, as_settings, envelope, in_time, until_async, within,
 };
 
-const LINKS: usize = 8;
-const LINKS_OF_GROUP: usize = 64;
-const OFFERS: usize = 16;
-const OFFERS_OF_GROUP: usize = 32;
-const REQUESTS: usize = 256;
+const LINKS: usize = 64;
+const OFFERS: usize = 32;
+const REQUESTS: usize = 1024;
 const STREAMS: usize = 320;
 
 fn refused(reason: &str) -> String {
@@ -33,28 +31,21 @@ fn code<T>(result: Result<T, Status>) -> Option<Code> {
 }
 
 #[tokio::test]
-async fn links_are_limited_for_each_relay_and_for_all_relays_at_one_address() {
+async fn the_relays_at_one_address_share_a_quota_of_links() {
     let node = patient_node("", &[]).await;
     let mut links = Vec::new();
-    for _ in 0..LINKS {
-        links.push(FakeLink::open_as(&node, "greedy").await.unwrap());
-    }
-    assert_eq!(code(FakeLink::open_as(&node, "greedy").await), Some(Code::ResourceExhausted));
-    assert_eq!(metric(node.public, &refused("links")).await, 1.0);
-    let others = (LINKS_OF_GROUP / LINKS) - 1;
-    for relay in (0..others).map(|n| format!("relay-{n}")) {
-        for _ in 0..LINKS {
-            links.push(FakeLink::open_as(&node, &relay).await.unwrap());
-        }
+    for n in 0..LINKS {
+        links.push(FakeLink::open_as(&node, &format!("relay-{}", n % 2)).await.unwrap());
     }
     assert_eq!(code(FakeLink::open_as(&node, "one-more").await), Some(Code::ResourceExhausted));
+    assert_eq!(metric(node.public, &refused("links")).await, 1.0);
     drop(links.remove(0));
-    metric_is(node.public, "waystation_federation_callers", |callers| callers == (LINKS_OF_GROUP - 1) as f64).await;
+    metric_is(node.public, "waystation_federation_callers", |callers| callers == (LINKS - 1) as f64).await;
     FakeLink::open_as(&node, "one-more").await.unwrap();
 }
 
 #[tokio::test]
-async fn links_are_limited_for_each_relay_of_a_certificate_and_for_its_key() {
+async fn the_relays_of_one_certificate_share_a_quota_of_links() {
     let authority = Authority::new();
     let files = TlsFiles::new(&authority, &["called"]);
     let tls = files.settings("RELAY_FEDERATION_TLS");
@@ -65,26 +56,21 @@ async fn links_are_limited_for_each_relay_of_a_certificate_and_for_its_key() {
     let named: Vec<_> = names.iter().map(|name| format!("urn:waystation:relay:{name}")).collect();
     let shared = authority.certify_until(&named.iter().map(String::as_str).collect::<Vec<_>>(), 2199);
     let pem = authority.pem();
-    // More nodes than one relay may have links.
     let (mut clients, mut links) = (Vec::new(), Vec::new());
     for name in &names {
         let client = FakeClient::connect_with(&node, &shared, &pem).await;
         links.push(client.link_as(name).await.unwrap());
         clients.push(client);
     }
-    for _ in 1..LINKS {
-        links.push(clients[0].link_as(names[0]).await.unwrap());
-    }
-    assert_eq!(code(clients[0].link_as(names[0]).await), Some(Code::ResourceExhausted));
     assert_eq!(code(clients[0].link_as("relay-99").await), Some(Code::PermissionDenied));
     for (n, client) in clients.iter().enumerate().skip(1).cycle() {
-        if links.len() == LINKS_OF_GROUP {
+        if links.len() == LINKS {
             break;
         }
         links.push(client.link_as(names[n]).await.unwrap());
     }
     assert_eq!(code(clients[23].link_as(names[23]).await), Some(Code::ResourceExhausted));
-    assert_eq!(metric(node.public, &refused("links")).await, 2.0);
+    assert_eq!(metric(node.public, &refused("links")).await, 1.0);
     // Another key has its own.
     let another = authority.certify_until(&["another"], 2199);
     let client = FakeClient::connect_with(&node, &another, &pem).await;
@@ -115,7 +101,7 @@ async fn the_open_calls_of_a_connection_are_limited() {
 }
 
 #[tokio::test]
-async fn idle_offers_of_one_relay_leave_room_for_others() {
+async fn idle_offers_count_against_the_quota_until_they_end() {
     let node = patient_node("", &[]).await;
     let offer = |relay: &str| {
         let (relay, node) = (relay.to_owned(), &node);
@@ -133,17 +119,13 @@ async fn idle_offers_of_one_relay_leave_room_for_others() {
     }
     assert_eq!(code(offer("idle").await), Some(Code::ResourceExhausted));
     assert_eq!(metric(node.public, &refused("offers")).await, 1.0);
-    let mut others = Vec::new();
-    for _ in OFFERS..OFFERS_OF_GROUP {
-        others.push(offer("another").await.unwrap());
-    }
-    assert_eq!(code(offer("third").await), Some(Code::ResourceExhausted), "all have one address");
+    assert_eq!(code(offer("another").await), Some(Code::ResourceExhausted), "all have one address");
     idle.pop();
     until_async("another offer is accepted", async || offer("idle").await.is_ok()).await;
 }
 
 #[tokio::test]
-async fn requests_of_a_relay_are_counted_over_all_its_links() {
+async fn requests_of_a_cluster_are_counted_over_all_its_links() {
     let node = patient_node("", &[]).await;
     let mut links = Vec::new();
     for _ in 0..4 {

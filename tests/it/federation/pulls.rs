@@ -9,7 +9,7 @@ use waystation::domain::mailbox::{BlobId, MailboxKey};
 use waystation::federation::proto::{Mail, frame};
 
 use crate::support::backends::{apply, on_both_backends};
-use crate::support::fake_cluster::{FakeLink, patient_node, pull_unread};
+use crate::support::fake_cluster::{FakeLink, narrow_connection, patient_node, pull_on, pull_unread};
 use crate::support::federation::is_federated;
 use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, id, in_time, until_async};
 
@@ -85,23 +85,26 @@ async fn a_page_by_positions_ends_with_the_blob_that_reaches_the_requested_size(
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn unread_pages_count_against_the_quota_of_a_caller_until_it_reads_them_or_disconnects() {
-    const QUOTA: usize = 128;
+    const QUOTA: usize = 256;
     let (node, _) = filled(2, 100_000).await;
-    let ask = || pull_unread(&node, store_id(&node), PullRequest { blobs: 1024, bytes: u32::MAX, ..asked() });
+    let all = || PullRequest { blobs: 1024, bytes: u32::MAX, ..asked() };
+    let ask = || pull_unread(&node, store_id(&node), all());
     let quota_free = async || until_async("a page is sent", async || ask().await.is_ok()).await;
     // Each page has about 200 kB, of which a connection accepts 64 KiB that nobody reads.
-    let mut unread = Vec::new();
+    let mut unread = vec![ask().await.unwrap()];
+    // The other pages share a connection, because a cluster may have no more connections than pages.
+    let shared = narrow_connection(&node).await;
     let refused = loop {
-        match ask().await {
+        match pull_on(shared.clone(), store_id(&node), all()).await {
             Ok(answer) => unread.push(answer),
             Err(status) => break status,
         }
         assert!(unread.len() <= QUOTA, "none is refused");
     };
     assert_eq!((refused.code(), unread.len()), (Code::ResourceExhausted, QUOTA));
-    assert_eq!(page(unread.pop().unwrap()).await.blobs.len(), 2);
+    assert_eq!(page(unread.remove(0)).await.blobs.len(), 2);
     quota_free().await;
-    unread.clear();
+    drop((unread, shared));
     quota_free().await;
 }
 
@@ -109,7 +112,7 @@ async fn unread_pages_count_against_the_quota_of_a_caller_until_it_reads_them_or
 #[tokio::test]
 async fn a_node_that_needs_many_pages_at_once_stays_within_its_quota_at_another_cluster() {
     /// More than the quota. A connection accepts only a few of them before they are read.
-    const PAGES: usize = 200;
+    const PAGES: usize = 300;
     let (called, _) = filled(1, 400_000).await;
     let url = format!("http://{}", called.node().federated.unwrap());
     let caller = patient_node(&url, &[]).await;
