@@ -254,6 +254,13 @@ impl Inner {
         std::future::pending().await
     }
 
+    /// Returns once the other side's certificate is no longer valid, which is counted and logged as a refusal.
+    async fn invalidated(&self, side: Side, shown: &PresentedCertificates) -> Rejected {
+        let rejected = self.settings.auth.invalidated(side, shown).await;
+        self.refuse(rejected.reason, &rejected.detail);
+        rejected
+    }
+
     /// Counts a rejected node of another cluster, and logs it once a minute.
     fn refuse(&self, reason: &'static str, detail: &str) {
         count(&self.metrics.federation.refused, reason);

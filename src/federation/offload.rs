@@ -44,10 +44,7 @@ pub fn answer(
         let read = async {
             tokio::select! {
                 read = read(&inner, parts, &sender) => read,
-                rejected = inner.settings.auth.invalidated(Side::Called, &shown) => {
-                    inner.refuse(rejected.reason, &rejected.detail);
-                    Err(Status::permission_denied(rejected.detail))
-                }
+                rejected = inner.invalidated(Side::Called, &shown) => Err(Status::permission_denied(rejected.detail)),
             }
         };
         if let Some(Err(status)) = stop.run_until_cancelled(read).await {

@@ -196,7 +196,7 @@ async fn call(
     let mut pings = interval(timeout / PINGS_PER_TIMEOUT);
     pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut reports = std::pin::pin!(inner.report_capacity(&queue));
-    let mut invalidated = std::pin::pin!(inner.settings.auth.invalidated(Side::Calling, &origin.shown));
+    let mut invalidated = std::pin::pin!(inner.invalidated(Side::Calling, &origin.shown));
     let mut comparing = std::pin::pin!(inner.warn_of_same_cluster(cluster, &hello));
     let mut last_received = Instant::now();
     loop {
@@ -219,7 +219,6 @@ async fn call(
                 ping(inner, cluster);
             }
             rejected = &mut invalidated => {
-                inner.refuse(rejected.reason, &rejected.detail);
                 cluster.distrust();
                 return Err(rejected.into());
             }

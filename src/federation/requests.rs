@@ -51,9 +51,7 @@ pub async fn read(
         () = receive => {}
         () = inner.report_capacity(&queue) => {}
         () = inner.disconnect_on_drain(&queue) => {}
-        rejected = inner.settings.auth.invalidated(Side::Called, &shown) => {
-            inner.refuse(rejected.reason, &rejected.detail);
-        }
+        _ = inner.invalidated(Side::Called, &shown) => {}
         () = stop.cancelled() => {}
     }
     drop(link);

@@ -165,13 +165,8 @@ impl Federation for Service {
         let (sender, parts) = mpsc::channel(PARTS);
         let outgoing = window.0.outgoing(parts).map(Ok).boxed();
         let incoming = calls.map(|call| Ok(call?.part.unwrap_or_default()));
-        let invalidated = {
-            let (inner, shown) = (self.inner.clone(), requester.origin.shown);
-            async move {
-                let rejected = inner.settings.auth.invalidated(Side::Called, &shown).await;
-                inner.refuse(rejected.reason, &rejected.detail);
-            }
-        };
+        let inner = self.inner.clone();
+        let invalidated = async move { drop(inner.invalidated(Side::Called, &requester.origin.shown).await) };
         // Data that is still to be sent after a circuit has ended counts for its caller too, so the response keeps the
         // permit.
         let permit = Arc::new((of_relay, of_tenant));

@@ -8,7 +8,6 @@ use crate::cluster::Cluster;
 use crate::config::VaultConfig;
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
-use crate::observe::refusals::Refused;
 use crate::runtime::alarm::Alarm;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
@@ -17,6 +16,7 @@ use crate::security::admission::Admission;
 use crate::security::limiter::RateLimited;
 
 use super::federation::Federation;
+use super::refusal::Limit;
 
 /// Settings and handles that all parts share.
 pub struct ServiceContext {
@@ -65,10 +65,9 @@ impl ServiceContext {
 
     /// Counts one request against the rate limit of its client's address.
     pub fn charge(&self, address: AddressKey) -> Result<(), RateLimited> {
-        self.admission.request(address).inspect_err(|_| {
-            self.metrics.vault.limited("address");
-            self.metrics.refusals.log(Refused::Vault, "address", Some(address));
-        })
+        self.admission
+            .request(address)
+            .inspect_err(|_| self.metrics.limit_vault_rate(&Limit::AddressRate, Some(address)))
     }
 
     /// Runs `work` in a task of its own until the node stops.

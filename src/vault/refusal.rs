@@ -3,6 +3,19 @@
 use std::time::Duration;
 
 use crate::domain::ids::{RequestId, VaultId};
+use crate::observe::refusal::refusals;
+
+refusals! {
+    /// A setting that has made this node refuse an agent or a vault. The client gets a [`Refusal`] or another error.
+    pub enum Limit {
+        AddressRate = "address", "RELAY_ADDRESS_RATE_LIMIT";
+        VaultRate = "vault", "RELAY_VAULT_RATE_LIMIT";
+        MaxPending = "max_pending", "RELAY_VAULT_MAX_PENDING";
+        RecordsBytes = "records_bytes", "RELAY_VAULT_RECORDS_BYTES";
+        MessageSize = "too_big", "RELAY_MAX_MESSAGE_SIZE";
+        SessionMode = "off", "RELAY_VAULT_SESSION_MODE";
+    }
+}
 
 /// The reason why a request is refused or given up. `Display` is the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -11,7 +11,6 @@ use crate::cluster::claims::ClaimError;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{RequestId, VaultId};
 use crate::observe::log_limiter;
-use crate::observe::refusals::Refused;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::runtime::time;
@@ -23,6 +22,7 @@ use crate::wire::dcp::session;
 use crate::wire::dcp::stored_claim::PairingResult;
 use crate::wire::dcp::usual;
 
+use super::refusal::Limit;
 use super::service::{Parts, VaultService};
 use super::session_mode::VaultRegistration;
 use super::state::{AnswerVerdict, Context, VaultState};
@@ -290,7 +290,7 @@ impl VaultSocket {
         let (Some(vault), Some(request)) = (self.registered(), request) else {
             return Step::Close(1009, "message too big");
         };
-        self.parts.context.metrics.refusals.log(Refused::WebSocket, "too_big", None);
+        self.parts.context.metrics.refusal_log.log(&Limit::MessageSize, None);
         let request = RequestId::from(&*request);
         self.parts.vaults.with_known(vault.as_str(), |state, context| state.handle_oversized_answer(&request, context));
         self.send_error("RELAY_INVALID_ENVELOPE", "Response too large");

@@ -1,6 +1,8 @@
 //! Metrics of the vault service.
 
-use super::{Counter, Family, Gauge, Histogram, Reason, count, exponential_buckets};
+use super::{Counter, Family, Gauge, Histogram, Metrics, Reason, count, exponential_buckets};
+use crate::observe::refusal::Refusal;
+use crate::security::address::AddressKey;
 
 metrics! {
     /// Requests, answers, and the sockets of vaults and agents.
@@ -47,10 +49,12 @@ impl VaultMetrics {
         count(&self.errors, code);
         self.error_count.inc();
     }
+}
 
-    /// Counts a request that a rate limit refused.
-    pub fn limited(&self, limit: &'static str) {
-        count(&self.rate_limited, limit);
-        self.rate_limited_count.inc();
+impl Metrics {
+    /// Counts and logs that a rate limit has refused an agent or a vault.
+    pub fn limit_vault_rate(&self, limit: &dyn Refusal, address: Option<AddressKey>) {
+        self.refuse(&self.vault.rate_limited, limit, address);
+        self.vault.rate_limited_count.inc();
     }
 }

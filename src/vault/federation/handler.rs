@@ -10,10 +10,9 @@ use crate::cluster::proto::{self, Deliver, frame::Body};
 use crate::cluster::remote::Remote;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{RequestId, StoreId, VaultId};
-use crate::observe::refusals::Refused;
 use crate::runtime::time;
 use crate::vault::frames::{self, ReceivedRecord};
-use crate::vault::refusal::Refusal;
+use crate::vault::refusal::{Limit, Refusal};
 use crate::vault::service::Parts;
 use crate::vault::state::VaultState;
 use crate::wire::dcp::envelope::{EnvelopeError, Unchecked};
@@ -138,7 +137,7 @@ impl Parts {
         let bytes = received.frame.len();
         if !self.vaults.has_room_for(vault.as_str()) || !self.context.federation.reserve(caller, id, &vault, bytes) {
             self.drop_message("no_room");
-            self.context.metrics.refusals.log(Refused::Vault, "no_room", None);
+            self.context.metrics.refusal_log.log(&Limit::RecordsBytes, None);
             return refuse(&Refusal::Full);
         }
         self.vaults.with(vault.as_str(), |state, context| state.handle_federated_request(&from, received, context));

@@ -14,10 +14,10 @@ use crate::domain::clock::Epoch;
 use crate::domain::ids::{NodeRun, VaultId};
 use crate::domain::limits::MAX_ID_BYTES;
 use crate::domain::principal::{Liveness, Principal};
-use crate::observe::refusals::Refused;
 use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::vault::context::ServiceContext;
+use crate::vault::refusal::Limit;
 use crate::wire::dcp::session::SessionId;
 
 use super::refusal::Refusal;
@@ -109,7 +109,7 @@ impl SessionMode {
     /// limit.
     pub fn check_name(&self, vault: &str, address: AddressKey) -> Result<(), Refusal> {
         if !self.context.settings.session_mode {
-            self.context.metrics.refusals.log(Refused::Vault, Refusal::Off.label(), None);
+            self.context.metrics.refusal_log.log(&Limit::SessionMode, None);
             return Err(Refusal::Off);
         }
         if vault.len() > MAX_ID_BYTES {

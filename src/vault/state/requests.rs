@@ -6,11 +6,10 @@ use std::time::Duration;
 use crate::cluster::remote::Remote;
 use crate::domain::ids::RequestId;
 use crate::domain::principal::Liveness;
-use crate::observe::refusals::Refused;
 use crate::runtime::outbox::Outbox;
 use crate::vault::frames::{self, ReceivedRecord};
 use crate::vault::record::{Location, NewRequest, Origin, Record, Submitter};
-use crate::vault::refusal::Refusal;
+use crate::vault::refusal::{Limit, Refusal};
 use crate::vault::span;
 use crate::vault::waiter::{Outcome, Waiter};
 use crate::wire::dcp::envelope::RecordId;
@@ -110,13 +109,13 @@ impl VaultState {
     /// Whether a new request of this many bytes must be refused, which is then logged.
     pub(super) fn has_no_room(&self, submitter: &Submitter, bytes: usize, context: &Context<'_>) -> bool {
         let limit = if self.open >= context.bounds.max_pending {
-            "max_pending"
+            Limit::MaxPending
         } else if !context.usage.has_room(submitter.address, bytes, context.bounds.pending_bytes) {
-            "records_bytes"
+            Limit::RecordsBytes
         } else {
             return false;
         };
-        context.metrics.refusals.log(Refused::Vault, limit, None);
+        context.metrics.refusal_log.log(&limit, None);
         true
     }
 
@@ -177,8 +176,7 @@ impl VaultState {
             match self.limit.take() {
                 Ok(left) => remaining = Some(left),
                 Err(wait) => {
-                    context.metrics.vault.limited("vault");
-                    context.metrics.refusals.log(Refused::Vault, "vault", None);
+                    context.metrics.limit_vault_rate(&Limit::VaultRate, None);
                     let refusal = Refusal::VaultLimit(self.vault.clone(), wait);
                     return self.give_up(request, id, &refusal, context);
                 }

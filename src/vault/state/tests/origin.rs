@@ -153,7 +153,7 @@ fn requests_have_room_until_a_bound_and_again_after_an_answer() {
         };
         node.submit(agent.request("r2"));
         assert_eq!(agent.received(), [accepted("r1"), error("RELAY_UNAVAILABLE", "r2")]);
-        assert_eq!(node.metrics.refusals.since_last_line(setting), 1);
+        assert_eq!(node.metrics.refusal_log.since_last_line(setting), 1);
         node.answer("r1", "done");
         node.submit(agent.request("r2"));
         assert_eq!(agent.received(), [answer("done"), accepted("r2")]);
@@ -191,7 +191,7 @@ fn the_vaults_limit_counts_requests_and_no_repeats() {
         node.submit(agent.request(request));
     }
     assert_eq!(agent.received(), [accepted("r1"), accepted("r1"), error("RELAY_RATE_LIMITED", "r2")]);
-    assert_eq!(node.metrics.refusals.since_last_line("RELAY_VAULT_RATE_LIMIT"), 1);
+    assert_eq!(node.metrics.refusal_log.since_last_line("RELAY_VAULT_RATE_LIMIT"), 1);
     assert_eq!(vault.received(), ["r1 from 10.0.0.1"]);
 }
 
