@@ -161,7 +161,7 @@ pub trait FederationHandler: Send + Sync {
     fn cluster_down(&self, _cluster: &ClusterName) {}
 
     /// An operator has removed a federated cluster.
-    fn cluster_removed(&self, cluster: &ClusterName);
+    fn cluster_removed(&self, _cluster: &ClusterName) {}
 }
 
 /// The client and the handlers for federated clusters, each empty until its part has started.

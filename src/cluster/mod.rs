@@ -19,6 +19,7 @@ pub mod quota;
 pub mod remote;
 pub mod replicated_records;
 pub mod resync;
+pub mod semaphores;
 mod settings;
 pub mod view;
 

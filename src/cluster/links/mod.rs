@@ -164,7 +164,6 @@ impl Links {
             }
         }
         drop(links);
-        inner.pull_permits.keep(|node| view.members.contains_key(node));
         inner.incoming.write().retain(|node, incoming| {
             let stays = match view.members.get(node) {
                 Some(member) => {

@@ -2,12 +2,11 @@
 //! keeps its permit until it has been read. Each node has a quota of permits, so a slow reader does not block the
 //! others.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::cluster::semaphores::Semaphores;
 use crate::domain::ids::NodeId;
 
 /// Most replies of this node that are being read from its store, written, or not yet sent. Further requests wait.
@@ -19,7 +18,7 @@ const PULLS_OF_NODE: usize = 16;
 /// Permits for replies to other nodes.
 pub struct Permits {
     all: Arc<Semaphore>,
-    of_nodes: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    of_nodes: Semaphores<NodeId, PULLS_OF_NODE>,
 }
 
 /// One permit of all, and one of the node's quota.
@@ -27,23 +26,14 @@ pub type Permit = [OwnedSemaphorePermit; 2];
 
 impl Default for Permits {
     fn default() -> Self {
-        Self { all: Arc::new(Semaphore::new(PULLS)), of_nodes: Mutex::default() }
+        Self { all: Arc::new(Semaphore::new(PULLS)), of_nodes: Semaphores::default() }
     }
 }
 
 impl Permits {
     /// Waits for a permit to reply to `node`.
     pub async fn take(&self, node: &NodeId) -> Permit {
-        let of_node = {
-            let mut of_nodes = self.of_nodes.lock();
-            of_nodes.entry(node.clone()).or_insert_with(|| Arc::new(Semaphore::new(PULLS_OF_NODE))).clone()
-        };
-        [acquire(of_node).await, acquire(self.all.clone()).await]
-    }
-
-    /// Removes the quotas of nodes that are not in the view any more.
-    pub fn keep(&self, is_there: impl Fn(&NodeId) -> bool) {
-        self.of_nodes.lock().retain(|node, _| is_there(node));
+        [acquire(self.of_nodes.of(node)).await, acquire(self.all.clone()).await]
     }
 }
 
@@ -75,7 +65,5 @@ mod tests {
         assert!(take("slow").is_some());
         let all: Vec<_> = (0..PULLS).filter_map(|n| take(&format!("node-{n}"))).collect();
         assert_eq!(taken.len() + all.len(), PULLS);
-        permits.keep(|node| node.as_str() == "slow");
-        assert_eq!(permits.of_nodes.lock().len(), 1);
     }
 }

@@ -108,13 +108,6 @@ impl FederationHandler for Parts {
         let lost = Remote::Cluster(cluster.clone());
         self.vaults.for_each(|state, context| state.handle_node_lost(&lost, context));
     }
-
-    fn cluster_removed(&self, _: &ClusterName) {
-        let federation = &self.context.federation;
-        if let Some(client) = federation.cluster.federation.client.get() {
-            federation.queries.retain(|cluster| client.knows(cluster));
-        }
-    }
 }
 
 impl Parts {

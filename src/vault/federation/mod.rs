@@ -14,17 +14,16 @@ mod handler;
 mod lookup;
 mod quota;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
 use crate::cluster::federation_api::{Caller, ClusterName};
 use crate::cluster::links::LinkRefused;
 use crate::cluster::negative_cache::NegativeCache;
 use crate::cluster::proto::{self, Deliver, frame::Body, refused::Reason, reply};
+use crate::cluster::semaphores::Semaphores;
 use crate::domain::ids::VaultId;
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
@@ -44,7 +43,7 @@ pub struct Federation {
     cluster: Cluster,
     metrics: Arc<Metrics>,
     absent_vaults: Mutex<NegativeCache<VaultId>>,
-    queries: QueryPermits,
+    queries: Semaphores<ClusterName, MAX_QUERIES>,
     callers: Mutex<Callers>,
     claims: CallerClaims,
     log: Mutex<LogLimiter>,
@@ -57,7 +56,7 @@ impl Federation {
             cluster,
             metrics,
             absent_vaults: Mutex::default(),
-            queries: QueryPermits::default(),
+            queries: Semaphores::default(),
             callers: Mutex::new(Callers::new(bytes)),
             claims: CallerClaims::default(),
             log: Mutex::new(LogLimiter::once_a_minute()),
@@ -133,35 +132,4 @@ impl Federation {
 /// Whether a request is refused because its vault is not connected there.
 fn is_not_connected(refused: &proto::Refused) -> bool {
     matches!(refused.reason(), Reason::Unspecified | Reason::NotHere | Reason::NotConnected)
-}
-
-/// Permits for concurrent queries to each federated cluster.
-#[derive(Default)]
-struct QueryPermits(Mutex<HashMap<ClusterName, Arc<Semaphore>>>);
-
-impl QueryPermits {
-    fn of(&self, cluster: &ClusterName) -> Arc<Semaphore> {
-        self.0.lock().entry(cluster.clone()).or_insert_with(|| Arc::new(Semaphore::new(MAX_QUERIES))).clone()
-    }
-
-    /// Drops the permits of clusters that are no longer federated. If a query to one is under way, its entry may come
-    /// back; the next call drops it.
-    fn retain(&self, is_federated: impl Fn(&ClusterName) -> bool) {
-        self.0.lock().retain(|cluster, _| is_federated(cluster));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn permits_of_a_removed_cluster_are_dropped() {
-        let (permits, clusters) =
-            (QueryPermits::default(), ["http://eu:1", "http://us:1"].map(|url| ClusterName(url.into())));
-        let kept = clusters.each_ref().map(|cluster| permits.of(cluster));
-        permits.retain(|cluster| *cluster == clusters[0]);
-        assert_eq!(permits.0.lock().len(), 1);
-        assert!(Arc::ptr_eq(&kept[0], &permits.of(&clusters[0])));
-    }
 }

@@ -198,12 +198,14 @@ impl Pairing {
             self.admit(&self.inner.unknown_claims, claim, now)?;
             return Ok(self.store_claim(claim, 0).await?);
         };
-        let guard = self.inner.in_progress.enter(&tag);
+        let full = || PairingResponse::refused(429, "Too many pending claims for this vault; try again later");
+        let _permit = self.inner.in_progress.take_one(tag.clone(), MAX_PENDING_CLAIMS).ok_or_else(full)?;
+        let others = self.inner.in_progress.used(&tag) - 1;
         let listed = self.queued(&tag, now).await?;
-        let pending = listed.iter().filter(|(_, is_pending)| *is_pending).count() + guard.others;
+        let pending = listed.iter().filter(|(_, is_pending)| *is_pending).count() + others;
         // A truncated list may omit pending claims, so it counts as full.
         if pending >= MAX_PENDING_CLAIMS || listed.len() >= MAX_TAGGED {
-            return Err(PairingResponse::refused(429, "Too many pending claims for this vault; try again later"));
+            return Err(full());
         }
         let is_invited = matches!(queue, Queue::Invited(_));
         self.admit(if is_invited { &self.inner.invited_claims } else { &self.inner.named_claims }, claim, now)?;

@@ -56,13 +56,15 @@ impl Pairing {
 
     async fn store_invite(&self, invite: &InviteRegistration, now: Millis) -> Result<(), PairingResponse> {
         let vault = invite.vault_id.as_str();
-        let guard = self.inner.in_progress.enter(&format!("invite/{vault}"));
+        let group = format!("invite/{vault}");
+        let permit = self.inner.in_progress.take_one(group.clone(), MAX_VAULT_INVITES);
+        let others = self.inner.in_progress.used(&group).saturating_sub(1);
         let known = records::tagged::<String>(self.records(), INVITE, vault, now).await?.len();
         let own = self.client.map_or(0, |client| {
             let tried = self.inner.invites.get_with((invite.vault_id.clone(), client), Arc::default);
             tried.fetch_add(1, Ordering::Relaxed)
         });
-        if !has_room(MAX_VAULT_INVITES, known + guard.others, own) {
+        if permit.is_none() || !has_room(MAX_VAULT_INVITES, known + others, own) {
             let error = format!("Too many invites of this vault (max {MAX_VAULT_INVITES} in 24 hours)");
             return Err(PairingResponse::error(429, &error));
         }

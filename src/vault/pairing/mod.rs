@@ -40,6 +40,7 @@ use crate::domain::ids::VaultId;
 use crate::domain::limits::MAX_ID_BYTES;
 use crate::observe::log_limiter;
 use crate::security::address::AddressKey;
+use crate::security::quota::Quota;
 use crate::store::StoreError;
 use crate::wire::dcp::claim::Claim;
 use crate::wire::dcp::stored_claim::{CLAIM_RETENTION, CLAIM_TIMEOUT, SentTo};
@@ -51,7 +52,7 @@ pub use phones::{MAX_PHONE_PAIRINGS, MAX_UNKNOWN_DENIALS, UNKNOWN_DENIAL_TTL};
 pub use push::{PUSH_QUEUE, PUSH_TIMEOUT, Push, PushService};
 pub use push_tokens::{MAX_PUSH_TOKENS, PUSH_TOKEN_TTL};
 pub use recent_claims::Counts;
-use recent_claims::{InProgress, RecentClaims};
+use recent_claims::RecentClaims;
 pub use records::PairingRecords;
 
 /// How long an undecided claim or phone pairing is kept.
@@ -156,7 +157,8 @@ pub struct Pairing {
 struct Inner {
     records: Arc<dyn PairingRecords>,
     vaults: Arc<dyn VaultLookup>,
-    in_progress: InProgress,
+    /// Claims and invites that are being stored, by queue or vault. The store does not list them yet, but they count.
+    in_progress: Quota<String>,
     /// Invites that each address has tried to register for a vault through this node.
     invites: Cache<(VaultId, AddressKey), Arc<AtomicUsize>>,
     invited_claims: RecentClaims,
@@ -180,7 +182,7 @@ impl Pairing {
         let inner = Inner {
             records,
             vaults,
-            in_progress: InProgress::default(),
+            in_progress: Quota::default(),
             invites: Cache::builder().max_capacity(invites::MAX_TRACKED).time_to_live(INVITE_TTL).build(),
             invited_claims: RecentClaims::new(claims::MAX_INVITED_CLAIMS, UNDECIDED_TTL),
             named_claims: RecentClaims::new(MAX_NAMED_CLAIMS, UNDECIDED_TTL),

@@ -124,36 +124,6 @@ pub(super) fn has_room(limit: usize, used: usize, own: usize) -> bool {
     used < limit / 2 || (used < limit && (own == 0 || own < limit / ADDRESS_SHARE))
 }
 
-/// Counts the claims or invites per group that are being stored. They are not found in the store yet, but use up the
-/// limit.
-#[derive(Debug, Default)]
-pub(super) struct InProgress(Mutex<KeyCounts<String>>);
-
-impl InProgress {
-    /// Counts one more in `group`, until the returned guard is dropped.
-    pub(super) fn enter(&self, group: &str) -> InProgressGuard<'_> {
-        let (group, mut groups) = (group.to_owned(), self.0.lock());
-        let others = groups.get(&group);
-        groups.add(group.clone(), 1);
-        InProgressGuard { in_progress: self, group, others }
-    }
-}
-
-/// A guard for one that is being stored.
-#[derive(Debug)]
-pub(super) struct InProgressGuard<'a> {
-    in_progress: &'a InProgress,
-    group: String,
-    /// How many others of the group were being stored when this one was added.
-    pub(super) others: usize,
-}
-
-impl Drop for InProgressGuard<'_> {
-    fn drop(&mut self) {
-        self.in_progress.0.lock().subtract(&self.group, 1);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::net::IpAddr;
@@ -199,15 +169,6 @@ mod tests {
         assert_eq!(recent.counts(NOW), Counts { total: 3, pending: 1, approved: 1, denied: 1 });
         assert_eq!(recent.counts(NOW.plus(CLAIM_TIMEOUT)).pending, 0);
         assert_eq!(recent.counts(NOW.plus(HOUR)), Counts::default());
-    }
-
-    #[test]
-    fn claims_that_are_being_stored_count_for_the_next_one() {
-        let in_progress = InProgress::default();
-        let first = in_progress.enter("a");
-        assert_eq!((first.others, in_progress.enter("b").others, in_progress.enter("a").others), (0, 0, 1));
-        drop(first);
-        assert!(in_progress.0.lock().is_empty());
     }
 
     proptest! {
