@@ -18,7 +18,7 @@ use super::frames;
 use super::lookup::FIND_TIMEOUT;
 use super::poll_deadlines::PollDeadlines;
 use super::record::Submitter;
-use super::state::AnswerVerdict;
+use super::state::{AnswerVerdict, Polled};
 use super::vaults::Vaults;
 
 /// Most stray answers that are forwarded at a time. See [`AnswerVerdict::Stray`].
@@ -60,11 +60,11 @@ impl Answers {
 
     pub fn handle_poll(&self, poll: &Poll) -> PollResult {
         let found = frames::submitter(poll.address.as_ref(), poll.token.as_ref())
-            .and_then(|requester| self.vaults.poll(&poll.request_id, &requester));
+            .map_or(Polled::Unknown, |requester| self.vaults.poll(&poll.request_id, &requester));
         match found {
-            None => PollResult { state: State::Unknown.into(), ..PollResult::default() },
-            Some(None) => PollResult { state: State::Pending.into(), ..PollResult::default() },
-            Some(Some(frame)) => PollResult { state: State::Answered.into(), frame: frame.into() },
+            Polled::Unknown => PollResult { state: State::Unknown.into(), ..PollResult::default() },
+            Polled::Pending => PollResult { state: State::Pending.into(), ..PollResult::default() },
+            Polled::Answered(frame) => PollResult { state: State::Answered.into(), frame: frame.into() },
         }
     }
 
@@ -79,11 +79,11 @@ impl Answers {
         Done { yes: is_stored || verdict == Some(AnswerVerdict::Stray), count: u64::from(is_stored) }
     }
 
-    /// The record of a request that `requester` submitted: none, pending (`Some(None)`), or its answer. Asks the other
-    /// nodes if this one has no answer. A request that only a silent node may have counts as pending until it expires.
-    pub async fn poll(&self, request: &str, requester: &Submitter) -> Option<Option<Utf8Bytes>> {
+    /// Serves an agent's poll for a request that `requester` submitted. Asks the other nodes if this one has no answer.
+    /// A request that only a silent node may have counts as pending until it expires.
+    pub async fn poll(&self, request: &str, requester: &Submitter) -> Polled {
         let mut found = self.vaults.poll(request, requester);
-        if matches!(found, Some(Some(_))) {
+        if matches!(found, Polled::Answered(_)) {
             return found;
         }
         let poll = Body::Poll(Poll {
@@ -97,16 +97,18 @@ impl Answers {
                 is_silent = true;
                 continue;
             };
-            match result.state() {
-                State::Answered => found = frames::text(result.frame).map(Some).or(found.take()),
-                State::Pending => {
-                    found.get_or_insert(None);
-                }
-                State::Unknown | State::Unspecified => {}
-            }
+            let there = match result.state() {
+                State::Answered => frames::text(result.frame).map_or(Polled::Unknown, Polled::Answered),
+                State::Pending => Polled::Pending,
+                State::Unknown | State::Unspecified => Polled::Unknown,
+            };
+            found = there.or(found);
         }
-        if found.is_none() && (is_silent || self.has_lost_node()) && self.deadlines.may_exist(request, time::now()) {
-            found = Some(None);
+        if found == Polled::Unknown
+            && (is_silent || self.has_lost_node())
+            && self.deadlines.may_exist(request, time::now())
+        {
+            found = Polled::Pending;
         }
         found
     }

@@ -22,7 +22,7 @@ use super::record::{NewRequest, PollToken, Submitter};
 use super::refusal::{Refusal, whole_seconds};
 use super::service::{Parts, VaultService};
 use super::span;
-use super::state::AnswerVerdict;
+use super::state::{AnswerVerdict, Polled};
 use super::waiter::{Outcome, Waiter};
 
 /// How long a request over HTTP waits for its acceptance.
@@ -138,12 +138,12 @@ impl VaultService {
     /// `GET /relay/response/{request_id}`.
     pub async fn get_response(&self, request: &str, requester: Submitter) -> HttpResponse {
         match self.parts.answers.poll(request, &requester).await {
-            Some(Some(answer)) => response(&answer),
-            Some(None) => HttpResponse::new(
+            Polled::Answered(answer) => response(&answer),
+            Polled::Pending => HttpResponse::new(
                 202,
                 &json!({"pending": true, "request_id": request, "message": "Response not yet available"}),
             ),
-            None => self.error(404, Refusal::Unknown.code(), &Refusal::Unknown.to_string(), None),
+            Polled::Unknown => self.error(404, Refusal::Unknown.code(), &Refusal::Unknown.to_string(), None),
         }
     }
 

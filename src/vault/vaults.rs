@@ -7,7 +7,6 @@ use std::sync::{Arc, OnceLock};
 use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
-use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
@@ -24,7 +23,7 @@ use super::limit::VaultLimit;
 use super::pairing::Push;
 use super::record::{NewRequest, Submitter};
 use super::refusal::Refusal;
-use super::state::{Bounds, Context, Effect, Usage, VaultState};
+use super::state::{Bounds, Context, Effect, Polled, Usage, VaultState};
 
 /// Number of parts into which the vaults are divided, each with locks of its own.
 pub const SHARDS: usize = 64;
@@ -193,13 +192,13 @@ impl Vaults {
     }
 
     /// Polls all vaults of this node that have a request of that id. See [`VaultState::poll`].
-    pub fn poll(self: &Arc<Self>, request: &str, requester: &Submitter) -> Option<Option<Utf8Bytes>> {
+    pub fn poll(self: &Arc<Self>, request: &str, requester: &Submitter) -> Polled {
         let id = RequestId::from(request);
         let vaults = self.index_of(&id).lock().get(&id).cloned().unwrap_or_default();
         let found = vaults.iter().filter_map(|vault| {
-            self.with_known(vault.as_str(), |state, context| state.poll(&id, requester, context.now)).flatten()
+            self.with_known(vault.as_str(), |state, context| state.poll(&id, requester, context.now))
         });
-        found.min_by_key(Option::is_none)
+        found.fold(Polled::Unknown, Polled::or)
     }
 
     /// Calls `action` with the state of every vault, one after the other.

@@ -54,7 +54,7 @@ use super::limit::VaultLimit;
 use super::record::Record;
 
 pub use handover::HandoverReply;
-pub use outcomes::AnswerVerdict;
+pub use outcomes::{AnswerVerdict, Polled};
 pub use routing::LookupResult;
 pub use usage::Usage;
 

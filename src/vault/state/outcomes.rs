@@ -36,6 +36,25 @@ pub enum AnswerVerdict {
     Unknown,
 }
 
+/// The result of an agent's poll for a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Polled {
+    /// The agent has no such request.
+    Unknown,
+    /// The request has no answer yet.
+    Pending,
+    /// The frame with the vault's answer.
+    Answered(Utf8Bytes),
+}
+
+impl Polled {
+    /// Returns the result that says more. Of two answers, this one stands.
+    #[must_use]
+    pub fn or(self, other: Self) -> Self {
+        if matches!(self, Self::Answered(_)) || other == Self::Unknown { self } else { other }
+    }
+}
+
 impl VaultState {
     /// The vault's home has accepted a request of this node.
     pub fn handle_accepted(
@@ -154,10 +173,11 @@ impl VaultState {
         records.iter().find(|r| r.submitter.token == Some(token)).map(|r| r.submitter.address)
     }
 
-    /// Serves an agent's poll: the answer to a request that `requester` submitted, or `Some(None)` while it is pending.
-    pub fn poll(&self, request: &RequestId, requester: &Submitter, now: Millis) -> Option<Option<Utf8Bytes>> {
+    /// Serves an agent's poll for a request that `requester` submitted.
+    pub fn poll(&self, request: &RequestId, requester: &Submitter, now: Millis) -> Polled {
         let mine = |record: &&Record| record.submitter.authorizes(requester) && record.expires > now;
-        self.records.get(request)?.iter().map(|record| &**record).find(mine).map(|record| record.answer.clone())
+        let found = self.records.get(request).into_iter().flatten().map(|record| &**record).find(mine);
+        found.map_or(Polled::Unknown, |record| record.answer.clone().map_or(Polled::Pending, Polled::Answered))
     }
 
     pub fn is_known(&self, request: &RequestId, id: RecordId) -> bool {

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use super::pair::*;
 use super::support::*;
 use crate::cluster::proto::frame::Body;
-use crate::vault::state::{Effect, LookupResult, VaultState};
+use crate::vault::state::{Effect, LookupResult, Polled, VaultState};
 use crate::vault::waiter::Waiter;
 
 #[test]
@@ -223,7 +223,7 @@ fn a_replicated_request_survives_the_death_of_its_node() {
     home.submit(agent.request_by("r1", Waiter::Http(sender)));
     let effects = home.call(|state, context| state.replicate(&"r1".into(), agent.id("r1"), &remote(1), context));
     carry(&mut [&mut home, &mut replica], 0, effects);
-    assert_eq!(replica.state.poll(&"r1".into(), &agent.submitter, START), Some(None));
+    assert_eq!(replica.state.poll(&"r1".into(), &agent.submitter, START), Polled::Pending);
     let effects = replica.lose(&remote(0));
     assert_eq!(effects, [Effect::LocateVault { anew: false }]);
     let back = Client::new();
@@ -251,6 +251,6 @@ fn a_replica_is_told_of_an_answer_and_of_a_refusal() {
         }
         carry(&mut [&mut home, &mut replica], 0, effects);
         let polled = replica.state.poll(&"r1".into(), &agent.submitter, START);
-        assert_eq!(polled, is_answered.then(|| Some("done".into())));
+        assert_eq!(polled, if is_answered { Polled::Answered("done".into()) } else { Polled::Unknown });
     }
 }

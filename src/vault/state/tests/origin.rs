@@ -8,7 +8,7 @@ use super::support::*;
 use crate::domain::ids::RequestId;
 use crate::vault::record::{NewRequest, PollToken, Submitter};
 use crate::vault::refusal::Refusal;
-use crate::vault::state::{AnswerVerdict, Effect, LookupResult, VaultState};
+use crate::vault::state::{AnswerVerdict, Effect, LookupResult, Polled, VaultState};
 use crate::vault::waiter::{Outcome, Waiter};
 
 fn accepted(request: &str) -> AgentFrame {
@@ -104,14 +104,14 @@ fn a_poll_needs_the_address_or_the_token() {
     node.submit(agent.request_by("r1", Waiter::Http(sender)));
     let (name, elsewhere) = (RequestId::from("r1"), Agent::new(9).submitter);
     let poll = |node: &Node, requester: &Submitter, at| node.state.poll(&name, requester, at);
-    assert_eq!(poll(&node, &agent.submitter, START), Some(None));
+    assert_eq!(poll(&node, &agent.submitter, START), Polled::Pending);
     node.answer("r1", "done");
     let with_token = Submitter { token: Some(PollToken([7; 16])), ..elsewhere };
     let guessing = Submitter { token: Some(PollToken([8; 16])), ..elsewhere };
     for (requester, found) in [(agent.submitter, true), (with_token, true), (elsewhere, false), (guessing, false)] {
-        assert_eq!(poll(&node, &requester, START).flatten().is_some(), found, "{requester:?}");
+        assert_eq!(poll(&node, &requester, START) == Polled::Answered("done".into()), found, "{requester:?}");
     }
-    assert_eq!(poll(&node, &agent.submitter, START.plus(TTL)), None);
+    assert_eq!(poll(&node, &agent.submitter, START.plus(TTL)), Polled::Unknown);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use crate::domain::ids::RequestId;
 use crate::vault::refusal::Refusal;
+use crate::vault::state::Polled;
 use crate::vault::state::tests::cluster::Cluster;
 use crate::vault::state::tests::support::{Agent, TTL, remote};
 use crate::vault::waiter::{Outcome, Waiter};
@@ -73,9 +74,8 @@ impl Cluster {
             }
             let submitter = Agent::new(self.agents.requests[http.request].agent).submitter;
             let name = RequestId::from(format!("r{}", http.request).as_str());
-            let polls: Vec<_> =
-                self.hosts.values().filter_map(|host| host.node.state.poll(&name, &submitter, self.now)).collect();
-            polls.iter().any(Option::is_none) && !polls.iter().any(Option::is_some)
+            let polls = self.hosts.values().map(|host| host.node.state.poll(&name, &submitter, self.now));
+            polls.fold(Polled::Unknown, Polled::or) == Polled::Pending
         };
         self.agents.http.iter().filter(is_pending).map(|http| http.request).collect()
     }
