@@ -1,4 +1,4 @@
-//! The port for other nodes: a gRPC server that checks who calls. [`exchange`](super::exchange) has its methods.
+//! The port for other nodes: a gRPC server that checks who calls. [`receiver`](super::receiver) has its methods.
 
 use std::io;
 use std::net::IpAddr;
