@@ -1,5 +1,8 @@
 //! Encodes and decodes gossip messages by sending them through the library's own UDP socket on loopback.
 //!
+//! A call of chitchat's encoder would do, but it is private (quickwit-oss/chitchat#207). Delete this file when that
+//! changes.
+//!
 //! There are two sockets: the library's (`inner`) and ours (`shim`). Ours is connected to the library's, so the kernel
 //! drops datagrams from other processes. The library's cannot be connected; messages that other processes send to it
 //! are recognised by their source address and counted as injected.

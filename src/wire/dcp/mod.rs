@@ -2,6 +2,9 @@
 //!
 //! Its origin is the GitHub project `1lystore/dcp`. Clients are JavaScript programs, so base64, dates, numbers and
 //! canonical JSON follow that language wherever a signature depends on them.
+//!
+//! For that reason the readers here stand in for `serde_json`'s typed parsing: clients sign the bytes that JavaScript
+//! has written, and a value that is parsed and written again has other bytes, such as the digits of a number.
 
 pub mod approval;
 pub mod base64;
