@@ -16,6 +16,7 @@ mod resolver;
 mod roster;
 mod rounds;
 mod seeds;
+mod start;
 mod view_updater;
 
 use std::net::SocketAddr;
@@ -23,39 +24,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion};
+use chitchat::{ChitchatHandle, ChitchatId};
 use parking_lot::Mutex;
-use tokio::net::UdpSocket;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::detector::INTERVAL;
-use self::problems::NO_PROBLEMS;
 pub use self::problems::{AbsentNode, PublishedProblems};
 pub use self::resolver::Resolver;
 use self::roster::Roster;
-use self::rounds::Rounds;
-use self::seeds::{Leads, Seeds};
-use self::view_updater::ViewUpdater;
-use super::gossip::SealedTransport;
-use super::node_info::{
-    EXTRA_PREFIX, HEARTBEATS, Load, MAX_EXTRAS, NodeInfo, PROBLEMS, Standing, flag, is_fit_to_publish, with_port,
-};
-use super::partition::Partition;
-use super::view::{Member, Superseded, View};
-use crate::config::ClusterConfig;
-use crate::domain::ids::{ClusterId, NodeRun, StoreId};
-use crate::observe::metrics::Metrics;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::cluster_secret::{ClusterSecret, SecretError};
-use crate::wire::gossip::{SealError, Sealer};
+use self::seeds::Leads;
+pub use self::start::{MembershipConfig, MembershipError};
+use super::node_info::{EXTRA_PREFIX, Load, MAX_EXTRAS, Standing, is_fit_to_publish};
+use super::view::{Superseded, View};
+use crate::domain::ids::NodeRun;
 
 /// After this long, the other nodes know what a node has published. With up to three of them, all know it after the
 /// first interval.
 pub const GOSSIP_DELAY: Duration = INTERVAL.saturating_mul(3);
-
-/// Interval of the gossip library's own rounds, which go on at rest. They spread the load of nodes that nobody follows.
-const REST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the view must stay unchanged before a joining node takes it for complete: the nodes that a seed knows are
 /// live here after two heartbeats each.
@@ -67,63 +53,6 @@ const ALONE_TIME: Duration = Duration::from_secs(3);
 
 /// How long a dead node is remembered, so that one that returns continues with the state that it had.
 pub const DEAD_MEMORY: Duration = Duration::from_secs(3600);
-
-/// How long chitchat remembers that a key was deleted.
-const DELETED_MEMORY: Duration = Duration::from_secs(600);
-
-/// Settings of membership.
-#[derive(Debug, Clone)]
-pub struct MembershipConfig {
-    /// The operator's settings.
-    pub cluster: ClusterConfig,
-    /// This run of this node. Its generation is larger than that of any earlier run.
-    pub me: NodeRun,
-    /// Address on which this node accepts links from other nodes.
-    pub grpc: SocketAddr,
-    /// The store that this node shares with others, if it has none for itself.
-    pub shared_store: Option<StoreId>,
-    /// Resolves DNS names.
-    pub resolver: Resolver,
-}
-
-/// Why membership did not start, or has ended.
-#[derive(Debug, thiserror::Error)]
-pub enum MembershipError {
-    /// Without a cluster secret, gossip would be open to a network.
-    #[error("without a cluster secret gossip may only listen on loopback, not on {0}: set RELAY_CLUSTER_SECRET")]
-    Unprotected(SocketAddr),
-    /// The gossip socket cannot be bound.
-    #[error("gossip cannot listen on {address}: {source}")]
-    Bind {
-        /// The address.
-        address: SocketAddr,
-        /// The error.
-        source: std::io::Error,
-    },
-    /// Other nodes would not know at which address to reach this one.
-    #[error("gossip listens on all addresses ({0}), and there are no seeds: set RELAY_ADVERTISE_HOST")]
-    NoAddress(SocketAddr),
-    /// The configured address for other nodes is malformed or does not resolve.
-    #[error("other nodes cannot reach gossip at {text:?}: {why}")]
-    Advertise {
-        /// The configured address.
-        text: String,
-        /// The problem with it.
-        why: String,
-    },
-    /// The keys for gossip cannot be derived.
-    #[error(transparent)]
-    Secret(#[from] SecretError),
-    /// The encryption of gossip cannot be set up.
-    #[error(transparent)]
-    Seal(#[from] SealError),
-    /// The gossip library did not start.
-    #[error("gossip did not start: {0}")]
-    Start(String),
-    /// Gossip has stopped unexpectedly.
-    #[error("gossip ended by itself: {0}")]
-    Ended(String),
-}
 
 /// Why an extra key was not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -161,85 +90,6 @@ struct Shared {
 }
 
 impl Membership {
-    /// Binds the gossip socket, joins the cluster through its seeds, and keeps the view until `supervisor` stops.
-    /// Returns as soon as this node gossips; other nodes come into the view as they are found.
-    ///
-    /// # Errors
-    /// [`MembershipError`].
-    pub async fn start(
-        config: MembershipConfig,
-        secret: &ClusterSecret,
-        partition: Partition,
-        metrics: Arc<Metrics>,
-        supervisor: &Supervisor,
-    ) -> Result<Self, MembershipError> {
-        let MembershipConfig { cluster, me, grpc, shared_store, resolver } = config;
-        let (id, listen, host) = (&cluster.cluster_id, cluster.gossip, cluster.advertise_host.as_deref());
-        if !secret.protects() && !listen.ip().is_loopback() {
-            return Err(MembershipError::Unprotected(listen));
-        }
-        let bind = |source| MembershipError::Bind { address: listen, source };
-        let socket = UdpSocket::bind(listen).await.map_err(bind)?;
-        let bound = socket.local_addr().map_err(bind)?;
-        let gossip = address::advertised(bound, host, &cluster.seeds, &resolver).await?;
-        let grpc = host.map_or_else(|| grpc.to_string(), |host| with_port(host, grpc.port()));
-        let listening = NodeInfo { shared_store, ..NodeInfo::new(grpc, cluster.region.clone()) };
-        let mut info = listening.clone();
-        info.reached_at(gossip.ip());
-        let seeds = Seeds::new(&cluster.seeds, bound, resolver.clone());
-        let mut sealer = Sealer::new(&secret.gossip_key(id)?, id)?;
-        if let Some(secondary) = secret.secondary() {
-            sealer = sealer.with_secondary(&secondary.gossip_key(id)?)?;
-        }
-        let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
-        // Gossip sends keys in order, so a node of which any key has arrived is never taken for an earlier release.
-        let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS)].map(|(key, value)| (key.into(), value.into()));
-        let pairs = first.into_iter().chain(info.to_pairs()).collect();
-        let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
-            .await
-            .map_err(|error| MembershipError::Start(format!("{error:#}")))?;
-
-        let mine = Member::new(me.clone(), gossip, info);
-        let (roster_sender, roster) = watch::channel(Roster::default());
-        let (view_sender, view) = watch::channel(Arc::new(View::assemble(mine.clone(), []).0));
-        let (superseded_sender, superseded) = watch::channel(None);
-        let (leads_sender, leads) = watch::channel(Leads::Unknown);
-        let (leave, left) = (supervisor.token().child_token(), CancellationToken::new());
-        let shared = Arc::new(Shared {
-            me,
-            gossip,
-            handle,
-            changed: transport.processed(),
-            follows_load: AtomicBool::new(false),
-            standing: Mutex::default(),
-            seeds: Mutex::default(),
-            roster,
-            view,
-            superseded,
-            leads,
-            leave,
-            left,
-        });
-        let updater = ViewUpdater::new(shared.clone(), mine, view_sender, superseded_sender, metrics);
-        let rounds = Rounds::new(shared.clone(), port, roster_sender);
-        supervisor.spawn("membership", async move {
-            tokio::select! {
-                result = updater.run() => result,
-                Err(error) = rounds.run() => Err(MembershipError::Ended(error.to_string())),
-            }
-        });
-        supervisor.spawn("seeds", {
-            let shared = shared.clone();
-            async move {
-                let leave = shared.leave.clone();
-                let address = address_change::publish_changes(shared.clone(), listening, resolver);
-                leave.run_until_cancelled(futures::future::join(seeds.run(shared, leads_sender), address)).await;
-                Ok::<(), std::convert::Infallible>(())
-            }
-        });
-        Ok(Self { shared })
-    }
-
     /// This run of this node.
     #[must_use]
     pub fn me(&self) -> &NodeRun {
@@ -344,7 +194,7 @@ impl Membership {
         live.iter().find(|(id, _)| is(id)).and_then(|(_, state)| Load::from_pairs(state.key_values()))
     }
 
-    /// Publishes an extra key of this node. Other nodes find it in [`NodeInfo::extras`].
+    /// Publishes an extra key of this node. Other nodes find it in [`NodeInfo::extras`](super::node_info::NodeInfo::extras).
     ///
     /// # Errors
     /// [`PublishError`]; nothing has changed then.
@@ -400,24 +250,6 @@ impl Shared {
             // The task of membership reports that.
             tracing::debug!(%error, "cannot start an exchange: gossip has ended");
         }
-    }
-}
-
-fn chitchat_config(cluster: &ClusterId, me: &NodeRun, listen: SocketAddr, gossip: SocketAddr) -> ChitchatConfig {
-    // The library's verdicts only decide with whom its own rounds gossip, and when it forgets a node. With these
-    // numbers, they come after 20 to 40 seconds.
-    let (phi, window, max_sample) = (8.0, 5, 12 * REST_INTERVAL);
-    ChitchatConfig {
-        chitchat_id: ChitchatId::new(me.node.as_str(), me.generation.0, gossip),
-        cluster_id: cluster.to_string(),
-        gossip_interval: REST_INTERVAL,
-        listen_addr: listen,
-        seed_nodes: Vec::new(),
-        failure_detector_config: FailureDetectorConfig::new(phi, window, max_sample, REST_INTERVAL, DEAD_MEMORY),
-        marked_for_deletion_grace_period: DELETED_MEMORY,
-        catchup_callback: None,
-        extra_liveness_predicate: None,
-        protocol_version: ProtocolVersion::V1,
     }
 }
 

@@ -1,11 +1,21 @@
 use std::net::IpAddr;
 
+use chitchat::{ChitchatConfig, FailureDetectorConfig};
+use tokio::net::UdpSocket;
+
+use super::start::chitchat_config;
 use super::*;
+use crate::cluster::gossip::SealedTransport;
+use crate::cluster::node_info::NodeInfo;
+use crate::cluster::partition::Partition;
 use crate::cluster::proto::PROTOCOL;
-use crate::config::Config;
-use crate::domain::ids::Generation;
+use crate::config::{ClusterConfig, Config};
+use crate::domain::ids::{ClusterId, Generation};
 use crate::domain::placement::KeyHash;
-use crate::observe::metrics::{MemberState, Reason};
+use crate::observe::metrics::{MemberState, Metrics, Reason};
+use crate::runtime::supervisor::Supervisor;
+use crate::security::cluster_secret::ClusterSecret;
+use crate::wire::gossip::Sealer;
 
 const SECRET: &[u8] = b"correct horse battery staple";
 
