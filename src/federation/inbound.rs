@@ -1,22 +1,18 @@
 //! Links from nodes of other clusters, and the quotas of each tenant.
 
 use std::collections::{BTreeSet, HashMap};
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::auth::ClusterAuth;
 use super::problems::Names;
 use super::proto::frame::Body;
 use super::queue::Queue;
 use super::read_limits::READ_QUOTA;
 use crate::cluster::federation_api::Caller;
-use crate::cluster::links::accept::ConnectionQuota;
 use crate::cluster::proto::{Reply, reply};
 use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
-use crate::security::federation_tls::PresentedCertificates;
 
 /// Links. A node has one to each address that it calls and, for a while, those that it has lost.
 const LINKS: Limits = Limits { tenant: 64, all: 256 };
@@ -43,8 +39,8 @@ pub struct Inbound {
     last: AtomicU64,
     requests: Permits,
     link_permits: Permits,
-    /// Quota of connections.
-    pub connections: ConnectionQuota,
+    /// Quota of connections, which count from the end of their TLS handshake.
+    pub connections: Permits,
     /// Quota of offload streams.
     pub offers: Permits,
     /// Quota of mailbox pages that are being read.
@@ -77,15 +73,13 @@ pub struct InboundLink {
 
 impl Inbound {
     /// No links yet.
-    pub fn new(auth: &ClusterAuth) -> Self {
-        let auth = auth.clone();
-        let tenant_of = move |address: IpAddr, shown: &PresentedCertificates| auth.tenant(Some(address), shown);
+    pub fn new() -> Self {
         Self {
             links: Mutex::default(),
             last: AtomicU64::new(0),
             requests: Permits::new(REQUESTS),
             link_permits: Permits::new(LINKS),
-            connections: ConnectionQuota::new(CONNECTIONS, Arc::new(tenant_of)),
+            connections: Permits::new(CONNECTIONS),
             offers: Permits::new(OFFERS),
             pulls: Permits::new(PULLS),
             circuits: Permits::new(CIRCUITS),
@@ -151,7 +145,7 @@ mod tests {
 
     #[test]
     fn the_requests_of_a_tenant_are_counted_over_all_its_links() {
-        let inbound = Arc::new(Inbound::new(&ClusterAuth::Nothing));
+        let inbound = Arc::new(Inbound::new());
         let (queue, _batches) = Queue::new(Metrics::new());
         let begin = |host| inbound.register(Tenant::at([10, 0, 0, host].into()), Names::default(), &queue).unwrap();
         let [one, other, other_tenant] = [1, 1, 2].map(begin);

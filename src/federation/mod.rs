@@ -142,7 +142,7 @@ impl Federation {
         supervisor: &Supervisor,
     ) -> Self {
         let inner = Arc::new(Inner {
-            inbound: Arc::new(Inbound::new(&settings.auth)),
+            inbound: Arc::new(Inbound::new()),
             settings,
             cluster: cluster.clone(),
             port: Mutex::new(Some(port)),

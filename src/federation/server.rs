@@ -20,7 +20,7 @@ use super::{Inner, offload, requests};
 use crate::cluster::links::accept;
 use crate::cluster::links::circuits::{PART_LIMIT, PARTS};
 use crate::cluster::links::response_permit::{WithPermits, until_sent};
-use crate::cluster::links::stream::Origin;
+use crate::cluster::links::stream::{NodeStream, Origin};
 use crate::cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
 use crate::cluster::quota::{CallingRelay, Permit, Permits, Tenant};
 use crate::security::federation_tls::handshake_error_label;
@@ -64,8 +64,14 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
         let inner = inner.clone();
         move || inner.settings.auth.server()
     };
-    let connections = Some(inner.inbound.connections.clone());
-    let accepted = accept::accepted("federation accept", listener, tls, connections, &inner.supervisor, refused);
+    let admit = {
+        let inner = inner.clone();
+        move |from, stream: NodeStream| {
+            let tenant = inner.settings.auth.tenant(Some(from), &stream.shown());
+            Ok(stream.with_permit(inner.inbound.connections.take(&tenant, 1).ok_or_else(accept::quota_exceeded)?))
+        }
+    };
+    let accepted = accept::accepted("federation accept", listener, tls, admit, &inner.supervisor, refused);
     let keepalive = inner.settings.config.peer_timeout;
     let too_long: Arc<OnTooLong> = {
         let inner = inner.clone();

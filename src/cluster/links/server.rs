@@ -45,7 +45,8 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
             reject(&inner, &warnings, reason, Some(from), &error.to_string());
         }
     };
-    let accepted = accept::accepted("node-to-node accept", listener, tls, None, &inner.supervisor, refused);
+    let accepted =
+        accept::accepted("node-to-node accept", listener, tls, |_, stream| Ok(stream), &inner.supervisor, refused);
     let service = ClusterServer::new(Service { inner, warnings })
         .max_decoding_message_size(BATCH_LIMIT)
         .max_encoding_message_size(BATCH_LIMIT);
