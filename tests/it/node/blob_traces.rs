@@ -21,23 +21,23 @@ const MESSAGE_ID: &str = "message-of-the-sender";
 const BLOB: &[u8] = &[7; BODY];
 
 /// The node, the name and the outcome of a span. The outcome is empty if the span has none.
-type Step<'a> = (&'a str, &'a str, &'a str);
+pub(super) type Step<'a> = (&'a str, &'a str, &'a str);
 
 /// A collector, and the spans that it has received, each with the id of its node.
-struct Collector {
+pub(super) struct Collector {
     endpoint: String,
     batches: Batches,
     spans: Vec<(String, Span)>,
 }
 
 impl Collector {
-    async fn start() -> Self {
+    pub(super) async fn start() -> Self {
         let (endpoint, batches) = collector().await;
         Self { endpoint, batches, spans: Vec::new() }
     }
 
     /// Starts a node that sends all its spans here at once.
-    async fn node(&self, name: &str, settings: &[(&str, &str)]) -> Process {
+    pub(super) async fn node(&self, name: &str, settings: &[(&str, &str)]) -> Process {
         let traced = [
             ("RELAY_NODE_ID", name),
             ("RELAY_OTLP_ENDPOINT", &self.endpoint),
@@ -48,7 +48,7 @@ impl Collector {
     }
 
     /// Starts a node in each of two regions, named after them. The first calls the second.
-    async fn regions(&self, names: [&str; 2], settings: [&[(&str, &str)]; 2]) -> [Process; 2] {
+    pub(super) async fn regions(&self, names: [&str; 2], settings: [&[(&str, &str)]; 2]) -> [Process; 2] {
         let address = free_address().to_string();
         let url = format!("http://{address}");
         let called = self.node(names[1], &[&federation_settings(names[1], &address, ""), settings[1]].concat()).await;
@@ -65,14 +65,14 @@ impl Collector {
         second
     }
 
-    fn find(&self, step: Step<'_>) -> Option<&Span> {
+    pub(super) fn find(&self, step: Step<'_>) -> Option<&Span> {
         let is_step =
             |node: &str, span: &Span| (node, span.name.as_str(), attribute(&span.attributes, "outcome")) == step;
         self.spans.iter().find(|(node, span)| is_step(node, span)).map(|(_, span)| span)
     }
 
     /// Waits for the spans of these steps, which may arrive in any order.
-    async fn wait_for(&mut self, steps: &[Step<'_>]) {
+    pub(super) async fn wait_for(&mut self, steps: &[Step<'_>]) {
         while let Some(missing) = steps.iter().find(|step| self.find(**step).is_none()) {
             let what = format!("{missing:?} joins {:#?}", self.spans);
             for batch in within(LONG_TIMEOUT, &what, self.batches.recv()).await.unwrap().resource_spans {

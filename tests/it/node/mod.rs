@@ -1,6 +1,7 @@
 //! A node as operators and monitoring see it.
 
 mod blob_traces; // spans of blobs
+mod circuit_traces; // spans of circuits
 mod data_dir; // warnings about its files
 mod health; // probes
 mod metrics; // metrics and their second port
