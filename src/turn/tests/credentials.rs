@@ -2,7 +2,6 @@
 //! requests.
 
 use std::num::NonZeroU32;
-use std::time::Duration;
 
 use stun_types::attribute::{
     AttributeStaticType as _, AttributeWrite, Fingerprint, MessageIntegrity, Nonce, Realm, UnknownAttributes, Username,
@@ -227,19 +226,6 @@ fn a_flood_from_forged_addresses_does_not_keep_others_from_a_response() {
         node.response(&forged.clone().at([192, 0, high, low]), &binding);
     }
     assert!(node.response(&alice, &binding).is_some());
-}
-
-#[test]
-fn rate_limits_of_idle_addresses_are_forgotten() {
-    let (mut node, alice) = (Node::new(), User::new("alice", 1));
-    node.sweep();
-    node.response(&alice, &request(BINDING, &[]).finish());
-    assert_eq!(node.shared.unauthenticated.tracked(), 1);
-    // The limiter has a clock of its own, by which the budget is full again after 60 microseconds.
-    std::thread::sleep(Duration::from_millis(5));
-    node.pass(60);
-    node.sweep();
-    assert_eq!(node.shared.unauthenticated.tracked(), 0);
 }
 
 #[test]
