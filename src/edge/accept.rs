@@ -58,10 +58,7 @@ pub async fn run(edge: Edge, listener: TcpListener, router: Router, stop: Cancel
     loop {
         tokio::select! {
             () = stop.cancelled() => break,
-            due = minutes.tick() => {
-                edge.metrics.refusals.log_rest(due.into_std());
-                edge.metrics.refusal_log.log_rest(due.into_std());
-            }
+            due = minutes.tick() => edge.metrics.refusal_log.log_rest(due.into_std()),
             (stream, address) = listener.accept() => admit(stream, address),
         }
     }

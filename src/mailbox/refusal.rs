@@ -2,7 +2,7 @@
 
 use crate::cluster::claims::ClaimError;
 use crate::domain::mailbox::QuotaExceeded;
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 
 refusals! {
     /// A reason to close a connection before it has a session.

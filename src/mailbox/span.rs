@@ -6,7 +6,7 @@
 use super::refusal::BlobRefusal;
 use crate::domain::digest;
 use crate::domain::mailbox::BlobId;
-use crate::observe::refusal::Refusal;
+use crate::observe::refusals::Refusal;
 use crate::observe::trace::DerivedTrace;
 pub use crate::observe::trace::Timer;
 use crate::store::{Put, StoreError, StoredBlob};

@@ -69,7 +69,6 @@ struct Gossiping {
 impl<'a> Start<'a> {
     pub fn new(config: &'a Config, supervisor: Supervisor) -> Self {
         let metrics = Metrics::new();
-        metrics.refusals.set_values(config);
         metrics.refusal_log.set_values(config);
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
         Self {

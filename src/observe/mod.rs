@@ -5,6 +5,5 @@ pub mod logs;
 pub mod metrics;
 pub mod problems;
 pub mod process;
-pub mod refusal;
 pub mod refusals;
 pub mod trace;

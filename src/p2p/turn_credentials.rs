@@ -13,7 +13,7 @@ use libp2p::{PeerId, Stream, StreamProtocol};
 use crate::config::Secret;
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 use crate::runtime::time;
 use crate::security::turn_password::turn_password;
 use crate::wire::p2p::turn_credentials::{MAX_REQUEST_BYTES, Request, Response};

@@ -102,9 +102,6 @@ impl Admission {
         self.open.used(&Connections::All)
     }
 
-    /// Does nothing: the limits sweep themselves.
-    pub fn sweep(&self) {}
-
     fn limit_of(&self, key: AddressKey) -> (Connections, usize, Refusal) {
         (Connections::Of(key), self.limits.connections_per_address, Refusal::AddressFull)
     }

@@ -45,11 +45,4 @@ impl<K: Eq + Hash> KeyCounts<K> {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-
-    /// Frees memory that a peak has left behind.
-    pub fn shrink(&mut self) {
-        if self.0.capacity() > 4 * self.0.len() {
-            self.0.shrink_to_fit();
-        }
-    }
 }

@@ -87,20 +87,12 @@ impl<K: LimitKey> KeyedLimiter<K> {
     /// Returns a limiter of `most` requests in `time` for each key.
     #[must_use]
     pub fn per(time: Duration, most: NonZeroU32, tracked: usize) -> Self {
-        Self::with_period(most, time, tracked, DefaultClock::default())
+        Self::with_clock(time, most, tracked, DefaultClock::default())
     }
 }
 
 impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
-    /// Returns a limiter of `per_minute` requests for each key.
-    #[must_use]
-    pub fn new(per_minute: NonZeroU32, tracked: usize, clock: C) -> Self {
-        Self::with_period(per_minute, Duration::from_secs(60), tracked, clock)
-    }
-
-    /// Returns a limiter of `most` requests in `time` for each key.
-    #[must_use]
-    pub fn with_period(most: NonZeroU32, time: Duration, tracked: usize, clock: C) -> Self {
+    fn with_clock(time: Duration, most: NonZeroU32, tracked: usize, clock: C) -> Self {
         let states = BoundedStates { map: Mutex::default(), tracked };
         let created = clock.now();
         Self { limiter: RateLimiter::new(quota(most, time), states, clock), created, next_sweep: SWEEP_SECS.into() }
@@ -126,18 +118,14 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         matches!(self.limiter.check_key_n(&key, how_many), Ok(Ok(())))
     }
 
+    /// Removes the keys whose budgets are full again, if that is due.
     fn sweep_if_due(&self) {
         let age = Duration::from(self.limiter.clock().now().duration_since(self.created)).as_secs();
         let postpone = |due| (age >= due).then_some(age + SWEEP_SECS);
         if self.next_sweep.fetch_update(Ordering::Relaxed, Ordering::Relaxed, postpone).is_ok() {
-            self.sweep();
+            self.limiter.retain_recent();
+            self.limiter.shrink_to_fit();
         }
-    }
-
-    /// Removes the keys whose budgets are full again.
-    pub fn sweep(&self) {
-        self.limiter.retain_recent();
-        self.limiter.shrink_to_fit();
     }
 
     /// Returns the number of tracked budgets.
@@ -242,7 +230,15 @@ mod tests {
 
     fn limiter(per_minute: u32, tracked: usize) -> (AddressLimiter<FakeRelativeClock>, FakeRelativeClock) {
         let clock = FakeRelativeClock::default();
-        (AddressLimiter::new(NonZeroU32::new(per_minute).unwrap(), tracked, clock.clone()), clock)
+        (
+            AddressLimiter::with_clock(
+                Duration::from_secs(60),
+                NonZeroU32::new(per_minute).unwrap(),
+                tracked,
+                clock.clone(),
+            ),
+            clock,
+        )
     }
 
     #[test]
@@ -274,7 +270,7 @@ mod tests {
     fn a_quota_of_another_time_fills_again_over_that_time() {
         let clock = FakeRelativeClock::default();
         let most = NonZeroU32::new(512).unwrap();
-        let limiter = AddressLimiter::with_period(most, Duration::from_secs(90 * 86_400), 10, clock.clone());
+        let limiter = AddressLimiter::with_clock(Duration::from_secs(90 * 86_400), most, 10, clock.clone());
         let spend = || (0..1000).filter(|_| limiter.check(key(1)).is_ok()).count();
         assert_eq!(spend(), 512);
         clock.advance(Duration::from_secs(45 * 86_400));

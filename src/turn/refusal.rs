@@ -1,6 +1,6 @@
 //! Why requests and connections are refused, and datagrams dropped.
 
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 
 refusals! {
     /// Why a request or a connection is refused.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::domain::ids::{RequestId, VaultId};
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 
 refusals! {
     /// A setting that has made this node refuse an agent or a vault. The client gets a [`Refusal`] or another error.

@@ -7,7 +7,7 @@ use super::service::Service;
 use crate::config::table::SETTINGS;
 use crate::config::{Config, Kind};
 use crate::observe::logs::LogHandle;
-use crate::observe::refusal::lowered;
+use crate::observe::refusals::lowered;
 
 /// The setting that can change while the node runs, and its origin after a call has changed it.
 const LOG_LEVEL: (&str, &str) = ("RELAY_LOG_LEVEL", "SetLogFilter");

@@ -56,7 +56,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
 
 use super::problems::Problems;
-use super::refusal::{Refusal, RefusalLog};
+use super::refusals::{Refusal, RefusalLog};
 use crate::security::address::AddressKey;
 
 pub use admin::{AdminMetrics, Call};
@@ -115,8 +115,6 @@ pub struct Metrics {
     started: Instant,
     /// Logs refusals with the setting behind them.
     pub refusal_log: RefusalLog,
-    /// The same for refusals that are only a label.
-    pub refusals: super::refusals::RefusalLog,
     /// What is wrong with the node now.
     pub problems: Problems,
     /// `waystation_dropped_total`: items that a queue dropped or did not accept.
@@ -192,7 +190,6 @@ impl Metrics {
             process,
             started: Instant::now(),
             refusal_log: RefusalLog::default(),
-            refusals: Default::default(),
             problems: Problems::default(),
         };
         for queue in ["link", "federation"] {

@@ -1,7 +1,7 @@
 //! Metrics of the vault service.
 
 use super::{Counter, Family, Gauge, Histogram, Metrics, Reason, count, exponential_buckets};
-use crate::observe::refusal::Refusal;
+use crate::observe::refusals::Refusal;
 use crate::security::address::AddressKey;
 
 metrics! {

@@ -1,6 +1,6 @@
 //! Why a reservation or a circuit is refused.
 
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 use crate::wire::p2p::circuit::Status;
 
 refusals! {

@@ -6,7 +6,7 @@
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::observe::refusal::Refusal;
+use crate::observe::refusals::Refusal;
 use crate::observe::trace;
 
 use super::refusal::Refused;

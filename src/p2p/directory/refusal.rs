@@ -1,6 +1,6 @@
 //! Why a directory request is refused, with the text that the peer gets.
 
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 use crate::wire::p2p::directory::MAX_NAME_CHARS;
 
 refusals! {

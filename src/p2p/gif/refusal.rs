@@ -1,6 +1,6 @@
 //! Why a GIF search is not made.
 
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 
 refusals! {
     pub enum GifRefusal {

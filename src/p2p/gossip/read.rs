@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use libp2p::Stream;
 
-use crate::observe::refusal::Refusal;
+use crate::observe::refusals::Refusal;
 use crate::p2p::framing;
 use crate::p2p::refusal::StreamRefusal;
 use crate::p2p::streams::Connection;

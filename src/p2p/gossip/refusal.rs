@@ -1,7 +1,7 @@
 //! Why a valid message is refused, or does not reach a subscriber.
 
 use crate::observe::metrics::Metrics;
-use crate::observe::refusal::{Refusal, refusals};
+use crate::observe::refusals::{Refusal, refusals};
 
 /// The name of the subscribers' queues in the metrics.
 pub const QUEUE: &str = "gossip";

@@ -18,7 +18,7 @@ use crate::cluster::view::{Member, View};
 use crate::config::P2pConfig;
 use crate::domain::ids::NodeRun;
 use crate::domain::placement::KeyHash;
-use crate::observe::refusal::Refusal;
+use crate::observe::refusals::Refusal;
 use crate::p2p::replicated::table::Entry;
 use crate::p2p::replicated::{Owners, Replicated};
 use crate::p2p::streams::RecordFormat;

@@ -1,6 +1,6 @@
 //! Why a registration or a discovery is refused.
 
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 use crate::wire::p2p::rendezvous::Status;
 
 refusals! {

@@ -17,7 +17,7 @@ use libp2p::swarm::{
 use libp2p::{Multiaddr, PeerId, StreamProtocol};
 
 use crate::observe::metrics::Metrics;
-use crate::observe::refusal::Refusal as _;
+use crate::observe::refusals::Refusal as _;
 use crate::p2p::ip::ip_of;
 use crate::p2p::refusal::ConnectionRefusal;
 use crate::runtime::time;

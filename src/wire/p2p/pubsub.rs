@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, encode_varint, encoded_len_varint, skip_field};
 
-use crate::observe::refusal::refusals;
+use crate::observe::refusals::refusals;
 
 /// Largest RPC that stock peers read, and so the largest that is written.
 pub const MAX_RPC_BYTES: usize = 65_536;
