@@ -7,8 +7,8 @@ use super::refusal::BlobRefusal;
 use crate::domain::digest;
 use crate::domain::mailbox::BlobId;
 use crate::observe::refusals::Refusal;
-use crate::observe::trace::DerivedTrace;
 pub use crate::observe::trace::Timer;
+use crate::observe::trace::{DerivedTrace, Outcome};
 use crate::store::{Put, StoreError, StoredBlob};
 
 /// Number of bytes at the end of a blob that enter its trace id. They hold the tag of a ciphertext, and bound the cost.
@@ -31,10 +31,10 @@ pub fn store(timer: Timer, body: &[u8], put: &Result<Put, StoreError>) {
         _ => DerivedTrace::of(rand::random()),
     };
     trace.root("mailbox.store", timer).outcome(match put {
-        Ok(Put::Stored(_)) => Ok("stored"),
-        Ok(Put::Duplicate(_) | Put::Tombstone) => Ok("repeat"),
-        Ok(Put::Refused(full)) => Err(BlobRefusal::from(*full).label()),
-        Err(_) => Err(BlobRefusal::StoreFailed.label()),
+        Ok(Put::Stored(_)) => Outcome::Done("stored"),
+        Ok(Put::Duplicate(_) | Put::Tombstone) => Outcome::Done("repeat"),
+        Ok(Put::Refused(full)) => Outcome::Failed(BlobRefusal::from(*full).label()),
+        Err(_) => Outcome::Failed(BlobRefusal::StoreFailed.label()),
     });
 }
 
@@ -57,7 +57,7 @@ pub fn pull(timer: Option<Timer>, blobs: &[StoredBlob], store: &str) {
 /// Records that blobs were written to their recipient's socket, or that it closed before all of them were.
 pub fn deliver<'a>(timer: Option<Timer>, blobs: impl Iterator<Item = &'a StoredBlob>, is_written: bool) {
     let Some(timer) = timer else { return };
-    let outcome = if is_written { Ok("written") } else { Err("closed") };
+    let outcome = if is_written { Outcome::Done("written") } else { Outcome::Failed("closed") };
     for blob in blobs {
         trace_of(blob.position.id, &blob.body).child("mailbox.deliver", timer).outcome(outcome);
     }

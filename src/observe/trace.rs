@@ -32,7 +32,7 @@ use tracing_subscriber::registry::LookupSpan;
 
 use crate::config::TraceConfig;
 use crate::domain::ids::NodeId;
-pub use derived::{DerivedSpan, DerivedTrace, Timer};
+pub use derived::{DerivedSpan, DerivedTrace, Outcome, Timer};
 use derived::{Ids, TracerLayer};
 use export::Exporter;
 pub(super) use export::is_logged_by_exporter;

@@ -4,13 +4,14 @@ use super::send::reason;
 use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use crate::mailbox::nodes::convert;
 use crate::mailbox::span::{Timer, trace_of};
+use crate::observe::trace::Outcome;
 use crate::store::TransferBlob;
 
 /// Records that blobs were sent to the `cluster` or `node` (`kind`) with this name. Answers may be missing.
 pub fn sent(timer: Option<Timer>, kind: &'static str, name: &str, blobs: &[TransferBlob], answers: &[MailMoved]) {
     let Some(timer) = timer else { return };
     for (number, blob) in blobs.iter().enumerate() {
-        let outcome = answers.get(number).map_or(Err("unanswered"), outcome);
+        let outcome = answers.get(number).map_or(Outcome::Failed("unanswered"), outcome);
         trace_of(blob.position.id, &blob.body).child("mailbox.move", timer).set(kind, name).outcome(outcome);
     }
 }
@@ -28,10 +29,10 @@ pub fn received(timer: Timer, blobs: &[MailMoving], answers: &[MailMoved]) {
     }
 }
 
-fn outcome(answer: &MailMoved) -> Result<&'static str, &'static str> {
+fn outcome(answer: &MailMoved) -> Outcome {
     match answer.outcome() {
-        MailMoveOutcome::Taken => Ok("stored"),
-        MailMoveOutcome::Done => Ok("acknowledged"),
-        refused => Err(reason(refused)),
+        MailMoveOutcome::Taken => Outcome::Done("stored"),
+        MailMoveOutcome::Done => Outcome::Done("acknowledged"),
+        refused => Outcome::Failed(reason(refused)),
     }
 }

@@ -88,6 +88,15 @@ fn builder(name: &'static str, timer: Timer) -> SpanBuilder {
     SpanBuilder::from_name(name).with_start_time(timer.0)
 }
 
+/// The end of a step, with the value of the attribute `outcome`.
+#[derive(Debug, Clone, Copy)]
+pub enum Outcome {
+    /// The step has succeeded.
+    Done(&'static str),
+    /// The step has failed, and its span has the status of an error.
+    Failed(&'static str),
+}
+
 /// A span that ends when it is dropped. It is empty if its trace is not exported.
 #[derive(Debug)]
 pub struct DerivedSpan(Option<Span>);
@@ -102,11 +111,11 @@ impl DerivedSpan {
     }
 
     /// Sets the attribute `outcome`, and for an error the status too.
-    pub fn outcome(&mut self, outcome: Result<&'static str, &'static str>) -> &mut Self {
-        if let (Some(span), Err(error)) = (&mut self.0, outcome) {
+    pub fn outcome(&mut self, outcome: Outcome) -> &mut Self {
+        if let (Some(span), Outcome::Failed(error)) = (&mut self.0, outcome) {
             span.set_status(Status::error(error));
         }
-        let (Ok(label) | Err(label)) = outcome;
+        let (Outcome::Done(label) | Outcome::Failed(label)) = outcome;
         self.set("outcome", label)
     }
 
@@ -197,7 +206,8 @@ mod tests {
     #[test]
     fn spans_of_two_nodes_form_one_trace_without_a_context() {
         let root = exported(1.0, || drop(trace(1).root("store", TIMER))).remove(0);
-        let child = exported(1.0, || trace(1).child("move", TIMER).outcome(Err("full")).link(trace(2))).remove(0);
+        let child =
+            exported(1.0, || trace(1).child("move", TIMER).outcome(Outcome::Failed("full")).link(trace(2))).remove(0);
         assert_eq!(root.parent_span_id, SpanId::INVALID);
         assert_eq!(root.start_time, SystemTime::UNIX_EPOCH);
         assert_eq!(child.span_context.trace_id(), root.span_context.trace_id());
