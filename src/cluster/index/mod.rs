@@ -286,9 +286,7 @@ impl Index {
     }
 
     fn report(&self, state: &State<Waiter>) {
-        let metrics = &self.inner.metrics.cluster;
-        metrics.index_entries.set(state.len() as i64);
-        metrics.unsettled_nodes.set(state.unsettled(Topics::ALL).count() as i64);
+        self.inner.metrics.cluster.unsettled_nodes.set(state.unsettled(Topics::ALL).count() as i64);
     }
 
     /// Calls `action` with the state, which has the present view and knows of any pause, and carries out what follows.
@@ -303,6 +301,7 @@ impl Index {
     }
 
     fn finish(&self, Locked { state, is_timer_running, .. }: &mut Locked, io: &mut Io<'_>) {
+        self.inner.metrics.cluster.index_entries.set(state.len() as i64);
         state.finish(io).into_iter().for_each(|(waiter, found)| waiter(found));
         if state.can_hand_over() || (!*is_timer_running && state.is_busy()) {
             *is_timer_running = true;

@@ -132,14 +132,15 @@ async fn allocations_of_closed_connections_release_their_ports_and_counts() {
     let ports = [(); 2].map(|()| TurnPorts::new());
     let [node, other] = pair(ports.each_ref(), &[]).await;
     let turn = node.node().turn.clone().unwrap();
+    let entries = |node: &TestNode| node.node().metrics.cluster.index_entries.get();
     for _ in 0..ABANDONED / AT_ONCE {
         let connections = join_all((0..AT_ONCE).map(|_| allocate_over_tcp(ports[0].clients))).await;
         assert_eq!(turn.allocations(), AT_ONCE);
+        until("the user is in the index", || entries(&node) > 0).await;
         drop(connections);
         until("the allocations end with their connections", || turn.allocations() == 0).await;
     }
     assert_eq!(node.node().metrics.turn.allocated.get(), ABANDONED as u64);
-    let entries = |node: &TestNode| node.node().metrics.cluster.index_entries.get();
     until("the user has left the index", || entries(&node) + entries(&other) == 0).await;
     let is_free = |port: u16| std::net::UdpSocket::bind((ports[0].clients.ip(), port)).is_ok();
     until("all relayed ports are closed", || ports[0].relayed_ports().all(is_free)).await;
