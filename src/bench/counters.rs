@@ -65,7 +65,8 @@ impl Counters {
     /// If a process cannot be read.
     pub async fn measure(&self, duration: Duration, pids: &[u32]) -> Result<(f64, Vec<ProcessCost>), BenchError> {
         sleep(WARM_UP).await;
-        let (before, began) = (usage_of_all(pids)?, Instant::now());
+        let before = usage_of_all(pids)?;
+        let began = Instant::now();
         self.start();
         sleep(duration).await;
         self.stop();

@@ -55,14 +55,16 @@ impl Idle {
     pub async fn run(&self) -> Result<IdleReport, BenchError> {
         require_open_files(self.connections as u64 + OTHER_FILES)?;
         let before = usage_of_all(&self.processes)?;
-        let (counters, stop) = (Arc::new(Counters::default()), CancellationToken::new());
+        let counters = Arc::new(Counters::default());
+        let stop = CancellationToken::new();
         counters.start();
         let mut holders = JoinSet::new();
 
         let began = Instant::now();
         // If the name does not resolve, the connections report that themselves.
         let addresses = lookup_host(self.url.authority()).await.into_iter().flatten();
-        let (run, local) = (rand::random::<u32>(), reaches_loopback(addresses).await);
+        let run = rand::random::<u32>();
+        let local = reaches_loopback(addresses).await;
         let mut opening = stream::iter(0..self.connections)
             .map(|index| self.open(run, index, local))
             .buffer_unordered(PARALLEL_CONNECTS);
@@ -72,7 +74,8 @@ impl Idle {
                 Err(error) => counters.errors(error.code(), 1),
             }
         }
-        let (open, opening_time) = (holders.len(), began.elapsed());
+        let open = holders.len();
+        let opening_time = began.elapsed();
 
         sleep(self.hold).await;
         let processes = ProcessCost::since(before, &self.processes)?;

@@ -58,7 +58,8 @@ impl Load {
     pub async fn run(&self) -> Result<LoadReport, BenchError> {
         require_open_files(2 * self.vaults as u64 + OTHER_FILES)?;
         let counters = Arc::new(Counters::default());
-        let (vaults_stop, agents_stop) = (CancellationToken::new(), CancellationToken::new());
+        let vaults_stop = CancellationToken::new();
+        let agents_stop = CancellationToken::new();
         let mut vault_workers = JoinSet::new();
 
         // Connections open one after the other, because the floor pairs them in the order in which they arrive.
@@ -104,7 +105,9 @@ impl Load {
         for index in 0..self.vaults {
             let failed = |cause| BenchError::Start { role: "vault", index, cause };
             let identity = VaultIdentity::random(vault_id(run, index)).map_err(failed)?;
-            let (url, payload, counters) = (self.vault_url.clone(), Arc::clone(&payload), Arc::clone(counters));
+            let url = self.vault_url.clone();
+            let payload = Arc::clone(&payload);
+            let counters = Arc::clone(counters);
             let vault = Vault { url, identity, payload, counters };
             let client = vault.connect().await.map_err(failed)?;
             vaults.push((vault, client));
@@ -124,7 +127,9 @@ impl Load {
             let client = AgentClient::connect(&self.agent_url, ConnectOptions::BUSY).await.map_err(failed)?;
             // With the slot and the sequence number the id is `req_` and 32 hexadecimal digits, as in shipped agents.
             let in_flight = InFlight::new(format!("req_{run:08x}{index:08x}"), self.in_flight);
-            let (url, payload, counters) = (self.agent_url.clone(), Arc::clone(&payload), Arc::clone(counters));
+            let url = self.agent_url.clone();
+            let payload = Arc::clone(&payload);
+            let counters = Arc::clone(counters);
             agents.push((Agent { url, vault_id: vault_id(run, index), payload, counters, in_flight }, client));
         }
         Ok(agents)

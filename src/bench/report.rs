@@ -74,7 +74,8 @@ impl ProcessCost {
 
 impl fmt::Display for ProcessCost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (before, after) = (mebibytes(self.resident_before_bytes), mebibytes(self.resident_after_bytes));
+        let before = mebibytes(self.resident_before_bytes);
+        let after = mebibytes(self.resident_after_bytes);
         write!(f, "process {}: {:.2} s CPU, memory {before:.1} -> {after:.1} MiB", self.pid, self.cpu_seconds)
     }
 }

@@ -24,7 +24,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// The step that failed.
 pub async fn demo(once: bool) -> anyhow::Result<()> {
-    let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
     let mut nodes = Vec::new();
     for number in 1..=NODES {
         let node = start(number, nodes.first()).await.with_context(|| format!("node {number} did not start"))?;

@@ -23,7 +23,8 @@ impl Cluster {
 
     /// Handles a request in a task of its own, so that it does not delay the stream it came from, and sends the reply.
     fn spawn_reply(&self, from: &NodeRun, ask: u64, work: impl Future<Output = reply::Body> + Send + 'static) {
-        let (links, from) = (self.links.clone(), from.clone());
+        let links = self.links.clone();
+        let from = from.clone();
         match self.permits.clone().try_acquire_owned() {
             Ok(permit) => self.supervisor.spawn_quiet(async move {
                 links.reply(&from, ask, work.await);

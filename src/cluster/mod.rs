@@ -101,8 +101,11 @@ impl Cluster {
         metrics: &Arc<Metrics>,
         supervisor: &Supervisor,
     ) -> Self {
-        let (me, grace) = (settings.me.clone(), settings.grace);
-        let (metrics, supervisor, services) = (metrics.clone(), supervisor.clone(), Arc::<Services>::default());
+        let me = settings.me.clone();
+        let grace = settings.grace;
+        let metrics = metrics.clone();
+        let supervisor = supervisor.clone();
+        let services = Arc::<Services>::default();
         let store = view.borrow().mine().map_or_else(|| (&me.node).into(), |mine| mine.store.clone());
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
         let presence = Presence::new(me.clone(), view.clone(), links.clone(), grace, metrics.clone());
@@ -110,7 +113,8 @@ impl Cluster {
         let claims =
             Claims::new(me.clone(), view.clone(), links.clone(), presence.clone(), records.clone(), supervisor.clone());
         let records = ReplicatedRecords::new(me.clone(), view.clone(), links.clone(), presence.clone(), records);
-        let (federation, permits) = (Arc::default(), Arc::new(Semaphore::new(MAX_REQUESTS)));
+        let federation = Arc::default();
+        let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
             me,
             store,
@@ -129,7 +133,8 @@ impl Cluster {
         this.services.cluster.fill(Arc::new(this.clone()));
         this.presence.start(&this.supervisor);
         this.claims.start();
-        let (index, records) = (this.index.clone(), this.records.clone());
+        let index = this.index.clone();
+        let records = this.records.clone();
         this.supervisor.spawn_until_stopped("index", async move {
             tokio::join!(index.run(), records.list_tags());
         });
@@ -222,7 +227,8 @@ impl Cluster {
         replaced: &ReplacedViews,
     ) {
         while changes.changed().await.is_ok() {
-            let (before, now) = (linked.borrow().clone(), changes.borrow_and_update().clone());
+            let before = linked.borrow().clone();
+            let now = changes.borrow_and_update().clone();
             self.links.follow(&now);
             self.index.follow();
             self.services.all().for_each(|service| service.view_changed(&before, &now));

@@ -118,7 +118,9 @@ impl ReplicatedRecords {
     /// # Errors
     /// When this node's store fails.
     pub async fn fetch(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError> {
-        let (hash, query, mut retries) = (hash(kind, id), by_id(kind, id), 0);
+        let hash = hash(kind, id);
+        let query = by_id(kind, id);
+        let mut retries = 0;
         // A node that has answered may be missing at the next attempt.
         let mut newest = None;
         loop {
@@ -184,7 +186,8 @@ impl ReplicatedRecords {
     /// # Errors
     /// When this node's store fails.
     pub async fn count_owned(&self, kind: &str, counts: impl Fn(&SharedRecord) -> bool) -> Result<usize, StoreError> {
-        let (mut count, mut after) = (0, None::<Bytes>);
+        let mut count = 0;
+        let mut after = None::<Bytes>;
         loop {
             let page = self.records.scan(&row(kind, ""), after.as_deref(), PAGE, time::now()).await?;
             let Some((last, _)) = page.last() else { return Ok(count) };
@@ -201,7 +204,8 @@ impl ReplicatedRecords {
     /// When this node's store fails.
     pub async fn fetch_tagged(&self, kind: &str, tag: &str) -> Result<Vec<SharedRecord>, StoreError> {
         let query = Body::FetchShared(FetchShared { kind: kind.to_owned(), id: String::new(), tag: tag.to_owned() });
-        let (mut found, mut retries) = (self.tagged_here(kind, tag).await?, 0);
+        let mut found = self.tagged_here(kind, tag).await?;
+        let mut retries = 0;
         loop {
             let nodes = self.nodes_with_tag(kind, tag).await;
             let view = self.view.borrow().clone();
@@ -351,7 +355,8 @@ fn elsewhere<'a>(view: &'a View, nodes: impl Iterator<Item = &'a Member>) -> imp
 
 /// Collects the records in these answers. Also returns whether each node answered.
 async fn collect(mut answers: BoxStream<'static, Answer>) -> (Vec<SharedRecord>, bool) {
-    let (mut records, mut complete) = (Vec::new(), true);
+    let mut records = Vec::new();
+    let mut complete = true;
     while let Some((_, answer)) = answers.next().await {
         match answer {
             Ok(reply::Body::Shared(found)) => records.extend(found.records),

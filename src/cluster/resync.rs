@@ -42,7 +42,8 @@ impl<R: Clone + Eq + Hash + Unpin> Resync<R> {
     /// Carries out the resyncs, one at a time for each remote: calls `send` until it returns true. The pauses in
     /// between grow from the first of `retry` to the second.
     pub async fn run<F: Future<Output = bool>>(&self, retry: (Duration, Duration), send: impl Fn(R) -> F) {
-        let (send, mut running) = (&send, StreamMap::new());
+        let send = &send;
+        let mut running = StreamMap::new();
         loop {
             let is_due = |to: &R, replaces: &mut bool| *replaces || !running.contains_key(to);
             let due: Vec<_> = self.requested.lock().extract_if(is_due).collect();

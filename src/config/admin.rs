@@ -38,8 +38,11 @@ pub struct AdminConfig {
 impl AdminConfig {
     /// Reads and checks these settings, and reports all errors together.
     pub(super) fn read(values: &Values) -> Result<Self, Vec<ConfigError>> {
-        let (listen, token, tls) = (values.address(&table::ADMIN_ADDR), token(values), tls(values));
-        let (secondary_token, backups) = (secondary_token(values), backups(values));
+        let listen = values.address(&table::ADMIN_ADDR);
+        let token = token(values);
+        let tls = tls(values);
+        let secondary_token = secondary_token(values);
+        let backups = backups(values);
         match (listen, token, secondary_token, tls, backups) {
             (Ok(listen), Ok(token), Ok(secondary_token), Ok((tls, mutual)), Ok(backups)) => {
                 let proven = token.is_some() || mutual;
@@ -72,7 +75,8 @@ fn token(values: &Values) -> Result<Option<Reloaded<Secret>>, ConfigError> {
 }
 
 fn secondary_token(values: &Values) -> Result<Option<Reloaded<Option<Secret>>>, ConfigError> {
-    let (setting, first) = (&table::ADMIN_SECONDARY_TOKEN_FILE, &table::ADMIN_TOKEN_FILE);
+    let setting = &table::ADMIN_SECONDARY_TOKEN_FILE;
+    let first = &table::ADMIN_TOKEN_FILE;
     let Some(path) = values.optional(setting, parse::path)? else { return Ok(None) };
     secondary::needs(values, &[first], setting)?;
     reloaded("the secondary token of operators", &[(setting, path)], read_secondary_token).map(Some)

@@ -117,7 +117,8 @@ impl Given {
     fn contradictions(&self) -> Vec<ConfigError> {
         let tls = (self.files > 0).then_some(&table::FEDERATION_TLS_CERT);
         let both = |one: Option<&Setting>, other: Option<&Setting>, reason| {
-            let (one, other) = (one?.name, other?.name);
+            let one = one?.name;
+            let other = other?.name;
             Some(ConfigError::FederationContradiction { one, other, reason })
         };
         let insecure = self.insecure.then_some(&table::FEDERATION_INSECURE);

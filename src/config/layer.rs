@@ -119,7 +119,8 @@ impl Layer {
             if wins(setting, first, &origin.name) {
                 self.notes.push(ignored(&origin.name, first));
             } else {
-                let (first, second) = (first.clone(), origin.clone());
+                let first = first.clone();
+                let second = origin.clone();
                 errors.push(ConfigError::Conflict { setting: setting.name, first, second });
             }
             return;

@@ -102,7 +102,8 @@ pub(super) fn number(text: &str, unit: Unit) -> Option<u64> {
 /// Returns the two meanings of a size such as `512m`, as an operator may write them.
 pub(super) fn meanings(text: &str) -> Option<[String; 2]> {
     let digits = text.strip_suffix(|last: char| "kmgtKMGT".contains(last))?;
-    let (size, letter) = (digits.trim_end(), text[digits.len()..].to_ascii_uppercase());
+    let size = digits.trim_end();
+    let letter = text[digits.len()..].to_ascii_uppercase();
     Decimal::read(size).filter(|(_, rest)| rest.is_empty())?;
     let size = size.replace('_', "");
     Some([format!("{size}{letter}B"), format!("{size}{letter}iB")])

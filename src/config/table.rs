@@ -104,7 +104,8 @@ const PARTS: [&[&Setting]; 19] = [
 
 /// The number of settings.
 const COUNT: usize = {
-    let (mut count, mut part) = (0, 0);
+    let mut count = 0;
+    let mut part = 0;
     while part < PARTS.len() {
         count += PARTS[part].len();
         part += 1;
@@ -114,7 +115,9 @@ const COUNT: usize = {
 
 static ALL: [&Setting; COUNT] = {
     let mut all = [&LISTEN_ADDR; COUNT];
-    let (mut part, mut at, mut of_part) = (0, 0, 0);
+    let mut part = 0;
+    let mut at = 0;
+    let mut of_part = 0;
     while at < COUNT {
         if of_part == PARTS[part].len() {
             (part, of_part) = (part + 1, 0);

@@ -75,7 +75,8 @@ fn host_of(text: &str) -> Option<String> {
 
 /// Reads the ports to which peers send.
 pub(super) fn ports(values: &Values) -> Result<RangeInclusive<u16>, ConfigError> {
-    let (first, last) = (values.integer(&table::TURN_PORT_RANGE_START)?, values.integer(&table::TURN_PORT_RANGE_END)?);
+    let first = values.integer(&table::TURN_PORT_RANGE_START)?;
+    let last = values.integer(&table::TURN_PORT_RANGE_END)?;
     if first > last { Err(ConfigError::TurnPortRange) } else { Ok(first..=last) }
 }
 

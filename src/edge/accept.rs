@@ -87,7 +87,10 @@ fn admit(
                 tracing::debug!(%error, "cannot set socket options");
             }
             let client = ClientConnection::new(address, permit, &edge.metrics);
-            let (shared, rejecter, router, stop) = (edge.clone(), rejecter.clone(), router.clone(), stop.clone());
+            let shared = edge.clone();
+            let rejecter = rejecter.clone();
+            let router = router.clone();
+            let stop = stop.clone();
             let token = edge.inner.http.token();
             edge.supervisor.spawn_quiet(async move {
                 let _token = token;
@@ -145,7 +148,8 @@ fn keep_alive(edge: &Edge, address: IpAddr) -> Duration {
 /// Serves HTTP on one connection until it ends or switches to WebSocket.
 async fn serve(edge: Edge, stream: TcpStream, client: ClientConnection, router: Router, stop: CancellationToken) {
     let opened = Instant::now();
-    let (has_request, address) = (AtomicBool::new(false), client.address().ip());
+    let has_request = AtomicBool::new(false);
+    let address = client.address().ip();
     let service = service_fn(|mut request: Request<Incoming>| {
         has_request.store(true, Ordering::Relaxed);
         if let Some(uri) = tidy_path(&request) {

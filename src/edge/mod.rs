@@ -75,8 +75,10 @@ impl Edge {
     /// Creates a port from its parts.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
-        let (stop, http) = (parts.supervisor.token(), TaskTracker::new());
-        let (warnings, started) = (Mutex::new(LogLimiter::once_a_minute()), Instant::now());
+        let stop = parts.supervisor.token();
+        let http = TaskTracker::new();
+        let warnings = Mutex::new(LogLimiter::once_a_minute());
+        let started = Instant::now();
         Self { inner: Arc::new(Inner { parts, stop, http, warnings, started }) }
     }
 

@@ -61,7 +61,8 @@ impl Rejecter {
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             return edge.refuse(reason, from.ip());
         };
-        let (shared, router) = (edge.clone(), self.router.clone());
+        let shared = edge.clone();
+        let router = self.router.clone();
         edge.supervisor.spawn_quiet(async move {
             let mut head = Vec::with_capacity(MAX_HEAD_BYTES);
             let probe = async {
@@ -103,7 +104,8 @@ async fn read_probe(
     }
     let head = String::from_utf8_lossy(head);
     let mut words = head.split(' ');
-    let (method, path) = (words.next(), words.next().and_then(|target| target.split('?').next()));
+    let method = words.next();
+    let path = words.next().and_then(|target| target.split('?').next());
     // Without a third word, the path may be cut off.
     let is_complete = words.next().is_some() && matches!(method, Some("GET" | "HEAD"));
     Ok(path.filter(|_| is_complete).and_then(|path| probe_path(path, refusal)))

@@ -135,7 +135,8 @@ impl Socket {
 
     /// Writes and reads until the socket, the protocol or the budget stops it.
     fn exchange(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Ended> {
-        let (mut budget, mut more) = (MESSAGES_PER_POLL, true);
+        let mut budget = MESSAGES_PER_POLL;
+        let mut more = true;
         self.outbox.unregister_waker();
         loop {
             self.protocol.proceed(context);

@@ -122,7 +122,8 @@ impl PendingUpgrade {
         };
         let outbox = Outbox::new(self.edge.settings.send_queue_bytes);
         let protocol = build(self.client, outbox.clone());
-        let (stream, read) = (parts.io.into_inner(), parts.read_buf.to_vec());
+        let stream = parts.io.into_inner();
+        let read = parts.read_buf.to_vec();
         let supervisor = self.edge.supervisor.clone();
         supervisor.spawn_unboxed(Socket::new(self.edge, stream, read, outbox, protocol, self.permits));
     }

@@ -67,7 +67,8 @@ impl FederationClient for Federation {
         what: proto::PullRequest,
         within: Duration,
     ) -> BoxFuture<'static, Result<PullPage, AskError>> {
-        let (inner, cluster) = (self.inner.clone(), self.cluster(cluster));
+        let inner = self.inner.clone();
+        let cluster = self.cluster(cluster);
         let request = PullRequest { hello: Some(inner.hello()), node: store.to_string(), what: Some(what) };
         async move { Ok(timeout(within, pull(&inner, &*cluster?, request)).await??) }.boxed()
     }
@@ -86,7 +87,8 @@ impl FederationClient for Federation {
     }
 
     fn offload(&self, cluster: &ClusterName, blobs: Vec<MailMoving>, within: Duration) -> BoxFuture<'static, Answers> {
-        let (inner, cluster) = (self.inner.clone(), self.cluster(cluster));
+        let inner = self.inner.clone();
+        let cluster = self.cluster(cluster);
         async move {
             let cluster = match cluster {
                 Ok(cluster) => cluster,
@@ -110,7 +112,8 @@ impl FederationClient for Federation {
         open: CircuitOpen,
         within: Duration,
     ) -> BoxFuture<'static, Result<Result<RemoteHalf, i32>, AskError>> {
-        let (inner, cluster) = (self.inner.clone(), self.cluster(cluster));
+        let inner = self.inner.clone();
+        let cluster = self.cluster(cluster);
         async move { Ok(timeout(within, circuit(&inner, &*cluster?, open)).await??) }.boxed()
     }
 
@@ -185,7 +188,8 @@ async fn circuit(
     let others = window.0.outgoing(parts).map(|part| CircuitCall { hello: None, part: Some(part) });
     let codec = ClusterCodec::<CircuitCall, CircuitPart>::default();
     let mut answer = grpc.streaming(Request::new(first.chain(others)), CIRCUIT, codec).await?.into_inner();
-    let (ended, distrusted) = (cluster.ended.clone(), cluster.trust());
+    let ended = cluster.ended.clone();
+    let distrusted = cluster.trust();
     let ended = async move {
         tokio::select! {
             () = ended.cancelled() => {}

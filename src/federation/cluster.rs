@@ -124,9 +124,11 @@ impl FederatedCluster {
         changes: Arc<watch::Sender<()>>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let (ending, ended) = (CancellationToken::new(), CancellationToken::new());
+        let ending = CancellationToken::new();
+        let ended = CancellationToken::new();
         let state = Mutex::new(State { since: time::now(), down_since: time::monotonic(), ..State::default() });
-        let (trust, pending_requests) = (Mutex::default(), PendingRequests::default());
+        let trust = Mutex::default();
+        let pending_requests = PendingRequests::default();
         let pull_permits = Semaphore::new(MAX_PULLS);
         let this =
             Self { name, url, ending, ended, trust, pending_requests, pull_permits, added, state, changes, metrics };

@@ -80,7 +80,8 @@ impl Federation {
         if clusters.contains_key(&name) {
             return false;
         }
-        let (changes, metrics) = (inner.changes.clone(), inner.metrics.clone());
+        let changes = inner.changes.clone();
+        let metrics = inner.metrics.clone();
         let cluster = Arc::new(FederatedCluster::new(name.clone(), url.clone(), added, changes, metrics));
         clusters.insert(name, cluster.clone());
         drop(clusters);

@@ -46,7 +46,8 @@ pub async fn beside_link(
 fn channel(inner: &Arc<Inner>, cluster: &FederatedCluster) -> Channel {
     let (inner, url, timeout) = (inner.clone(), cluster.url.clone(), inner.settings.config.peer_timeout);
     let connector = service_fn(move |_: Uri| {
-        let (inner, url) = (inner.clone(), url.clone());
+        let inner = inner.clone();
+        let url = url.clone();
         async move {
             let stream = connect(&inner, &url).await?;
             // The called node sends no relay id here, so its certificate must be valid for any relay.

@@ -71,7 +71,8 @@ impl Inner {
 
     /// Reports this cluster's capacity when it changes, and at intervals; returns when the link has ended.
     pub(super) async fn report_capacity(&self, queue: &Queue) {
-        let (mut view, mut stage) = (self.cluster.view.clone(), self.stage.subscribe());
+        let mut view = self.cluster.view.clone();
+        let mut stage = self.stage.subscribe();
         let mut reported: Option<(Instant, Capacity)> = None;
         loop {
             let now = self.capacity();

@@ -200,7 +200,8 @@ pub fn remote_half(
     supervisor: &Supervisor,
 ) -> RemoteHalf {
     let (sender, received) = mpsc::unbounded_channel();
-    let (receiving, stop) = (window.clone(), supervisor.token());
+    let receiving = window.clone();
+    let stop = supervisor.token();
     supervisor.spawn_quiet(async move {
         let _guard = guard;
         let reader_gone = async {

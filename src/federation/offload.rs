@@ -83,7 +83,8 @@ async fn read(
 /// Returns the blobs that have arrived, at least one; none at the end of the stream.
 async fn chunk(parts: &mut Streaming<OffloadPart>, timeout: Duration) -> Result<Vec<MailMoving>, Status> {
     let timed_out = |_| Status::deadline_exceeded("no blob in time");
-    let (mut chunk, mut bytes) = (Vec::new(), 0);
+    let mut chunk = Vec::new();
+    let mut bytes = 0;
     let mut next = tokio::time::timeout(timeout, parts.message()).await.map_err(timed_out)??;
     while let Some(part) = next.take() {
         let blob = part.blob.ok_or_else(|| Status::invalid_argument("a part without a blob"))?;

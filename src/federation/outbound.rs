@@ -156,9 +156,13 @@ async fn call(
     let timeout = inner.settings.config.peer_timeout;
     let origin: Arc<Mutex<Origin>> = Arc::default();
     let connector = {
-        let (inner, cluster, origin) = (inner.clone(), cluster.clone(), origin.clone());
+        let inner = inner.clone();
+        let cluster = cluster.clone();
+        let origin = origin.clone();
         service_fn(move |_: Uri| {
-            let (inner, cluster, origin) = (inner.clone(), cluster.clone(), origin.clone());
+            let inner = inner.clone();
+            let cluster = cluster.clone();
+            let origin = origin.clone();
             async move {
                 let stream = connect(&inner, &cluster.url).await?;
                 *origin.lock() = stream.connect_info();
@@ -172,7 +176,8 @@ async fn call(
     let outgoing = stream::once(async { hello }).chain(batches);
     let admission = Admission::default();
     let limited = {
-        let (inner, admission) = (inner.clone(), admission.clone());
+        let inner = inner.clone();
+        let admission = admission.clone();
         let too_long: Arc<OnTooLong> = Arc::new(move |detail| inner.refuse("too_long", detail));
         move |response: http::Response<Body>| {
             response.map(|body| Body::new(LimitedBody::new(body, admission.clone(), too_long.clone())))
@@ -188,7 +193,8 @@ async fn call(
     let origin = origin.lock().clone();
     inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
     admission.admit(BATCH_LIMIT, &inner.inbound.reading, &inner.settings.auth.tenant(origin.address, &origin.shown));
-    let (relay_id, region) = (&hello.relay_id, &hello.region);
+    let relay_id = &hello.relay_id;
+    let region = &hello.region;
     tracing::info!(cluster = %cluster.name, relay = relay_id, region, "linked to a federated cluster");
     cluster.up(queue.clone(), hello.clone());
     *since = Some(Instant::now());
@@ -260,7 +266,8 @@ fn handle_frame(inner: &Inner, cluster: &FederatedCluster, frame: Frame) {
         }
         Some(frame::Body::Capacity(capacity)) => cluster.set_capacity(capacity),
         Some(frame::Body::Mail(mail)) => {
-            let (about, body) = (mail.node.parse(), mail.frame.and_then(|frame| frame.body));
+            let about = mail.node.parse();
+            let body = mail.frame.and_then(|frame| frame.body);
             if let (Ok(about), Some(body), Some(service)) = (about, body, inner.cluster.federation.mailbox.get()) {
                 service.cluster_frame(&cluster.name, Some(about), body);
             }
@@ -279,7 +286,8 @@ fn handle_frame(inner: &Inner, cluster: &FederatedCluster, frame: Frame) {
 }
 
 fn ping(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) {
-    let (cluster, begun) = (cluster.clone(), Instant::now());
+    let cluster = cluster.clone();
+    let begun = Instant::now();
     let answer = cluster.ask(frame::Body::Ping(Ping {}), inner.settings.config.peer_timeout);
     inner.supervisor.spawn_quiet(async move {
         if answer.await.is_ok() {

@@ -9,7 +9,8 @@ pub(super) type Names = (String, String);
 impl Federation {
     /// Raises and clears the problems of this node's links to and from other clusters.
     pub fn report_problems(&self) {
-        let (problems, called) = (&self.inner.metrics.problems, self.clusters());
+        let problems = &self.inner.metrics.problems;
+        let called = self.clusters();
         let down = called.iter().filter(|cluster| !cluster.up).map(|ClusterStatus { url, last_error, .. }| {
             (url.clone(), format!("no link to the cluster at {url}: {}", last_error.as_deref().unwrap_or("no answer")))
         });

@@ -32,7 +32,8 @@ pub async fn read(
     shown: PresentedCertificates,
     mut batches: Streaming<Batch>,
 ) {
-    let (stop, caller) = (inner.supervisor.token(), link.caller);
+    let stop = inner.supervisor.token();
+    let caller = link.caller;
     let receive = async {
         loop {
             match batches.message().await {

@@ -52,7 +52,8 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
     let refused = {
         let inner = inner.clone();
         move |from, error: &io::Error| {
-            let (reason, detail) = (handshake_error_label(error), format!("{error} (from {from})"));
+            let reason = handshake_error_label(error);
+            let detail = format!("{error} (from {from})");
             inner.refuse(reason, &detail);
             // Load balancers check the port by connecting and closing, which gives other errors.
             if error.kind() == io::ErrorKind::InvalidData {

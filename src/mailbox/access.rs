@@ -140,7 +140,8 @@ impl AccessControl {
     /// Opens the session of a client without a proof. It may send at once; its access is decided in the background.
     pub fn open_unproven(self: &Arc<Self>, who: Identity, channel: Channel) -> Arc<Session> {
         let session = self.open(who, channel);
-        let (this, of) = (self.clone(), session.clone());
+        let this = self.clone();
+        let of = session.clone();
         self.context.supervisor.spawn_quiet(async move {
             this.list_names(&of).await;
             if !this.decide(&of, OWNER_TIMEOUT).await {
@@ -182,7 +183,8 @@ impl AccessControl {
     async fn decide(&self, session: &Arc<Session>, timeout: Duration) -> bool {
         let is_claimed = |principal| self.is_claimed(principal, timeout);
         let who = &session.who;
-        let (client, mailbox) = (Principal::mailbox_client(&who.client_id), Principal::mailbox_client(&who.routing_id));
+        let client = Principal::mailbox_client(&who.client_id);
+        let mailbox = Principal::mailbox_client(&who.routing_id);
         let token = Principal::mailbox_token(&who.routing_id);
         let (client, mailbox, token) = if who.has_token() {
             tokio::join!(is_claimed(&client), is_claimed(&mailbox), is_claimed(&token))

@@ -25,7 +25,8 @@ pub struct Parts {
 
 impl Parts {
     pub fn new(context: Context, blobs: &Arc<dyn Mailboxes>, records: &Arc<dyn Records>) -> Self {
-        let (context, sessions) = (Arc::new(context), Arc::new(Registry::new()));
+        let context = Arc::new(context);
+        let sessions = Arc::new(Registry::new());
         let store = LocalStore::new(&context, blobs, records);
         let nodes = Nodes::new(&context, &sessions, &store);
         let purges = Purges::new(&context, &store, records.clone(), &nodes);

@@ -64,7 +64,9 @@ impl Purges {
         records: Arc<dyn Records>,
         nodes: &Arc<Nodes>,
     ) -> Arc<Self> {
-        let (context, store, nodes) = (context.clone(), store.clone(), nodes.clone());
+        let context = context.clone();
+        let store = store.clone();
+        let nodes = nodes.clone();
         Arc::new(Self { context, store, records, nodes, kept: AtomicUsize::new(0), recent: Mutex::default() })
     }
 
@@ -126,7 +128,8 @@ impl Purges {
     /// Sends a purge until the receiver confirms it. Returns the number of deleted blobs. A receiver that is gone gets
     /// the purge when it is back.
     async fn retry_at(&self, remote: &Remote, mut purge: MailPurge) -> u64 {
-        let (mut backoff, begun) = (Backoff::new(RETRY.0, RETRY.1), Instant::now());
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let begun = Instant::now();
         while self.nodes.is_live(remote) {
             if purge.your_until_ms == 0
                 && let Some(theirs) = self.ask(remote, &cutoff_query()).await
@@ -250,7 +253,8 @@ impl Purges {
     }
 
     fn remember(&self, mailbox: MailboxKey) {
-        let (mut recent, now) = (self.recent.lock(), Instant::now());
+        let mut recent = self.recent.lock();
+        let now = Instant::now();
         recent.retain(|_, since| now.duration_since(*since) < RECENT);
         if recent.len() < MAX_RECENT {
             recent.insert(mailbox, now);
@@ -276,7 +280,8 @@ impl Purges {
 
     /// Corrects the number of records, which expire.
     pub async fn count(&self) {
-        let (mut count, mut after) = (0, None::<Bytes>);
+        let mut count = 0;
+        let mut after = None::<Bytes>;
         loop {
             match self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await {
                 Ok(page) => {

@@ -69,7 +69,8 @@ impl MailboxService {
     pub fn new(config: &Config, parts: MailboxParts) -> Self {
         let MailboxParts { store, records, noise, cluster, metrics, supervisor } = parts;
         let parts = Parts::new(Context::new(config, cluster, metrics, supervisor), &store, &records);
-        let (context, access) = (parts.context.clone(), AccessControl::new(&parts));
+        let context = parts.context.clone();
+        let access = AccessControl::new(&parts);
         let connections = Connections::new(&parts, &access, noise, config.noise.required);
         let offload = Offload::new(&config.federation, records, &parts);
         let server = Server::new(&parts, &access, &offload);
@@ -86,7 +87,8 @@ impl MailboxService {
         server.start();
         let store = parts.store.clone();
         context.run(LISTING, async move { store.keep_listed().await });
-        let (of, recovery) = (parts.clone(), connections.clone());
+        let of = parts.clone();
+        let recovery = connections.clone();
         context.run(SWEEP, async move {
             let interval = of.context.config.cleanup_interval;
             let mut pause = interval.min(FIRST_SWEEP);

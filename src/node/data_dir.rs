@@ -32,7 +32,9 @@ pub async fn prepare(config: &Config, node: &NodeId) -> Result<(), BackupError> 
     if config.storage == StorageBackend::Memory {
         return Ok(());
     }
-    let (data_dir, backups, node) = (config.data_dir.clone(), config.admin.backups.clone(), node.clone());
+    let data_dir = config.data_dir.clone();
+    let backups = config.admin.backups.clone();
+    let node = node.clone();
     let preparing = tokio::task::spawn_blocking(move || {
         match backup::accept_copy(&data_dir)? {
             FirstStart::NoList => {}

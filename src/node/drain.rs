@@ -144,7 +144,8 @@ impl DrainTask {
     /// Waits until nothing is left to wait for or the drain time-out has passed. Returns false if the drain is undone.
     async fn wait(&self) -> bool {
         let mut reported = Instant::now();
-        let (mut evacuation, mut is_evacuated) = (std::pin::pin!(self.evacuate()), false);
+        let mut evacuation = std::pin::pin!(self.evacuate());
+        let mut is_evacuated = false;
         loop {
             let open = self.metrics.edge.websockets.get();
             let pending = self.metrics.vault.pending.get();

@@ -57,9 +57,13 @@ impl MoveIn {
         metrics: &Arc<Metrics>,
     ) -> Result<Option<Arc<Self>>, StoreError> {
         let (Some(former), Some(database)) = (stores.disk.clone(), stores.database.clone()) else { return Ok(None) };
-        let (blobs_left, at) = (former.usage().await?.blobs, mailbox.moment());
-        let (cluster, mailbox, metrics) = (cluster.clone(), mailbox.clone(), metrics.clone());
-        let (progress, log) = (watch::Sender::new(Some(Progress::default())), LogLimiter::new(REPORT_INTERVAL).into());
+        let blobs_left = former.usage().await?.blobs;
+        let at = mailbox.moment();
+        let cluster = cluster.clone();
+        let mailbox = mailbox.clone();
+        let metrics = metrics.clone();
+        let progress = watch::Sender::new(Some(Progress::default()));
+        let log = LogLimiter::new(REPORT_INTERVAL).into();
         let this = Self { former, database, cluster, mailbox, metrics, progress, log };
         let is_empty = blobs_left == 0
             && this.next_records(&mut None).await?.is_empty()
@@ -125,7 +129,8 @@ impl MoveIn {
     }
 
     async fn merge_records(&self) -> Result<(), StoreError> {
-        let (mut after, mut merged) = (None, 0);
+        let mut after = None;
+        let mut merged = 0;
         loop {
             let page = self.next_records(&mut after).await?;
             if page.is_empty() {

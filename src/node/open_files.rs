@@ -88,7 +88,8 @@ fn files(values: [usize; 3], chosen: [bool; 3]) -> u128 {
 /// Lowers these values of [`SETTINGS`] until they need at most `left` files. Those that were set are served first, and
 /// the others share the rest. Within each group, all are lowered by the same factor, and none to zero.
 fn fit_limits(left: u128, configured: [usize; 3], is_set: [bool; 3]) -> [usize; 3] {
-    let (set, defaults) = (files(configured, is_set), files(configured, is_set.map(|is_set| !is_set)));
+    let set = files(configured, is_set);
+    let defaults = files(configured, is_set.map(|is_set| !is_set));
     if set + defaults <= left {
         return configured;
     }

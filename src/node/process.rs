@@ -65,7 +65,8 @@ impl Signals {
     /// Waits for the next signal that ends the node. SIGHUP to a service reloads its settings; `config` holds those
     /// that it has started with.
     async fn next(&mut self, config: &Config) {
-        let (hangup, is_in_terminal) = (&mut self.hangup, self.is_in_terminal);
+        let hangup = &mut self.hangup;
+        let is_in_terminal = self.is_in_terminal;
         // The other signals do not wait for a reload: one of its files may be on a disk that does not answer.
         let hangups = async {
             loop {

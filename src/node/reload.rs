@@ -78,7 +78,8 @@ pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supe
     files.iter().for_each(|file| file.report_expiry(&metrics));
     while !files.is_empty() && supervisor.sleep(INTERVAL).await {
         for file in &mut files {
-            let (name, reload) = (file.reload.name(), file.reload.clone());
+            let name = file.reload.name();
+            let reload = file.reload.clone();
             let check = tokio::task::spawn_blocking(move || reload.check()).await;
             file.report_expiry(&metrics);
             if let Some(path) = file.invalid.take_if(|_| !file.reload.is_invalid()) {

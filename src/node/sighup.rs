@@ -35,7 +35,8 @@ pub async fn reload_settings(started: &Config) {
 }
 
 fn set_level(log: &LogHandle, config: &Config) {
-    let (level, origin) = (config.log.level.as_str(), config.origins.get(LOG_LEVEL).map(ToString::to_string));
+    let level = config.log.level.as_str();
+    let origin = config.origins.get(LOG_LEVEL).map(ToString::to_string);
     match log.set_level(level, &origin.unwrap_or_default()) {
         // Logged as a warning so that most log levels show it. Each line in JSON has a `level` of its own.
         Ok(()) => tracing::warn!(filter = level, "reloaded the settings: log level changed"),

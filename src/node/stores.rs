@@ -32,7 +32,8 @@ impl Stores {
     /// while. Then connects to the database, if there is one.
     pub async fn open(config: &Config, metrics: &Metrics) -> Result<Self, StoreError> {
         let opening = tokio::task::spawn_blocking({
-            let (config, metrics) = (config.clone(), metrics.store.clone());
+            let config = config.clone();
+            let metrics = metrics.store.clone();
             move || Self::open_own(&config, &metrics)
         });
         let own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;

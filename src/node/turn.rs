@@ -82,7 +82,8 @@ pub fn start(
 
 /// Joins the TURN servers of the cluster's other nodes.
 pub fn join(config: &Config, server: &TurnServer, cluster: &Cluster, membership: &Membership, supervisor: &Supervisor) {
-    let (gossip, is_advertised) = (membership.gossip_address().ip(), config.cluster.advertise_host.is_some());
+    let gossip = membership.gossip_address().ip();
+    let is_advertised = config.cluster.advertise_host.is_some();
     let link = server.link.and_then(|link| {
         let reached = reached_at(link, gossip, is_advertised);
         if reached.is_none() {
@@ -209,7 +210,8 @@ fn host(config: &Config, public: [Option<IpAddr>; 2]) -> Option<String> {
 
 /// The addresses at which clients reach the server of this node, if it has any.
 fn info(config: &Config, server: &TurnServer) -> Option<ServerInfo> {
-    let (ips, tls_port) = (server.public_ips(), server.tls_port);
+    let ips = server.public_ips();
+    let tls_port = server.tls_port;
     Some(ServerInfo { host: host(config, ips)?, udp_port: server.udp_port, tcp_port: server.tcp_port, tls_port, ips })
 }
 
@@ -221,7 +223,8 @@ fn are_good_elsewhere(config: &Config) -> bool {
 /// The URIs in credentials. They name this node's server, or another node's while this one drains or has no public
 /// address, unless a host is configured.
 fn uris(config: &Config, server: &TurnServer) -> impl Fn() -> Vec<String> + Send + Sync + use<> {
-    let (own, server) = (info(config, server), server.clone());
+    let own = info(config, server);
+    let server = server.clone();
     let may_name_others = !config.turn.is_host_fixed && are_good_elsewhere(config);
     move || {
         let is_served_here = own.is_some() && !server.is_draining();
@@ -249,7 +252,8 @@ fn credentials(
     secret: Secret,
     uris: impl Fn() -> Vec<String> + Send + Sync + 'static,
 ) -> TurnCredentialsSettings {
-    let (turn, p2p) = (&config.turn, &config.p2p);
+    let turn = &config.turn;
+    let p2p = &config.p2p;
     TurnCredentialsSettings {
         secret,
         uris: Arc::new(uris),

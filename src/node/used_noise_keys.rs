@@ -138,7 +138,8 @@ pub fn update(
 }
 
 fn log_change(last: &UsedKey, current: &UsedKey, secret: &ClusterSecret, is_accepted: bool) {
-    let (old, new) = (last.key.public_text(), current.key.public_text());
+    let old = last.key.public_text();
+    let new = current.key.public_text();
     let cause = match (&last.source, &current.source) {
         (Source::Secret(old), Source::Secret(new)) if old != new => "RELAY_CLUSTER_ID",
         (Source::Setting, _) | (_, Source::File) => last.source.setting(),

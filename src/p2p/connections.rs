@@ -72,7 +72,8 @@ impl Connections {
     /// The connections of a peer, oldest first.
     #[must_use]
     pub fn of_peer(&self, peer: &PeerId) -> Vec<Arc<Connection>> {
-        let (hash, all) = (self.hash(peer), self.all.lock());
+        let hash = self.hash(peer);
+        let all = self.all.lock();
         let numbers = all.by_peer.range((hash, 0)..=(hash, u64::MAX)).map(|(_, number)| number);
         let connections = numbers.filter_map(|number| all.by_number.get(number)).map(|open| &open.connection);
         connections.filter(|connection| connection.peer == *peer).cloned().collect()

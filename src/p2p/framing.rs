@@ -41,7 +41,8 @@ async fn read_from(
     max: usize,
     moved: impl Fn(usize),
 ) -> Result<Vec<u8>, FrameError> {
-    let (mut length, mut byte) = (Length::at_most(max), [first]);
+    let mut length = Length::at_most(max);
+    let mut byte = [first];
     let length = loop {
         if let Some(length) = length.push(byte[0])? {
             break length;

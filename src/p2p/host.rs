@@ -81,7 +81,8 @@ impl Host {
     /// [`HostError`].
     pub async fn start(config: &Config, parts: HostParts) -> Result<Self, HostError> {
         let HostParts { turn_credentials, records, cluster, membership, metrics, supervisor, joined } = parts;
-        let (p2p, context) = (&config.p2p, Context { cluster, metrics, supervisor });
+        let p2p = &config.p2p;
+        let context = Context { cluster, metrics, supervisor };
         let key = identity::open(config)?;
         let peer = key.public().to_peer_id();
         let addresses = Arc::new(Addresses::new(peer, &p2p.external, context.cluster.view.clone()));

@@ -44,7 +44,8 @@ pub async fn accept<C>(mut connection: C, metrics: &Metrics) -> io::Result<Filte
 where
     C: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut request, mut buffer) = (Vec::new(), vec![0; 4096]);
+    let mut request = Vec::new();
+    let mut buffer = vec![0; 4096];
     loop {
         let length = connection.read(&mut buffer).await?;
         if length == 0 {

@@ -199,7 +199,8 @@ impl DrainState {
     /// For the draining task: waits while load balancers learn that the node is not ready. A signal, an undo and the
     /// drain's time-out end the wait.
     pub async fn delay(&self, delay: Duration) {
-        let (mut watch, left) = (self.watch(), self.now().monotonic_deadline.since(time::monotonic()));
+        let mut watch = self.watch();
+        let left = self.now().monotonic_deadline.since(time::monotonic());
         let is_over = watch.wait_for(|progress| progress.phase != Phase::Draining || !progress.may_return);
         if !delay.is_zero() {
             drop(tokio::time::timeout(delay.min(left), is_over).await);

@@ -110,7 +110,8 @@ impl<T> Reloaded<T> {
         let contents = contents(&files)?;
         let current = make(&contents).map_err(|fault| file_error(&files, fault))?;
         let last_check = Mutex::new(LastCheck::in_force(digest_of(&contents), &contents));
-        let (current, changes) = (ArcSwap::from_pointee(current), watch::Sender::new(()));
+        let current = ArcSwap::from_pointee(current);
+        let changes = watch::Sender::new(());
         Ok(Self(Arc::new(Inner { name, files, make: Box::new(make), current, last_check, changes })))
     }
 

@@ -172,7 +172,8 @@ pub trait Records: Send + Sync {
 pub(super) fn check(writes: &[Write]) -> Result<usize, StoreError> {
     let mut bytes = 0;
     for write in writes {
-        let (key, value) = (write.key().len(), write.value().len());
+        let key = write.key().len();
+        let value = write.value().len();
         if key > MAX_KEY_BYTES {
             return Err(StoreError::KeyTooLong { bytes: key, max: MAX_KEY_BYTES });
         }

@@ -104,12 +104,14 @@ impl Server {
     ) -> Option<Response> {
         // A reservation token names a port of this node.
         let request = AllocateRequest::read(message).ok().filter(|request| request.token.is_none());
-        let (family, nodes) = (Family::of(client.address.ip()), self.shared.nodes.load());
+        let family = Family::of(client.address.ip());
+        let nodes = self.shared.nodes.load();
         let reached_at = |server: &ServerInfo| server.address(family, client.transport);
         let server = request.and_then(|request| {
             nodes.open_server(|server| request.is_served(&server.ips) && reached_at(server).is_some())
         });
-        let (mut code, mut attributes) = (ErrorCode::INSUFFICIENT_CAPACITY, Attributes::new());
+        let mut code = ErrorCode::INSUFFICIENT_CAPACITY;
+        let mut attributes = Attributes::new();
         if let Some(address) = server.and_then(reached_at) {
             code = ErrorCode::TRY_ALTERNATE;
             // RFC 8489 suggests a second address, of the other family. But libjuice takes the last one, and its machine
@@ -164,7 +166,8 @@ impl Server {
         now: Now,
         io: &mut impl Io,
     ) -> Result<([Option<Relay>; 2], Option<u64>), Code> {
-        let (public, full) = (&self.shared.settings.public, ErrorCode::INSUFFICIENT_CAPACITY);
+        let public = &self.shared.settings.public;
+        let full = ErrorCode::INSUFFICIENT_CAPACITY;
         if public.iter().all(Option::is_none) {
             return Err(full);
         }

@@ -46,7 +46,8 @@ impl FrameHandler for Frames {
 /// Announces each client that is new or gone. A node whose link is full or down gets its messages later, and delays no
 /// other.
 pub async fn announce(shared: Arc<Shared>, links: Links) {
-    let (clients, links) = (&shared.own_clients, &links);
+    let clients = &shared.own_clients;
+    let links = &links;
     let send = |node: NodeRun| async move {
         while let Some(message) = clients.next_message(&node) {
             // This leaves room for other services: all clients of a node could fill the link.

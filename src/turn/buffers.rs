@@ -28,7 +28,8 @@ pub struct Buffers {
 
 impl Buffers {
     pub fn new() -> Self {
-        let (memory, arrivals) = (vec![0; MAX_DATAGRAMS * SLOT_BYTES], Vec::with_capacity(MAX_DATAGRAMS));
+        let memory = vec![0; MAX_DATAGRAMS * SLOT_BYTES];
+        let arrivals = Vec::with_capacity(MAX_DATAGRAMS);
         Self { memory, arrivals, control: control_space(), headers: Headers::default() }
     }
 

@@ -109,7 +109,8 @@ impl EventLoop {
         let link = self.link.take();
         let mut events = [EpollEvent::empty(); MAX_EVENTS];
         loop {
-            let (asked, mut most) = (Instant::now(), 0);
+            let asked = Instant::now();
+            let mut most = 0;
             let count = match worker.epoll.wait(&mut events, EpollTimeout::NONE) {
                 Err(Errno::EINTR) => continue,
                 count => count?,

@@ -54,7 +54,8 @@ impl Server {
                 Location::Ended => return false,
             },
         };
-        let (shared, sealed) = (&self.shared, &mut self.sealed);
+        let shared = &self.shared;
+        let sealed = &mut self.sealed;
         let addresses = [client.address, SocketAddr::new(client.server, shared.settings.udp_port)];
         if node.is_some_and(|node| send_to_node(shared, sealed, &node, (Kind::FromClient, addresses), datagram, io)) {
             shared.metrics.turn.handed_over.inc();

@@ -129,7 +129,8 @@ impl TurnServer {
     /// If a port for clients cannot be opened. Without the link, data for clients of other nodes uses their public
     /// addresses.
     pub fn start(settings: TurnSettings, metrics: Arc<Metrics>, supervisor: &Supervisor) -> io::Result<Self> {
-        let (listen, workers) = (settings.listen, settings.workers.get());
+        let listen = settings.listen;
+        let workers = settings.workers.get();
         let mut listeners = Vec::new();
         let mut open_tcp_port = |port, tls: Option<TurnTls>| {
             open_port(listen, port, |address| {
@@ -209,11 +210,14 @@ impl TurnServer {
         let link = link.map(|link| (nodes::LINK_INFO_KEY, nodes::published_link(&shared.settings, link)));
         let info = info.map(|info| (nodes::SERVER_INFO_KEY, info.to_text()));
         let entries = link.into_iter().chain(info).collect();
-        let (updated, mut windows) = (shared.clone(), Windows::default());
+        let updated = shared.clone();
+        let mut windows = Windows::default();
         let update = move |view: &View| updated.follow(view, has_link, &mut windows, time::monotonic());
         let following = nodes::follow(membership, entries, update);
         let announcing = announce::announce(shared.clone(), cluster.links.clone());
-        let (shared, workers, cluster) = (shared.clone(), self.workers.clone(), cluster.clone());
+        let shared = shared.clone();
+        let workers = self.workers.clone();
+        let cluster = cluster.clone();
         supervisor.spawn_until_stopped("TURN cluster", async move {
             tokio::join!(following, announcing, queries::run(questions, &shared, workers, cluster));
         });

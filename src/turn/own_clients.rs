@@ -157,7 +157,8 @@ impl OwnClients {
         let State { clients, backlogs, .. } = &mut *state;
         let backlog = backlogs.get_mut(node).filter(|backlog| backlog.is_resync || !backlog.numbers.is_empty())?;
         let anew = std::mem::take(&mut backlog.is_resync);
-        let (mut added, mut ended) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut ended = Vec::new();
         while added.len() + ended.len() < MAX_PER_MESSAGE
             && let Some(number) = backlog.numbers.pop_first()
         {

@@ -106,7 +106,8 @@ struct Reserved {
 impl Reservations {
     /// Reserves a port for a user, and returns its token; `None`: too many are reserved.
     pub fn add(&self, user: UserDigest, family: Family, port: Port, now: Millis) -> Option<u64> {
-        let (token, mut reserved) = (rand::random(), self.0.lock());
+        let token = rand::random();
+        let mut reserved = self.0.lock();
         let of_user = reserved.values().filter(|reserved| reserved.user == user && reserved.until > now).count();
         if reserved.len() >= MAX_RESERVATIONS || of_user >= MAX_USER_RESERVATIONS {
             return None;

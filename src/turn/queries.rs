@@ -33,7 +33,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Finds the answers to the questions of the workers, and gives them to these.
 pub async fn run(questions: mpsc::Receiver<Question>, shared: &Shared, workers: Weak<Workers>, cluster: Cluster) {
-    let (workers, cluster) = (&workers, &cluster);
+    let workers = &workers;
+    let cluster = &cluster;
     let handle = |question: Question| async move {
         // The node is listed before it counts, and until the allocation has a listing of its own. So the owner gets
         // both in one batch.

@@ -77,7 +77,8 @@ impl State {
         if clients.len() >= MAX_PER_NODE {
             return false;
         }
-        let (address, user) = (client.udp.then(|| read_address(&client.address)).flatten(), UserDigest(client.user));
+        let address = client.udp.then(|| read_address(&client.address)).flatten();
+        let user = UserDigest(client.user);
         clients.insert(client.number, RemoteClient { address, user });
         self.users.add(user, 1);
         if let Some(address) = address {

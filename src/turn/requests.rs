@@ -261,7 +261,8 @@ fn may_reach(shared: &Shared, allocation: &Allocation, peer: IpAddr, now: Now) -
     // Relayed addresses of the cluster are always allowed, so that its clients can talk to each other: nothing is sent
     // to other ports there. In another form of such an address, datagrams would leave, and might return to such a port.
     // At other addresses of this machine, they would reach all ports.
-    let (canonical, own_ips) = (canonical(peer), shared.own_ips.load());
+    let canonical = canonical(peer);
+    let own_ips = shared.own_ips.load();
     let is_allowed = shared.is_of_cluster(peer)
         || (!shared.is_of_cluster(canonical)
             && !own_ips.contains(&peer)

@@ -168,7 +168,9 @@ fn run_length(datagrams: &[Datagram], refused: usize) -> usize {
     if size >= refused {
         return 1;
     }
-    let (mut count, mut last, mut sum) = (1, size, size);
+    let mut count = 1;
+    let mut last = size;
+    let mut sum = size;
     for next in others.iter().take_while(|next| next.flow == first.flow).take(MAX_RUN - 1) {
         let bytes = next.data.len();
         sum += bytes;

@@ -34,7 +34,9 @@ impl ServerInfo {
         let mut words = text.split(' ');
         let host = words.next().filter(|host| !host.is_empty())?.to_owned();
         let mut port = || words.next()?.parse::<u16>().ok();
-        let (udp_port, tcp_port, tls_port) = (port()?, port()?, port().filter(|port| *port != 0));
+        let udp_port = port()?;
+        let tcp_port = port()?;
+        let tls_port = port().filter(|port| *port != 0);
         let mut ips = [None; 2];
         for ip in words.filter_map(|word| word.parse::<IpAddr>().ok()) {
             ips[Family::of(ip)].get_or_insert(ip);

@@ -89,7 +89,8 @@ pub enum Route {
 
 impl Shared {
     pub fn new(settings: TurnSettings, metrics: Arc<Metrics>, workers: usize) -> Self {
-        let (config, tracked_addresses) = (&settings.config, settings.tracked_addresses);
+        let config = &settings.config;
+        let tracked_addresses = settings.tracked_addresses;
         let on_link = |direction| metrics.turn.link_datagrams.get_or_create(&DirectionLabel { direction }).clone();
         Self {
             quota: AllocationQuota::new(config.clone()),
@@ -163,7 +164,8 @@ impl Shared {
     /// The ports that a worker relays, beginning at slot `from`. Each comes with the number of the next slot, and its
     /// address family.
     pub fn relayed_by(&self, worker: usize, from: usize) -> impl Iterator<Item = (usize, Family, u16)> {
-        let (first, ports) = (*self.settings.config.ports.start(), self.workers[Family::V4].len());
+        let first = *self.settings.config.ports.start();
+        let ports = self.workers[Family::V4].len();
         let slots = self.workers.iter().flatten().enumerate().skip(from);
         let own = slots.filter(move |(_, number)| usize::from(number.load(Ordering::Relaxed)) == worker + 1);
         own.map(move |(slot, _)| (slot + 1, Family::ALL[slot / ports], first + (slot % ports) as u16))

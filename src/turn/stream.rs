@@ -105,7 +105,9 @@ pub async fn serve_stream(
     let client = workers.open_stream(address, transport, outbox);
     let mut writing = pin!(messages.write_to(writer));
     let reading = async {
-        let (mut buffer, mut deadline, mut is_first) = (BytesMut::new(), deadline, true);
+        let mut buffer = BytesMut::new();
+        let mut deadline = deadline;
+        let mut is_first = true;
         loop {
             let has_allocation = workers.has_allocation(client);
             if !is_turn(&buffer) {

@@ -76,7 +76,8 @@ impl UdpSocket {
         if !self.has_packet_info {
             return self.socket.recv_from(buffer).map(|(bytes, from)| Arrival { bytes, from, to: self.ip });
         }
-        let (fd, mut buffers) = (self.socket.as_raw_fd(), [IoSliceMut::new(buffer)]);
+        let fd = self.socket.as_raw_fd();
+        let mut buffers = [IoSliceMut::new(buffer)];
         let message = recvmsg(fd, &mut buffers, Some(control), MsgFlags::empty())?;
         self.arrival(&message).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }

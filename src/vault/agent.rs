@@ -49,10 +49,12 @@ impl AgentProtocol {
     /// Creates the protocol for an agent at that address, which writes to `outbox`.
     #[must_use]
     pub fn new(service: VaultService, address: IpAddr, outbox: Outbox) -> Self {
-        let (vaults, session) = (service.parts.vaults.clone(), AgentSession::new(&service.parts.session_mode, &outbox));
+        let vaults = service.parts.vaults.clone();
+        let session = AgentSession::new(&service.parts.session_mode, &outbox);
         let socket = Arc::new(AgentSocket::new(outbox));
         vaults.context.metrics.vault.agent_sockets.inc();
-        let (submitter, key) = (Submitter { address, token: None }, AddressKey::from(address));
+        let submitter = Submitter { address, token: None };
+        let key = AddressKey::from(address);
         Self { vaults, socket, submitter, key, session, has_new_request: false, next_pause: Millis::default() }
     }
 

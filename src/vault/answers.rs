@@ -116,7 +116,8 @@ impl Answers {
     /// Whether a node was lost within the grace period. It may only be cut off, and still have its requests.
     pub fn has_lost_node(&self) -> bool {
         let mut loss = self.last_loss.lock();
-        let (view, now) = (self.vaults.context.cluster.nodes(), time::monotonic());
+        let view = self.vaults.context.cluster.nodes();
+        let now = time::monotonic();
         if loss.view.others().any(|member| !member.info.draining && !view.is_live(&member.run)) {
             loss.at = Some(now);
         }
@@ -162,9 +163,11 @@ impl Answers {
     /// Sends an answer to the node that has the request. If `node` is not given, or had an answer already, offers it to
     /// all nodes. Returns whether one of them knows the request.
     async fn forward(&self, vault: &VaultId, request: &RequestId, answer: Utf8Bytes, node: Option<NodeRun>) -> bool {
-        let (vault_id, request_id) = (vault.to_string(), request.to_string());
+        let vault_id = vault.to_string();
+        let request_id = request.to_string();
         let body = Body::ForwardAnswer(ForwardAnswer { vault_id, request_id, frame: answer.into(), hops: 1 });
-        let (cluster, mut known) = (&self.vaults.context.cluster, false);
+        let cluster = &self.vaults.context.cluster;
+        let mut known = false;
         let mut is_taken = |reply| {
             let reply::Body::Done(done) = reply else { return false };
             known |= done.yes;

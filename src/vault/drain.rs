@@ -78,7 +78,8 @@ impl VaultService {
     /// requests that agents may still wait for.
     #[must_use]
     pub fn is_awaited(&self) -> bool {
-        let (mut awaited, is_last) = (false, !self.parts.context.has_serving_node());
+        let mut awaited = false;
+        let is_last = !self.parts.context.has_serving_node();
         self.parts.vaults.for_each(|state, context| {
             awaited |=
                 state.is_awaited() || (is_last && state.has_unanswered_within(None, AGENT_TIMEOUT, context.monotonic));

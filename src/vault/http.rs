@@ -80,7 +80,8 @@ impl VaultService {
                 return self.error(400, error.code(), &error.to_string(), details);
             }
         };
-        let (vault, request) = (VaultId::from(&*envelope.vault_id), RequestId::from(&*envelope.request_id));
+        let vault = VaultId::from(&*envelope.vault_id);
+        let request = RequestId::from(&*envelope.request_id);
         // The token of the first submission identifies its submitter, whatever address it uses now.
         let first = vaults.with_known(vault.as_str(), |state, _| state.submitted_with_token(&request, &requester));
         let submitter = match first.flatten() {
@@ -186,7 +187,8 @@ impl VaultService {
             Ok((verified, _)) => verified,
             Err(error) => return error.into(),
         };
-        let (vault, request) = (verified.vault_id, RequestId::from(&*request));
+        let vault = verified.vault_id;
+        let request = RequestId::from(&*request);
         let text = serde_json::from_str::<&RawValue>(body).map_or(body, RawValue::get);
         let answer = frame::write("response", text, time::now());
         let verdict = self
@@ -293,7 +295,8 @@ impl VaultService {
     }
 
     fn refused(&self, refusal: &Refusal) -> HttpResponse {
-        let (code, message) = (refusal.code(), refusal.to_string());
+        let code = refusal.code();
+        let message = refusal.to_string();
         let error = |status, details| HttpResponse::error(status, code, &message, details);
         let response = match refusal {
             Refusal::VaultLimit(vault, wait) => {

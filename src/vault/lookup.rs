@@ -29,7 +29,8 @@ pub const FIND_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Vaults {
     pub async fn locate(self: Arc<Self>, vault: VaultId, anew: bool) {
-        let (presence, principal) = (&self.context.cluster.presence, Principal::vault(vault.as_str()));
+        let presence = &self.context.cluster.presence;
+        let principal = Principal::vault(vault.as_str());
         let located = match anew {
             true => presence.locate_anew(&principal).await,
             false => presence.locate(&principal).await,
@@ -58,7 +59,8 @@ impl Vaults {
         let find =
             Find { vault_id: vault.to_string(), request_id: request.to_string(), record_id: frames::id_bits(id) };
         // A node that delivers to the vault may have got its first answer just now.
-        let (topics, key) = (Topic::Answers | Topic::Presence, Principal::vault(vault.as_str()).hash());
+        let topics = Topic::Answers | Topic::Presence;
+        let key = Principal::vault(vault.as_str()).hash();
         self.context.cluster.ask_nodes_with(topics, key, &Body::Find(find), FIND_TIMEOUT).await;
         self.with_known(vault.as_str(), |state, context| state.handle_answer_not_found(&request, id, context));
     }
@@ -84,7 +86,8 @@ impl Vaults {
         if is_newest_here && self.notify_here(vault.as_str(), &frame) {
             return;
         }
-        let (this, vault) = (self.clone(), vault.clone());
+        let this = self.clone();
+        let vault = vault.clone();
         self.context.spawn(async move {
             match this.context.cluster.presence.locate(&Principal::vault(vault.as_str())).await {
                 Located::At { run, liveness: Liveness::Live, .. } => {
@@ -110,7 +113,8 @@ impl Vaults {
 #[async_trait]
 impl VaultLookup for Arc<Vaults> {
     async fn is_connected(&self, vault: &VaultId) -> bool {
-        let (presence, principal) = (&self.context.cluster.presence, Principal::vault(vault.as_str()));
+        let presence = &self.context.cluster.presence;
+        let principal = Principal::vault(vault.as_str());
         presence.session(&principal).is_some_and(|(_, liveness)| liveness == Liveness::Live)
             || matches!(presence.locate(&principal).await, Located::At { liveness: Liveness::Live, .. })
     }

@@ -32,7 +32,8 @@ impl Vaults {
             nonce: verified.nonce.clone().into(),
             nonce_until: verified.signed_at.plus(NONCE_RETENTION),
         };
-        let (federation, claims) = (&self.context.federation, &self.context.cluster.claims);
+        let federation = &self.context.federation;
+        let claims = &self.context.cluster.claims;
         let principal = Principal::vault(verified.vault_id.as_str());
         // A federated cluster that is too busy to reply may still know another owner, so the claim fails as
         // unavailable.
@@ -53,7 +54,8 @@ impl Vaults {
         let vault = proof.vault_id.as_str();
         let key = Bytes::copy_from_slice(&proof.signing_key.0);
         let session = Session { number, epoch, key, outbox };
-        let (cluster, key) = (&self.context.cluster, Principal::vault(vault).hash());
+        let cluster = &self.context.cluster;
+        let key = Principal::vault(vault).hash();
         // Once the vault is told, every node must find it.
         let _listing = cluster.index.list(Topic::Presence, key);
         cluster.index.nodes_with(Topic::Presence, key).await;
@@ -92,7 +94,8 @@ impl Vaults {
 
     /// The vault has registered at `node`: hands its records over.
     pub fn handle_adopt(self: &Arc<Self>, node: &NodeRun, adopt: &Adopt) -> Adopted {
-        let (liveness, epoch) = (convert::liveness_from(adopt.standing()), Epoch(adopt.epoch));
+        let liveness = convert::liveness_from(adopt.standing());
+        let epoch = Epoch(adopt.epoch);
         let node = Remote::Node(node.clone());
         let handover = self
             .with_known(&adopt.vault_id, |state, context| state.handle_registered_at(&node, liveness, epoch, context));

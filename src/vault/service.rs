@@ -87,7 +87,8 @@ impl VaultService {
         }
         context.cluster.services.vault.fill(self.parts.clone());
         context.cluster.federation.vault.fill(self.parts.clone());
-        let (vaults, session_mode) = (vaults.clone(), session_mode.clone());
+        let vaults = vaults.clone();
+        let session_mode = session_mode.clone();
         context.cluster.claims.on_rebound(Arc::new(move |principal, key| {
             if principal.kind == Kind::Mailbox {
                 return;
@@ -135,11 +136,13 @@ impl VaultService {
 
 impl FrameHandler for Parts {
     fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
-        let (vaults, metrics) = (&self.vaults, &self.context.metrics);
+        let vaults = &self.vaults;
+        let metrics = &self.context.metrics;
         let reply = |body| self.context.cluster.links.reply(from, ask, body);
         match body {
             Body::Deliver(deliver) => {
-                let (vault, from) = (deliver.vault_id.clone(), Remote::Node(from.clone()));
+                let vault = deliver.vault_id.clone();
+                let from = Remote::Node(from.clone());
                 match frames::record_from(*deliver, &from) {
                     Some(record) => vaults.with(&vault, |state, context| state.handle_record(&from, record, context)),
                     None => metrics.drop_one("vault", "malformed_frame"),
@@ -212,7 +215,8 @@ impl FrameHandler for Parts {
 impl VaultService {
     /// A service without vaults, on a node without others.
     pub(super) fn alone() -> Self {
-        let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
+        let metrics = Metrics::new();
+        let supervisor = Supervisor::new();
         let records = Arc::new(crate::store::MemoryRecords::new(1 << 20));
         Self::on(Cluster::alone(records, &metrics, &supervisor), metrics, supervisor)
     }
@@ -226,7 +230,8 @@ impl VaultService {
             requests_per_minute: std::num::NonZeroU32::MIN,
             tracked_addresses: 1,
         };
-        let (config, admission) = (crate::config::Config::from_pairs([]).unwrap(), Arc::new(Admission::new(limits)));
+        let config = crate::config::Config::from_pairs([]).unwrap();
+        let admission = Arc::new(Admission::new(limits));
         Self::new(config.vault, cluster, admission, metrics, supervisor)
     }
 }

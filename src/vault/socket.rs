@@ -68,10 +68,12 @@ impl VaultProtocol {
     #[must_use]
     pub fn new(service: VaultService, address: std::net::IpAddr, outbox: Outbox, limit: usize) -> Self {
         let parts = service.parts;
-        let (number, key) = (parts.context.next_number(), AddressKey::from(address));
+        let number = parts.context.next_number();
+        let key = AddressKey::from(address);
         let session_mode = VaultRegistration::new(&parts.session_mode, number, &outbox);
         parts.vault_sockets.fetch_add(1, Ordering::Relaxed);
-        let (vault, refused_at) = (Mutex::default(), AtomicU64::default());
+        let vault = Mutex::default();
+        let refused_at = AtomicU64::default();
         let socket = VaultSocket { parts, number, outbox, key, vault, refused_at, session_mode };
         Self { socket: Arc::new(socket), limit }
     }
@@ -118,7 +120,8 @@ impl Protocol for VaultProtocol {
     }
 
     fn on_tick(&mut self) -> Step {
-        let (socket, parts) = (&self.socket, &self.socket.parts);
+        let socket = &self.socket;
+        let parts = &self.socket.parts;
         let vault = socket.vault.lock().clone();
         let step = vault.and_then(|vault| {
             parts.vaults.with_known(vault.as_str(), |state, context| {
@@ -137,7 +140,8 @@ impl Protocol for VaultProtocol {
     }
 
     fn rest(&self) -> Option<Rest> {
-        let (socket, parts) = (&self.socket, &self.socket.parts);
+        let socket = &self.socket;
+        let parts = &self.socket.parts;
         if socket.refused_at.load(Ordering::Relaxed) > 0 {
             return None;
         }
@@ -252,7 +256,8 @@ impl VaultSocket {
 
     /// Handles a valid response to the request of this id.
     fn answer(self: &Arc<Self>, request: &str, payload: &str) -> Step {
-        let (request, answer) = (RequestId::from(request), frame::write("response", payload, time::now()));
+        let request = RequestId::from(request);
+        let answer = frame::write("response", payload, time::now());
         let Some(vault) = self.vault.lock().clone() else {
             self.acknowledge(&request, false);
             return Step::Continue;

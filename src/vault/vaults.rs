@@ -113,7 +113,8 @@ impl Vaults {
 
     fn get_or_create(&self, vault: &str) -> Arc<Mutex<VaultState>> {
         self.get(vault).unwrap_or_else(|| {
-            let (id, limit) = (VaultId::from(vault), VaultLimit::new(self.context.settings.rate));
+            let id = VaultId::from(vault);
+            let limit = VaultLimit::new(self.context.settings.rate);
             let new = || {
                 self.context.cluster.index.insert_now(Topic::Vault, Principal::vault(vault).hash());
                 Arc::new(Mutex::new(VaultState::new(id.clone(), limit)))
@@ -201,7 +202,8 @@ impl Vaults {
         state: &Mutex<VaultState>,
         action: impl FnOnce(&mut VaultState, &mut Context<'_>) -> R,
     ) -> R {
-        let (mut state, mut effects) = (state.lock(), Vec::new());
+        let mut state = state.lock();
+        let mut effects = Vec::new();
         let result = action(&mut state, &mut self.environment(&mut effects));
         self.execute_all(effects, &mut state);
         result
@@ -227,7 +229,8 @@ impl Vaults {
 
     /// Ends requests that have expired, and answers that have been kept long enough.
     pub fn sweep(self: &Arc<Self>, is_draining: bool) {
-        let (now, mut vaults) = (time::now(), 0);
+        let now = time::now();
+        let mut vaults = 0;
         self.for_each(|state, context| {
             vaults += i64::from(state.has_socket());
             state.expire(context);

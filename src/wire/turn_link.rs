@@ -200,7 +200,8 @@ fn nonce(counter: u64) -> Nonce {
 
 fn content(counter: u64, text: &[u8]) -> Option<Opened<'_>> {
     let (first, rest) = text.split_first()?;
-    let (kind, family) = (Kind::from_number(first >> 4)?, first & 0xf);
+    let kind = Kind::from_number(first >> 4)?;
+    let family = first & 0xf;
     let (from, rest) = address(family, rest)?;
     let (to, data) = address(family, rest)?;
     Some(Opened { counter, kind, from, to, data })

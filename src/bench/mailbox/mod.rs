@@ -79,13 +79,16 @@ impl MailboxLoad {
         let connections = if self.deliver { 2 * self.clients } else { self.clients };
         require_open_files(connections as u64 + OTHER_FILES)?;
         let counters = Arc::new(Counters::default());
-        let (senders_stop, recipients_stop) = (CancellationToken::new(), CancellationToken::new());
-        let (mut senders, mut recipients) = (JoinSet::new(), JoinSet::new());
+        let senders_stop = CancellationToken::new();
+        let recipients_stop = CancellationToken::new();
+        let mut senders = JoinSet::new();
+        let mut recipients = JoinSet::new();
         let mut connected = Vec::with_capacity(self.clients);
         for index in 0..self.clients {
             let failed = |role| move |cause| BenchError::Start { role, index, cause };
             let mailboxes = if self.deliver {
-                let (url, client_id) = (self.recipient_url.clone(), random_id());
+                let url = self.recipient_url.clone();
+                let client_id = random_id();
                 let recipient = Recipient { url, client_id: client_id.clone(), counters: Arc::clone(&counters) };
                 let client = recipient.connect().await.map_err(failed("recipient"))?;
                 recipients.spawn(recipient.run(client, recipients_stop.clone()));

@@ -61,7 +61,8 @@ impl AdminCli {
             return super::undone::check(&answer);
         }
         self.list(&["mailbox", "blobs", "stored", "sessions"], &answer.mailboxes, |mailbox| {
-            let (blobs, stored) = (mailbox.blobs.to_string(), bytes(mailbox.bytes));
+            let blobs = mailbox.blobs.to_string();
+            let stored = bytes(mailbox.bytes);
             vec![mailbox.hash.clone(), blobs, stored, mailbox.sessions.to_string()]
         })?;
         match (answer.counted_ms, answer.counting) {
@@ -112,7 +113,8 @@ pub(super) async fn pages<T>(
     limit: usize,
     mut fetch: impl AsyncFnMut(u32, String) -> anyhow::Result<(Vec<T>, String)>,
 ) -> anyhow::Result<(Vec<T>, bool)> {
-    let (mut items, mut token) = (Vec::new(), String::new());
+    let mut items = Vec::new();
+    let mut token = String::new();
     while items.len() < limit {
         let size = u32::try_from((limit - items.len()).min(PAGE))?;
         let (page, next) = fetch(size, token).await?;
@@ -130,7 +132,8 @@ pub(super) fn member(member: &Member) -> Vec<String> {
     let state = if member.draining { "drains" } else { "serves" };
     let itself = if member.is_self { " (this one)" } else { "" };
     let name = format!("{}{itself}", member.node_id);
-    let (region, version) = (member.region.clone(), member.version.clone());
+    let region = member.region.clone();
+    let version = member.version.clone();
     vec![name, state.to_owned(), region, version, member.grpc.clone(), member.gossip.clone()]
 }
 

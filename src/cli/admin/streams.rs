@@ -66,7 +66,8 @@ impl AdminCli {
     /// Shows the progress of a drain until it is over. `last` is the phase before the first of these statuses.
     async fn follow_drain(&self, mut statuses: Streaming<DrainStatusResponse>, mut last: Phase) -> anyhow::Result<()> {
         let bar = self.bar("{spinner} {msg}");
-        let (mut began, mut report) = (last != Phase::Serving, DrainStatusResponse::default());
+        let mut began = last != Phase::Serving;
+        let mut report = DrainStatusResponse::default();
         loop {
             let status = match statuses.message().await {
                 Ok(Some(status)) => status,
@@ -195,7 +196,8 @@ fn check_stay(stay: bool, status: &DrainStatusResponse) -> anyhow::Result<()> {
 /// Describes the progress of a drain.
 pub(super) fn describe_drain(status: &DrainStatusResponse) -> String {
     let waiting = || {
-        let (open, requests) = (status.websockets, status.pending_requests);
+        let open = status.websockets;
+        let requests = status.pending_requests;
         let left = Millis(status.deadline_ms).since(time::now()).as_secs();
         let blobs = if status.evacuates { format!(", {}", undone::left(status)) } else { String::new() };
         format!("{open} WebSockets and {requests} requests{blobs}; {left} s left")

@@ -130,7 +130,8 @@ impl Claims {
             }
             tokio::time::sleep(PAUSE).await;
         }
-        let (mut lagging, unstored) = (self.inner.lagging.lock(), self.inner.unstored.lock());
+        let mut lagging = self.inner.lagging.lock();
+        let unstored = self.inner.unstored.lock();
         *lagging = pass.finish();
         let is_done = lagging.is_empty() && unstored.names.is_empty() && !unstored.is_cut_short;
         if is_done {

@@ -249,7 +249,8 @@ impl Claims {
             attempt: attempt.to_vec().into(),
         };
         let asked = view.owners(principal.hash()).map(|owner| {
-            let (run, claim) = (owner.run.clone(), claim.clone());
+            let run = owner.run.clone();
+            let claim = claim.clone();
             async move {
                 if run == self.inner.me {
                     return Some(self.decide(&claim).await);

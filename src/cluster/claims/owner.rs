@@ -88,7 +88,9 @@ impl Claims {
         let Ok(permit) = self.inner.bind_permits.clone().try_acquire_owned() else {
             return Ok(Err(Outcome::Unavailable));
         };
-        let (this, principal, key) = (self.clone(), principal.clone(), claim.key.clone());
+        let this = self.clone();
+        let principal = principal.clone();
+        let key = claim.key.clone();
         let (sender, answer) = oneshot::channel();
         // This goes on if the client leaves or its time is up: other nodes have to learn of a binding that is stored.
         self.inner.supervisor.spawn_quiet(async move {
@@ -151,7 +153,8 @@ impl Claims {
         body: &Body,
     ) -> (Option<Binding>, HashMap<NodeRun, bool>) {
         let mut answers = self.inner.links.ask_each(nodes, body, NODE_TIMEOUT);
-        let (mut best, mut without) = (None::<Binding>, HashMap::new());
+        let mut best = None::<Binding>;
+        let mut without = HashMap::new();
         while let Some((node, answer)) = answers.next().await {
             let is_silent = !matches!(answer, Ok(reply::Body::Binding(_)));
             match binding_in(answer) {

@@ -150,7 +150,8 @@ impl Sealed {
 
     /// Seals and sends a message. Returns the number of bytes sent.
     pub async fn send(&self, to: SocketAddr, payload: &[u8]) -> Result<usize, SealError> {
-        let (mut sent, accepts) = (0, self.receivers.lock().accepts(to));
+        let mut sent = 0;
+        let accepts = self.receivers.lock().accepts(to);
         for datagram in self.sealer.seal(payload, accepts, rand::random)? {
             match self.socket.send_to(&datagram, to).await {
                 Ok(length) => sent += length,

@@ -292,7 +292,8 @@ impl Index {
     /// Calls `action` with the state, which has the present view and knows of any pause, and carries out what follows.
     fn with<R>(&self, action: impl FnOnce(&mut Locked, &mut Io<'_>) -> R) -> R {
         let Inner { locked, links, pauses, .. } = &*self.inner;
-        let (pauses, mut locked) = (pauses(), locked.lock());
+        let pauses = pauses();
+        let mut locked = locked.lock();
         let mut io = Io { now: time::monotonic(), send: &mut |to, body| links.queue(to, body).is_ok() };
         locked.catch_up(pauses, &mut io);
         let result = action(&mut locked, &mut io);

@@ -154,7 +154,8 @@ impl<W> State<W> {
             to.waiting.push_back((to.sent + 1, topics, waiter));
             return self.send(owner, IndexUpdate { key: key.0, topics: topics.0.into(), ..IndexUpdate::default() }, io);
         }
-        let (is_down, has_changes) = (to.health == Health::Down, !to.changed.is_empty());
+        let is_down = to.health == Health::Down;
+        let has_changes = !to.changed.is_empty();
         if !is_down {
             self.give_up(owner, Health::Late);
         }
@@ -218,7 +219,8 @@ impl<W> State<W> {
         let Some(first) = open.map(|to| to.shard).min() else { return };
         let is_due = |to: &Outgoing<W>| to.has_room_for_handover() && to.shard == first;
         let mut pages: Vec<_> = self.outgoing.iter().map(|to| to.as_ref().is_some_and(is_due).then(Vec::new)).collect();
-        let (mut end, mut read) = (first, 0);
+        let mut end = first;
+        let mut read = 0;
         while end < SHARDS && read < PAGE {
             read += self.own.in_shard(end).len();
             for (entry, _) in self.own.in_shard(end) {

@@ -28,7 +28,9 @@ impl Tables {
     /// Applies an update. Returns false if an earlier one is missing: the node has to begin anew.
     pub fn apply(&mut self, from: &NodeRun, update: &IndexUpdate) -> bool {
         if update.anew && self.0.get(from).is_none_or(|table| table.number < update.number) {
-            let (view, number, entries) = (update.view, update.number - 1, HashSet::default());
+            let view = update.view;
+            let number = update.number - 1;
+            let entries = HashSet::default();
             self.0.insert(from.clone(), Table { view, number, settled: Topics::NONE, is_cut_short: false, entries });
         }
         let Some(table) = self.0.get_mut(from).filter(|table| table.number + 1 == update.number) else { return false };

@@ -60,11 +60,13 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Keeps the link up until its node is not in the view any more or this one stops. A node that is leaving the cluster
 /// does not reconnect.
 pub async fn run(inner: Arc<Inner>, link: Arc<Link>) {
-    let (mut backoff, mut outage) = (Backoff::new(Duration::from_millis(50), MAX_PAUSE), Outage::default());
+    let mut backoff = Backoff::new(Duration::from_millis(50), MAX_PAUSE);
+    let mut outage = Outage::default();
     while !link.gone.is_cancelled() && !inner.draining.load(Ordering::Relaxed) {
         let attempt = open(&inner, &link, &mut backoff, &mut outage);
         if let Some(Err(error)) = link.gone.run_until_cancelled(attempt).await {
-            let (node, address) = (&link.run.node, &*link.grpc);
+            let node = &link.run.node;
+            let address = &*link.grpc;
             let detail = format!("no link to node {node} at {address}, so requests and blobs wait: {error}");
             inner.metrics.problems.raise(Kind::LinkDown, node.as_str(), detail);
             outage.timeouts += u32::from(matches!(error, LinkError::Slow(_)));
@@ -181,10 +183,16 @@ fn endpoint() -> Endpoint {
 }
 
 fn connector(inner: &Arc<Inner>, link: &Arc<Link>) -> impl FnMut(Uri) -> Connecting + Send + 'static {
-    let (address, gossip, node) = (link.grpc.clone(), link.gossip, link.run.node.clone());
-    let (tls, partition) = (inner.settings.tls.clone(), inner.settings.partition.clone());
+    let address = link.grpc.clone();
+    let gossip = link.gossip;
+    let node = link.run.node.clone();
+    let tls = inner.settings.tls.clone();
+    let partition = inner.settings.partition.clone();
     move |_| {
-        let (address, node, tls, partition) = (address.clone(), node.clone(), tls.clone(), partition.clone());
+        let address = address.clone();
+        let node = node.clone();
+        let tls = tls.clone();
+        let partition = partition.clone();
         Box::pin(async move {
             if partition.is_blocked(gossip) {
                 return Err(io::Error::from(io::ErrorKind::ConnectionRefused));

@@ -32,7 +32,8 @@ impl Cluster for Service {
     type LinkStream = BoxStream<'static, Result<Welcome, Status>>;
 
     async fn link(&self, request: Request<Streaming<Batch>>) -> Result<Response<Self::LinkStream>, Status> {
-        let (from, mut batches) = (caller(&request), request.into_inner());
+        let from = caller(&request);
+        let mut batches = request.into_inner();
         let first = tokio::time::timeout(HELLO_TIMEOUT, batches.message())
             .await
             .map_err(|_| Status::deadline_exceeded("no hello in time"))??;
@@ -61,7 +62,8 @@ impl Cluster for Service {
     }
 
     async fn pull(&self, request: Request<PullRequest>) -> Result<Response<PullPage>, Status> {
-        let (from, request) = (caller(&request), request.into_inner());
+        let from = caller(&request);
+        let request = request.into_inner();
         let from = self.check(from, request.hello.as_ref())?;
         let permit = self.inner.pull_permits.take(&from.node).await;
         let page = self.mailboxes()?.pull(None, request).await.map_err(Status::internal)?;
@@ -69,7 +71,8 @@ impl Cluster for Service {
     }
 
     async fn r#move(&self, request: Request<MoveRequest>) -> Result<Response<MoveReply>, Status> {
-        let (from, request) = (caller(&request), request.into_inner());
+        let from = caller(&request);
+        let request = request.into_inner();
         let from = self.check(from, request.hello.as_ref())?;
         let _permit = self.inner.pull_permits.take(&from.node).await;
         Ok(Response::new(MoveReply { blobs: self.mailboxes()?.store_moved(request.blobs).await }))
@@ -78,7 +81,8 @@ impl Cluster for Service {
     type CircuitStream = BoxStream<'static, Result<CircuitPart, Status>>;
 
     async fn circuit(&self, request: Request<Streaming<CircuitPart>>) -> Result<Response<Self::CircuitStream>, Status> {
-        let (from, mut parts) = (caller(&request), request.into_inner());
+        let from = caller(&request);
+        let mut parts = request.into_inner();
         let first = tokio::time::timeout(HELLO_TIMEOUT, parts.message())
             .await
             .map_err(|_| Status::deadline_exceeded("no request in time"))??;

@@ -137,7 +137,8 @@ impl Links {
         timeout: Duration,
     ) -> BoxStream<'static, Answer> {
         let asked = runs.into_iter().filter(|run| *run != self.inner.settings.me).map(|run| {
-            let (this, body) = (self.clone(), body.clone());
+            let this = self.clone();
+            let body = body.clone();
             async move {
                 let answer = this.ask(&run, body, timeout).await;
                 (run, answer)

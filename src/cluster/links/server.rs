@@ -35,7 +35,8 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
         move || inner.settings.tls.as_ref().map(|tls| tls.server.clone())
     };
     let refused = {
-        let (inner, warnings) = (inner.clone(), warnings.clone());
+        let inner = inner.clone();
+        let warnings = warnings.clone();
         move |from, error: &io::Error| {
             let reason = match error.kind() {
                 io::ErrorKind::TimedOut => "timeout",

@@ -111,9 +111,12 @@ async fn first_address(name: &str, bound: SocketAddr, resolver: &Resolver) -> So
 /// is a loopback address if other nodes are on this one, and otherwise that of the default route. `own` is the loopback
 /// address to which this machine's own name leads, if that is known.
 async fn facing_seeds(mut own: Option<IpAddr>, seeds: &[String], bound: SocketAddr, resolver: &Resolver) -> IpAddr {
-    let (mut reports, begun) = (LogLimiter::new(REPORT_INTERVAL), Instant::now());
+    let mut reports = LogLimiter::new(REPORT_INTERVAL);
+    let begun = Instant::now();
     loop {
-        let (mut loopback, mut unresolved, mut unrouted) = (None, None, None);
+        let mut loopback = None;
+        let mut unresolved = None;
+        let mut unrouted = None;
         let mut lookups: FuturesOrdered<_> = seeds.iter().map(|seed| resolver.lookup(seed, bound)).collect();
         for seed in seeds {
             let mut found = match lookups.try_next().await {
@@ -157,7 +160,8 @@ fn means_loopback(text: &str) -> bool {
 /// The local address of the default route, at which most other machines reach this one.
 fn default_source(bound: SocketAddr, resolver: &Resolver) -> Option<IpAddr> {
     // Any distant addresses do, because nothing is sent to them. These are for documentation (RFC 5737, RFC 3849).
-    let (v4, v6) = (Ipv4Addr::new(192, 0, 2, 1), Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1));
+    let v4 = Ipv4Addr::new(192, 0, 2, 1);
+    let v6 = Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1);
     let far = [SocketAddr::from((v4, 1)), SocketAddr::from((v6, 1))].into_iter().filter(|far| reaches(bound, *far));
     far.filter_map(|far| resolver.source_towards(far).ok()).find(|ip| !ip.is_loopback())
 }

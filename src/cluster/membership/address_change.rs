@@ -29,7 +29,8 @@ pub async fn publish_changes(shared: Arc<Shared>, listening: NodeInfo, resolver:
         info.reached_at(ip);
         info.to_pairs()
     };
-    let (first, mut view) = (shared.gossip.ip(), shared.view.clone());
+    let first = shared.gossip.ip();
+    let mut view = shared.view.clone();
     let mut published = first;
     if reached_at(published) == listening.to_pairs() {
         return;

@@ -82,7 +82,8 @@ impl Membership {
         let absent = roster.absent.iter().filter(|(id, _)| !view.members.contains_key(&*id.node_id));
         let last_runs: BTreeMap<_, _> = absent.map(|(id, absence)| (&id.node_id, (id, absence))).collect();
         let described = last_runs.into_values().filter_map(|(id, absence)| {
-            let (has_blobs, has_left) = (*roster.had_blobs.get(id)?, *absence == Absence::Left);
+            let has_blobs = *roster.had_blobs.get(id)?;
+            let has_left = *absence == Absence::Left;
             Some(AbsentNode { node: id.node_id.parse().ok()?, has_left, has_blobs })
         });
         described.collect()

@@ -62,9 +62,11 @@ struct Known {
 impl Reader {
     /// Tells `detector` what has changed since the last call.
     pub fn read(&mut self, chitchat: &Chitchat, detector: &mut Detector, now: Millis) -> Change {
-        let (states, mut change) = (chitchat.node_states(), Change::Nothing);
+        let states = chitchat.node_states();
+        let mut change = Change::Nothing;
         for (id, state) in states {
-            let (counter, version) = (u64::from(state.heartbeat()), state.max_version());
+            let counter = u64::from(state.heartbeat());
+            let version = state.max_version();
             let before = self.known.get(id);
             let key = before.map_or_else(|| key_of(id), |known| known.key);
             let info_version = match before {
@@ -96,7 +98,8 @@ impl Reader {
 
     /// The roster after a reading, and its summary. The load is no part of that, because it never settles.
     pub fn roster(&self, chitchat: &Chitchat, detector: &Detector) -> (Roster, u64) {
-        let (mut roster, mut summary) = (Roster::default(), 0_u64);
+        let mut roster = Roster::default();
+        let mut summary = 0_u64;
         for ((id, state), known) in chitchat.node_states().iter().zip(self.known.values()) {
             let absence = match detector.verdict(known.key) {
                 Some(Verdict::Dead) => Absence::Dead,

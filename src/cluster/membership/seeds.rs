@@ -77,7 +77,8 @@ impl Seeds {
     /// whether each name resolved.
     async fn look_up(&self, reports: &mut LogLimiter) -> (HashSet<SocketAddr>, bool) {
         let lookups = self.names.iter().map(|name| self.resolver.lookup(name, self.bound));
-        let (mut found, mut complete) = (HashSet::new(), true);
+        let mut found = HashSet::new();
+        let mut complete = true;
         for (name, outcome) in self.names.iter().zip(join_all(lookups).await) {
             match outcome {
                 Ok(addresses) => found.extend(addresses),

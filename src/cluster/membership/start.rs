@@ -103,7 +103,9 @@ impl Membership {
         supervisor: &Supervisor,
     ) -> Result<Self, MembershipError> {
         let MembershipConfig { cluster, me, grpc, shared_store, resolver } = config;
-        let (id, listen, host) = (&cluster.cluster_id, cluster.gossip, cluster.advertise_host.as_deref());
+        let id = &cluster.cluster_id;
+        let listen = cluster.gossip;
+        let host = cluster.advertise_host.as_deref();
         if !secret.protects() && !listen.ip().is_loopback() {
             return Err(MembershipError::Unprotected(listen));
         }
@@ -133,7 +135,8 @@ impl Membership {
         let (view_sender, view) = watch::channel(Arc::new(View::assemble(mine.clone(), []).0));
         let (superseded_sender, superseded) = watch::channel(None);
         let (leads_sender, leads) = watch::channel(Leads::Unknown);
-        let (leave, left) = (supervisor.token().child_token(), CancellationToken::new());
+        let leave = supervisor.token().child_token();
+        let left = CancellationToken::new();
         let shared = Arc::new(Shared {
             me,
             gossip,
@@ -178,7 +181,9 @@ pub(super) fn chitchat_config(
 ) -> ChitchatConfig {
     // The library's verdicts only decide with whom its own rounds gossip, and when it forgets a node. With these
     // numbers, they come after 20 to 40 seconds.
-    let (phi, window, max_sample) = (8.0, 5, 12 * REST_INTERVAL);
+    let phi = 8.0;
+    let window = 5;
+    let max_sample = 12 * REST_INTERVAL;
     ChitchatConfig {
         chitchat_id: ChitchatId::new(me.node.as_str(), me.generation.0, gossip),
         cluster_id: cluster.to_string(),

@@ -72,8 +72,11 @@ impl ViewUpdater {
     }
 
     fn refresh(&mut self, roster: &Roster) {
-        let (mut members, mut incompatible) = (Vec::new(), Vec::new());
-        let (mut refused, mut incomplete, now) = (BTreeSet::new(), Incomplete::default(), Instant::now());
+        let mut members = Vec::new();
+        let mut incompatible = Vec::new();
+        let mut refused = BTreeSet::new();
+        let mut incomplete = Incomplete::default();
+        let now = Instant::now();
         for (id, state) in &roster.live {
             match member(id, state) {
                 Ok(member) if self.is_this_process(&member) => self.mine = member,

@@ -101,7 +101,8 @@ impl Presence {
             if let Some((liveness, epoch, run)) = all.best {
                 break (Located::At { run, epoch, liveness }, "asked_all");
             }
-            let (may_retry, is_silent) = (begun.elapsed() <= LOOKUP_TIMEOUT, owners.silent || all.silent);
+            let may_retry = begun.elapsed() <= LOOKUP_TIMEOUT;
+            let is_silent = owners.silent || all.silent;
             match owners.lost.or_else(|| self.lost_with_its_owners(principal)) {
                 // After a pause of this process, a node that it has not seen again may serve the principal: retry.
                 _ if may_retry && self.inner.pauses.must_retry(&view, is_silent, time::monotonic()) => {}

@@ -106,7 +106,8 @@ impl Presence {
         grace: Duration,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let (seen, now) = (view.borrow().clone(), time::monotonic());
+        let seen = view.borrow().clone();
+        let now = time::monotonic();
         let pauses = Arc::new(Pauses::new(seen.clone(), now, metrics.cluster.pauses.clone()));
         let counted = pauses.clone();
         let inner = Inner {
@@ -157,7 +158,8 @@ impl Presence {
         let mut sessions = self.inner.sessions.lock();
         let _listing = (principal.kind != Kind::Peer).then(|| self.inner.index.list(Topic::Presence, principal.hash()));
         sessions.insert(principal.clone(), Served { epoch, liveness, _listing });
-        let (view, followed) = (self.view(), self.inner.followed.lock().clone());
+        let view = self.view();
+        let followed = self.inner.followed.lock().clone();
         // Nodes that owned the principal until a moment ago are notified too. If the view changes back before it is
         // followed, nothing is repeated for them.
         let former = followed.new_owners(principal.hash(), from_ref(&view), |_| false);
@@ -234,7 +236,8 @@ impl Presence {
     /// session, as far as is known here: the newest one may have registered while that node could not be reached.
     #[must_use]
     pub fn announced(&self, from: &NodeRun, principal: &Principal, epoch: Epoch, liveness: Liveness) -> Vec<NodeRun> {
-        let (view, mut directory) = (self.view(), self.inner.directory.lock());
+        let view = self.view();
+        let mut directory = self.inner.directory.lock();
         directory.announce(principal, from, epoch, liveness);
         let is_outranked = |run: &&NodeRun| {
             principal.kind == Kind::Vault && directory.is_outranked(principal, run, |other| view.is_live(other))

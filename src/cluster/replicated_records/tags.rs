@@ -47,7 +47,8 @@ impl ReplicatedRecords {
 
     async fn read_tags(&self) -> Result<(), StoreError> {
         let index = self.presence.index();
-        let (begun, mut after) = (index.stamp(), None::<Bytes>);
+        let begun = index.stamp();
+        let mut after = None::<Bytes>;
         loop {
             let page = self.records.scan(TAG_PREFIX.as_bytes(), after.as_deref(), PAGE, time::now()).await?;
             let Some((last, _)) = page.last() else { break };
@@ -72,7 +73,8 @@ pub(super) fn hash(prefix: &[u8]) -> KeyHash {
 /// The part of a key that [`tag_prefix`] has made.
 fn prefix_of(key: &[u8]) -> Option<&[u8]> {
     let mut parts = key.splitn(4, |byte| *byte == b'/').skip(2);
-    let (length, rest) = (parts.next()?, parts.next()?);
+    let length = parts.next()?;
+    let rest = parts.next()?;
     let length: usize = std::str::from_utf8(length).ok()?.parse().ok()?;
     key.get(..(key.len() - rest.len()).checked_add(length)?.checked_add(1)?)
 }

@@ -34,7 +34,9 @@ impl Host {
     /// Reads the servers in their order; there is one at least. A single port counts for all.
     pub(super) fn all(given: &Given) -> Result<Vec<Self>, PostgresUrlError> {
         let list = |name| given.text(name).map_or_else(Vec::new, |list| list.split(',').map(str::trim).collect());
-        let (names, addresses, ports) = (list("host"), list("hostaddr"), list("port"));
+        let names = list("host");
+        let addresses = list("hostaddr");
+        let ports = list("port");
         let count = names.len().max(addresses.len()).max(1);
         if count > MAX_HOSTS {
             return Err(PostgresUrlError::new(format!("there are more than {MAX_HOSTS} hosts")));

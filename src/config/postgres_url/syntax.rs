@@ -116,7 +116,8 @@ fn pairs(mut text: &str) -> Result<Given, PostgresUrlError> {
 /// Reads the value at the start of `text`, and returns it with the rest.
 fn value(text: &str) -> Result<(String, &str), PostgresUrlError> {
     let quoted = text.strip_prefix('\'');
-    let (mut value, mut rest) = (String::new(), quoted.unwrap_or(text).chars());
+    let mut value = String::new();
+    let mut rest = quoted.unwrap_or(text).chars();
     loop {
         match (rest.next(), quoted.is_some()) {
             (None, true) => return Err(PostgresUrlError::new("a value lacks its closing quote")),

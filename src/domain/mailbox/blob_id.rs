@@ -73,7 +73,8 @@ impl BlobId {
     /// Makes the id of a message that was stored at `stamp`.
     #[must_use]
     pub fn new(stamp: Stamp, message: MessageKey) -> Self {
-        let (millis, counter) = (stamp.0 >> COUNTER_BITS, stamp.0 & ((1 << COUNTER_BITS) - 1));
+        let millis = stamp.0 >> COUNTER_BITS;
+        let counter = stamp.0 & ((1 << COUNTER_BITS) - 1);
         let high = millis << 16 | 0x7 << COUNTER_BITS | counter;
         let low = u64::from_be_bytes(message.to_bytes()) | 0b10 << 62;
         Self((u128::from(high) << 64 | u128::from(low)).to_be_bytes())
@@ -109,7 +110,8 @@ impl BlobId {
     #[must_use]
     pub fn stamp(self) -> Stamp {
         let number = u128::from_be_bytes(self.0);
-        let (millis, counter) = ((number >> 80) as u64, (number >> 64) as u64 & ((1 << COUNTER_BITS) - 1));
+        let millis = (number >> 80) as u64;
+        let counter = (number >> 64) as u64 & ((1 << COUNTER_BITS) - 1);
         Stamp(millis << COUNTER_BITS | counter)
     }
 

@@ -41,7 +41,8 @@ impl Service {
         &self,
         request: &ListAllocationsRequest,
     ) -> Result<ListAllocationsResponse, Status> {
-        let (turn, size) = (self.turn()?, page_size(request.page_size));
+        let turn = self.turn()?;
+        let size = page_size(request.page_size);
         // One allocation more than fit into the page shows that there is another page.
         let mut found = turn.list(parse_token(&request.page_token)?, size + 1).await.map_err(aborted)?;
         let is_more = found.len() > size;

@@ -79,8 +79,10 @@ impl Service {
         &self,
         name: &str,
     ) -> Result<impl Stream<Item = Result<BackupProgress, Status>> + Send + 'static, Status> {
-        let (store, permit) = (self.store()?.clone(), self.store_permit()?);
-        let (node, cluster) = (&self.parts.cluster.me.node, &self.parts.config.cluster);
+        let store = self.store()?.clone();
+        let permit = self.store_permit()?;
+        let node = &self.parts.cluster.me.node;
+        let cluster = &self.parts.config.cluster;
         let (target, partial) = paths(&self.backup_root(), name, node, cluster);
         let backup = Backup {
             store,
@@ -114,7 +116,8 @@ impl Service {
         if !backup::is_backup(&path) {
             return Err(Status::not_found("there is no backup of that name"));
         }
-        let (permit, stop) = (self.store_permit()?, self.parts.supervisor.token());
+        let permit = self.store_permit()?;
+        let stop = self.parts.supervisor.token();
         let (sender, receiver) = mpsc::channel(QUEUED_REPORTS);
         self.parts.supervisor.spawn_quiet(async move {
             let progress_sender = sender.clone();
@@ -220,7 +223,8 @@ impl Backup {
     /// of the same disk, as two volumes of a container often are.
     fn can_link(&self) -> io::Result<bool> {
         // Every store has this file.
-        let (file, link) = (self.store.path().join("CURRENT"), self.partial.join("CURRENT"));
+        let file = self.store.path().join("CURRENT");
+        let link = self.partial.join("CURRENT");
         match fs::hard_link(file, &link) {
             Ok(()) => fs::remove_file(link).map(|()| true),
             Err(_) => Ok(false),
@@ -241,7 +245,9 @@ impl Backup {
 
     /// Reads all files for their checksums. This counts as the second half of the `estimate` of all bytes.
     async fn write_list(&self, sender: &ProgressSender, estimate: u64) -> Result<(), Status> {
-        let (partial, sender, stop) = (self.partial.clone(), sender.clone(), self.stop.clone());
+        let partial = self.partial.clone();
+        let sender = sender.clone();
+        let stop = self.stop.clone();
         let listing = tokio::task::spawn_blocking(move || {
             let mut reported = Instant::now();
             backup::write_list(&partial, &mut |progress| {
@@ -301,7 +307,8 @@ fn info(path: &Path) -> io::Result<BackupInfo> {
 
 /// Returns the total size and the number of the files below a directory. Files deleted meanwhile do not count.
 fn size(folder: &Path) -> io::Result<(u64, u64)> {
-    let (mut bytes, mut files) = (0, 0);
+    let mut bytes = 0;
+    let mut files = 0;
     for entry in fs::read_dir(folder)? {
         let entry = entry?;
         let Ok(metadata) = entry.metadata() else { continue };

@@ -39,13 +39,15 @@ impl Service {
     pub(super) fn drain_progress(&self) -> DrainStatusResponse {
         let metrics = &self.parts.metrics;
         let count = |open: i64| u64::try_from(open).unwrap_or(0);
-        let (websockets, requests) = (count(metrics.edge.websockets.get()), count(metrics.vault.pending.get()));
+        let websockets = count(metrics.edge.websockets.get());
+        let requests = count(metrics.vault.pending.get());
         message(&Progress { websockets, requests, ..self.parts.drain.now() })
     }
 
     /// Streams the progress of the drain: now, and at each change until the node has left service or stops.
     pub(super) fn drain_changes(&self) -> impl Stream<Item = Result<DrainStatusResponse, Status>> + Send + 'static {
-        let (mut watch, stop) = (self.parts.drain.watch(), self.parts.supervisor.token());
+        let mut watch = self.parts.drain.watch();
+        let stop = self.parts.supervisor.token();
         watch.mark_changed();
         stream::unfold(Some((watch, stop)), |state| async {
             let (mut watch, stop) = state?;

@@ -135,8 +135,11 @@ pub enum ServeError {
 /// # Errors
 /// [`ServeError`].
 pub async fn serve(parts: AdminParts, listener: TcpListener) -> Result<(), ServeError> {
-    let (supervisor, metrics, stop) = (parts.supervisor.clone(), parts.metrics.clone(), parts.supervisor.token());
-    let (settings, readiness) = (parts.config.admin.clone(), parts.readiness.clone());
+    let supervisor = parts.supervisor.clone();
+    let metrics = parts.metrics.clone();
+    let stop = parts.supervisor.token();
+    let settings = parts.config.admin.clone();
+    let readiness = parts.readiness.clone();
     let auth = Auth::new(settings.token, settings.secondary_token, metrics.clone());
     let (health, checks) = tonic_health::server::health_reporter();
     let accepted = listener::incoming(listener, settings.tls, metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);

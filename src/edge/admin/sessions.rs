@@ -43,7 +43,8 @@ impl Cursor {
         }
         let read = || {
             let mut numbers = token.split('.');
-            let (service, part) = (numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?);
+            let service = numbers.next()?.parse().ok()?;
+            let part = numbers.next()?.parse().ok()?;
             let after = numbers.next()?.parse().ok()?;
             numbers.next().is_none().then_some(Self { service, part, after })
         };
@@ -60,7 +61,8 @@ impl Service {
     pub(super) fn sessions(&self, request: &ListSessionsRequest) -> Result<ListSessionsResponse, Status> {
         let size = page_size(request.page_size);
         let mut cursor = Cursor::parse(&request.page_token)?;
-        let (mut sessions, mut last) = (Vec::new(), None);
+        let mut sessions = Vec::new();
+        let mut last = None;
         while let Some(service) = SERVICES.get(cursor.service) {
             let is_requested = request.service() == proto::Service::Unspecified || request.service() == *service;
             if !is_requested || cursor.part >= self.parts_of(*service) {

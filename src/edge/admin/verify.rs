@@ -41,7 +41,8 @@ impl From<Progress<'_>> for VerifyProgress {
 
 impl From<&Verified> for VerifyProgress {
     fn from(verified: &Verified) -> Self {
-        let (entries, bytes) = (verified.found.entries, verified.found.bytes);
+        let entries = verified.found.entries;
+        let bytes = verified.found.bytes;
         Self { entries, entries_total: entries, bytes, report: Some(verified.into()), ..Self::default() }
     }
 }

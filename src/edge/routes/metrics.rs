@@ -143,7 +143,8 @@ fn json_metrics(services: &Services, pairing: &PairingStats) -> Value {
 
 fn messages(services: &Services) -> Value {
     let vault = &services.edge.metrics.vault;
-    let (records, undelivered) = (vault.records.get(), vault.undelivered.get());
+    let records = vault.records.get();
+    let undelivered = vault.undelivered.get();
     json!({
         "totalMessages": records, "pendingMessages": undelivered, "deliveredMessages": records - undelivered,
         "vaultCount": services.vault.tracked_vaults(),
@@ -177,7 +178,8 @@ fn merge(into: &mut Value, from: Value) {
 /// The gauges of the original relay, and the three that the documentation of DCP's relay names.
 fn dcp_text(services: &Services, pairing: &PairingStats) -> String {
     let Metrics { edge, vault, .. } = &*services.edge.metrics;
-    let (records, undelivered) = (vault.records.get(), vault.undelivered.get());
+    let records = vault.records.get();
+    let undelivered = vault.undelivered.get();
     let total = vault.accepted.get() + vault.answered.get();
     let rows: [(&str, &str, &str, i64); 14] = [
         ("dcp_relay_messages_total", "gauge", "Messages in the store", records),

@@ -44,7 +44,9 @@ pub struct Services {
 
 /// Returns the router of the public port. Browsers may send requests from pages of `origins`.
 pub fn public(services: Services, origins: Vec<String>) -> Router {
-    let (edge, joined, readiness) = (services.edge.clone(), services.joined.clone(), services.readiness.clone());
+    let edge = services.edge.clone();
+    let joined = services.joined.clone();
+    let readiness = services.readiness.clone();
     let mut router = vault::charged_routes()
         .layer(from_fn_with_state(edge.clone(), rate::requests_per_address))
         .merge(vault::polled_routes().layer(from_fn_with_state(edge, rate::polls_per_address)))

@@ -21,7 +21,8 @@ pub async fn socket(State(services): State<Services>, request: Request) -> Respo
     if !request.headers().contains_key(UPGRADE) {
         return errors::not_found(request.method(), request.uri());
     }
-    let (vault, mailbox) = (services.vault.clone(), services.mailbox.clone());
+    let vault = services.vault.clone();
+    let mailbox = services.mailbox.clone();
     let limit = services.edge.settings.max_message_size;
     let build = move |client: ClientInfo, outbox| -> Box<dyn Protocol> {
         Box::new(RootProtocol::Undecided(Undecided { vault, mailbox, address: client.address, outbox, limit }))
@@ -48,7 +49,8 @@ struct Undecided {
 impl Undecided {
     /// Returns the protocol of the first message, or the next step if the message belongs to none.
     fn choose(&self, message: Incoming<'_>) -> Result<Box<dyn Protocol>, Step> {
-        let (address, outbox) = (self.address, self.outbox.clone());
+        let address = self.address;
+        let outbox = self.outbox.clone();
         if MailboxProtocol::is_spoken(message) {
             return Ok(Box::new(self.mailbox.protocol(address, outbox)));
         }

@@ -59,7 +59,8 @@ pub fn self_charging_routes() -> Router<Services> {
 }
 
 async fn vault_socket(State(services): State<Services>, request: Request) -> Response {
-    let (vault, limit) = (services.vault.clone(), services.edge.settings.max_message_size);
+    let vault = services.vault.clone();
+    let limit = services.edge.settings.max_message_size;
     let build = move |client: ClientInfo, outbox| -> Box<dyn Protocol> {
         Box::new(VaultProtocol::new(vault, client.address, outbox, limit))
     };

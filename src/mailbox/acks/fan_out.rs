@@ -50,7 +50,9 @@ impl RetryPolicy {
         unresponsive: &Unresponsive,
         ask: impl Fn(NodeRun) -> BoxFuture<'a, Option<A>>,
     ) -> Vec<(StoreId, A)> {
-        let (mut answered, mut asked, begun) = (Vec::new(), others(), Instant::now());
+        let mut answered = Vec::new();
+        let mut asked = others();
+        let begun = Instant::now();
         while !asked.is_empty() {
             let answers = join_all(asked.iter().map(|(_, run)| ask(run.clone()))).await;
             let mut left = Vec::new();

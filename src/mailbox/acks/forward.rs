@@ -56,7 +56,8 @@ impl Acks {
     /// (`None`), until it stops answering. Records of acknowledged messages are replaced by tombstones.
     pub async fn exchange(&self, cluster: Option<&ClusterName>) -> Result<(), StoreError> {
         let destination = cluster.map(convert::destination).unwrap_or_default();
-        let (mut after, mut open) = (None, 0_i64);
+        let mut after = None;
+        let mut open = 0_i64;
         let silent = AtomicBool::new(false);
         loop {
             let begun = Instant::now();

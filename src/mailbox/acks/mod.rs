@@ -46,8 +46,12 @@ impl Acks {
         nodes: &Arc<Nodes>,
         purges: &Arc<Purges>,
     ) -> Arc<Self> {
-        let (context, store, nodes, purges) = (context.clone(), store.clone(), nodes.clone(), purges.clone());
-        let (unresponsive, quota) = (Unresponsive::default(), TombstoneQuota::new(context.config.ttl));
+        let context = context.clone();
+        let store = store.clone();
+        let nodes = nodes.clone();
+        let purges = purges.clone();
+        let unresponsive = Unresponsive::default();
+        let quota = TombstoneQuota::new(context.config.ttl);
         let before_pause = NodesBeforePause::new(&context.cluster);
         Arc::new(Self { context, records, store, nodes, purges, unresponsive, before_pause, quota })
     }

@@ -34,7 +34,8 @@ pub struct NodesBeforePause {
 
 impl NodesBeforePause {
     pub fn new(cluster: &Cluster) -> Self {
-        let (view, waited) = (Mutex::new(cluster.nodes()), AtomicU64::new(pauses(cluster)));
+        let view = Mutex::new(cluster.nodes());
+        let waited = AtomicU64::new(pauses(cluster));
         Self { view, waited, unresponsive: Unresponsive::default() }
     }
 }
@@ -80,7 +81,8 @@ impl Acks {
             }
         }
         // The view is read first: if another pause has emptied it, that pause is counted by now.
-        let (now, waited) = (cluster.nodes(), waited.load(Ordering::Acquire));
+        let now = cluster.nodes();
+        let waited = waited.load(Ordering::Acquire);
         if pauses(cluster) == waited {
             *before = now;
         }

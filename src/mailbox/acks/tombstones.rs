@@ -79,7 +79,8 @@ impl Acks {
             }
             .boxed()
         };
-        let (mut known, stores) = (KnownMessages::default(), self.stores_that_know(mailbox).await);
+        let mut known = KnownMessages::default();
+        let stores = self.stores_that_know(mailbox).await;
         let nodes = || self.nodes.other_stores().into_iter().filter(|(store, _)| stores.contains(store)).collect();
         for (store, answer) in RETRY.ask_all(nodes, &self.unresponsive, ask).await {
             known.acknowledged.extend(convert::messages_from(&answer.messages));
@@ -91,7 +92,8 @@ impl Acks {
 
     /// The other stores that may have blobs or tombstones of a mailbox, or purges that this node lacks.
     async fn stores_that_know(&self, mailbox: MailboxKey) -> Vec<StoreId> {
-        let (cluster, tag) = (&self.context.cluster, hex::encode(mailbox.0));
+        let cluster = &self.context.cluster;
+        let tag = hex::encode(mailbox.0);
         if cluster.nodes().other_stores().next().is_none() {
             return Vec::new();
         }
@@ -109,7 +111,8 @@ impl Acks {
         mailbox: MailboxKey,
         messages: Vec<MessageKey>,
     ) -> Result<KnownMessages, StoreError> {
-        let (shared, mut found) = (&self.context.cluster.records, KnownMessages::default());
+        let shared = &self.context.cluster.records;
+        let mut found = KnownMessages::default();
         let states = self.store.blobs.message_states(mailbox, messages.clone(), self.context.moment()).await?;
         let tombstones = if shared.count_tagged_here(KIND, &hex::encode(mailbox.0)).await? > 0 {
             try_join_all(messages.iter().map(|message| self.has_tombstone(mailbox, *message))).await?

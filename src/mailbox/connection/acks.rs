@@ -31,7 +31,8 @@ impl Connections {
             self.context.metrics.mailbox.acknowledged_nothing.inc();
             return;
         };
-        let (this, session) = (self.clone(), request.session.clone());
+        let this = self.clone();
+        let session = request.session.clone();
         request.run(false, async move {
             if session.may_read(kind).await {
                 let receipts = session.receipts_for(kind, received);
@@ -70,7 +71,8 @@ impl Connections {
         mut ack: PendingAck,
         holders: &[Holder],
     ) -> (u64, Unconfirmed) {
-        let (mut deleted, mut silent) = (0, SmallVec::<[Holder; 2]>::new());
+        let mut deleted = 0;
+        let mut silent = SmallVec::<[Holder; 2]>::new();
         // One after the other: the sender gets receipts from the first that has the message, and none from the others.
         // This node is the first, so that its copy is not delivered again while another node does not answer.
         for holder in holders.iter().copied() {

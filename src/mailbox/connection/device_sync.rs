@@ -40,7 +40,10 @@ impl Connections {
         let blobs = [quota.blobs, self.context.config.max_device_messages].into_iter().flatten().min();
         // Nobody but the client itself sends to its devices, so no part of the mailbox is kept free for other senders.
         let quota = Quota { blobs, sender_blobs: None, sender_bytes: None, ..quota };
-        let (this, session, id, begun) = (self.clone(), request.session.clone(), request.id.to_owned(), Instant::now());
+        let this = self.clone();
+        let session = request.session.clone();
+        let id = request.id.to_owned();
+        let begun = Instant::now();
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
             match turn.prepare(this.add_device(&session, &device)).await {

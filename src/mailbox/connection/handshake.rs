@@ -56,7 +56,9 @@ impl MailboxProtocol {
             self.session.get_or_init(|| self.shared.access.open_unproven(who, self.channel.clone()));
             return Ok(Step::Continue);
         };
-        let (shared, channel, session) = (self.shared.clone(), self.channel.clone(), self.session.clone());
+        let shared = self.shared.clone();
+        let channel = self.channel.clone();
+        let session = self.session.clone();
         Ok(Step::Wait(Box::pin(async move {
             match shared.access.claim(&who, &proof).await {
                 Ok(()) => {

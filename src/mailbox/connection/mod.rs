@@ -77,7 +77,9 @@ pub struct Connections {
 
 impl MailboxProtocol {
     pub(super) fn new(shared: Arc<Connections>, address: IpAddr, outbox: Outbox) -> Self {
-        let (opened, session, channel) = (Instant::now(), Arc::default(), Channel::plain(outbox));
+        let opened = Instant::now();
+        let session = Arc::default();
+        let channel = Channel::plain(outbox);
         Self { shared, address, channel, opened, greeted: false, session, pipeline: Pipeline::default() }
     }
 }
@@ -117,7 +119,8 @@ impl Protocol for MailboxProtocol {
 
     fn on_tick(&mut self) -> Step {
         self.pipeline.shrink();
-        let (limits, is_draining) = (&self.shared.context.limits, self.shared.context.is_draining());
+        let limits = &self.shared.context.limits;
+        let is_draining = self.shared.context.is_draining();
         match self.session.get() {
             Some(_) if !self.pipeline.is_idle() => Step::Continue,
             _ if is_draining => Step::Close(1012, "service restart"),
@@ -130,7 +133,8 @@ impl Protocol for MailboxProtocol {
     }
 
     fn rest(&self) -> Option<Rest> {
-        let (context, session) = (&self.shared.context, self.session.get().filter(|_| self.pipeline.is_idle())?);
+        let context = &self.shared.context;
+        let session = self.session.get().filter(|_| self.pipeline.is_idle())?;
         Some(context.alarm.rest(context.limits.idle_timeout.saturating_sub(session.idle())))
     }
 
@@ -151,7 +155,8 @@ impl Drop for MailboxProtocol {
             return;
         }
         // Requests are finished although the connection has closed.
-        let (shared, session) = (self.shared.clone(), session.clone());
+        let shared = self.shared.clone();
+        let session = session.clone();
         let mut pipeline = std::mem::take(&mut self.pipeline);
         self.shared.context.supervisor.spawn_quiet(async move {
             while let Some(outcome) = pipeline.next().await {
@@ -180,7 +185,9 @@ impl Request<'_> {
 impl Connections {
     pub fn new(parts: &Parts, access: &Arc<AccessControl>, noise: Responder, require_noise: bool) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
-        let (access, rates, shares) = (access.clone(), Rates::new(&context), AddressShare::default());
+        let access = access.clone();
+        let rates = Rates::new(&context);
+        let shares = AddressShare::default();
         Arc::new(Self { access, noise, require_noise, context, store, nodes, purges, acks, delivery, rates, shares })
     }
 
@@ -235,7 +242,8 @@ impl Connections {
         if request.bytes > MAX_REVOCATION_BYTES {
             return self.refuse(request, BlobRefusal::RevocationSize);
         }
-        let (recipient_id, sender_id) = (revoked.recipient_id.clone(), Some(revoked.sender_id.clone()));
+        let recipient_id = revoked.recipient_id.clone();
+        let sender_id = Some(revoked.sender_id.clone());
         let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode() };
         let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota };
         self.store(request, update, Bytes::new(), quota);
@@ -252,7 +260,10 @@ impl Connections {
             receipt,
             body: update.ciphertext,
         };
-        let (this, id, begun, address) = (self.clone(), request.id.to_owned(), Instant::now(), session.address);
+        let this = self.clone();
+        let id = request.id.to_owned();
+        let begun = Instant::now();
+        let address = session.address;
         let turn = request.pipeline.next_turn();
         request.run(false, async move { this.put(&id, address, blob, quota, begun, turn).await });
     }
@@ -267,7 +278,8 @@ impl Connections {
         begun: Instant,
         turn: Turn,
     ) -> Outcome {
-        let (mailbox, rank) = (blob.mailbox, blob.rank);
+        let mailbox = blob.mailbox;
+        let rank = blob.rank;
         let traced = Timer::start().map(|timer| (timer, blob.body.clone()));
         let put = self.put_in_turn(from, blob, quota, turn).await;
         if let Some((timer, body)) = traced {
@@ -302,8 +314,10 @@ impl Connections {
 
     /// Stores a blob in its turn, unless this address has used up its share of the mailbox. Durable on return.
     async fn put_in_turn(&self, from: AddressKey, blob: NewBlob, quota: Quota, turn: Turn) -> Result<Put, StoreError> {
-        let (context, blobs) = (&self.context, &self.store.blobs);
-        let (mailbox, charge) = (blob.mailbox, charge(blob.body.len()));
+        let context = &self.context;
+        let blobs = &self.store.blobs;
+        let mailbox = blob.mailbox;
+        let charge = charge(blob.body.len());
         let quota = Quota { address: self.shares.begin((from, mailbox), charge), ..quota };
         // Nothing may wait before this put, except in `Turn::prepare`: the store keeps the order in which puts start.
         let put = blobs.put_in_order(&blob, quota, context.moment(), turn.is_held()).await.transpose();

@@ -11,7 +11,9 @@ use crate::wire::vauchi::payload::PurgeRequest;
 impl Connections {
     /// Handles a purge request, and answers with the numbers of deleted items.
     pub(super) fn purge(self: &Arc<Self>, request: Request<'_>, purge: PurgeRequest) {
-        let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
+        let this = self.clone();
+        let session = request.session.clone();
+        let id = request.id.to_owned();
         request.run(true, async move {
             let zero_if_failed = |deleted: Result<u64, StoreError>| {
                 deleted.unwrap_or_else(|error| {

@@ -57,7 +57,9 @@ impl Connections {
         if store.proof_data.len() > MAX_PROOF_BYTES {
             return self.refuse(request, BlobRefusal::ProofSize);
         }
-        let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
+        let this = self.clone();
+        let session = request.session.clone();
+        let id = request.id.to_owned();
         request.run(true, async move {
             match this.write_proof(&session, hash, Some(store.proof_data)).await {
                 Ok(Written::Refused) => this.failed(&id, BlobRefusal::Unproven),
@@ -193,7 +195,8 @@ fn encode(owner: Option<&PublicKey>, proof: Option<&[u8]>) -> Bytes {
 }
 
 fn decode(value: &Bytes, version: u64) -> Option<StoredProof> {
-    let (flags, rest) = (*value.first()?, value.slice(1..));
+    let flags = *value.first()?;
+    let rest = value.slice(1..);
     let (owner, rest) = if flags & 2 == 0 {
         (None, rest)
     } else {

@@ -44,7 +44,9 @@ impl Delivery {
         receipts: Receipts,
     ) {
         self.context.metrics.mailbox.copies_deleted.inc();
-        let (this, session, mailbox) = (self.clone(), to.session.clone(), to.mailbox);
+        let this = self.clone();
+        let session = to.session.clone();
+        let mailbox = to.mailbox;
         let ack = PendingAck { kind: to.kind, message, receipts };
         self.context.supervisor.spawn_quiet(async move {
             // If this fails, the copy is deleted when the next delivery finds it.
@@ -124,7 +126,8 @@ impl Delivery {
         };
         let Some((failures, pause)) = failed else { return };
         let delay = RETRY.0.saturating_mul(1 << failures.min(10)).min(RETRY.1);
-        let (this, session) = (self.clone(), to.session.clone());
+        let this = self.clone();
+        let session = to.session.clone();
         self.context.until_stopped(async move {
             tokio::time::sleep(delay).await;
             if !session.channel.outbox.is_closed() && session.delivery.lock().end_pause(holder, pause) {

@@ -43,7 +43,8 @@ impl Merge {
     /// Returns the next blobs, each with its holder: at most `limit`, and none that a missing page might have to
     /// precede. Empty if no blobs are left or a page is missing.
     pub fn batch(&mut self, limit: PageLimit) -> Vec<(Holder, StoredBlob)> {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         while batch.len() < limit.blobs && bytes < limit.bytes && self.missing().next().is_none() {
             let heads = self.holders.iter_mut().filter_map(|pages| Some((pages.blobs.front()?.position, pages)));
             let Some((_, first)) = heads.min_by_key(|(position, _)| *position) else { break };

@@ -82,7 +82,9 @@ impl Delivery {
         nodes: &Arc<Nodes>,
         acks: &Arc<Acks>,
     ) -> Arc<Self> {
-        let (context, sessions, store) = (context.clone(), sessions.clone(), store.clone());
+        let context = context.clone();
+        let sessions = sessions.clone();
+        let store = store.clone();
         Arc::new(Self {
             context,
             sessions,
@@ -126,7 +128,8 @@ impl Delivery {
     /// Starts the session's delivery task, or makes the running one look again.
     pub fn wake(self: &Arc<Self>, session: &Arc<Session>) {
         if session.delivery.lock().wake() {
-            let (this, session) = (self.clone(), session.clone());
+            let this = self.clone();
+            let session = session.clone();
             self.context.supervisor.spawn_quiet(async move { this.run(&session).await });
         }
     }

@@ -21,7 +21,9 @@ const PREFIX: &str = RecordKind::Device.prefix();
 impl LocalStore {
     /// Records that a client has messages for a device; false if it has messages for too many devices.
     pub async fn add_device(&self, client: &str, device: &str) -> Result<bool, StoreError> {
-        let (now, prefix, ttl) = (time::now(), prefix(client), self.context.config.ttl);
+        let now = time::now();
+        let prefix = prefix(client);
+        let ttl = self.context.config.ttl;
         let key = Bytes::from([&*prefix, device.as_bytes()].concat());
         let known = self.records.get(&key, now).await?;
         if known.as_ref().and_then(|record| record.expires).is_some_and(|expires| expires > now.plus(ttl)) {
@@ -36,7 +38,8 @@ impl LocalStore {
 
     /// Returns the client and the device id of each device mailbox that this node knows.
     pub async fn devices(&self) -> Result<HashMap<MailboxKey, (String, String)>, StoreError> {
-        let (mut devices, mut after) = (HashMap::new(), None::<Bytes>);
+        let mut devices = HashMap::new();
+        let mut after = None::<Bytes>;
         loop {
             let page = self.records.scan(PREFIX.as_bytes(), after.as_deref(), 2 * MAX_DEVICES, time::now()).await?;
             let Some((last, _)) = page.last() else { return Ok(devices) };

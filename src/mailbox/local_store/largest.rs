@@ -80,7 +80,9 @@ impl LargestScan {
     }
 
     async fn scan_all(&self) -> Result<LargestMailboxes, StoreError> {
-        let (mut largest, mut counted, mut from) = (Vec::new(), 0, None::<UsageCursor>);
+        let mut largest = Vec::new();
+        let mut counted = 0;
+        let mut from = None::<UsageCursor>;
         loop {
             let begun = Instant::now();
             let part = self.blobs.usage_page(from).await?;

@@ -65,7 +65,8 @@ impl LocalStore {
             return std::future::pending().await;
         }
         self.listing.is_on.store(true, Ordering::SeqCst);
-        let (mut backoff, mut is_loaded) = (Backoff::new(RETRY.0, RETRY.1), false);
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut is_loaded = false;
         loop {
             let pause = match self.list_all(is_loaded).await {
                 Ok(()) => {

@@ -50,9 +50,12 @@ pub struct LocalStore {
 
 impl LocalStore {
     pub fn new(context: &Arc<Context>, blobs: &Arc<dyn Mailboxes>, records: &Arc<dyn Records>) -> Arc<Self> {
-        let (context, blobs, records) = (context.clone(), blobs.clone(), records.clone());
+        let context = context.clone();
+        let blobs = blobs.clone();
+        let records = records.clone();
         let sweep_lease = Lease::new("sweep", &context, &records);
-        let (out_of_order, listing) = (OutOfOrderBlobs::default(), Listing::default());
+        let out_of_order = OutOfOrderBlobs::default();
+        let listing = Listing::default();
         Arc::new(Self { blobs, context, records, out_of_order, sweep_lease, listing })
     }
 
@@ -68,7 +71,8 @@ impl LocalStore {
 
     /// Deletes a message and leaves a tombstone. Returns what was deleted. Durable on return.
     pub async fn acknowledge(&self, mailbox: MailboxKey, message: MessageKey) -> Result<Option<Acked>, StoreError> {
-        let (at, memory) = (self.context.moment(), self.context.config.dedup_memory);
+        let at = self.context.moment();
+        let memory = self.context.config.dedup_memory;
         let acked = self.blobs.ack(mailbox, vec![message], at, memory).await?.into_iter().flatten().next();
         if matches!(acked, Some(Acked::Blob { .. })) {
             self.context.metrics.mailbox.acknowledged.inc();
@@ -80,7 +84,8 @@ impl LocalStore {
     /// Deletes all blobs of a mailbox that were stored at or before `until`, and returns their number. Durable on
     /// return.
     pub async fn purge(&self, mailbox: MailboxKey, until: Millis) -> Result<u64, StoreError> {
-        let (at, memory) = (self.context.moment(), self.context.config.dedup_memory);
+        let at = self.context.moment();
+        let memory = self.context.config.dedup_memory;
         let purged = self.blobs.purge(mailbox, until, at, memory).await?;
         self.context.metrics.mailbox.purged.inc_by(purged);
         self.context.count_blobs(0, purged);
@@ -109,7 +114,8 @@ impl LocalStore {
 
     /// Returns recent out-of-order arrivals of a mailbox that are still stored.
     pub async fn out_of_order_blobs(&self, mailbox: MailboxKey) -> Vec<BlobPosition> {
-        let (out_of_order, mut left) = (self.out_of_order.of(&mailbox, Instant::now()), Vec::new());
+        let out_of_order = self.out_of_order.of(&mailbox, Instant::now());
+        let mut left = Vec::new();
         for part in out_of_order.chunks(MAX_MESSAGES) {
             let messages = part.iter().map(|position| position.id.message()).collect();
             match self.blobs.message_states(mailbox, messages, self.context.moment()).await {

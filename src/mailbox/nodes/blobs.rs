@@ -127,7 +127,8 @@ impl Nodes {
         mailbox: MailboxKey,
         position: BlobPosition,
     ) -> Result<Option<StoredBlob>, Unreadable> {
-        let (mailbox, at) = (convert::mailbox(&mailbox), vec![convert::position(position)]);
+        let mailbox = convert::mailbox(&mailbox);
+        let at = vec![convert::position(position)];
         let page = self.pull_page(session, holder, PullRequest { mailbox, at, ..PullRequest::default() }).await?;
         Ok(page.blobs.into_iter().next())
     }

@@ -52,7 +52,8 @@ impl Nodes {
     /// Forwards a receipt to the callers where the sender has sessions. Returns how many those are.
     pub fn send_receipt_to_callers(&self, notice: &MailNotice) -> usize {
         let Some(federation) = self.context.federation() else { return 0 };
-        let (store, callers) = (&self.context.cluster.store, self.callers.of(&MailboxKey::blobs(&notice.routing_id)));
+        let store = &self.context.cluster.store;
+        let callers = self.callers.of(&MailboxKey::blobs(&notice.routing_id));
         callers.iter().filter(|to| federation.notify(**to, store, Body::MailNotice(notice.clone())).is_ok()).count()
     }
 }

@@ -111,7 +111,8 @@ impl Nodes {
         // This is a request and not a notification, because a node that is still starting drops frames.
         let anew = MailInterest { anew: true, ..MailInterest::default() };
         confirmed(self.ask(to, Body::MailInterest(anew)).await)?;
-        let (mut sent, once) = (0, self.has_index(to));
+        let mut sent = 0;
+        let once = self.has_index(to);
         for shard in 0..SHARDS {
             // The lock keeps these frames in one order with the changes that sessions cause.
             self.sessions.locked_shard(shard, |mut mailboxes| {

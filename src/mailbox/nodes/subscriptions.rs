@@ -117,7 +117,8 @@ impl<N: Clone + PartialEq> Subscriptions<N> {
 
     /// Returns the mailboxes of one shard to which such a node has subscribed.
     pub fn in_shard(&self, shard: usize, is_such: impl Fn(&N) -> bool) -> Vec<MailboxKey> {
-        let (nodes, shard) = (self.nodes.read(), self.shards[shard].lock());
+        let nodes = self.nodes.read();
+        let shard = self.shards[shard].lock();
         let has = |numbers: &Numbers| numbers.iter().any(|number| nodes.run_of(*number).is_some_and(&is_such));
         shard.iter().filter(|(_, numbers)| has(numbers)).map(|(mailbox, _)| *mailbox).collect()
     }
@@ -126,7 +127,8 @@ impl<N: Clone + PartialEq> Subscriptions<N> {
     pub fn sweep(&self) -> usize {
         let mut left = 0;
         for shard in &self.shards {
-            let (nodes, mut shard) = (self.nodes.read(), shard.lock());
+            let nodes = self.nodes.read();
+            let mut shard = shard.lock();
             shard.retain(|_, numbers| {
                 numbers.retain(|number| nodes.run_of(*number).is_some());
                 !numbers.is_empty()

@@ -33,7 +33,9 @@ impl Offload {
 
     /// See [`MailboxService::blobs_moved_to`](crate::mailbox::MailboxService::blobs_moved_to).
     pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
-        let (destination, mut count, mut page) = (convert::destination(cluster), 0, Vec::new());
+        let destination = convert::destination(cluster);
+        let mut count = 0;
+        let mut page = Vec::new();
         loop {
             page = self.forwarding_entries(page.last()).await?;
             if page.is_empty() {
@@ -46,13 +48,16 @@ impl Offload {
     /// See [`MailboxService::import_entries`](crate::mailbox::MailboxService::import_entries).
     pub async fn import_entries(&self, entries: &[MailEntry]) -> Result<(), StoreError> {
         for some in entries.chunks(MAX_MESSAGES) {
-            let (at, mut tombstones, mut forwarded) = (self.context.moment(), Vec::new(), Vec::new());
+            let at = self.context.moment();
+            let mut tombstones = Vec::new();
+            let mut forwarded = Vec::new();
             for entry in some {
                 let Some((mailbox, message, expires)) = decode(entry) else { continue };
                 match convert::blob_id_from(&entry.there) {
                     None => tombstones.push((mailbox, message, expires)),
                     Some(id) => {
-                        let (ack_pending, destination) = (entry.ack_pending, entry.destination.clone());
+                        let ack_pending = entry.ack_pending;
+                        let destination = entry.destination.clone();
                         forwarded.push((mailbox, ForwardingEntry { expires, id, ack_pending, destination }));
                     }
                 }
@@ -72,7 +77,8 @@ impl Offload {
 }
 
 fn encode(mailbox: MailboxKey, message: MessageKey, expires: Millis) -> MailEntry {
-    let (mailbox, message) = (convert::mailbox(&mailbox), convert::message(message));
+    let mailbox = convert::mailbox(&mailbox);
+    let message = convert::message(message);
     MailEntry { mailbox, message, expires_ms: expires.0, ..MailEntry::default() }
 }
 

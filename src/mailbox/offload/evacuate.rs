@@ -41,9 +41,11 @@ impl Offload {
         let permit = self.permit.clone().acquire_owned().await;
         let _lease = self.lease.acquire().await?;
         self.reconcile_soon();
-        let (offered, unanswerable) = (self.journal.offered().await?, self.unanswerable_offers().await?);
+        let offered = self.journal.offered().await?;
+        let unanswerable = self.unanswerable_offers().await?;
         let may_move = |blob: &TransferBlob| {
-            let (mailbox, message) = (blob.mailbox, blob.position.id.message());
+            let mailbox = blob.mailbox;
+            let message = blob.position.id.message();
             !offered.contains(mailbox, message) || unanswerable.contains(mailbox, message)
         };
         self.count_for_evacuation().await?;
@@ -118,9 +120,13 @@ impl Offload {
             Vec::new()
         });
         span::sent(timer, "node", to.node.as_str(), blobs, &answers);
-        let (mut moved, mut refused, mut accepts) = (Vec::new(), Vec::new(), answers.len() == blobs.len());
+        let mut moved = Vec::new();
+        let mut refused = Vec::new();
+        let mut accepts = answers.len() == blobs.len();
         for (number, blob) in blobs.iter().enumerate() {
-            let (mailbox, id, answer) = (blob.mailbox, blob.position.id, answers.get(number));
+            let mailbox = blob.mailbox;
+            let id = blob.position.id;
+            let answer = answers.get(number);
             let there = answer.and_then(|answer| convert::blob_id_from(&answer.there));
             match (answer.map(MailMoved::outcome), there.filter(|there| there.message() == id.message())) {
                 (Some(MailMoveOutcome::Taken), Some(remote_id)) => moved.push(ForwardedBlob { mailbox, id, remote_id }),

@@ -21,10 +21,13 @@ impl Offload {
         former: &dyn Mailboxes,
         report: &mut (dyn FnMut(u64) + Send),
     ) -> Result<(), StoreError> {
-        let (devices, mut after, mut last) = (self.store.devices().await?, None, Stamp::default());
+        let devices = self.store.devices().await?;
+        let mut after = None;
+        let mut last = Stamp::default();
         loop {
             let mut oldest = former.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
-            let (now, mut moved) = (self.context.moment().now, HashMap::<MailboxKey, Vec<MessageKey>>::new());
+            let now = self.context.moment().now;
+            let mut moved = HashMap::<MailboxKey, Vec<MessageKey>>::new();
             for TransferBlob { mailbox, position, .. } in &mut oldest.blobs {
                 position.id = codec::not_ahead(position.id, now, &mut last).unwrap_or(position.id);
                 moved.entry(*mailbox).or_default().push(position.id.message());
@@ -45,7 +48,8 @@ impl Offload {
 
     /// `client`: the owner of the device, for a device mailbox.
     async fn move_one_in(&self, client: Option<&str>, blob: TransferBlob) -> Result<(), StoreError> {
-        let (mailbox, position) = (blob.mailbox, blob.position);
+        let mailbox = blob.mailbox;
+        let position = blob.position;
         let is_purged =
             async || Ok::<_, StoreError>(position.id.time() <= self.purges.purged_until(&mailbox, client).await?);
         if is_purged().await? {

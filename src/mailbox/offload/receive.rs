@@ -83,7 +83,8 @@ impl Offload {
             );
             return Ok(vec![(MailMoveOutcome::Closed, None); moving.len()]);
         }
-        let (at, mut purged) = (self.context.moment(), HashMap::<MailboxKey, Millis>::new());
+        let at = self.context.moment();
+        let mut purged = HashMap::<MailboxKey, Millis>::new();
         let mut last = Stamp::default();
         let mut taking = Vec::with_capacity(moving.len());
         for one in moving {
@@ -123,7 +124,8 @@ impl Offload {
         // This is read after the blobs have arrived. So of two clusters that offer each other a message, at least one
         // finds its own offer here.
         let offered = &self.journal.offered().await?;
-        let (mut capacity, mut existing) = (self.capacity().await?, existing.into_iter());
+        let mut capacity = self.capacity().await?;
+        let mut existing = existing.into_iter();
         let taken = join_all(taking.into_iter().map(|taking| {
             let existing = existing.next().unwrap_or_default();
             let fits = taking.as_ref().is_some_and(|(blob, ..)| {
@@ -163,7 +165,8 @@ impl Offload {
         existing: ExistingCopies,
         from: Origin,
     ) -> Result<Received, StoreError> {
-        let (mailbox, position) = (blob.mailbox, blob.position);
+        let mailbox = blob.mailbox;
+        let position = blob.position;
         let at = self.context.moment();
         let ends = blob.expires.unwrap_or_else(|| at.expiry_of(position.id.time()));
         match existing {
@@ -193,7 +196,8 @@ impl Offload {
             }
             Origin::Cluster => self.context.quota,
         };
-        let (metrics, bytes) = (&self.context.metrics, charge(blob.body.len()));
+        let metrics = &self.context.metrics;
+        let bytes = charge(blob.body.len());
         Ok(match self.store.blobs.import(blob, quota, at).await? {
             Import::Stored => {
                 self.context.count_blobs(1, 0);

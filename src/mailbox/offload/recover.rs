@@ -59,7 +59,9 @@ impl Offload {
 
     /// Recovers one entry as far as the target answers; false if it stops answering.
     async fn recover_entry(&self, entry: JournalEntry, lease: &LeaseGuard) -> Result<bool, StoreError> {
-        let (store, mut blobs, mut acknowledged) = (&self.store.blobs, Vec::new(), Vec::<Item>::new());
+        let store = &self.store.blobs;
+        let mut blobs = Vec::new();
+        let mut acknowledged = Vec::<Item>::new();
         let mut vanished = Vec::new();
         for (mailbox, id) in entry.items.iter().copied() {
             let at = self.context.moment();

@@ -104,8 +104,10 @@ impl Offload {
     ) -> Result<Progress, StoreError> {
         let permit = self.permit.clone().acquire_owned().await;
         let lease = self.lease.acquire().await?;
-        let (mut progress, mut batches) = (Progress::default(), Batches::new());
-        let (mut selection, mut in_flight) = (Selection::new(scope, goal.in_flight()), 0);
+        let mut progress = Progress::default();
+        let mut batches = Batches::new();
+        let mut selection = Selection::new(scope, goal.in_flight());
+        let mut in_flight = 0;
         loop {
             let here = self.capacity().await?;
             progress.left = here.bytes_above(goal.part());
@@ -154,7 +156,8 @@ impl Offload {
     /// Offers a batch; `None` if the node stops before its outcome is known. Its journal entry is then recovered after
     /// the restart: blobs are deleted only for answers of the target.
     async fn send(self: Arc<Self>, batch: Batch, lease: LeaseGuard) -> Option<Finished> {
-        let (target, bytes) = (batch.entry.target.clone(), batch.bytes());
+        let target = batch.entry.target.clone();
+        let bytes = batch.bytes();
         let stop = self.context.supervisor.token();
         let sent = stop.run_until_cancelled(self.offer(batch.entry, batch.blobs, &lease)).await?;
         drop(batch.guard);
@@ -180,7 +183,8 @@ impl Offload {
 
     /// See [`MailboxService::offload_plan`](crate::mailbox::MailboxService::offload_plan).
     pub async fn plan(&self, part: f64) -> Result<Progress, StoreError> {
-        let (mut plan, mut capacities) = (Progress::default(), self.capacities(&BTreeSet::new()));
+        let mut plan = Progress::default();
+        let mut capacities = self.capacities(&BTreeSet::new());
         plan.left = self.capacity().await?.bytes_above(part);
         let mut after = None;
         while plan.left > 0 {

@@ -74,7 +74,8 @@ impl Batch {
 impl Selection {
     /// Starts a selection at the oldest blob, with this many unanswered batches for each target.
     pub fn new(scope: Scope, in_flight: usize) -> Self {
-        let (closed, waiting) = (BTreeSet::new(), VecDeque::new());
+        let closed = BTreeSet::new();
+        let waiting = VecDeque::new();
         Self { scope, here: None, in_flight, after: None, is_done: false, has_offered: false, closed, waiting }
     }
 
@@ -107,7 +108,8 @@ impl Offload {
             let Some(guard) = guard else { continue };
             // The entry is durable before the offer is sent: a blob that is stored there too is never forgotten here.
             self.journal.write(&entry).await?;
-            let (mut blobs, mut refusers) = (Vec::with_capacity(chosen.len()), HashMap::new());
+            let mut blobs = Vec::with_capacity(chosen.len());
+            let mut refusers = HashMap::new();
             for (blob, by) in chosen.into_iter().filter(|(blob, _)| entry.items.contains(&item(blob))) {
                 if !by.is_empty() {
                     refusers.insert(item(&blob), by);
@@ -159,7 +161,8 @@ impl Offload {
                     Some(_) => {}
                 }
             }
-            let (scope, hops) = (selection.scope, if selection.scope == Scope::Unmoved { 0 } else { u8::MAX });
+            let scope = selection.scope;
+            let hops = if selection.scope == Scope::Unmoved { 0 } else { u8::MAX };
             let oldest = self.store.blobs.oldest(selection.after, hops, BATCH, self.context.moment()).await?;
             (selection.after, selection.is_done) = (oldest.next, oldest.next.is_none());
             let blobs = oldest.blobs.into_iter().filter(|blob| scope == Scope::Everything || may_move(blob));
@@ -180,7 +183,10 @@ impl Offload {
             return None;
         }
         let mut memory = self.targets.lock();
-        let (mut to, mut chosen, mut body_bytes, mut needed) = (None, Vec::new(), 0, bytes);
+        let mut to = None;
+        let mut chosen = Vec::new();
+        let mut body_bytes = 0;
+        let mut needed = bytes;
         for (blob, by) in std::mem::take(&mut selection.waiting) {
             let accepts =
                 |target: &ClusterName| !by.contains(target) && !memory.has_refused(target, blob.position.id, now);
@@ -210,7 +216,8 @@ impl Offload {
 
     /// Returns the targets that may get more blobs in this run.
     fn open_for(&self, selection: &Selection) -> HashMap<ClusterName, OpenTarget> {
-        let (capacities, memory) = (self.capacities(&selection.closed), self.targets.lock());
+        let capacities = self.capacities(&selection.closed);
+        let memory = self.targets.lock();
         let refuse = self.settings.map_or(0.0, |settings| settings.refuse);
         let open = capacities.into_iter().map(|(target, capacity)| {
             let there = capacity.plus(memory.unreported(&target, Instant::now()));
@@ -224,7 +231,8 @@ impl Offload {
     pub(super) fn capacities(&self, closed: &BTreeSet<ClusterName>) -> HashMap<ClusterName, StorageCapacity> {
         let capacities =
             self.context.federation().map(|federation| federation.storage_capacities()).unwrap_or_default();
-        let (memory, now) = (self.targets.lock(), Instant::now());
+        let memory = self.targets.lock();
+        let now = Instant::now();
         let is_open = |target: &ClusterName| !closed.contains(target) && !memory.is_closed(target, now);
         capacities.into_iter().filter(|(target, _)| is_open(target)).collect()
     }

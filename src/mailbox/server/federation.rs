@@ -16,7 +16,8 @@ use crate::store::StoreError;
 
 impl FederationHandler for Arc<Server> {
     fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body) {
-        let (this, federation) = (self.clone(), self.context.cluster.federation.clone());
+        let this = self.clone();
+        let federation = self.context.cluster.federation.clone();
         let reply = move |body| {
             if let Some(federation) = federation.client.get() {
                 federation.reply(caller, ask, body);

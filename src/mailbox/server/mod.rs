@@ -75,7 +75,8 @@ impl FrameHandler for Arc<Server> {
                 self.nodes.send_receipt_to_callers(&notice);
             }
             body => {
-                let (this, from) = (self.clone(), from.clone());
+                let this = self.clone();
+                let from = from.clone();
                 let requester = Remote::Node(from.clone());
                 self.spawn(move |reply| links.reply(&from, ask, reply), async move {
                     match body {
@@ -139,7 +140,9 @@ impl MailboxHandler for Arc<Server> {
 impl Server {
     pub fn new(parts: &Parts, access: &Arc<AccessControl>, offload: &Arc<Offload>) -> Arc<Self> {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
-        let (access, offload, permits) = (access.clone(), offload.clone(), Arc::new(Semaphore::new(MAX_REQUESTS)));
+        let access = access.clone();
+        let offload = offload.clone();
+        let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         Arc::new(Self { context, store, nodes, purges, acks, delivery, access, offload, permits })
     }
 

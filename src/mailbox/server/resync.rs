@@ -37,7 +37,8 @@ impl Server {
                 tokio::time::sleep(RETRY.0).await;
             }
         });
-        let (nodes, delivery) = (self.nodes.clone(), self.delivery.clone());
+        let nodes = self.nodes.clone();
+        let delivery = self.delivery.clone();
         self.context.run("mailbox lookups", async move {
             tokio::join!(nodes.run_lookups(), delivery.run_lookups());
         });

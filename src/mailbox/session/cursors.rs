@@ -87,7 +87,9 @@ impl DeliveryState {
             return Holder::Here;
         };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
-            let (location, cursors, pending) = (location.clone(), Cursors::default(), PendingAcks::default());
+            let location = location.clone();
+            let cursors = Cursors::default();
+            let pending = PendingAcks::default();
             self.others.push(RemoteHolder { location, cursors, failures: 0, is_paused: false, pause: 0, pending });
             self.others.len() - 1
         });

@@ -99,8 +99,10 @@ impl Evacuation {
     pub async fn run(&self, is_closed: impl Fn() -> bool + Sync) {
         let begun = Instant::now();
         self.prepare().await;
-        let (mut targets, mut passes) = (Vec::new(), Passes::new());
-        let (mut least, mut last_progress) = (u64::MAX, Instant::now());
+        let mut targets = Vec::new();
+        let mut passes = Passes::new();
+        let mut least = u64::MAX;
+        let mut last_progress = Instant::now();
         loop {
             let mut present = self.nodes_in_service();
             if present.is_empty() && begun.elapsed() >= JOIN_MARGIN {
@@ -140,7 +142,8 @@ impl Evacuation {
 
     fn end(&self, stage: Stage) {
         if stage == Stage::Open {
-            let (left, store) = (self.drain.now(), self.cluster.is_store_shared());
+            let left = self.drain.now();
+            let store = self.cluster.is_store_shared();
             return tracing::warn!(
                 left = left.blobs,
                 records = ?left.records,
@@ -196,7 +199,9 @@ impl Evacuation {
     async fn offer_all(&self, kind: Kind, rule: Rule, mut targets: Vec<Target>) -> Result<(u64, Stage), StoreError> {
         let is_crossing = targets.iter().any(Target::is_cluster);
         let is_taken = rows::has_older_frame(kind) || kind == Kind::Unknown || keep_newer(&mut targets);
-        let (mut cursor, receivers, mut left) = (Cursor::default(), targets.len(), 0);
+        let mut cursor = Cursor::default();
+        let receivers = targets.len();
+        let mut left = 0;
         let mut unconfirmed = self.drain.now().records.get(rule.name).copied().unwrap_or(0);
         while let Some(mut page) = self.next_rows(kind, &mut cursor).await? {
             if is_crossing {

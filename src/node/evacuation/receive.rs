@@ -77,7 +77,8 @@ impl Evacuation {
         if !self.is_in_service() {
             return Err("it is leaving service too".to_owned());
         }
-        let (mut entries, mut stored) = (Vec::new(), Vec::new());
+        let mut entries = Vec::new();
+        let mut stored = Vec::new();
         for row in rows {
             let kind = rows::kind_of(&row);
             match row {
@@ -100,7 +101,8 @@ impl Evacuation {
 
     /// A record of a kind without a rule for conflicts yields to one that is here.
     async fn store_record(&self, kind: Kind, stored: StoredRecord) -> Result<(), StoreError> {
-        let (key, record) = (stored.key, Record { value: stored.value, expires: stored.expires_ms.map(Millis) });
+        let key = stored.key;
+        let record = Record { value: stored.value, expires: stored.expires_ms.map(Millis) };
         if !self.mailbox.move_record_in(&key, &record).await? {
             self.records_of(kind).put_new(key.clone(), record.clone(), time::now()).await?;
             p2p::load_table_record(&self.cluster, &key, record.value);

@@ -58,7 +58,8 @@ impl Target {
 impl Evacuation {
     /// The nodes in service. This one is among them unless it drains, which its own view may show a moment later.
     pub(super) fn nodes_in_service(&self) -> Vec<Target> {
-        let (view, serves_here) = (self.cluster.nodes(), self.is_in_service());
+        let view = self.cluster.nodes();
+        let serves_here = self.is_in_service();
         let serves = |node: &&Member| !node.info.draining && (serves_here || node.run != view.me);
         let target = |node: &Member| Target {
             address: Address::Node(node.run.clone(), node.hash),

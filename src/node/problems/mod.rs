@@ -38,8 +38,10 @@ impl ProblemReport {
 
     /// Runs forever.
     pub async fn run(self) {
-        let (mut lost, mut writability) = (LostNodes::new(self.blob_lifetime), Writability::default());
-        let (problems, mut reported) = (&self.metrics.problems, Vec::new());
+        let mut lost = LostNodes::new(self.blob_lifetime);
+        let mut writability = Writability::default();
+        let problems = &self.metrics.problems;
+        let mut reported = Vec::new();
         self.metrics.node.set_problems(&reported);
         loop {
             let now = Instant::now();

@@ -38,7 +38,8 @@ impl StoreCheck {
     }
 
     fn check_room(&self, store: &RocksStore) {
-        let (metrics, reserve) = (&self.metrics.store, store.reserve_bytes());
+        let metrics = &self.metrics.store;
+        let reserve = store.reserve_bytes();
         metrics.reserve_bytes.set(gauge(reserve));
         // If the disk cannot be read, the metric keeps its last value, and writes report the error.
         let Ok(free) = store.free_bytes() else { return };

@@ -153,8 +153,9 @@ impl Metrics {
     /// Registers all metrics.
     #[must_use]
     pub fn new() -> Arc<Self> {
-        let (mut registry, mut vauchi, mut process) =
-            (Registry::with_prefix("waystation"), Registry::with_prefix("relay"), Registry::default());
+        let mut registry = Registry::with_prefix("waystation");
+        let mut vauchi = Registry::with_prefix("relay");
+        let mut process = Registry::default();
         let r = &mut registry;
         let dropped: Family<Dropped, Counter> =
             register(r, "dropped", "Items that a queue dropped or refused, by queue and reason", Family::default());

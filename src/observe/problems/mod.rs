@@ -101,7 +101,8 @@ impl Problems {
             text.truncate(text.floor_char_boundary(MAX_DETAIL_BYTES));
             text
         };
-        let (mut entries, key) = (self.entries.lock(), (kind, subject.to_owned()));
+        let mut entries = self.entries.lock();
+        let key = (kind, subject.to_owned());
         match entries.get_mut(&key).filter(|entry| !entry.is_over(kind, now)) {
             Some(entry) => {
                 if !entry.is_listed(kind, now) || now.saturating_duration_since(entry.described) >= DETAIL_INTERVAL {

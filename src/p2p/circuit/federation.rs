@@ -44,7 +44,8 @@ impl FederatedCircuits {
     /// Connects the circuit through the first federated cluster that has the target, and through the next one if that
     /// fails or takes longer than [`STOP_DELAY`]. Returns `None` if no cluster has the target.
     pub async fn connect(&self, request: &CircuitOpen, target: PeerId) -> Option<Result<Box<RemoteHalf>, Refused>> {
-        let (federation, metrics) = (&self.context.cluster.federation, &self.context.metrics.federation);
+        let federation = &self.context.cluster.federation;
+        let metrics = &self.context.metrics.federation;
         let clusters = self.candidates(&target, federation.client.get()?.serving_clusters());
         if clusters.is_empty() {
             count(&metrics.lookups, "known");
@@ -52,12 +53,15 @@ impl FederatedCircuits {
         }
         let principal = Principal::peer(&target.to_base58());
         let ask = |cluster: ClusterName| {
-            let (permits, principal) = (self.lookup_permits(&cluster), &principal);
+            let permits = self.lookup_permits(&cluster);
+            let principal = &principal;
             async move { (federation.locate(&cluster, principal, &permits).await, cluster) }
         };
         let mut lookups: FuturesUnordered<_> = clusters.into_iter().map(ask).collect();
         // The other answers are read while a circuit is being connected, so that their look-ups need not wait for it.
-        let (mut found, mut connecting, mut connected) = (VecDeque::new(), FuturesUnordered::new(), None);
+        let mut found = VecDeque::new();
+        let mut connecting = FuturesUnordered::new();
+        let mut connected = None;
         let mut delay = pin!(sleep(STOP_DELAY));
         loop {
             if (connecting.is_empty() || delay.is_elapsed())
@@ -109,7 +113,8 @@ impl FederatedCircuits {
     /// The clusters that have not lately denied having the peer. Forgets all that are not in `clusters`.
     fn candidates(&self, peer: &PeerId, clusters: Vec<ClusterName>) -> Vec<ClusterName> {
         self.lookups.lock().retain(|cluster, _| clusters.contains(cluster));
-        let (absent, now) = (self.absent.lock(), time::monotonic());
+        let absent = self.absent.lock();
+        let now = time::monotonic();
         clusters.into_iter().filter(|cluster| !absent.contains(peer, cluster, now)).collect()
     }
 

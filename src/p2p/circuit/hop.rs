@@ -53,7 +53,8 @@ impl Circuits {
             },
             Ok(HopRequest::Connect { target }) => match self.connect(&connection, &target).await {
                 Ok(circuit) => {
-                    let (this, keep_alive) = (self.clone(), KeepAlive::new(&connection));
+                    let this = self.clone();
+                    let keep_alive = KeepAlive::new(&connection);
                     let relay = async move {
                         this.relay(stream, circuit).await;
                         drop(keep_alive);
@@ -90,7 +91,8 @@ impl Circuits {
         if connection.relayed {
             return Err((Status::PermissionDenied, CircuitRefusal::Relayed));
         }
-        let (source, target) = (connection.peer, peer_id(target)?);
+        let source = connection.peer;
+        let target = peer_id(target)?;
         if source == target {
             return Err((Status::PermissionDenied, CircuitRefusal::Itself));
         }

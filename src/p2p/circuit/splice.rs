@@ -97,7 +97,8 @@ where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
 {
-    let (mut forth, mut back) = (Direction::new(limits, counter), Direction::new(limits, counter));
+    let mut forth = Direction::new(limits, counter);
+    let mut back = Direction::new(limits, counter);
     let mut idle = IdleTimer::new();
     let copy = poll_fn(|cx| {
         let done = (forth.poll(cx, &mut source, &mut target)?, back.poll(cx, &mut target, &mut source)?);

@@ -132,7 +132,8 @@ impl Circuits {
                 };
                 let this = self.clone();
                 let relay = async move {
-                    let (metrics, _permit) = (&this.inner.context.metrics.p2p, permit);
+                    let metrics = &this.inner.context.metrics.p2p;
+                    let _permit = permit;
                     let end_metric = EndMetric::new(metrics);
                     end_metric.set(target.splice(source, &limits, &metrics.circuit_bytes).await.label());
                 };
@@ -156,7 +157,8 @@ impl Circuits {
         open: &CircuitOpen,
         span: &Span,
     ) -> Result<(TargetHalf, CircuitLimits, CircuitPermit), Refused> {
-        let (source, target) = (peer_id(&open.source)?, peer_id(&open.target)?);
+        let source = peer_id(&open.source)?;
+        let target = peer_id(&open.target)?;
         let (origin, is_federated) = match &caller {
             Some(caller) => (Origin::Cluster(caller.clone()), true),
             None if open.crossed => (Origin::ClusterViaNode, true),

@@ -64,7 +64,8 @@ impl Directory {
     }
 
     async fn register(&self, connection: &Connection, name: &str, relay_addr: &str) -> Result<(), DirectoryRefusal> {
-        let (name, peer) = (Name::from(name::validate(name)?), connection.peer);
+        let name = Name::from(name::validate(name)?);
+        let peer = connection.peer;
         let relay = self.inner.relays.check(relay_addr, &peer)?;
         if self.publish(connection, name.clone(), relay).await? {
             tracing::debug!("directory: registered peer {peer} as '{}' (relay: {relay_addr:?})", &*name);
@@ -81,7 +82,8 @@ impl Directory {
 
     /// Replaces the profile of a peer on all nodes. Returns false if the new one need not be stored.
     async fn publish(&self, connection: &Connection, name: Name, relay: Arc<str>) -> Result<bool, DirectoryRefusal> {
-        let (inner, peer) = (&self.inner, connection.peer);
+        let inner = &self.inner;
+        let peer = connection.peer;
         let profile = {
             // Checked and added under one lock, or two concurrent requests could both take the last room.
             let mut table = inner.table.lock();

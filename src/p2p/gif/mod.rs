@@ -130,7 +130,8 @@ impl GifSearch {
 
     /// Returns a receiver for the response: from the cache, from a running call, or from a new call.
     fn response_to(&self, address: Option<AddressKey>, query: GifQuery) -> Result<Pending, GifRefusal> {
-        let (inner, metrics) = (&self.inner, &self.inner.context.metrics.p2p);
+        let inner = &self.inner;
+        let metrics = &self.inner.context.metrics.p2p;
         // Both are looked up under one lock, or a response that has just arrived could be requested again.
         let mut in_flight = inner.in_flight.lock();
         if let Some(pending) = in_flight.get(&query) {
@@ -145,7 +146,8 @@ impl GifSearch {
         metrics.gif_requests.inc();
         let (sender, pending) = watch::channel(None);
         in_flight.insert(query.clone(), pending.clone());
-        let (this, stop) = (self.clone(), inner.context.supervisor.token());
+        let this = self.clone();
+        let stop = inner.context.supervisor.token();
         inner.context.supervisor.spawn_quiet(async move {
             let response = stop.run_until_cancelled(this.call_provider(&query)).await.flatten();
             this.complete(&query, response, &sender);

@@ -64,7 +64,8 @@ impl Provider {
             None => "featured?".to_owned(),
         };
         let secret = self.key.current();
-        let (key, filter) = (percent_encode(secret.expose(), ENCODED), &self.content_filter);
+        let key = percent_encode(secret.expose(), ENCODED);
+        let filter = &self.content_filter;
         let options = format!("key={key}&contentfilter={filter}&media_filter=tinygif,gif&limit={}", query.limit);
         format!("{}/{search}{options}", self.url)
     }

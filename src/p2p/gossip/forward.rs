@@ -44,7 +44,8 @@ impl Gossip {
     /// Sends a message from a peer of this node to every other node, unless the link's queue is too full: other traffic
     /// has precedence.
     pub(super) fn forward_to_nodes(&self, message: &Published) {
-        let (bytes, cluster) = (message.to_bytes(), &self.inner.context.cluster);
+        let bytes = message.to_bytes();
+        let cluster = &self.inner.context.cluster;
         for other in cluster.nodes().others() {
             let gossip = Body::PeerGossip(PeerGossip { message: bytes.clone() });
             // The link counts the messages that it refuses.

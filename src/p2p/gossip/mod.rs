@@ -77,7 +77,8 @@ impl Gossip {
     /// Starts without subscribers.
     #[must_use]
     pub fn start(config: &Config, connections: Arc<Connections>, context: Context) -> Self {
-        let (gossip, metrics) = (&config.p2p.gossip, &context.metrics);
+        let gossip = &config.p2p.gossip;
+        let metrics = &context.metrics;
         let topics = gossip.topics.clone();
         let (node_queue, queued) = NodeQueue::new(metrics.clone());
         context.cluster.services.gossip.fill(Arc::new(node_queue));
@@ -93,7 +94,8 @@ impl Gossip {
             context,
         };
         let this = Self { inner: Arc::new(inner) };
-        let (receiver, swept) = (this.clone(), this.clone());
+        let receiver = this.clone();
+        let swept = this.clone();
         this.inner.context.spawn_named("gossip of nodes", async move { receiver.deliver_queued(queued).await });
         this.inner.context.spawn_every(SWEEP_INTERVAL, "gossip upkeep", move || {
             let now = Instant::now();
@@ -119,7 +121,8 @@ impl Gossip {
     fn add(&self, connection: &Arc<Connection>, protocol: StreamProtocol) -> Option<Arc<Subscriber>> {
         let (subscriber, is_new) = self.inner.subscribers.add(connection)?;
         if is_new {
-            let (this, subscriber) = (self.clone(), subscriber.clone());
+            let this = self.clone();
+            let subscriber = subscriber.clone();
             self.inner.context.spawn(async move { this.write(protocol, &subscriber).await });
         }
         Some(subscriber)

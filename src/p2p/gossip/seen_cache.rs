@@ -38,18 +38,21 @@ impl SeenCache {
     }
 
     fn at_most(max: usize) -> Self {
-        let (current, previous) = (HashSet::new(), HashSet::new());
+        let current = HashSet::new();
+        let previous = HashSet::new();
         Self { periods: Mutex::new(Periods { current, previous, since: Instant::now() }), max }
     }
 
     pub fn contains(&self, message: &Published) -> bool {
-        let (key, periods) = (key(message), self.periods.lock());
+        let key = key(message);
+        let periods = self.periods.lock();
         periods.current.contains(&key) || periods.previous.contains(&key)
     }
 
     /// Records a message that arrived at `now`, once its signature is verified. Returns false if it had arrived before.
     pub fn insert(&self, message: &Published, now: Instant) -> bool {
-        let (key, mut periods) = (key(message), self.periods.lock());
+        let key = key(message);
+        let mut periods = self.periods.lock();
         periods.advance(now, self.max);
         !periods.previous.contains(&key) && periods.current.insert(key)
     }

@@ -46,7 +46,8 @@ impl Cookie {
     /// Encodes the cookie of an answer about `namespace`, or about all if `None`, with records in this format.
     #[must_use]
     pub fn encode(self, namespace: Option<&str>, format: usize) -> Vec<u8> {
-        let (low, reached) = (self.low.0, self.reached.0);
+        let low = self.low.0;
+        let reached = self.reached.0;
         let stamps = if self.reached == self.high {
             format!("{low:016x}{reached:016x}")
         } else {
@@ -69,7 +70,8 @@ impl Cookie {
             let stamps = std::str::from_utf8(stamps).ok()?;
             let stamp = |digits: &str| u64::from_str_radix(digits, 16).ok().map(Epoch);
             let (low, last) = stamps.split_at_checked(DIGITS)?;
-            let (low, reached) = (stamp(low)?, stamp(last)?);
+            let low = stamp(low)?;
+            let reached = stamp(last)?;
             let unsettled = if last.starts_with('+') { (2 * SETTLING_MILLIS) << 16 } else { 0 };
             let high = Epoch(reached.0.saturating_sub(unsettled));
             Some((digest, (Self { low, high, reached }, format)))

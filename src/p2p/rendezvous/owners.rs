@@ -79,7 +79,8 @@ pub fn nodes_for(stored: Bytes, view: &View) -> Vec<KeyHash> {
     let Some(registration) = prost::Message::decode(stored).ok().and_then(Registration::decode) else {
         return Vec::new();
     };
-    let (owners, nodes) = (in_view(view), view.members.values().map(|member| member.hash));
+    let owners = in_view(view);
+    let nodes = view.members.values().map(|member| member.hash);
     nodes.filter(|node| !owners.is_divided() || belongs_at(&registration, *node, &owners)).collect()
 }
 
@@ -109,13 +110,15 @@ impl Rendezvous {
     /// # Errors
     /// The limit that is reached.
     pub(super) async fn check_at_owners(&self, registration: &Registration) -> Result<(), RendezvousRefusal> {
-        let (view, table) = (self.inner.cluster.nodes(), &self.inner.table);
+        let view = self.inner.cluster.nodes();
+        let table = &self.inner.table;
         let owners = in_view(&view);
         let first = holders(&registration.namespace, &view, &owners).first().map(|member| member.hash);
         let asked = [first, of_peer(&registration.peer, &owners)];
         let asked = view.others().filter(|member| asked.contains(&Some(member.hash)));
         let check = Body::RendezvousCheck(registration.encode());
-        let (mut answers, mut result) = (self.inner.cluster.links.ask_each(asked, &check, NODE_TIMEOUT), Ok(()));
+        let mut answers = self.inner.cluster.links.ask_each(asked, &check, NODE_TIMEOUT);
+        let mut result = Ok(());
         while let Some((node, answer)) = answers.next().await {
             let Ok(reply::Body::RendezvousVerdict(verdict)) = answer else { continue };
             table.store(&node, verdict.replaced.into_iter().collect());

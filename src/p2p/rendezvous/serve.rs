@@ -144,7 +144,8 @@ impl Rendezvous {
     async fn unregister(&self, connection: &Connection, namespace: &str) {
         let inner = &self.inner;
         let tombstone = {
-            let (_turn, key) = (connection.registering.lock().await, (namespace.into(), connection.peer));
+            let _turn = connection.registering.lock().await;
+            let key = (namespace.into(), connection.peer);
             // This brings the registration here. Its tombstone then takes its place, whatever limit is reached.
             self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await.unwrap_or_default();
             let mut table = inner.table.lock();

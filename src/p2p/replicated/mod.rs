@@ -115,7 +115,8 @@ impl<E: Replicated> ReplicatedTable<E> {
         // Links that were established before this table started. The other nodes could not fetch its entries yet, and
         // may have given up, so they are told. If the link is down, they fetch them when it is up.
         self.exchange_shares();
-        let (this, stop) = (self.clone(), context.supervisor.token());
+        let this = self.clone();
+        let stop = context.supervisor.token();
         context.supervisor.spawn(E::NAME, async move {
             this.inner.writer.run(&stop).await;
             Ok::<(), Infallible>(())

@@ -31,7 +31,8 @@ impl<E: Replicated> ReplicatedTable<E> {
         // The link was full a moment ago.
         tokio::time::sleep(RETRY.0).await;
         // Pages begin small, because there may be little room, and grow.
-        let (mut since, mut entries) = (Epoch(u64::MAX), 1);
+        let mut since = Epoch(u64::MAX);
+        let mut entries = 1;
         loop {
             // Older entries may be missed between two pages.
             since = self.inner.missed.lock().remove(&to).map_or(since, |missed| missed.min(since));

@@ -113,7 +113,8 @@ impl<E: Replicated> ReplicatedTable<E> {
     /// under former owners may be younger than their last fetch.
     pub(super) fn exchange_shares(&self) {
         let cluster = &self.inner.context.cluster;
-        let (view, has_entries) = (cluster.nodes(), self.lock().size().0 > 0);
+        let view = cluster.nodes();
+        let has_entries = self.lock().size().0 > 0;
         let mut fetching = self.inner.fetching.lock();
         fetching.owners = E::owners(&view);
         E::TOPIC.into_iter().for_each(|topic| cluster.index.set_unready(topic));
@@ -144,7 +145,8 @@ impl<E: Replicated> ReplicatedTable<E> {
         if is_running {
             return;
         }
-        let (this, from) = (self.clone(), from.clone());
+        let this = self.clone();
+        let from = from.clone();
         self.inner.context.spawn(async move {
             loop {
                 this.fetch_all(&from).await;
@@ -177,7 +179,8 @@ impl<E: Replicated> ReplicatedTable<E> {
     async fn fetch_all(&self, from: &NodeRun) {
         let cluster = &self.inner.context.cluster;
         let share = self.share_of(&cluster.me).unwrap_or(Share::ALL);
-        let (mut after, mut failures) = (Epoch::default(), 0);
+        let mut after = Epoch::default();
+        let mut failures = 0;
         while failures < MAX_FAILURES && cluster.nodes().is_live(from) {
             let reply = cluster.links.ask(from, E::pull(after, &share), PAGE_TIMEOUT).await;
             let Some(page) = reply.ok().and_then(E::decode_page) else {

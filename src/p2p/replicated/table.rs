@@ -118,7 +118,8 @@ impl<E: Entry, I: Index<E>> Table<E, I> {
     /// # Errors
     /// `full` or `address_full`, for the limit that is reached.
     pub fn check_memory<R>(&self, entry: &E, max_bytes: usize, full: R, address_full: R) -> Result<Option<Account>, R> {
-        let (charge, replaced) = (entry.charge(), self.get(&entry.key()));
+        let charge = entry.charge();
+        let replaced = self.get(&entry.key());
         let more = charge.saturating_sub(replaced.map_or(0, |replaced| replaced.charge()));
         let account = match entry.account() {
             Some(account) if !self.fits_share(account, charge, replaced, max_bytes / ADDRESS_SHARE) => match replaced {
@@ -142,7 +143,8 @@ impl<E: Entry, I: Index<E>> Table<E, I> {
     /// Adds an entry. Returns false if the table has the same or a newer one under its key.
     pub fn insert(&mut self, entry: E) -> bool {
         let entry = self.index.intern(entry);
-        let (key, mut last_expiry) = (entry.key(), entry.expires());
+        let key = entry.key();
+        let mut last_expiry = entry.expires();
         if let Some((position, expiry)) = self.positions.get(&key).copied() {
             if position.0 >= entry.stamp() {
                 return false;
@@ -151,7 +153,8 @@ impl<E: Entry, I: Index<E>> Table<E, I> {
             self.remove(position);
         }
         self.arrivals += 1;
-        let (position, charge) = ((entry.stamp(), self.arrivals), entry.charge());
+        let position = (entry.stamp(), self.arrivals);
+        let charge = entry.charge();
         self.bytes += charge;
         let usage = self.by_peer.entry(entry.peer()).or_default();
         usage.entries += 1;

@@ -62,7 +62,9 @@ impl Lists {
     /// Reads the lists in a directory; `None` if it has neither.
     pub(super) fn read(backup: &Path) -> Result<Option<Self>, BackupError> {
         let names = [LIST.to_owned(), format!("{STORE}/{LIST}")];
-        let (mut found, mut damage, mut missing) = (Vec::new(), Vec::new(), [false; 2]);
+        let mut found = Vec::new();
+        let mut damage = Vec::new();
+        let mut missing = [false; 2];
         for (name, is_missing) in names.iter().zip(&mut missing) {
             let path = backup.join(name);
             match file::read_up_to(&path, MAX_LIST_BYTES).map(|bytes| FileList::parse(&bytes)) {
@@ -90,7 +92,8 @@ impl FileList {
         let mut names: Vec<_> = own.chain(store_files(backup)?).collect();
         names.retain(|name| is_valid_path(name) && !name.ends_with(LIST));
         let total = names.iter().filter_map(|name| backup.join(name).metadata().ok()).map(|file| file.len()).sum();
-        let (mut list, mut done) = (Self::default(), 0);
+        let mut list = Self::default();
+        let mut done = 0;
         for name in names {
             let path = backup.join(&name);
             let content = Content::of(&path, &mut |bytes| {
@@ -123,7 +126,9 @@ impl FileList {
         backup: &Path,
         mut report: Option<&mut Report<'_>>,
     ) -> Result<Vec<String>, BackupError> {
-        let (mut damage, mut done, total) = (Vec::new(), 0, self.bytes());
+        let mut damage = Vec::new();
+        let mut done = 0;
+        let total = self.bytes();
         for (name, listed) in &self.0 {
             let path = backup.join(name);
             match (path.metadata(), &mut report) {
@@ -190,7 +195,9 @@ impl Content {
         mut target: impl Write,
         read: &mut dyn FnMut(u64) -> bool,
     ) -> io::Result<Option<Self>> {
-        let (mut checksum, mut bytes, mut chunk) = (Context::new(&SHA256), 0, Vec::with_capacity(CHUNK_BYTES));
+        let mut checksum = Context::new(&SHA256);
+        let mut bytes = 0;
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         while source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)? > 0 {
             checksum.update(&chunk);
             target.write_all(&chunk)?;

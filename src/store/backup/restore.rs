@@ -93,9 +93,11 @@ fn copy(
 ) -> Result<(), BackupError> {
     let store = partial.join(STORE);
     make_directory(&store, None)?;
-    let (mut done, total) = (0, list.bytes());
+    let mut done = 0;
+    let total = list.bytes();
     for (name, listed) in &list.0 {
-        let (from, to) = (backup.join(name), partial.join(name));
+        let from = backup.join(name);
+        let to = partial.join(name);
         // A link could lead to a file that root may read, and the owner of the copy may not.
         let source = OpenOptions::new().read(true).custom_flags(O_NOFOLLOW).open(&from).map_err(at(&from))?;
         let target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&to).map_err(at(&to))?;

@@ -19,7 +19,8 @@ const MAX_FOUND: usize = 10;
 pub fn stores_in(root: &Path, except: Option<&Path>) -> Vec<PathBuf> {
     let except = except.and_then(|except| except.canonicalize().ok());
     let mut found: Vec<_> = root.join(CURRENT).is_file().then(|| root.to_owned()).into_iter().collect();
-    let (mut waiting, mut left) = (VecDeque::from([root.to_owned()]), MAX_ENTRIES);
+    let mut waiting = VecDeque::from([root.to_owned()]);
+    let mut left = MAX_ENTRIES;
     while let Some(directory) = waiting.pop_front() {
         if except.is_some() && directory.canonicalize().ok() == except {
             continue;

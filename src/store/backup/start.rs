@@ -46,7 +46,8 @@ pub fn check_data_dir(data_dir: &Path, backups: &Path) -> Result<(), BackupError
 /// # Errors
 /// [`BackupError::NotWhole`], [`BackupError::File`].
 pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
-    let (found, store) = (compare(data_dir, Some(&mut |_| true))?, data_dir.join(STORE));
+    let found = compare(data_dir, Some(&mut |_| true))?;
+    let store = data_dir.join(STORE);
     if found != FirstStart::Whole {
         not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
     }

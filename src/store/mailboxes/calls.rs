@@ -140,7 +140,8 @@ impl<B: Backend> Mailboxes for B {
         tombstone_ttl: Duration,
     ) -> Result<u64, StoreError> {
         let tombstone_until = at.now.plus(tombstone_ttl);
-        let (mut purged, mut from) = (0, None);
+        let mut purged = 0;
+        let mut from = None;
         loop {
             let part =
                 self.read(move |database| reads::stored_until(database, mailbox, from, until, MAX_SCANNED)).await?;
@@ -190,7 +191,8 @@ impl<B: Backend> Mailboxes for B {
     }
 
     async fn sweep(&self, at: Moment, limit: usize) -> Result<Sweep, StoreError> {
-        let (mut sweep, state) = (Sweep::default(), self.sweep_state());
+        let mut sweep = Sweep::default();
+        let state = self.sweep_state();
         state.is_clock_behind.store(is_clock_behind(self.last_time().await?, at), Ordering::Relaxed);
         while sweep.blobs < limit {
             let step = (limit - sweep.blobs).min(SWEEP_STEP);
@@ -198,7 +200,8 @@ impl<B: Backend> Mailboxes for B {
             let expired = self.read(move |database| reads::expired(database, begun.start, step, at)).await?;
             let Some((_, last)) = expired.last() else { break };
             // Other expired blobs may have the same stamp as the last, so the cursor does not pass it.
-            let (found, last_stamp) = (expired.len(), last.id.stamp().get());
+            let found = expired.len();
+            let last_stamp = last.id.stamp().get();
             sweep.blobs +=
                 self.commit(deletion_size(found), move |stage| changes::delete_expired(stage, &expired)).await?;
             state.by_age.end_step(begun, last_stamp);
@@ -257,9 +260,12 @@ impl<B: Backend> Mailboxes for B {
         let value = encode_blob(expires, &header, &body);
         let size = Size { writes: ENTRY_WRITES, bytes: value.len() + ENTRY_BYTES };
         let has_room = self.has_room(size.bytes);
-        let (message, rank, body_bytes) = (position.id.message(), position.rank, body.len());
+        let message = position.id.message();
+        let rank = position.rank;
+        let body_bytes = body.len();
         let encoded = Arc::new(EncodedBlob { mailbox, message, rank, from, receipt, value, body_bytes, has_room });
-        let (retry, attributes) = (encoded.clone(), BlobAttributes { position, delivered, hops, expires });
+        let retry = encoded.clone();
+        let attributes = BlobAttributes { position, delivered, hops, expires };
         let attempt = move |stage: &mut Stage<'_>| moves::import(stage, &encoded, attributes, &quota, at, hold);
         let ImportAttempt { result, may_reclaim, hold } = self.commit(size, attempt).await?;
         if !may_reclaim {
@@ -385,7 +391,8 @@ async fn sweep_by_expiry<B: Backend, T: Copy + Send + Sync + 'static>(
 ) -> Result<usize, StoreError> {
     let mut deleted = 0;
     while deleted < limit {
-        let (from, step) = (*cursor.lock(), (limit - deleted).min(SWEEP_STEP));
+        let from = *cursor.lock();
+        let step = (limit - deleted).min(SWEEP_STEP);
         let expired = backend.read(move |database| list(database, from, step)).await?;
         let last = expired.last().copied();
         if last.is_some() {

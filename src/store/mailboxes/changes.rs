@@ -99,7 +99,8 @@ pub(super) fn insert(
         return Ok(Err(InsertRefused { reason: QuotaExceeded::Disk, may_reclaim: false }));
     }
     let BlobAttributes { position, delivered, hops, expires } = attributes;
-    let (mut totals, counts) = (totals(stage)?, Counts::of(stage, blob.mailbox, blob.from)?);
+    let mut totals = totals(stage)?;
+    let counts = Counts::of(stage, blob.mailbox, blob.from)?;
     let charge = charge(blob.body_bytes);
     totals.used = totals.used.plus(charge);
     if let Some(reason) =
@@ -303,7 +304,8 @@ pub(super) fn delete_blob(
     live: &LiveEntry,
     replacement: Replacement,
 ) -> Result<(), StoreError> {
-    let (position, key) = (live.position, live.position.id.message());
+    let position = live.position;
+    let key = live.position.id.message();
     stage.delete(Family::Blobs, &blob_key(mailbox, position));
     stage.delete(Family::BlobsByAge, &age_key(position.id, mailbox));
     if let Some(expires) = live.expires {

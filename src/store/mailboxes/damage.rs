@@ -37,7 +37,8 @@ pub(super) fn page_without_damaged(
     let mut positions = stored_until(database, mailbox, None, Millis(u64::MAX), usize::MAX)?.positions;
     positions.retain(|position| Some(*position) > after);
     positions.sort_unstable();
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let mut page = Page::default();
+    let mut bytes = 0;
     for position in positions {
         page.more = limit.is_reached(page.blobs.len(), bytes);
         if page.more {

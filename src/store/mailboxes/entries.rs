@@ -89,7 +89,9 @@ pub(super) fn encode_message(message: &Message) -> EncodedMessage {
         Message::Live(LiveEntry { position, charge, from, delivered, hops, expires, receipt }) => {
             let is_imported = *hops > 0 || expires.is_some();
             let kind = if is_imported { LIVE_IMPORTED } else { LIVE };
-            let (rank, id, charge) = (position.rank.to_be_bytes(), position.id.to_bytes(), charge.to_be_bytes());
+            let rank = position.rank.to_be_bytes();
+            let id = position.id.to_bytes();
+            let charge = charge.to_be_bytes();
             let fixed: [u8; 50] = joined([&[kind], &rank, &id, &charge, &from.0, &[u8::from(*delivered)]]);
             let mut value = EncodedMessage::from_slice(&fixed);
             if is_imported {
@@ -128,7 +130,8 @@ pub(super) fn decode_message(mut value: &[u8]) -> Result<Message, StoreError> {
     let mut read = || match value.try_get_u8()? {
         kind @ (LIVE | LIVE_IMPORTED) => {
             let position = BlobPosition { rank: value.try_get_u64()?, id: take_id(&mut value)? };
-            let (charge, from) = (value.try_get_u64()?, SenderKey(take(&mut value)?));
+            let charge = value.try_get_u64()?;
+            let from = SenderKey(take(&mut value)?);
             let delivered = take_bool(&mut value)?;
             let (hops, expires) = match kind {
                 LIVE_IMPORTED => (value.try_get_u8()?, value.try_get_u64()?),

@@ -124,7 +124,8 @@ pub(super) fn encode_age(rank: u64) -> [u8; 8] {
 
 pub(super) fn decode_age(mut key: &[u8], mut value: &[u8]) -> Result<(MailboxKey, BlobPosition), StoreError> {
     let mut read = || {
-        let (id, mailbox) = (take_id(&mut key)?, MailboxKey(take(&mut key)?));
+        let id = take_id(&mut key)?;
+        let mailbox = MailboxKey(take(&mut key)?);
         Ok((mailbox, BlobPosition { rank: value.try_get_u64()?, id }))
     };
     read().map_err(|DecodeError| corrupt("an entry of the order by age"))
@@ -145,7 +146,8 @@ pub(super) fn blob_expiry_key(expires: Millis, mailbox: MailboxKey, position: Bl
 
 pub(super) fn decode_blob_expiry_key(mut key: &[u8]) -> Result<(Millis, MailboxKey, BlobPosition), StoreError> {
     let mut read = || {
-        let (expires, mailbox) = (Millis(key.try_get_u64()?), MailboxKey(take(&mut key)?));
+        let expires = Millis(key.try_get_u64()?);
+        let mailbox = MailboxKey(take(&mut key)?);
         Ok((expires, mailbox, BlobPosition { rank: key.try_get_u64()?, id: take_id(&mut key)? }))
     };
     read().map_err(|DecodeError| corrupt("an entry of the blobs by expiry"))

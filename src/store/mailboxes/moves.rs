@@ -137,7 +137,9 @@ pub(super) fn import(
 ) -> Result<Outcome<ImportAttempt>, StoreError> {
     let (outcome, may_reclaim) = match message(stage, blob.mailbox, blob.message)? {
         Some(Message::Live(live)) if !live.is_expired(&at) => {
-            let (id, expiry, requested) = (live.position.id, live.expiry(&at), attributes.expiry(&at));
+            let id = live.position.id;
+            let expiry = live.expiry(&at);
+            let requested = attributes.expiry(&at);
             // Extending the expiry writes the blob again, so it needs as much room as a new one.
             let expiry = if expiry < requested && blob.has_room {
                 extend(stage, blob.mailbox, live, requested, &at)?
@@ -177,7 +179,9 @@ fn extend(
     requested: Millis,
     at: &Moment,
 ) -> Result<Millis, StoreError> {
-    let (position, old_expiry, expiry) = (live.position, live.expires, live.expiry(at));
+    let position = live.position;
+    let old_expiry = live.expires;
+    let expiry = live.expiry(at);
     live.expires = Some(requested).filter(|requested| *requested < at.expiry_of(position.id.time()));
     if live.expiry(at).since(expiry) <= expiry_tolerance(at.lifetime()) {
         return Ok(expiry);
@@ -210,7 +214,8 @@ pub(super) fn forward(
         results.push(match message(stage, *mailbox, id.message())? {
             Some(Message::Live(live)) if live.position.id == *id && !live.is_expired(&at) => {
                 let expires = live.expires.unwrap_or_else(|| at.expiry_of(id.time()));
-                let (ack_pending, destination) = (false, destination.clone());
+                let ack_pending = false;
+                let destination = destination.clone();
                 let entry = ForwardingEntry { expires, id: *remote_id, ack_pending, destination };
                 delete_blob(stage, *mailbox, &live, Replacement::Forwarded(entry))?;
                 ForwardResult::Forwarded
@@ -252,14 +257,16 @@ pub(super) fn oldest(
         Some(AgeCursor(id, mailbox)) => [&age_key(id, mailbox)[..], &[0]].concat(),
         None => age_start(sweep_cursor),
     };
-    let (mut positions, mut scanned) = (Vec::new(), 0);
+    let mut positions = Vec::new();
+    let mut scanned = 0;
     database.scan(Family::BlobsByAge, &start, None, &mut |key, value| {
         positions.push(decode_age(key, value)?);
         scanned += 1;
         Ok(scanned < MAX_SCANNED)
     })?;
     let is_last = positions.len() < MAX_SCANNED;
-    let (mut found, mut bytes) = (OldestPage::default(), 0);
+    let mut found = OldestPage::default();
+    let mut bytes = 0;
     for (mailbox, position) in &positions {
         if limit.is_reached(found.blobs.len(), bytes) {
             return Ok(found);
@@ -290,7 +297,11 @@ pub(super) fn transfer_blob(
     }
     let Some(value) = encoded_blob(database, mailbox, position)? else { return Ok(None) };
     let (header, body) = decode_blob(value)?;
-    let (from, delivered, hops, expires, receipt) = (live.from, live.delivered, live.hops, live.expires, live.receipt);
+    let from = live.from;
+    let delivered = live.delivered;
+    let hops = live.hops;
+    let expires = live.expires;
+    let receipt = live.receipt;
     Ok(Some(TransferBlob { mailbox, position, from, delivered, hops, expires, header, receipt, body }))
 }
 

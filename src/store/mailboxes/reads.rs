@@ -44,7 +44,8 @@ fn scan_page(
         Some(after) => [&blob_key(mailbox, after)[..], &[0]].concat(),
         None => mailbox.0.to_vec(),
     };
-    let (mut page, mut bytes) = (Page::default(), 0);
+    let mut page = Page::default();
+    let mut bytes = 0;
     database.scan_with_seeks(Family::Blobs, &from, upper_bound.as_deref(), &mut |key, value| {
         let position = decode_blob_key(key)?;
         if at.is_expired(position.id.time()) {
@@ -139,7 +140,8 @@ pub(super) fn usage_page(
     max_scanned: usize,
 ) -> Result<UsagePage, StoreError> {
     let start = from.map(|cursor| cursor.0).unwrap_or_default();
-    let (mut part, mut scanned) = (UsagePage::default(), 0);
+    let mut part = UsagePage::default();
+    let mut scanned = 0;
     database.scan(Family::Usage, &start, None, &mut |key, value| {
         if scanned == max_scanned {
             part.next = Some(UsageCursor(Bytes::copy_from_slice(key)));
@@ -156,7 +158,8 @@ pub(super) fn usage_page(
 
 /// See [`Mailboxes::tombstone_page`](super::Mailboxes::tombstone_page).
 pub(super) fn tombstone_page(database: &dyn Scan, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {
-    let (start, mut part) = (from.map(|cursor| cursor.0).unwrap_or_default(), TombstonePage::default());
+    let start = from.map(|cursor| cursor.0).unwrap_or_default();
+    let mut part = TombstonePage::default();
     database.scan(Family::TombstonesByExpiry, &start, None, &mut |key, _| {
         if part.mailboxes.len() == MAX_USAGE_ENTRIES {
             part.next = Some(UsageCursor(Bytes::copy_from_slice(key)));
@@ -191,7 +194,8 @@ pub(super) fn stored_until(
     max_scanned: usize,
 ) -> Result<Part, StoreError> {
     let start = from.map_or_else(|| mailbox.0.to_vec(), |from| message_key(mailbox, from).to_vec());
-    let (mut part, mut scanned) = (Part::default(), 0);
+    let mut part = Part::default();
+    let mut scanned = 0;
     database.scan(Family::Messages, &start, prefix_end(&mailbox.0).as_deref(), &mut |key, value| {
         if scanned == max_scanned {
             part.next = Some(decode_message_key(key)?.1);

@@ -26,7 +26,8 @@ fn ages_of_messages(database: &dyn Scan, from: &[u8]) -> Result<(Changes, Option
     step(database, Family::Messages, from, |changes, key, value| {
         match (decode_message_key(key), decode_message(value)) {
             (Ok((mailbox, _)), Ok(Message::Live(live))) => {
-                let (position, rank) = (live.position, encode_age(live.position.rank));
+                let position = live.position;
+                let rank = encode_age(live.position.rank);
                 changes.push(Family::BlobsByAge, &age_key(position.id, mailbox), Some(Value::Small(&rank)));
             }
             (Ok(_), Ok(Message::Tombstone(_) | Message::Forwarded(_))) => {}
@@ -51,7 +52,9 @@ fn step(
     from: &[u8],
     mut visit: impl FnMut(&mut Changes, &[u8], &[u8]),
 ) -> Result<(Changes, Option<Vec<u8>>), StoreError> {
-    let (mut changes, mut count, mut next) = (Changes::default(), 0, None);
+    let mut changes = Changes::default();
+    let mut count = 0;
+    let mut next = None;
     database.scan(family, from, None, &mut |key, value| {
         if count == STEP {
             next = Some(key.to_vec());

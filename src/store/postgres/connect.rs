@@ -48,7 +48,8 @@ impl Connector {
         let files = parameters.tls.clone();
         let tls = tokio::task::spawn_blocking(move || tls::client_config(&files));
         let attempt = Attempt::new(&parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??);
-        let (count, first) = (parameters.hosts.len(), self.first.load(Ordering::Relaxed));
+        let count = parameters.hosts.len();
+        let first = self.first.load(Ordering::Relaxed);
         let mut failures = Vec::new();
         for (index, host) in parameters.hosts.iter().enumerate().cycle().skip(first).take(count) {
             let mut turn = Turn { first: &self.first, index, next: (index + 1) % count };

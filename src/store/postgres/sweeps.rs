@@ -71,7 +71,8 @@ impl PostgresStore {
         limit: usize,
         bounds: &[i64],
     ) -> Result<usize, StoreError> {
-        let (mut deleted, mut from) = (0, cursor.next.load(Ordering::Relaxed));
+        let mut deleted = 0;
+        let mut from = cursor.next.load(Ordering::Relaxed);
         while deleted < limit {
             let step = (limit - deleted).min(STEP);
             let call = bounds.iter().copied().fold(Call::new(function).value(from).value(small(step)), Call::value);
@@ -102,7 +103,8 @@ impl PostgresStore {
             let call = Call::new(function).value(mailbox).value(after).value(small(STEP));
             call.value(columns::time(until)).value(columns::now(at))
         };
-        let (mut purged, mut next) = (0, Some(-1));
+        let mut purged = 0;
+        let mut next = Some(-1);
         while let Some(after) = next {
             let call = step("purge_blobs_v1", after).value(columns::horizon(at));
             let call = call.value(columns::time(at.now.plus(tombstone_ttl)));

@@ -143,7 +143,8 @@ impl RocksEngine {
             return;
         }
         self.metrics.deleted_logs.inc_by(missing.len() as u64);
-        let (logs, path) = (missing.iter().map(|log| wal_list::name(*log)).collect::<Vec<_>>(), self.path.display());
+        let logs = missing.iter().map(|log| wal_list::name(*log)).collect::<Vec<_>>();
+        let path = self.path.display();
         match database.flush() {
             Ok(()) => {
                 tracing::error!(

@@ -129,7 +129,8 @@ impl RocksStore {
     /// Frees the disk space of deleted blobs if there is no room for new ones. Call this every few seconds: it also
     /// keeps RocksDB from rewriting more blobs than the disk has room for.
     pub async fn make_room(&self) {
-        let (engine, is_refusing) = (self.engine.clone(), self.reserve.take_refusal());
+        let engine = self.engine.clone();
+        let is_refusing = self.reserve.take_refusal();
         // If it panics, the next call tries again.
         drop(tokio::task::spawn_blocking(move || engine.make_room(is_refusing)).await);
     }

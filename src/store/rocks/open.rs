@@ -44,7 +44,8 @@ pub(super) fn open(path: &Path, own: &RocksOptions) -> Result<Database, StoreErr
     {
         require_logs(&absent, path, &database)?;
     }
-    let (database, current) = (open_any_format(path, own)?, FORMAT.to_string());
+    let database = open_any_format(path, own)?;
+    let current = FORMAT.to_string();
     match database.format().map_err(|error| translate_error(path, &error))? {
         Some(format) if format == current.as_bytes() => return Ok(database),
         Some(format) if format == UPGRADING || OLDER_FORMATS.contains(&&*format) => upgrade(&database, path, REBUILDS)?,
@@ -166,7 +167,8 @@ fn wrong_format(path: &Path, found: String) -> StoreError {
 
 /// Translates RocksDB's error.
 fn translate_error(path: &Path, error: &rocksdb::Error) -> StoreError {
-    let (path, detail) = (path.to_owned(), error.to_string());
+    let path = path.to_owned();
+    let detail = error.to_string();
     match error.kind() {
         // "While lock file: …/LOCK: Resource temporarily unavailable", or "lock hold by current process".
         ErrorKind::IOError if detail.contains("lock file") || detail.contains("lock hold") => {

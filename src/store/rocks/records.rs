@@ -33,7 +33,8 @@ impl Records for RocksStore {
         limit: usize,
         now: Millis,
     ) -> Result<Vec<(Bytes, Record)>, StoreError> {
-        let (prefix, after) = (prefix.to_vec(), after.map(<[u8]>::to_vec));
+        let prefix = prefix.to_vec();
+        let after = after.map(<[u8]>::to_vec);
         self.read_blocking(move |database| scan(database, &prefix, after.as_deref(), limit, now)).await
     }
 
@@ -41,9 +42,12 @@ impl Records for RocksStore {
         if self.sweep_state.clock_check.may_be_ahead(now) {
             return Ok(0);
         }
-        let (mut swept, mut left, mut last) = (0, limit, Bytes::new());
+        let mut swept = 0;
+        let mut left = limit;
+        let mut last = Bytes::new();
         while left > 0 {
-            let (from, step) = (last, left.min(SWEEP_STEP));
+            let from = last;
+            let step = left.min(SWEEP_STEP);
             let expired = self.read_blocking(move |database| expired(database, &from, now, step)).await?;
             let found = expired.len();
             let Some((expires, key)) = expired.last() else { break };

@@ -68,7 +68,8 @@ pub fn verify(path: &Path, mut report: impl FnMut(&Verification) -> bool) -> Res
         Err(error) => return Err(error),
     };
     found.expected = Family::ALL.iter().map(|family| database.estimate(*family)).sum();
-    let (mut audit, mut reported) = (Audit::default(), (0, 0));
+    let mut audit = Audit::default();
+    let mut reported = (0, 0);
     for family in Family::ALL {
         let before = found.entries;
         let read = database.scan(*family, &[], None, &mut |key, value| {

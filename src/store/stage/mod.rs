@@ -192,7 +192,8 @@ pub(super) struct Stage<'a> {
 impl<'a> Stage<'a> {
     /// An empty group on a database.
     pub(super) fn new(database: &'a (dyn Lookup + Sync)) -> Self {
-        let (changes, recent) = (Changes::default(), Recent::default());
+        let changes = Changes::default();
+        let recent = Recent::default();
         Self { database, changes, group: 0, recent, committed: 0, replaced: Vec::new() }
     }
 

@@ -82,7 +82,8 @@ impl Federation {
     /// The other cluster in which the vault is connected, or else the one in which a key owns its name. `None` if the
     /// vault is connected or expected in this cluster.
     async fn cluster_of(&self, vault: &VaultId) -> Option<ClusterName> {
-        let (principal, presence) = (Principal::vault(vault.as_str()), &self.cluster.presence);
+        let principal = Principal::vault(vault.as_str());
+        let presence = &self.cluster.presence;
         if presence.session(&principal).is_some() || presence.locate(&principal).await != Located::Absent {
             return None;
         }
@@ -120,7 +121,8 @@ impl Federation {
     /// The decision on a claim in the cluster to which it was sent; `None` while it is pending, or if that cluster does
     /// not reply.
     pub async fn fetch_decision(&self, sent_to: &SentTo) -> Option<Decision> {
-        let (cluster, claim_id) = (ClusterName(sent_to.cluster.as_str().into()), sent_to.claim_id.clone());
+        let cluster = ClusterName(sent_to.cluster.as_str().into());
+        let claim_id = sent_to.claim_id.clone();
         let query = Body::PairingQuery(proto::PairingQuery { claim_id });
         let Ok(reply::Body::PairingFound(found)) = self.ask_about_claim(&cluster, query).await else { return None };
         let status = match found.status() {
@@ -151,7 +153,8 @@ impl Federation {
     }
 
     async fn receive_claim(&self, caller: Caller, claim: &[u8], pairing: &Pairing) -> Result<StoredClaim, Outcome> {
-        let (now, claims) = (time::now(), &self.claims);
+        let now = time::now();
+        let claims = &self.claims;
         // `None` if the link has closed meanwhile: there is no tenant to charge.
         let tenant = self.cluster.federation.client.get().and_then(|client| client.tenant(caller));
         let mut permit = None;

@@ -29,7 +29,8 @@ enum Outcome {
 
 impl FederationHandler for Parts {
     fn caller_frame(&self, caller: Caller, ask: u64, _: Option<StoreId>, body: Body) {
-        let (context, pairing) = (self.context.clone(), self.pairing.clone());
+        let context = self.context.clone();
+        let pairing = self.pairing.clone();
         match body {
             Body::Deliver(deliver) => self.receive_request(caller, *deliver),
             Body::Locate(locate) => {
@@ -46,7 +47,8 @@ impl FederationHandler for Parts {
     }
 
     fn caller_gone(&self, caller: Caller) {
-        let (lost, vaults) = (Remote::Caller(caller), self.context.federation.callers.lock().disconnected(caller));
+        let lost = Remote::Caller(caller);
+        let vaults = self.context.federation.callers.lock().disconnected(caller);
         for vault in vaults {
             self.vaults.with_known(vault.as_str(), |state, context| state.handle_node_lost(&lost, context));
         }
@@ -114,7 +116,8 @@ impl Parts {
     /// A calling cluster has sent a request.
     fn receive_request(&self, caller: Caller, deliver: Deliver) {
         self.context.metrics.federation.requests_received.inc();
-        let (vault, request) = (VaultId::from(deliver.vault_id.as_str()), RequestId::from(deliver.request_id.as_str()));
+        let vault = VaultId::from(deliver.vault_id.as_str());
+        let request = RequestId::from(deliver.request_id.as_str());
         let Some(id) = frames::id_from(deliver.record_id.as_ref()) else {
             return self.drop_message("malformed_frame");
         };
@@ -156,7 +159,8 @@ fn decode_request(deliver: Deliver, from: &Remote) -> Option<ReceivedRecord> {
         home_node: String::new(),
         ..deliver
     };
-    let (vault, request) = (own.vault_id.clone(), own.request_id.clone());
+    let vault = own.vault_id.clone();
+    let request = own.request_id.clone();
     let received = frames::record_from(own, from)?;
     let envelope = {
         let frame = Frame::parse(received.frame.as_bytes()).filter(|frame| frame.kind == "request")?;

@@ -65,11 +65,13 @@ impl Federation {
             return None;
         }
         let ask = |cluster: ClusterName| async move {
-            let (principal, permits) = (Principal::vault(vault.as_str()), self.queries.of(&cluster));
+            let principal = Principal::vault(vault.as_str());
+            let permits = self.queries.of(&cluster);
             (self.cluster.federation.locate(&cluster, &principal, &permits).await, cluster)
         };
         let mut asked: FuturesUnordered<_> = clusters.into_iter().map(ask).collect();
-        let (mut best, mut busy) = (None, false);
+        let mut best = None;
+        let mut busy = false;
         while let Some((answer, cluster)) = asked.next().await {
             match answer {
                 ClusterAnswer::Serves(liveness) => best = best.max(Some((liveness, cluster))),

@@ -151,7 +151,8 @@ impl Pairing {
         match self.phone_pairing(invite_id, now).await {
             Ok(Some((pairing, _))) => {
                 self.inner.phones.update(invite_id, pairing.status, now);
-                let (approved, error) = (pairing.approved.as_ref(), pairing.denied_reason.as_deref());
+                let approved = pairing.approved.as_ref();
+                let error = pairing.denied_reason.as_deref();
                 PairingResponse::ok(&StatusResponse { status: pairing.status, invite_id, approved, error })
             }
             Ok(None) => {

@@ -68,7 +68,8 @@ impl PushService {
     #[must_use]
     pub fn of(config: &Config) -> Option<Self> {
         let url = config.vault.push_url.clone()?;
-        let (access_token, roots) = (config.push_access_token.clone(), config.outbound_roots.clone());
+        let access_token = config.push_access_token.clone();
+        let roots = config.outbound_roots.clone();
         Some(Self { url, access_token, roots, delays: DELAYS })
     }
 }
@@ -179,7 +180,8 @@ impl Worker {
             Ok(known) => known.to_vec(),
             Err(failure) => return self.count_failure(QUEUE, &failure),
         };
-        let (mut finished, mut is_split) = (Vec::new(), false);
+        let mut finished = Vec::new();
+        let mut is_split = false;
         while let Some(group) = groups.pop() {
             match self.send(&job, &group).await {
                 Err(CallError { projects, .. }) if !projects.is_empty() && group.len() > 1 => {

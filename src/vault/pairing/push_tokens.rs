@@ -93,7 +93,8 @@ impl Pairing {
         if found.value.len() == known {
             return Ok(());
         }
-        let (replaces, expires) = (found.version, found.expires);
+        let replaces = found.version;
+        let expires = found.expires;
         let header = RecordHeader { kind: PUSH_TOKENS, id: vault.as_str(), tag: "", replaces, expires };
         records::write(self.records(), header, &found.value).await
     }

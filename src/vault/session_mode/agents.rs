@@ -69,7 +69,8 @@ pub struct NewPair<'a> {
 impl AgentEndpoints {
     /// An agent asks to pair: looks up the vault's node.
     pub fn begin(&mut self, pair: &NewPair<'_>, context: &mut Context<'_>) {
-        let (session, vault) = (pair.session, VaultId::from(pair.vault));
+        let session = pair.session;
+        let vault = VaultId::from(pair.vault);
         let pending =
             PendingPair { token: pair.token.to_owned(), until: context.now.plus(PAIR_TIMEOUT), is_retry: false };
         let endpoint = Endpoint {
@@ -213,7 +214,8 @@ impl AgentEndpoints {
     /// The state of each endpoint here, for the other endpoint, of sessions with a vault on `node`.
     pub fn states(&self, node: &NodeRun) -> impl Iterator<Item = SessionMessage> {
         self.endpoints.iter().filter(move |(_, endpoint)| endpoint.node() == Some(node)).map(|(session, endpoint)| {
-            let (sent, open) = (endpoint.sequence.sent(), endpoint.is_open());
+            let sent = endpoint.sequence.sent();
+            let open = endpoint.is_open();
             SessionMessage::Sync { session: *session, to: Side::Vault, sent, open }
         })
     }

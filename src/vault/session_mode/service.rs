@@ -91,7 +91,8 @@ impl SessionMode {
 
     /// The node of the vault's newest registration in session mode.
     async fn locate_session_vault(&self, vault: &VaultId, anew: bool) -> Result<NodeRun, Refusal> {
-        let (presence, principal) = (&self.context.cluster.presence, Principal::session(vault.as_str()));
+        let presence = &self.context.cluster.presence;
+        let principal = Principal::session(vault.as_str());
         let elsewhere = match anew {
             true => presence.locate_anew(&principal).await,
             false => presence.locate(&principal).await,
@@ -140,7 +141,8 @@ impl SessionMode {
 
     /// An epoch for a new registration of `vault`, newer than any known one. Fails if a key owns the name.
     pub async fn new_epoch(&self, vault: &VaultId) -> Result<Epoch, Refusal> {
-        let (cluster, principal) = (&self.context.cluster, Principal::session(vault.as_str()));
+        let cluster = &self.context.cluster;
+        let principal = Principal::session(vault.as_str());
         let (owned, located) = tokio::join!(self.is_owned(vault), cluster.presence.locate(&principal));
         match owned {
             None => Err(Refusal::Unavailable),
@@ -172,7 +174,8 @@ impl SessionMode {
 
     /// Sends the messages that wait for links to other nodes, and drops those for nodes that have left.
     pub fn retry_unsent(&self) {
-        let (links, view) = (&self.context.cluster.links, self.context.cluster.nodes());
+        let links = &self.context.cluster.links;
+        let view = self.context.cluster.nodes();
         let mut table = self.table.lock();
         table.retry_unsent(|node, message| links.queue(node, Body::from(message)).is_ok() || !view.is_live(node));
     }

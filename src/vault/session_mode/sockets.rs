@@ -47,7 +47,8 @@ impl AgentSession {
 
     /// Handles `{"type":"pair","vault_id":…,"token":…}`; `text` is the whole frame.
     pub fn pair(&mut self, text: &[u8], address: AddressKey) {
-        let (mode, outbox) = (&self.mode, &self.outbox);
+        let mode = &self.mode;
+        let outbox = &self.outbox;
         let pair = match Pair::parse(text) {
             Ok(pair) => pair,
             Err(error) => return mode.send_error(outbox, "RELAY_INVALID_ENVELOPE", &error.to_string(), None),
@@ -180,7 +181,9 @@ impl VaultRegistration {
 
     /// Handles a frame of an accepted kind; `text` is the whole frame.
     pub fn handle_frame(&self, frame: &Frame<'_>, text: &[u8]) {
-        let (mode, outbox, socket) = (&self.mode, &self.outbox, self.socket);
+        let mode = &self.mode;
+        let outbox = &self.outbox;
+        let socket = self.socket;
         if frame.kind == "ping" {
             return send(outbox, session::heartbeat(time::now()));
         }

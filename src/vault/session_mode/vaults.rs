@@ -246,7 +246,8 @@ impl VaultEndpoints {
     /// The state of each endpoint here, for the other endpoint, of sessions with an agent on `node`.
     pub fn states(&self, node: &NodeRun) -> impl Iterator<Item = SessionMessage> {
         self.endpoints.iter().filter(move |(_, endpoint)| endpoint.agent == *node).map(|(session, endpoint)| {
-            let (sent, open) = (endpoint.sequence.sent(), endpoint.open);
+            let sent = endpoint.sequence.sent();
+            let open = endpoint.open;
             SessionMessage::Sync { session: *session, to: Side::Agent, sent, open }
         })
     }

@@ -122,7 +122,9 @@ impl VaultState {
     /// home in this cluster can accept it.
     pub fn handle_federated_request(&mut self, caller: &Remote, received: ReceivedRecord, context: &mut Context<'_>) {
         self.last_used = context.monotonic;
-        let (vault, request, id) = (self.vault.clone(), received.request.clone(), received.id);
+        let vault = self.vault.clone();
+        let request = received.request.clone();
+        let id = received.id;
         if received.expires <= context.now {
             return self.refuse_to(caller, &request, id, &Refusal::Expired, context);
         }

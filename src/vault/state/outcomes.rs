@@ -80,7 +80,8 @@ impl VaultState {
 
     /// The vault's home has refused a request of this node, or given it up.
     pub fn handle_refused(&mut self, from: &Remote, refused: &proto::Refused, context: &mut Context<'_>) {
-        let (request, vault) = (RequestId::from(refused.request_id.as_str()), self.vault.clone());
+        let request = RequestId::from(refused.request_id.as_str());
+        let vault = self.vault.clone();
         let Some(id) = frames::id_from(refused.record_id.as_ref()) else { return };
         let Some(record) = self.find_mut(&request, id) else { return };
         if let Remote::Cluster(from) = from {
@@ -215,7 +216,8 @@ impl VaultState {
         send_to_all(record, context, || frames::answer(&vault, request, id, &answer));
         record.replicas.clear();
         context.effects.push(Effect::KeepAnswer(request.clone(), id, record.expires));
-        let (after, undelivered) = (record.weight(), record.deliveries == 0);
+        let after = record.weight();
+        let undelivered = record.deliveries == 0;
         self.open -= 1;
         metrics.pending.dec();
         if undelivered {

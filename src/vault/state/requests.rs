@@ -24,7 +24,8 @@ impl VaultState {
     /// An agent of this node submits a request. Its waiter is told every outcome.
     pub fn handle_request(&mut self, mut new: NewRequest, context: &mut Context<'_>) {
         self.last_used = context.monotonic;
-        let (request, id) = (new.request.clone(), new.id);
+        let request = new.request.clone();
+        let id = new.id;
         match self.find_mut(&request, id) {
             Some(known) if known.expires > context.now => {
                 known.from_federation = false;
@@ -45,7 +46,8 @@ impl VaultState {
     /// Another node sends a request for delivery here, or a record of which this node shall keep a copy.
     pub fn handle_record(&mut self, from: &Remote, received: ReceivedRecord, context: &mut Context<'_>) {
         self.last_used = context.monotonic;
-        let (request, id) = (received.request.clone(), received.id);
+        let request = received.request.clone();
+        let id = received.id;
         if received.expires <= context.now {
             return self.refuse_to(from, &request, id, &Refusal::Expired, context);
         }
@@ -170,7 +172,8 @@ impl VaultState {
         if verifying {
             return;
         }
-        let (is_new, expires) = (!record.accepted, record.expires);
+        let is_new = !record.accepted;
+        let expires = record.expires;
         let mut remaining = None;
         if is_new {
             match self.limit.take() {
@@ -239,7 +242,8 @@ impl VaultState {
     /// Handles a request that this node has already: its origin or the vault's previous node has sent it again.
     fn deliver_again(&mut self, received: ReceivedRecord, context: &mut Context<'_>) {
         let vault = self.vault.clone();
-        let (request, id) = (received.request, received.id);
+        let request = received.request;
+        let id = received.id;
         let Some(record) = self.find_mut(&request, id) else { return };
         let is_foreign = received.origin != *context.me;
         record.from_federation &= received.from_federation;
@@ -259,7 +263,9 @@ impl VaultState {
 
     /// Keeps a copy of a request in case the other node dies, or the answer to a request of that node.
     fn store_replica(&mut self, from: &Remote, received: ReceivedRecord, context: &mut Context<'_>) {
-        let (request, id, expires) = (received.request.clone(), received.id, received.expires);
+        let request = received.request.clone();
+        let id = received.id;
+        let expires = received.expires;
         let home = received.home.clone().filter(|home| home != context.me);
         let mut record = new_record(received, context);
         record.origin = Origin::Local(Waiter::Nobody);

@@ -114,7 +114,8 @@ impl VaultState {
         self.recall_from(from);
         let Some(record) = self.find_mut(request, id) else { return };
         record.misses = record.misses.saturating_add(1);
-        let (at_once, is_over) = (record.misses <= MAX_MISSES, is_lookup_over(record, context.monotonic));
+        let at_once = record.misses <= MAX_MISSES;
+        let is_over = is_lookup_over(record, context.monotonic);
         if !self.sessions.is_empty() && self.route == Route::Unknown {
             // The newest socket may be at this node, or at a third one.
             return self.verify(from, context);

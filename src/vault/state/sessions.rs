@@ -67,7 +67,8 @@ impl VaultState {
 
     /// Ends several sessions at once, so that none of them is sent the unanswered requests of another.
     fn end_sessions(&mut self, numbers: &[u64], permanent: bool, context: &mut Context<'_>) {
-        let (before, rank) = (self.sessions.len(), self.rank());
+        let before = self.sessions.len();
+        let rank = self.rank();
         self.sessions.retain(|session| !numbers.contains(&session.number));
         if self.sessions.len() == before {
             return;
@@ -150,7 +151,8 @@ impl VaultState {
             }
         }
         let wanted = |r: &Record| r.expires > context.now && r.location == Location::Local(None);
-        let (mut fetched, mut bytes) = (Vec::new(), 0);
+        let mut fetched = Vec::new();
+        let mut bytes = 0;
         for (request, id) in self.open_requests(wanted).into_iter().take(limit) {
             if bytes >= MAX_FETCH_BYTES {
                 break;

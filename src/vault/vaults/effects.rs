@@ -17,7 +17,8 @@ const MAX_UNSENT: usize = 65_536;
 
 impl Vaults {
     pub(super) fn environment<'a>(&'a self, effects: &'a mut Vec<Effect>) -> Context<'a> {
-        let (cluster, monotonic) = (&self.context.cluster, time::monotonic());
+        let cluster = &self.context.cluster;
+        let monotonic = time::monotonic();
         Context {
             now: time::now(),
             monotonic,
@@ -42,7 +43,8 @@ impl Vaults {
     }
 
     fn execute(self: &Arc<Self>, effect: Effect, state: &mut VaultState, more: &mut Vec<Effect>) {
-        let (context, vault) = (&self.context, state.vault().clone());
+        let context = &self.context;
+        let vault = state.vault().clone();
         match effect {
             Effect::SendFrame(to, body) => {
                 let sent = match &to {

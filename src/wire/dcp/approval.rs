@@ -78,7 +78,8 @@ impl Approval {
             return Err(ApprovalError::InviteIdMismatch);
         }
         let id = |name| fields.text(name).filter(|id| id.len() <= MAX_ID_BYTES).ok_or(ApprovalError::MissingIds);
-        let (vault_id, agent_id) = (id("vault_id")?, id("agent_id")?);
+        let vault_id = id("vault_id")?;
+        let agent_id = id("agent_id")?;
         if agent_id != invite.requested_agent_id {
             return Err(ApprovalError::AgentIdMismatch);
         }

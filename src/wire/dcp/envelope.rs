@@ -258,7 +258,8 @@ impl RecordId {
 
 /// Passes JSON text to `sink` without the white space between its tokens.
 fn compact(json: &[u8], mut sink: impl FnMut(&[u8])) {
-    let (mut start, mut at) = (0, 0);
+    let mut start = 0;
+    let mut at = 0;
     while let Some(found) = json[at..].iter().position(|byte| matches!(byte, b' ' | b'\n' | b'\r' | b'\t' | b'"')) {
         at += found + 1;
         if json[at - 1] == b'"' {

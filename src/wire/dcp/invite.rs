@@ -90,7 +90,8 @@ impl Invite {
         if !is("type", "dcp_agent_pairing") || !is("version", "1.0") {
             return Err(InviteError::Unsupported);
         }
-        let (invite_id, requested_agent_id) = (id("invite_id")?, id("requested_agent_id")?);
+        let invite_id = id("invite_id")?;
+        let requested_agent_id = id("requested_agent_id")?;
         let requested_scopes = requested_scopes(&invite).ok_or(InviteError::Unsupported)?;
         let signature = invite.text("signature").ok_or(InviteError::MissingSignature)?;
         let expires_at = invite.text("expires_at").and_then(|text| time::parse(&text));

@@ -58,7 +58,8 @@ impl<'a> Response<'a> {
 /// Reads a frame from its payload on. Returns the payload, and the string that follows each of `names` in it.
 #[inline]
 fn payload<'a, const N: usize>(text: &'a str, names: [&str; N]) -> Option<(&'a str, [&'a str; N])> {
-    let (mut values, mut rest) = ([""; N], text);
+    let mut values = [""; N];
+    let mut rest = text;
     for (value, name) in values.iter_mut().zip(names) {
         (*value, rest) = string(rest.strip_prefix(name)?)?;
     }

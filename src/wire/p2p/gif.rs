@@ -113,7 +113,8 @@ fn gif(of: &Value) -> Option<Gif> {
     let text = |name: &str| of[name].as_str().map(str::trim).filter(|text| !text.is_empty());
     let mut title = text("content_description").or_else(|| text("title")).unwrap_or_default().to_owned();
     title.truncate(title.floor_char_boundary(MAX_TITLE_BYTES));
-    let (large, small) = (&of["media_formats"]["gif"], &of["media_formats"]["tinygif"]);
+    let large = &of["media_formats"]["gif"];
+    let small = &of["media_formats"]["tinygif"];
     let (url, preview) = (url(&large["url"])?, url(&small["url"])?);
     (id.len() <= MAX_ID_BYTES).then(|| Gif { id, title, url, preview, dims: size(&small["dims"]) })
 }

@@ -118,7 +118,10 @@ pub fn read_message(bytes: Bytes) -> Result<Published, InvalidMessage> {
 /// only the last one counts, so the first could carry arbitrary unsigned data.
 fn signed_parts(message: &[u8]) -> Option<[Range<usize>; UNSIGNED_FIELDS.len() + 1]> {
     let mut parts = [const { 0..0 }; UNSIGNED_FIELDS.len() + 1];
-    let (mut rest, mut start, mut found, mut count) = (message, 0, [false; UNSIGNED_FIELDS.len()], 0);
+    let mut rest = message;
+    let mut start = 0;
+    let mut found = [false; UNSIGNED_FIELDS.len()];
+    let mut count = 0;
     while rest.has_remaining() {
         let at = message.len() - rest.len();
         let (field, wire_type) = decode_key(&mut rest).ok()?;

@@ -11,8 +11,9 @@ const ENCODED: [[u8; 4]; 256] = {
     let mut table = [[0; 4]; 256];
     let mut byte = 0;
     while byte < table.len() {
-        let (hundreds, tens, ones) =
-            (b'0' + (byte / 100) as u8, b'0' + (byte / 10 % 10) as u8, b'0' + (byte % 10) as u8);
+        let hundreds = b'0' + (byte / 100) as u8;
+        let tens = b'0' + (byte / 10 % 10) as u8;
+        let ones = b'0' + (byte % 10) as u8;
         table[byte] = match byte {
             0..10 => [ones, b',', 0, 0],
             10..100 => [tens, ones, b',', 0],
@@ -76,7 +77,8 @@ fn skip_space(json: &[u8], mut at: usize) -> usize {
 fn number(json: &[u8], at: usize) -> Option<(u8, usize)> {
     let digits = json.get(at..)?.iter().take_while(|byte| byte.is_ascii_digit()).take(4);
     let leading_zero = json.get(at) == Some(&b'0');
-    let (mut value, mut end) = (0_u8, at);
+    let mut value = 0_u8;
+    let mut end = at;
     for digit in digits {
         value = value.checked_mul(10)?.checked_add(digit - b'0')?;
         end += 1;

@@ -38,7 +38,10 @@ impl<'a> Incoming<'a> {
     /// [`DecodeError`] if the frame has no valid message.
     pub fn decode(frame: &'a [u8]) -> Result<Self, DecodeError> {
         let mut cursor = Cursor::new(frame::json_of(frame)?);
-        let (mut version, mut message_id, mut timestamp, mut payload) = (None, None, None, None);
+        let mut version = None;
+        let mut message_id = None;
+        let mut timestamp = None;
+        let mut payload = None;
         cursor.members(|name, cursor| match name {
             "version" => once(&mut version, cursor.value()?),
             "message_id" => once(&mut message_id, cursor.text()?),

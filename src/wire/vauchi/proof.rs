@@ -58,7 +58,8 @@ impl Proof {
             return Ok(None);
         };
         let key = PublicKey(from_hex::<PUBLIC_KEY_BYTES>("identity_public_key", key)?);
-        let (nonce, signature) = (from_hex("nonce", nonce)?, from_hex("signature", signature)?);
+        let nonce = from_hex("nonce", nonce)?;
+        let signature = from_hex("signature", signature)?;
         Ok(Some(Self { key, nonce, timestamp, signature }))
     }
 

@@ -262,7 +262,8 @@ impl Detector {
             }
             self.has_changed |= record.judge(time);
         }
-        let (ring, mut drafts) = (self.ring(), BTreeMap::new());
+        let ring = self.ring();
+        let mut drafts = BTreeMap::new();
         for key in neighbours(&ring, self.me) {
             if let Some(record) = self.others.get_mut(&key) {
                 record.suspect(time.saturating_sub(record.heard), time);
@@ -374,7 +375,9 @@ impl Detector {
     fn heartbeat(&mut self, to: u64) -> Heartbeat {
         self.number += 1;
         let (deaths, deaths_seen) = self.others.get(&to).map_or((0, 0), |record| (record.deaths, record.deaths_seen));
-        let (from, number, summary) = (self.me, self.number, self.summary);
+        let from = self.me;
+        let number = self.number;
+        let summary = self.summary;
         Heartbeat { from, to, number, summary, deaths, deaths_seen, ..Heartbeat::default() }
     }
 }

@@ -63,7 +63,8 @@ fn certificates(parameter: &str, path: &Path) -> Result<Vec<CertificateDer<'stat
 }
 
 fn own_roots(path: &Path) -> Result<Trust, ConnectError> {
-    let (own, mut roots) = (certificates("sslrootcert", path)?, RootCertStore::empty());
+    let own = certificates("sslrootcert", path)?;
+    let mut roots = RootCertStore::empty();
     if roots.add_parsable_certificates(own.iter().cloned()).0 == 0 {
         return Err(ConnectError::file("sslrootcert", path, "holds no certificate that can be used"));
     }

@@ -105,7 +105,8 @@ impl Failure {
 
     /// Only the message is shown: the server's details and hints may quote rows.
     fn of_server(error: &DbError) -> Self {
-        let (code, message) = (error.code(), error.message());
+        let code = error.code();
+        let message = error.message();
         let missing = [SqlState::INVALID_SCHEMA_NAME, SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_FUNCTION];
         let conflicts = [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED];
         let (kind, advice) = if missing.contains(code) {

@@ -90,7 +90,8 @@ impl Database {
     pub async fn open(config: &PostgresConfig, metrics: PostgresMetrics) -> Result<Self, Failure> {
         let target = Target::new(config)?;
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
-        let (deadline, mut is_logged) = (Instant::now() + OPEN_TIMEOUT, false);
+        let deadline = Instant::now() + OPEN_TIMEOUT;
+        let mut is_logged = false;
         let (connection, store_id, report) = loop {
             match first_contact(&target).await {
                 Err(failure) if failure.kind.is_transient() && Instant::now() < deadline => {

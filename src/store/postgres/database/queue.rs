@@ -133,7 +133,8 @@ impl Queue {
         &self,
         request: R,
     ) -> Result<oneshot::Receiver<Result<R::Answer, Failure>>, Failure> {
-        let (items, bytes) = (request.items().max(1), request.bytes());
+        let items = request.items().max(1);
+        let bytes = request.bytes();
         let mut state = self.state.lock();
         if state.calls >= QUEUE_CALLS || state.bytes + bytes > QUEUE_BYTES {
             return Err(Failure::queue_full());

@@ -41,7 +41,8 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
-        let (backoff, id) = (Backoff::new(BACKOFF.0, BACKOFF.1), rand::random::<i64>() & i64::MAX);
+        let backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        let id = rand::random::<i64>() & i64::MAX;
         Self { shared, access, connection: None, backoff, next_attempt: Instant::now(), id, batches: 0 }
     }
 
@@ -58,7 +59,8 @@ impl Worker {
 
     /// Repeats a batch before the next is sent, so that puts keep their order.
     async fn serve(&mut self, batch: &Batch) -> Result<Vec<Row>, Failure> {
-        let (shared, deadline) = (self.shared.clone(), batch.since + MAX_WAIT);
+        let shared = self.shared.clone();
+        let deadline = batch.since + MAX_WAIT;
         let mut call = batch.requests.call();
         if self.access == Access::Write {
             self.batches += 1;
@@ -105,7 +107,8 @@ impl Worker {
                 connected.map_err(|_| Failure::silent(MAX_WAIT))??
             }
         };
-        let (begun, warnings) = (Instant::now(), connection.warnings());
+        let begun = Instant::now();
+        let warnings = connection.warnings();
         let patience = PATIENCE + Duration::from_secs((batch.bytes / BYTES_PER_SECOND) as u64);
         let mut rows = call.run(&connection, &self.shared.target.schema, patience).await;
         if self.access == Access::Write && rows.is_ok() {

@@ -57,7 +57,8 @@ impl Request for ReadPage {
             let page = row.item(&mut pages)?;
             match row.optional_bytes("body")? {
                 Some(body) => {
-                    let (position, header) = (row.position(row.message()?)?, row.bytes("header")?);
+                    let position = row.position(row.message()?)?;
+                    let header = row.bytes("header")?;
                     page.blobs.push(StoredBlob { position, header, body });
                 }
                 None => page.more = true,

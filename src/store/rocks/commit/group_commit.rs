@@ -75,7 +75,8 @@ impl GroupCommit {
 
     /// Wakes the thread that takes new changes, if it sleeps, given how many there were before.
     fn wake(&self, shared: MutexGuard<'_, Shared>, before: usize) {
-        let (waiting, wake_threshold) = (shared.queue.len(), shared.wake_threshold);
+        let waiting = shared.queue.len();
+        let wake_threshold = shared.wake_threshold;
         drop(shared);
         let (wakes, threshold) = match wake_threshold {
             Some(threshold) => (&self.wake_helper, threshold),

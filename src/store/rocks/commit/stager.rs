@@ -80,7 +80,9 @@ pub(super) struct Stager<'a> {
 
 impl<'a> Stager<'a> {
     pub(super) fn new(engine: &'a dyn Engine) -> Self {
-        let (stage, backlog, group) = (Stage::new(engine), VecDeque::new(), Group::default());
+        let stage = Stage::new(engine);
+        let backlog = VecDeque::new();
+        let group = Group::default();
         Self { engine, stage, backlog, group, in_flight: None, spare: Changes::default() }
     }
 
