@@ -10,10 +10,14 @@ FUZZ_SECONDS ?= 60
 TORTURE_ROUNDS ?= 50
 FAILOVER_ROUNDS ?= 30
 EVACUATION_BINDINGS ?= 100000
+NEMESIS_SETUP ?= cluster
+NEMESIS_SEED ?= 1
+NEMESIS_SECONDS ?= 60
+NEMESIS_FAULTS ?= all
 
 .DEFAULT_GOAL := help
 .PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages bench fuzz clean
-.PHONY: console screenshot examples lint lint-scripts deny doc format-check version settings
+.PHONY: nemesis console screenshot examples lint lint-scripts deny doc format-check version settings
 .PHONY: release-check release-packages release-image release-publish release-announce release-test
 
 help: ## list what can be made
@@ -38,6 +42,10 @@ test: ## build and pass every test; fetches PostgreSQL, PgBouncer, pebble and co
 
 torture: ## kill a relay, and two of a cluster's three in turn, and have nodes join and leave, TORTURE_ROUNDS (50) times and miss no blob; TORTURE_SEED repeats
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
+
+nemesis: ## cut and kill nodes for NEMESIS_SECONDS (60), and check what clients saw; NEMESIS_SEED, NEMESIS_SETUP: see tests/nemesis/README.md
+	NEMESIS_SETUP=$(NEMESIS_SETUP) $(PREPARE) --only-paths scripts/nemesis.sh \
+		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
 
 evacuation: ## evacuate a node with EVACUATION_BINDINGS (100000) key bindings and every other kind of record, also with kills
 	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) scripts/test.sh --test it cluster::evacuation -- --nocapture --test-threads 1

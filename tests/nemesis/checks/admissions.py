@@ -1,0 +1,48 @@
+"""The findings that the manual announces. They are counted, and do not fail a run."""
+
+EVERYWHERE = {
+    "acknowledged blob came back/fault": "it comes again if no live node remembers the acknowledgment",
+    "blob twice on one connection/fault": "a repeated message may be stored at two nodes",
+    "connected vault called absent/fault": "vaults on the other side of a cut count as not connected",
+    "purged blob came back as a repeat/fault": "an attempt that had no answer may be stored after the purge",
+    "loss of a wiped node is listed": "a node that returns without its data is a problem",
+}
+# One database has all blobs and bindings, so it has no slow store and no second opinion.
+ON_DISKS = {
+    "purged blob came back/fault": "blobs of a store may come until it has heard of the purge",
+    "young vault name taken by a second key/fault": "a name bound in a split may have two keys until it heals",
+    "purge lost with its disk": "the only store that knew of the purge was wiped",
+}
+BETWEEN_CLUSTERS = {
+    "stranger read in a cluster without the key/fault": "an unreachable cluster counts as one without the key",
+    "vault name has another key in another cluster": "clusters that were cut each keep their own binding",
+}
+WITH_WRONG_CLOCK = {
+    "young vault name stays with the second key": "a wrong clock decides which of two bindings in a split is older",
+}
+# The faults of the old release, which a node of that release keeps.
+AT_THE_OLD_NODE = {
+    "stranger read a bound mailbox",
+    "vault name taken by a second key",
+    "young vault name taken by a second key",
+    "second key still registered after healing",
+    "vault refused its own name",
+    "request answered by a second key",
+    "purged blob came back",
+    "purged blob came back as a repeat",
+    "node delivered a blob that it had purged",
+    "purge deleted a later blob",
+}
+
+
+def admission(run, finding):
+    """The reason for which a finding is admitted, or None."""
+    reasons = dict(EVERYWHERE)
+    reasons |= ON_DISKS if run.setup != "postgres" else {}
+    reasons |= BETWEEN_CLUSTERS if run.setup == "federation" else {}
+    reasons |= WITH_WRONG_CLOCK if run.skew and run.setup != "postgres" else {}
+    if finding.title in reasons:
+        return reasons[finding.title]
+    if finding.kind in AT_THE_OLD_NODE and run.old_node in finding.served_by:
+        return "the node of the old release served it"
+    return None

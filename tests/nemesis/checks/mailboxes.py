@@ -1,0 +1,170 @@
+"""Every stored blob reaches its recipient in order, until it is acknowledged or purged, and reaches nobody else."""
+
+import math
+from collections import defaultdict
+from typing import NamedTuple
+
+from checks.run import Finding
+from history import group_by
+
+
+class Purge(NamedTuple):
+    """`answered` is infinite for a purge without an answer."""
+
+    node: str
+    asked: float
+    answered: float
+
+    def __str__(self):
+        return f"purged at {self.node} {self.asked:.2f}-{self.answered:.2f}"
+
+
+def check(run):
+    blobs = Blobs(run)
+    for delivery in run.of["deliver"]:
+        yield from blobs.check_delivery(delivery)
+    for blob in blobs.stored:
+        yield from blobs.check_arrival(blob)
+
+
+class Blobs:
+    """Follows the deliveries in the order of their times. After the last, it can say which blobs are missing."""
+
+    def __init__(self, run):
+        self._run = run
+        self._sends = group_by("blob", run.of["send"])
+        self.stored = {blob: events[0] for blob, events in group_by("blob", run.of["stored"]).items()}
+        self._failed = {event["blob"] for event in run.of["failed"]}
+        self._acked = {blob: event for event in reversed(run.of["acked"]) for blob in event["blobs"]}
+        answers = {event["session"]: event["t"] for event in run.of["purged"]}
+        self._purges = defaultdict(list)
+        for event in run.of["purge"]:
+            self._purges[event["box"]].append(Purge(event["node"], event["t"], answers.get(event["session"], math.inf)))
+        self._key_cluster = {event["name"]: run.cluster_of[event["node"]] for event in run.of["bound"]}
+        self._connected_to_the_end = {event["box"]: event["opened"] for event in run.of["close"] if event["is_last"]}
+        self._first_delivery = {}
+        self._on_connection = set()
+        # For each mailbox and connection of a sender, the latest send that has been delivered.
+        self._newest = {}
+
+    def check_delivery(self, delivery):
+        blob, sends = delivery["blob"], self._sends[delivery["blob"]]
+        if not sends or sends[0]["box"] != delivery["box"]:
+            yield Finding("blob that nobody sent to this mailbox", f"{blob} of {delivery['box']} at {delivery['node']}")
+        elif delivery["role"] == "stranger":
+            yield self._finding(
+                self._kind_of_intrusion(delivery), delivery, f"connected since {delivery['opened']:.1f}"
+            )
+        elif (delivery["session"], blob) in self._on_connection:
+            yield self._finding("blob twice on one connection", delivery, f"connected since {delivery['opened']:.1f}")
+        else:
+            self._on_connection.add((delivery["session"], blob))
+            yield from self._check_acknowledged(delivery)
+            yield from self._check_purged(delivery)
+            yield from self._check_order(delivery)
+            self._first_delivery.setdefault(blob, delivery)
+
+    def _finding(self, kind, delivery, detail, also_served_by=()):
+        sends = self._sends[delivery["blob"]]
+        text = f"{delivery['blob']} of {delivery['box']} at {delivery['node']}"
+        text += f", sent to {'+'.join(send['node'] for send in sends)} at {sends[0]['t']:.2f}, {detail}"
+        return self._run.finding(kind, delivery["t"], delivery["t"], text, [delivery["node"], *also_served_by])
+
+    def _kind_of_intrusion(self, delivery):
+        """A cluster that hands over a blob can be asked for the key, so its blobs have no excuse."""
+        home, cluster_of = self._key_cluster[delivery["box"]], self._run.cluster_of
+        if cluster_of[delivery["node"]] == home:
+            return "stranger read a bound mailbox"
+        if all(cluster_of[send["node"]] == home for send in self._sends[delivery["blob"]]):
+            return "stranger got a blob from the cluster that has the key"
+        return "stranger read in a cluster without the key"
+
+    def _check_acknowledged(self, delivery):
+        ack = self._acked.get(delivery["blob"])
+        if ack and ack["t"] < delivery["opened"]:
+            detail = f"acknowledged at {ack['node']} at {ack['t']:.1f}"
+            yield self._finding("acknowledged blob came back", delivery, detail)
+
+    def _check_purged(self, delivery):
+        """A purge covers the blobs that were stored before it was asked for, in sessions that open after its answer."""
+        run, stored = self._run, self.stored.get(delivery["blob"])
+        since = stored["t"] if stored else math.inf
+        purges = [
+            one for one in self._purges[delivery["box"]] if since < one.asked and one.answered < delivery["opened"]
+        ]
+        if not purges:
+            return
+        here = [
+            one
+            for one in purges
+            if one.node == delivery["node"] and not run.was_wiped(one.node, one.asked, delivery["t"])
+        ]
+        # The old node is to blame for its purges only if no other node has answered one.
+        purgers = {purge.node for purge in purges}
+        blamed = purgers if len(purgers) == 1 else ()
+        if len(self._sends[delivery["blob"]]) > 1:
+            yield self._finding("purged blob came back as a repeat", delivery, purges[-1], blamed)
+        elif here:
+            yield self._finding("node delivered a blob that it had purged", delivery, here[-1])
+        elif all(self._is_lost_with_its_disk(purge, delivery) for purge in purges):
+            yield Finding("purge lost with its disk", f"{delivery['blob']} of {delivery['box']}, {purges[-1]}")
+        else:
+            yield self._finding("purged blob came back", delivery, purges[-1], blamed)
+
+    def _is_lost_with_its_disk(self, purge, delivery):
+        """Whether a fault kept the purge from spreading, and its node was wiped before that fault had settled."""
+        faults = self._run.faults_between(purge.asked, purge.answered)
+        return bool(faults) and self._run.was_wiped(purge.node, purge.asked, min(self._due(purge.asked), delivery["t"]))
+
+    def _check_order(self, delivery):
+        """Only the first delivery of a blob that was sent once has a place in its sender's order."""
+        blob, (send, *repeats) = delivery["blob"], self._sends[delivery["blob"]]
+        # A database may commit a blob some time after its node has given up.
+        has_failed = self._run.setup == "postgres" and blob in self._failed
+        if blob in self._first_delivery or repeats or has_failed:
+            return
+        connection = (send["box"], send["session"])
+        newest = self._newest.get(connection, send)
+        if newest["t"] > send["t"]:
+            yield self._finding("order of one sender broken", delivery, f"came after {newest['blob']}")
+        else:
+            self._newest[connection] = send
+
+    def check_arrival(self, blob):
+        stored, delivery = self.stored[blob], self._first_delivery.get(blob)
+        text = f"{blob} of {stored['box']}, stored at {stored['node']} at {stored['t']:.2f}"
+        if not delivery:
+            yield from self._check_missing(stored, text)
+        elif stored["box"].startswith("stay"):
+            yield from self._check_promptness(stored, delivery, text)
+        elif delivery["t"] > self._run.second_last_visit:
+            yield Finding("blob missing at a visit", text)
+
+    def _check_missing(self, stored, text):
+        """A purge may take whatever was sent before its answer, and a wipe whatever may have been on that disk."""
+        run, sent, purges = self._run, self._sends[stored["blob"]][0]["t"], self._purges[stored["box"]]
+        may_have_moved = any(event["t"] > stored["t"] for event in run.of["evacuated"])
+        holders = run.cluster_of if may_have_moved else [stored["node"]]
+        if any(purge.answered >= sent for purge in purges) or any(run.was_wiped(node, sent) for node in holders):
+            return
+        if stored["box"].startswith("once") and purges:
+            served_by = (stored["node"], purges[-1].node)
+            yield Finding("purge deleted a later blob", f"{text}, {purges[-1]}", served_by=served_by)
+        else:
+            yield Finding("stored blob lost", text)
+
+    def _check_promptness(self, stored, delivery, text):
+        since, due = self._connected_to_the_end.get(stored["box"]), self._due(stored["t"])
+        if delivery["t"] > self._run.first_last_visit and since is not None:
+            yield Finding("blob not delivered to a connected recipient", f"{text}; connected since {since:.1f}")
+        elif delivery["t"] > due:
+            detail = f"came at {delivery['t']:.1f} at {delivery['node']}, due at {due:.1f}"
+            yield Finding("blob late for a connected recipient", f"{text}, {detail}")
+
+    def _due(self, since):
+        """The end of the first stretch without faults that is long enough for everything to settle."""
+        due = since + self._run.settle
+        for fault in self._run.faults:
+            if fault.began <= due:
+                due = max(due, fault.over + self._run.settle)
+        return due

@@ -1,0 +1,75 @@
+"""A vault's name stays with the key that bound it."""
+
+from checks.run import Finding
+from clients.dcp import ACCEPTED, REFUSED
+from timing import SPREAD_SECONDS
+
+
+def check(run):
+    names = Names(run)
+    for squat in run.of["squat"]:
+        yield from names.check_squat(squat)
+    for registration in run.of["register"]:
+        yield from names.check_registration(registration)
+    for session in run.of["vault-session"]:
+        if session["role"] == "stranger" and session["is_last"]:
+            text = f"{_where(session)} since {session['opened']:.1f}"
+            finding = Finding("second key still registered after healing", text, served_by=(session["node"],))
+            yield names.explain(session, finding)
+
+
+def _where(event):
+    return f"{event['name']} at {event['node']}"
+
+
+class Names:
+    def __init__(self, run):
+        self._run = run
+        # The time at which the owner's key was first accepted, by name and cluster.
+        self._bound = {}
+        accepted = [event for event in run.of["register"] if event["said"] == ACCEPTED]
+        for event in sorted(run.of["bound"] + accepted, key=lambda event: event["t"]):
+            self._bound.setdefault(self._place(event), event["t"])
+        # The places in which the second key may rightly have won for good, with the kind of finding that says why.
+        self._lost = {}
+        for squat in run.of["squat"]:
+            if kind := self._why_it_may_win(squat):
+                self._lost.setdefault(self._place(squat), (squat["opened"], kind))
+
+    def _place(self, event):
+        return event["name"], self._run.cluster_of[event["node"]]
+
+    def _is_young(self, event):
+        """Whether a fault came before the binding had spread."""
+        since = self._bound.get(self._place(event))
+        return since is not None and bool(self._run.faults_between(since, since + SPREAD_SECONDS))
+
+    def _why_it_may_win(self, squat):
+        """An attempt that had no answer may have bound the name too."""
+        run, since = self._run, self._bound.get(self._place(squat))
+        if squat["said"] == REFUSED or not run.faults_between(squat["opened"], squat["t"]):
+            return None
+        if since is None or since > squat["opened"]:
+            return "vault name has another key in another cluster"
+        if run.skew and self._is_young(squat):
+            return "young vault name stays with the second key"
+        return None
+
+    def explain(self, event, finding):
+        """Gives a finding the kind of its cause, if the second key has won the name in that cluster before."""
+        since, kind = self._lost.get(self._place(event), (None, None))
+        return Finding(kind, f"{finding.kind}: {finding.text}") if kind and since <= event["t"] else finding
+
+    def _finding(self, kind, event):
+        return self.explain(event, self._run.finding(kind, event["opened"], event["t"], _where(event), [event["node"]]))
+
+    def check_squat(self, squat):
+        if squat["said"] == ACCEPTED:
+            yield self._finding(f"{'young ' if self._is_young(squat) else ''}vault name taken by a second key", squat)
+
+    def check_registration(self, registration):
+        said = registration["said"]
+        if said == REFUSED:
+            yield self._finding("vault refused its own name", registration)
+        elif said != ACCEPTED and registration["t"] > self._run.first_last_visit:
+            yield Finding("vault cannot register after healing", f"{_where(registration)}: {said}")

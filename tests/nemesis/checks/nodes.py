@@ -1,0 +1,44 @@
+"""Healthy nodes serve while links are cut, and after the healing no node has a problem."""
+
+import json
+import re
+
+from checks.run import Finding
+from timing import SERVICE_SECONDS, SPREAD_SECONDS
+
+HALF_FAILURES = ("tcp", "pair")
+# The kinds of problems that report lost data have one of these words.
+LOSS = re.compile("lost|data(?!base)|store")
+
+
+def check(run):
+    for probe in run.of["probe"]:
+        yield from _check_probe(run, probe)
+    for event in run.of["problem"]:
+        kind = "loss of a wiped node is listed" if _is_about_a_wipe(run, event) else "a problem is listed after healing"
+        yield Finding(kind, f"{event['node']}: {json.dumps(event['problem'])[:300]}")
+    for event in run.of["trouble"]:
+        yield Finding(event["kind"], event["what"])
+
+
+def _check_probe(run, probe):
+    waited = probe["t"] - probe["opened"]
+    if (probe["is_served"] and waited <= SERVICE_SECONDS) or probe["node"] == run.old_node:
+        return
+    if _meets_one_half_failure(run, probe["opened"], min(probe["t"], probe["opened"] + SERVICE_SECONDS)):
+        result = "served" if probe["is_served"] else "not served"
+        text = f"{probe['client']} came to {probe['node']} at {probe['opened']:.1f}: {result} after {waited:.1f} s"
+        yield run.finding("healthy node did not serve in time", probe["opened"], probe["t"], text)
+
+
+def _meets_one_half_failure(run, since, till):
+    """Whether nothing else can be the cause. Connections to a database take longer to recover than links do."""
+    faults = set(run.faults_between(since, till, SPREAD_SECONDS))
+    faults |= {fault for fault in run.faults_between(since, till) if fault.name.startswith("database")}
+    return len(faults) == 1 and faults.pop().name in HALF_FAILURES
+
+
+def _is_about_a_wipe(run, event):
+    problem = event["problem"]
+    nodes = re.findall(r"\w+", problem["subject"]) or problem["node_ids"]
+    return bool(LOSS.search(problem["kind"])) and any(wipe["node"] in nodes for wipe in run.of["wiped"])

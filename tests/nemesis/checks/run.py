@@ -1,0 +1,68 @@
+"""A history, indexed for the checks, and the findings that they make of it."""
+
+import math
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from history import group_by
+from timing import settle_seconds
+
+PLANNED = {"join", "leave", "grow"}
+
+
+class Fault(NamedTuple):
+    name: str
+    began: float
+    over: float
+
+
+@dataclass
+class Finding:
+    """Something that contradicts a promise, unless `admissions.py` has a reason for it.
+
+    `phase` is "calm" if no fault was in effect or just over, "planned" if nodes only joined or left, and otherwise
+    "fault". It is None where that makes no difference. `served_by` has the nodes whose answers the finding is about.
+    """
+
+    kind: str
+    text: str
+    phase: str | None = None
+    served_by: tuple = ()
+
+    @property
+    def title(self):
+        return f"{self.kind}/{self.phase}" if self.phase else self.kind
+
+
+class Run:
+    """`of` lists the events of each kind in the order of their times."""
+
+    def __init__(self, events):
+        self.of = group_by("is", sorted(events, key=lambda event: event["t"]))
+        setup = self.of["setup"][0]
+        self.setup, self.skew, self.old_node = setup["setup"], setup["skew"], setup["old_node"]
+        self.settle = settle_seconds(self.setup)
+        self.cluster_of = {event["node"]: event["cluster"] for event in self.of["node"]}
+        ends = {event["number"]: event["t"] for event in self.of["fault-over"]}
+        faults = [Fault(event["fault"], event["t"], ends.get(event["number"], math.inf)) for event in self.of["fault"]]
+        self.faults = [fault for fault in faults if fault.name != "none"]
+        visits = [event["t"] for event in self.of["last-visit"]] or [math.inf]
+        self.first_last_visit, self.second_last_visit = visits[0], visits[-1]
+
+    def faults_between(self, since, till, aftermath=None):
+        """The faults in effect in this time, or up to `aftermath` seconds before it. That is `settle` by default."""
+        aftermath = self.settle if aftermath is None else aftermath
+        return [fault for fault in self.faults if fault.began <= till and since <= fault.over + aftermath]
+
+    def was_wiped(self, node, since, till=math.inf):
+        """Whether the node lost its store in this time. A node of a database has none to lose."""
+        wipes = self.of["wiped"] if self.setup != "postgres" else []
+        return any(wipe["node"] == node and since < wipe["t"] < till for wipe in wipes)
+
+    def finding(self, kind, since, till, text, served_by=()):
+        """A finding about this time, which says what the faults were doing."""
+        faults = self.faults_between(since, till)
+        active = "+".join(fault.name for fault in faults if since <= fault.over)
+        context = active or (f"{since - faults[-1].over:.1f} s after {faults[-1].name}" if faults else "calm")
+        phase = "calm" if not faults else "planned" if {fault.name for fault in faults} <= PLANNED else "fault"
+        return Finding(kind, f"t={till:.1f} [{context}] {text}", phase, tuple(served_by))

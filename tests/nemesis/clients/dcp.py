@@ -1,0 +1,77 @@
+"""The two clients of DCP: vaults, and the agents that ask them."""
+
+import base64
+import json
+import os
+import time
+import uuid
+
+from clients.websocket import TEXT, WebSocket
+
+ACCEPTED = "ack"
+REFUSED = "RELAY_UNAUTHORIZED"
+
+
+def _timestamp(seconds_ahead=0):
+    return time.strftime("%Y-%m-%dT%H:%M:%S.000Z", time.gmtime(time.time() + seconds_ahead))
+
+
+def _base64(data):
+    return base64.b64encode(data).decode()
+
+
+class _DcpClient(WebSocket):
+    def _write(self, kind, **payload):
+        self.send(TEXT, json.dumps({"type": kind, "timestamp": _timestamp(), "payload": payload}).encode())
+
+    def _frames(self, seconds):
+        """Yields the type and the payload of each frame that arrives within this time."""
+        for message in self.messages(seconds):
+            frame = json.loads(message)
+            yield frame["type"], frame.get("payload") or {}
+
+
+class Vault(_DcpClient):
+    """A vault that registers. `answer` is `ACCEPTED`, the code of an error, or None."""
+
+    def __init__(self, node, name, key, seconds=15):
+        super().__init__(node, "/ws", min(seconds, 5))
+        self.name = name
+        nonce, timestamp, public = os.urandom(32), _timestamp(), _base64(key.public)
+        signature = _base64(key.sign(name.encode() + timestamp.encode() + nonce))
+        proof = {"timestamp": timestamp, "nonce": _base64(nonce), "signature": signature}
+        self._write("register", vault_id=name, public_key=public, signing_public_key=public, **proof)
+        self.answer = next((payload.get("code", kind) for kind, payload in self._frames(seconds)), None)
+
+    def heartbeat(self):
+        self._write("heartbeat", vault_id=self.name)
+
+    def serve(self, text, seconds):
+        """Answers each request with `text` and the request's id. `answer` changes if the name is taken away."""
+        for kind, payload in self._frames(seconds):
+            if kind == "error" and payload["code"] == REFUSED:
+                self.answer = REFUSED
+            if kind == "request":
+                request = payload["request_id"]
+                body = _base64(f"{text} {request}".encode())
+                self._write("response", version="1", request_id=request, timestamp=_timestamp(), encrypted_payload=body)
+
+
+class Agent(_DcpClient):
+    def __init__(self, node):
+        super().__init__(node, "/ws-client", 3)
+
+    def ask(self, vault, lifetime):
+        """Sends a request that expires after so many seconds, and returns its id."""
+        request = "req_" + uuid.uuid4().hex
+        content = {"action_type": "read", "encrypted_payload": _base64(b"hello"), "expires_at": _timestamp(lifetime)}
+        self._write("request", version="1", vault_id=vault, request_id=request, **content)
+        return request
+
+    def outcomes(self, seconds):
+        """Yields the id of each request that ends within this time, with the vault's text or the code of the error."""
+        for kind, payload in self._frames(seconds):
+            if kind == "response":
+                yield payload["request_id"], base64.b64decode(payload["encrypted_payload"]).decode()
+            elif kind == "error":
+                yield payload.get("request_id"), payload["code"]

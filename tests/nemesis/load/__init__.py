@@ -1,0 +1,37 @@
+"""The clients of a run. Each picks any node, as behind a load balancer, and records what it does and sees."""
+
+import random
+
+from load.mailboxes import MailboxLoad
+from load.probes import Probes
+from load.vaults import VaultLoad
+from load.workers import Workers
+
+
+class Load:
+    """All clients. Call the methods in the order in which they are written."""
+
+    def __init__(self, testbed, seed, rate, churners):
+        self._rng = random.Random(seed)
+        self._workers = Workers(seed)
+        self._mailboxes = MailboxLoad(testbed, self._workers, rate, churners)
+        self._vaults = VaultLoad(testbed, self._workers, rate)
+        self._probes = Probes(testbed, self._workers)
+
+    def prepare(self):
+        """Binds names and stores blobs while all is well."""
+        self._mailboxes.prepare(self._rng)
+        self._vaults.prepare(self._rng)
+
+    def start(self):
+        self._mailboxes.start()
+        self._vaults.start()
+        self._probes.start()
+
+    def stop(self):
+        self._workers.stop()
+
+    def visit_everything(self):
+        """Reads every mailbox, and asks for every vault's name with another key and with its own."""
+        self._mailboxes.visit_all(self._rng)
+        self._vaults.register_all(self._rng)

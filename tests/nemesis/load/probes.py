@@ -1,0 +1,57 @@
+"""New clients that come to healthy nodes while links are cut, and record how long they wait."""
+
+import time
+
+from clients.dcp import ACCEPTED, Vault
+from clients.keys import Key
+from clients.mailbox import MailboxClient, new_name
+from timing import SERVICE_SECONDS
+
+# A probe waits beyond the limit, so that the report can tell late from never.
+PATIENCE_SECONDS = 2 * SERVICE_SECONDS
+
+
+def _new_vault(node):
+    with Vault(node, f"probe-{new_name()[:16]}", Key(), PATIENCE_SECONDS) as vault:
+        return vault.answer == ACCEPTED
+
+
+def _new_key(node):
+    with MailboxClient(node, key=Key(), seconds=PATIENCE_SECONDS) as client:
+        return client.is_greeted
+
+
+def _recipient_without_key(node):
+    """Stores a blob at this very node, and reads it there."""
+    name, text = new_name(), new_name()
+    with MailboxClient(node, seconds=PATIENCE_SECONDS) as sender:
+        if sender.store(name, text, PATIENCE_SECONDS) != "Stored":
+            return False
+    with MailboxClient(node, name, seconds=PATIENCE_SECONDS) as recipient:
+        return recipient.read_until_it_has([text], PATIENCE_SECONDS)
+
+
+CLIENTS = {"a new vault": _new_vault, "a new key": _new_key, "a recipient without a key": _recipient_without_key}
+
+
+class Probes:
+    def __init__(self, testbed, workers):
+        self._testbed, self._history, self._workers = testbed, testbed.history, workers
+
+    def start(self):
+        self._workers.while_sending(self._launch)
+
+    def _launch(self, rng):
+        """Gives each probe a thread of its own, so that a slow one delays no other."""
+        if nodes := self._testbed.must_serve:
+            for client in CLIENTS:
+                self._workers.once(self._probe, client, rng.choice(nodes))
+            time.sleep(0.5)
+
+    def _probe(self, client, node):
+        opened = self._history.now()
+        try:
+            is_served = CLIENTS[client](node)
+        except OSError:
+            is_served = False
+        self._history.note("probe", client=client, node=node.name, opened=opened, is_served=is_served)

@@ -1,0 +1,122 @@
+"""Vaults, their agents, and a second key that asks for their names."""
+
+import itertools
+import time
+
+from clients.dcp import ACCEPTED, Agent, Vault
+from clients.keys import Key
+from load.workers import unique_number
+
+AGENTS = 3
+# So many sessions of the second key stay open after they got a name.
+LINGERING_SESSIONS = 12
+HEARTBEAT_SECONDS = 10
+REQUEST_SECONDS = 20
+# An agent waits so much longer than its last request lives.
+PATIENCE_SECONDS = 12
+
+
+class VaultLoad:
+    def __init__(self, testbed, workers, rate):
+        self._testbed, self._history, self._workers, self._rate = testbed, testbed.history, workers, rate
+        # These vaults stay connected and get requests. The idle ones only bind their names.
+        self._serving = [(f"vault-{n}", Key()) for n in range(4)]
+        self._idle = [(f"name-{n}", Key()) for n in range(16)]
+        self._second_key = Key()
+
+    def prepare(self, rng):
+        """Binds the names. The vaults that serve will move between clusters, so each cluster gets their keys."""
+        homes = [(vault, cluster) for vault in self._serving for cluster in self._testbed.clusters]
+        for (name, key), cluster in homes + [(vault, None) for vault in self._idle]:
+            if not self._bind(self._testbed.pick(rng, cluster), name, key, 15):
+                raise RuntimeError(f"{name} was not bound before the first fault")
+
+    def start(self):
+        for name, key in self._serving:
+            self._workers.while_running(self._stay_registered, name, key)
+        for _ in range(AGENTS):
+            self._workers.while_sending(self._ask)
+        self._workers.while_sending(self._bind_new_name)
+        self._workers.while_sending(self._squat, itertools.count())
+
+    def register_all(self, rng):
+        for name, key in self._serving + self._idle:
+            for kind, signer in (("squat", self._second_key), ("register", key)):
+                self._register(kind, self._testbed.pick(rng), name, signer, 15).close()
+
+    def _bind(self, node, name, key, seconds):
+        with Vault(node, name, key, seconds) as vault:
+            if vault.answer == ACCEPTED:
+                self._history.note("bound", name=name, node=node.name)
+            return vault.answer == ACCEPTED
+
+    def _register(self, kind, node, name, key, seconds):
+        opened = self._history.now()
+        vault = Vault(node, name, key, seconds)
+        self._history.note(kind, name=name, node=node.name, said=vault.answer, opened=opened)
+        return vault
+
+    def _bind_new_name(self, rng):
+        """Makes sure that some bindings are young at every fault."""
+        name, key = f"new-name-{unique_number()}", Key()
+        if self._bind(self._testbed.pick(rng), name, key, 4):
+            self._idle.append((name, key))
+        time.sleep(1)
+
+    def _squat(self, rng, successes):
+        """Asks for a vault's name with the second key, and answers requests if it gets the name."""
+        youngest = self._idle[-4:]
+        name, _ = rng.choice(rng.choices([self._serving, youngest, self._idle], weights=[20, 24, 56])[0])
+        vault = self._register("squat", self._testbed.pick(rng), name, self._second_key, 3)
+        if vault.answer == ACCEPTED and next(successes) < LINGERING_SESSIONS:
+            self._workers.once(self._serve, vault, "stranger")
+        else:
+            vault.close()
+
+    def _stay_registered(self, rng, name, key):
+        with self._register("register", self._testbed.pick(rng), name, key, 4) as vault:
+            if vault.answer == ACCEPTED:
+                self._serve(vault, "owner")
+
+    def _serve(self, vault, role):
+        """Answers requests with its role and its node, until the session or the run ends."""
+        where = {"name": vault.name, "node": vault.node.name}
+        since = last_heartbeat = self._history.now()
+        with vault:
+            while self._workers.is_running and not vault.has_ended and vault.answer == ACCEPTED:
+                if self._history.now() > last_heartbeat + HEARTBEAT_SECONDS:
+                    last_heartbeat = self._history.now()
+                    vault.heartbeat()
+                vault.serve(f"{role} {vault.node}", 0.25)
+            if role == "owner" and vault.answer != ACCEPTED:
+                self._history.note("register", **where, said=vault.answer, opened=self._history.now())
+            self._history.note("vault-session", **where, role=role, opened=since, is_last=not self._workers.is_running)
+
+    def _ask(self, rng):
+        """Sends requests for some seconds on one socket, which another thread keeps until all have ended."""
+        agent, pending = Agent(self._testbed.pick(rng)), set()
+        deadline = time.monotonic() + rng.uniform(1, 5)
+        # A node whose clock is ahead must not take a new request for an expired one.
+        lifetime = REQUEST_SECONDS + max(0, self._testbed.plan.skew)
+        while time.monotonic() < deadline and self._workers.is_sending and not agent.has_ended:
+            (name, _), opened = rng.choice(self._serving), self._history.now()
+            request = agent.ask(name, lifetime)
+            pending.add(request)
+            self._history.note("request", id=request, name=name, node=agent.node.name, opened=opened)
+            self._record_outcomes(agent, pending, rng.uniform(0, 4 * AGENTS / self._rate))
+        self._workers.once(self._await_outcomes, agent, pending)
+
+    def _record_outcomes(self, agent, pending, seconds):
+        for request, said in agent.outcomes(seconds):
+            pending.discard(request)
+            self._history.note("outcome", id=request, said=said)
+
+    def _await_outcomes(self, agent, pending):
+        deadline = time.monotonic() + REQUEST_SECONDS + abs(self._testbed.plan.skew) + PATIENCE_SECONDS
+        with agent:
+            while pending and not agent.has_ended and time.monotonic() < deadline:
+                self._record_outcomes(agent, pending, 0.5)
+            # A second outcome of a request would come now.
+            self._record_outcomes(agent, pending, 1)
+            for request in pending:
+                self._history.note("cut" if agent.has_ended else "unanswered", id=request)

@@ -1,0 +1,112 @@
+"""Runs nodes under faults, records what their clients see, heals everything, and checks the manual's promises.
+
+The last line is the verdict, and the exit code is 0 only if all holds. README.md lists the faults and the set-ups.
+"""
+
+import argparse
+import signal
+import sys
+import threading
+import time
+import traceback
+from pathlib import Path
+
+import checks
+from history import History
+from load import Load
+from testbed import health, schedule
+from testbed.network import enter_private_namespaces
+from testbed.setups import SETUPS, SMALLEST_CLUSTER, Plan, running_testbed
+from timing import settle_seconds
+
+# The load goes on for so long after everything must have settled, so that what is still wrong shows.
+CALM_SECONDS = 5
+
+
+def absolute_path(text):
+    return Path(text).resolve()
+
+
+def argument_parser():
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("binary", type=absolute_path)
+    add("--setup", choices=SETUPS, default="cluster")
+    add("--seed", type=int, default=1, help="fixes the faults and their lengths, and not the timing of the clients")
+    add("--seconds", type=int, default=60, help="the time in which faults begin")
+    add("--faults", default="all", help="names of faults or their groups, with commas between them")
+    add("--overlap", action="store_true", help="run a fault of the network and one of a node at the same time")
+    add("--skew", type=int, default=0, help="seconds by which the clock of one node is ahead; negative for behind")
+    add("--nodes", type=int, help="5 by default, and 6 in a federation")
+    add("--rate", type=int, default=40, help="blobs a second")
+    add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
+    add("--old-binary", type=absolute_path, help="the release that one node of the set-up `mixed` runs")
+    add("--postgres-programs", type=absolute_path, help="the folder with initdb, for the set-up `postgres`")
+    add("--env", action="append", default=[], metavar="NAME=VALUE", help="a setting for all nodes")
+    add("--tolerate", action="append", default=[], metavar="TITLE", help="a finding that does not fail the run")
+    add("--keep", type=absolute_path, metavar="FOLDER", help="save the history and the logs there")
+    return parser
+
+
+def plan_of(options):
+    """Raises `ValueError` if the options do not fit together."""
+    fewest = SMALLEST_CLUSTER * (2 if options.setup == "federation" else 1)
+    nodes = options.nodes or max(5, fewest)
+    if nodes < fewest:
+        raise ValueError(f"the set-up {options.setup} needs {fewest} nodes or more")
+    if options.setup == "mixed" and not options.old_binary:
+        raise ValueError("the set-up mixed needs --old-binary")
+    if options.setup == "postgres" and not options.postgres_programs:
+        raise ValueError("the set-up postgres needs --postgres-programs")
+    settings = dict(pair.split("=", 1) for pair in options.env)
+    programs = options.postgres_programs
+    return Plan(options.binary, options.setup, nodes, options.skew, options.old_binary, programs, settings)
+
+
+def record_errors_of_threads(history):
+    def record(failure):
+        history.trouble("the checker itself failed", "".join(traceback.format_exception(failure.exc_value)))
+
+    threading.excepthook = record
+
+
+def exercise(testbed, faults, options):
+    load = Load(testbed, options.seed, options.rate, options.churners)
+    load.prepare()
+    time.sleep(2)
+    usage_before = health.measure_usage(testbed.nodes, 5)
+    load.start()
+    time.sleep(2)
+
+    schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap)
+
+    calm_until = time.monotonic() + settle_seconds(options.setup) + CALM_SECONDS
+    health.heal(testbed)
+    time.sleep(max(0, calm_until - time.monotonic()))
+    load.stop()
+    load.visit_everything()
+    time.sleep(2)
+    health.check_at_rest(testbed, usage_before)
+
+
+def main():
+    parser = argument_parser()
+    options = parser.parse_args()
+    try:
+        plan, faults = plan_of(options), schedule.fault_names(options.faults.split(","), options.setup)
+    except ValueError as error:
+        parser.error(str(error))
+    enter_private_namespaces()
+    # An exit ends the nodes, which the default action of the signal would leave running.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("ended by a signal"))
+    history = History()
+    record_errors_of_threads(history)
+    with running_testbed(plan, history, options.keep) as testbed:
+        exercise(testbed, faults, options)
+    violations = checks.report(history.events, options.tolerate)
+    print(f"{options.setup}, seed {options.seed}, {options.faults}: {checks.verdict(violations)}")
+    return 1 if violations else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,136 @@
+"""Faults of the network. Each is a context manager that drops packets, and yields a description of the cut."""
+
+import threading
+from contextlib import contextmanager
+
+from testbed.network import both_ways, one_way, random_share
+
+LOSS_PERCENT = 20
+
+
+def _cluster(testbed, rng):
+    """The members of one cluster, in random order."""
+    nodes = testbed.members(rng.choice(testbed.clusters))
+    return rng.sample(nodes, len(nodes))
+
+
+def _split(nodes, size):
+    return nodes[:size], nodes[size:]
+
+
+def _minority_and_rest(testbed, rng):
+    nodes = _cluster(testbed, rng)
+    return _split(nodes, rng.randint(1, len(nodes) // 2))
+
+
+@contextmanager
+def _cut(testbed, these, those, protocol=None, must_serve=()):
+    with testbed.network.dropping(both_ways(these, those, protocol)):
+        testbed.must_serve = list(must_serve)
+        yield f"{these} | {those}"
+        testbed.must_serve = []
+
+
+@contextmanager
+def _cut_one_way(testbed, sources, targets):
+    with testbed.network.dropping(one_way(sources, targets)):
+        yield f"{sources} -/-> {targets}"
+
+
+def halves(testbed, rng):
+    nodes = _cluster(testbed, rng)
+    return _cut(testbed, *_split(nodes, len(nodes) // 2))
+
+
+def isolate(testbed, rng):
+    return _cut(testbed, *_split(_cluster(testbed, rng), 1))
+
+
+def bridge(testbed, rng):
+    """Two sides cannot reach each other, and both reach one node in the middle."""
+    nodes = _cluster(testbed, rng)
+    return _cut(testbed, *_split(nodes[1:], len(nodes) // 2))
+
+
+def pair(testbed, rng):
+    """One link is cut. No node has failed, so the two at its ends must serve their clients too."""
+    nodes = _cluster(testbed, rng)
+    return _cut(testbed, nodes[:1], nodes[1:2], must_serve=nodes)
+
+
+def oneway(testbed, rng):
+    return _cut_one_way(testbed, *rng.sample(_minority_and_rest(testbed, rng), 2))
+
+
+def udp(testbed, rng):
+    """Links work, and gossip does not."""
+    return _cut(testbed, *_minority_and_rest(testbed, rng), "udp")
+
+
+def tcp(testbed, rng):
+    """Some nodes gossip, and have no links to the rest."""
+    minority, rest = _minority_and_rest(testbed, rng)
+    return _cut(testbed, minority, rest, "tcp", must_serve=rest)
+
+
+@contextmanager
+def loss(testbed, _rng):
+    with testbed.network.dropping(random_share(LOSS_PERCENT)):
+        yield f"{LOSS_PERCENT}% of all packets"
+
+
+@contextmanager
+def flap(testbed, rng):
+    """A cut comes and goes, at about the pace of the failure detector."""
+    these, those = _minority_and_rest(testbed, rng)
+    period, is_over = rng.choice([0.7, 1.5, 2.2, 3]), threading.Event()
+
+    def cut_again_and_again():
+        while not is_over.is_set():
+            with _cut(testbed, these, those):
+                is_over.wait(period)
+            is_over.wait(period / 2)
+
+    thread = threading.Thread(target=cut_again_and_again, daemon=True)
+    thread.start()
+    yield f"{these} | {those} every {period} s"
+    is_over.set()
+    thread.join()
+
+
+@contextmanager
+def _cut_from_database(testbed, nodes, others=()):
+    with testbed.network.dropping(both_ways(nodes, [testbed.database, *others])):
+        yield f"{nodes} | {['database', *others]}"
+
+
+def database_some(testbed, rng):
+    nodes = _cluster(testbed, rng)
+    return _cut_from_database(testbed, nodes[: rng.randint(1, len(nodes) - 1)])
+
+
+def database_all(testbed, _rng):
+    return _cut_from_database(testbed, testbed.nodes[:])
+
+
+def database_split(testbed, rng):
+    """The cluster splits, and only one side reaches the database."""
+    return _cut_from_database(testbed, *rng.sample(_minority_and_rest(testbed, rng), 2))
+
+
+def _both_clusters(testbed, rng):
+    return [testbed.members(cluster) for cluster in rng.sample(testbed.clusters, 2)]
+
+
+def regions(testbed, rng):
+    return _cut(testbed, *_both_clusters(testbed, rng))
+
+
+def regions_oneway(testbed, rng):
+    return _cut_one_way(testbed, *_both_clusters(testbed, rng))
+
+
+def regions_some(testbed, rng):
+    """Some nodes of one cluster cannot reach the other cluster."""
+    these, those = _both_clusters(testbed, rng)
+    return _cut(testbed, rng.sample(these, rng.randint(1, len(these) - 1)), those)

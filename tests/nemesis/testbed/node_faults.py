@@ -1,0 +1,137 @@
+"""Faults of processes and disks, and changes of the members. Each is a context manager that yields a description.
+
+One thread runs them all, so no two hit a node at the same time.
+"""
+
+import signal
+import time
+from contextlib import contextmanager
+
+from testbed.setups import SMALLEST_CLUSTER
+from testbed.system import comes_true
+
+MOST_NODES = 7
+
+
+def _bring_up(testbed, nodes, pause=0):
+    """Starts nodes one after the other, and waits until they are ready."""
+    for node in nodes:
+        testbed.start(node)
+        time.sleep(pause)
+    comes_true(lambda: all(node.is_ready() or not node.runs() for node in nodes), 30)
+
+
+@contextmanager
+def _killed(testbed, nodes):
+    for node in nodes:
+        node.kill()
+    yield str(nodes)
+    _bring_up(testbed, nodes)
+
+
+def kill(testbed, rng):
+    return _killed(testbed, rng.sample(testbed.nodes, 1))
+
+
+def kill2(testbed, rng):
+    return _killed(testbed, rng.sample(testbed.nodes, 2))
+
+
+@contextmanager
+def pause(testbed, rng):
+    node = rng.choice(testbed.nodes)
+    node.signal(signal.SIGSTOP)
+    yield node.name
+    node.signal(signal.SIGCONT)
+
+
+@contextmanager
+def drain(testbed, rng):
+    node = rng.choice(testbed.nodes)
+    _stop(testbed, node)
+    yield node.name
+    _bring_up(testbed, [node])
+
+
+def _stop(testbed, node):
+    if code := node.stop(90):
+        testbed.history.trouble("a drain failed", f"{node}: exit code {code}")
+
+
+@contextmanager
+def blackout(testbed, rng):
+    """All nodes die at once, and each is alone or in a small company for a while after it is back."""
+    nodes = rng.sample(testbed.nodes, len(testbed.nodes))
+    for node in nodes:
+        node.signal(signal.SIGKILL)
+    for node in nodes:
+        node.kill()
+    yield f"{nodes}, back in this order"
+    _bring_up(testbed, nodes, pause=3)
+
+
+@contextmanager
+def _joined(testbed, rng, count):
+    count = min(count, MOST_NODES - len(testbed.nodes))
+    nodes = [testbed.add_node(rng.choice(testbed.clusters)) for _ in range(count)]
+    _bring_up(testbed, nodes)
+    yield str(nodes)
+
+
+def join(testbed, rng):
+    return _joined(testbed, rng, 1)
+
+
+def grow(testbed, rng):
+    """So many nodes join at once that most names get new owners, if the run began with three."""
+    return _joined(testbed, rng, MOST_NODES)
+
+
+@contextmanager
+def leave(testbed, rng):
+    """A node is removed as the manual says. The old node and the one with the wrong clock stay."""
+    spare = [node for node in testbed.nodes if len(testbed.members(node.cluster)) > SMALLEST_CLUSTER]
+    spare = [node for node in spare if node not in (testbed.old_node, testbed.skewed_node)]
+    nodes = rng.sample(spare, min(1, len(spare)))
+    for node in nodes:
+        if testbed.database:
+            _stop(testbed, node)
+            testbed.remove_node(node)
+        else:
+            _evacuate(testbed, node)
+    yield str(nodes)
+
+
+def _evacuate(testbed, node):
+    """Deletes the node's data if the command says that it may be deleted, and otherwise starts the node again."""
+    code, text = node.admin("drain", "--evacuate", "--watch", "--timeout", "60")
+    node.stop(70)
+    testbed.history.note("evacuated", node=node.name, code=code, text=text[-300:])
+    if code == 0:
+        testbed.remove_node(node)
+    else:
+        _bring_up(testbed, [node])
+
+
+@contextmanager
+def _wiped(testbed, node, is_recorded):
+    with _killed(testbed, [node]) as description:
+        node.wipe()
+        if is_recorded:
+            testbed.history.note("wiped", node=node.name)
+        yield description
+
+
+def wipe(testbed, rng):
+    """A node dies, and comes back with an empty data directory."""
+    return _wiped(testbed, rng.choice(testbed.nodes), is_recorded=True)
+
+
+def sabotage(testbed, rng):
+    """Deletes a data directory without telling the checks, which must then fail."""
+    return _wiped(testbed, rng.choice(testbed.nodes), is_recorded=False)
+
+
+@contextmanager
+def none(_testbed, _rng):
+    yield ""

@@ -1,0 +1,76 @@
+"""The names of the faults, and the order and lengths that a seed gives them."""
+
+import itertools
+import random
+import threading
+import time
+
+from testbed import network_faults, node_faults
+
+NETWORK = ["halves", "isolate", "bridge", "pair", "oneway", "udp", "tcp", "loss", "flap"]
+DATABASE = ["database_some", "database_all", "database_split"]
+REGIONS = ["regions", "regions_oneway", "regions_some"]
+PROCESS = ["kill", "kill2", "pause", "drain", "blackout"]
+MEMBERS = ["join", "leave"]
+CUTS = NETWORK + DATABASE + REGIONS
+
+LENGTHS = [1, 2.5, 4, 6, 9, 13, 19]
+PAUSES = [0.3, 1, 2, 4, 7]
+# Nothing more happens while these last, so they are kept short.
+LONGEST = {"join": 0, "leave": 0, "grow": 0, "blackout": 2.5}
+
+
+def fault_names(words, setup):
+    """Expands the names of groups, and raises `ValueError` for a fault that this set-up does not have."""
+    own = {"postgres": DATABASE, "federation": REGIONS}.get(setup, [])
+    # The set-up's own cuts are listed twice, so that a short run has some.
+    everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"]
+    groups = {"network": NETWORK, "database": DATABASE, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
+    groups["all"] = everything
+    # With PostgreSQL, a data directory holds no blob that sabotage could delete.
+    known = {*everything, "grow", "none", *([] if setup == "postgres" else ["sabotage"])}
+    names = [name for word in words for name in groups.get(word, [word])]
+    if unknown := sorted(set(names) - known):
+        raise ValueError(f"the set-up {setup} has no fault {', '.join(unknown)}")
+    return names
+
+
+def inflict(testbed, names, seed, seconds, overlap=False):
+    """Begins faults for so many seconds, and returns when the last is over.
+
+    With `overlap`, the faults of the network and those of nodes run side by side.
+    """
+    cuts, others = [name for name in names if name in CUTS], [name for name in names if name not in CUTS]
+    lanes = [lane for lane in (cuts, others) if lane] if overlap else [names]
+    deadline, numbers = time.monotonic() + seconds, itertools.count()
+    threads = [
+        threading.Thread(target=_run_lane, args=(testbed, _turns(lane, seed), deadline, numbers), daemon=True)
+        for lane in lanes
+    ]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+def _turns(names, seed):
+    """Yields a fault, its length, the pause after it, and its source of choices. All come up before one is repeated."""
+    rng = random.Random(f"{seed} {names}")
+    while True:
+        for name in rng.sample(names, len(names)):
+            length = min(rng.choice(LENGTHS), LONGEST.get(name, max(LENGTHS)))
+            yield name, length, rng.choice(PAUSES), random.Random(rng.random())
+
+
+def _run_lane(testbed, turns, deadline, numbers):
+    history = testbed.history
+    while time.monotonic() < deadline:
+        name, length, pause, rng = next(turns)
+        fault, number = getattr(network_faults if name in CUTS else node_faults, name), next(numbers)
+        history.note("fault", fault=name, number=number)
+        with fault(testbed, rng) as description:
+            history.say(f"{name} {description}")
+            time.sleep(length)
+        history.note("fault-over", number=number)
+        history.say(f"{name} is over")
+        time.sleep(max(0, min(pause, deadline - time.monotonic())))

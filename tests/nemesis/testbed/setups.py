@@ -1,0 +1,164 @@
+"""The nodes of a run, in one of four set-ups."""
+
+import secrets
+import shutil
+import tempfile
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from testbed.clock import skewed_clock
+from testbed.database import running_database
+from testbed.network import Network
+from testbed.node import Node
+from testbed.system import comes_true
+
+SETUPS = ("cluster", "postgres", "federation", "mixed")
+FEDERATION_PORT = 7402
+# Some faults need a node between two others.
+SMALLEST_CLUSTER = 3
+
+
+@dataclass
+class Plan:
+    """The description of a testbed. `nodes` counts those of all clusters, and `settings` go to every node."""
+
+    binary: Path
+    setup: str = "cluster"
+    nodes: int = 5
+    skew: int = 0
+    old_binary: Path | None = None
+    postgres_programs: Path | None = None
+    settings: dict = field(default_factory=dict)
+
+
+class Testbed:
+    """The network and its nodes. A load needs only `nodes`, `pick` and `must_serve`."""
+
+    def __init__(self, plan, history, folder):
+        self.plan, self.history = plan, history
+        self.network = Network(folder)
+        self.clusters = ["eu", "us"] if plan.setup == "federation" else ["main"]
+        # The members change while faults add and remove nodes.
+        self.nodes = []
+        self.all_nodes_ever = []
+        # During a cut of links only, these are the nodes that must serve their clients as if nothing had happened.
+        self.must_serve = []
+        self.database = self.old_node = self.skewed_node = None
+        self._folder = folder
+        self._settings = {cluster: {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)} for cluster in self.clusters}
+
+    def members(self, cluster):
+        return [node for node in self.nodes if node.cluster == cluster]
+
+    def pick(self, rng, cluster=None):
+        """Any node that runs, as a load balancer would choose it."""
+        nodes = self.members(cluster) if cluster else self.nodes[:]
+        return rng.choice([node for node in nodes if node.runs()] or nodes)
+
+    def add_node(self, cluster):
+        """Adds a member, which is not started yet."""
+        machine = self.network.add_machine(f"n{len(self.all_nodes_ever) + 1}")
+        node = Node(machine, cluster, self.plan.binary, self._folder, self._settings[cluster] | self.plan.settings)
+        self.history.note("node", node=node.name, cluster=cluster)
+        self.all_nodes_ever.append(node)
+        self.nodes.append(node)
+        self._publish_addresses()
+        return node
+
+    def remove_node(self, node):
+        self.nodes.remove(node)
+        self._publish_addresses()
+        node.wipe()
+
+    def start(self, node):
+        node.start(seeds=self.members(node.cluster))
+
+    def becomes_whole(self, seconds):
+        """Waits until every node is ready, settled, and linked to all that it should be."""
+        return comes_true(lambda: all(self._is_whole(node) for node in self.nodes), seconds)
+
+    def describe_views(self):
+        return str({node: self._view(node) for node in self.nodes})
+
+    def _view(self, node):
+        metrics = node.metrics()
+        return {
+            "live": metrics.get('waystation_cluster_members{state="live"}'),
+            "links": metrics.get("waystation_links_up"),
+            "unsettled": metrics.get("waystation_cluster_unsettled_nodes", 0),
+            "federated": sum(up for name, up in metrics.items() if name.startswith("waystation_federation_up{")),
+        }
+
+    def _is_whole(self, node):
+        size = len(self.members(node.cluster))
+        whole = {"live": size, "links": size - 1, "unsettled": 0, "federated": len(self.clusters) - 1}
+        return self._view(node) == whole and node.is_ready()
+
+    def _publish_addresses(self):
+        addresses = {f"{cluster}.test": [node.ip for node in self.members(cluster)] for cluster in self.clusters}
+        self.network.set_host_names(addresses)
+
+    def _share_database(self, cleanup):
+        self.database = self.network.add_machine("db")
+        server = running_database(self.plan.postgres_programs, self.database, self._folder / "postgres.log")
+        self._settings["main"] |= cleanup.enter_context(server)
+
+    def _federate(self):
+        secret = secrets.token_hex(32)
+        for cluster, other in zip(self.clusters, reversed(self.clusters), strict=True):
+            self._settings[cluster] |= {
+                "RELAY_REGION": cluster,
+                "RELAY_FEDERATION_ENABLED": "true",
+                "RELAY_FEDERATION_SECRET": secret,
+                "RELAY_FEDERATION_ADDR": f"0.0.0.0:{FEDERATION_PORT}",
+                "RELAY_FEDERATION_PEERS": f"https://{other}.test:{FEDERATION_PORT}",
+            }
+
+    def _add_first_nodes(self):
+        for number in range(self.plan.nodes):
+            self.add_node(self.clusters[number * len(self.clusters) // self.plan.nodes])
+        if self.plan.setup == "mixed":
+            self.old_node = self.nodes[0]
+            self.old_node.binary = self.plan.old_binary
+        if self.plan.skew:
+            self.skewed_node = self.nodes[-1]
+            self.skewed_node.settings |= skewed_clock(self.plan.skew, self._folder)
+
+    def _kill_all(self):
+        for node in self.all_nodes_ever:
+            node.kill()
+
+    def set_up(self, cleanup):
+        """Starts everything, and leaves it to the exit stack `cleanup` to end it."""
+        if self.plan.setup == "postgres":
+            self._share_database(cleanup)
+        if self.plan.setup == "federation":
+            self._federate()
+        cleanup.callback(self._kill_all)
+        self._add_first_nodes()
+        old_node = self.old_node and self.old_node.name
+        self.history.note("setup", setup=self.plan.setup, skew=self.plan.skew, old_node=old_node)
+        for node in self.nodes:
+            self.start(node)
+        if not self.becomes_whole(60):
+            raise RuntimeError(f"the nodes did not meet: {self.describe_views()}\n{self.nodes[-1].output()[-2000:]}")
+
+
+@contextmanager
+def running_testbed(plan, history, keep=None):
+    """Runs the nodes until the `with` block ends. The folder `keep` then gets their logs and the history."""
+    with ExitStack() as cleanup:
+        folder = Path(cleanup.enter_context(tempfile.TemporaryDirectory(prefix="waystation-nemesis-")))
+        if keep:
+            cleanup.callback(_save, history, folder, keep)
+        testbed = Testbed(plan, history, folder)
+        testbed.set_up(cleanup)
+        yield testbed
+
+
+def _save(history, folder, keep):
+    keep.mkdir(parents=True, exist_ok=True)
+    history.save(keep / "history.jsonl")
+    for log in folder.glob("*.log"):
+        shutil.copy(log, keep)
