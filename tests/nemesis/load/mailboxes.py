@@ -9,6 +9,7 @@
 """
 
 import itertools
+import math
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -20,6 +21,7 @@ SENDERS = 4
 STRANGERS = 3
 # So many sessions of each stranger stay open after they got a blob.
 LINGERING_SESSIONS = 6
+PATIENT_STRANGER_SECONDS = 15
 VISITORS_AT_ONCE = 48
 
 
@@ -63,6 +65,7 @@ class MailboxLoad:
             workers.while_sending(self._churn, box)
         for _ in range(STRANGERS):
             workers.while_sending(self._intrude, itertools.count())
+        workers.while_sending(self._intrude_patiently)
         workers.while_sending(self._purge_between_two_blobs)
 
     def _reader(self, rng, box, **options):
@@ -145,9 +148,16 @@ class MailboxLoad:
         else:
             reader.close()
 
-    def _linger(self, reader):
+    def _intrude_patiently(self, rng):
+        """Stays without having got a blob, until the node has given up asking for the key, or the fault is over."""
+        reader = self._reader(rng, rng.choice(self._kept), role="stranger")
+        self._workers.once(self._linger, reader, PATIENT_STRANGER_SECONDS)
+        time.sleep(0.5)
+
+    def _linger(self, reader, seconds=math.inf):
+        deadline = time.monotonic() + seconds
         with reader:
-            while self._workers.is_running and not reader.has_ended:
+            while self._workers.is_running and not reader.has_ended and time.monotonic() < deadline:
                 reader.read(1)
 
     def visit_all(self, rng):
@@ -160,9 +170,9 @@ class MailboxLoad:
                 list(pool.map(self._last_visit, nodes, boxes, due))
 
     def _undelivered(self, boxes):
-        """For each mailbox, the blobs that are worth waiting for: those sent after its last purge, and never read."""
+        """For each mailbox, the blobs that are worth waiting for: those stored since its last purge, and never read."""
         events = group_by("box", [event for event in self._history.events if "box" in event])
-        return [set() if box.kind == "purge" else _undelivered_blobs(events[box.label]) for box in boxes]
+        return [_undelivered_blobs(events[box.label]) for box in boxes]
 
     def _last_visit(self, node, box, due):
         try:

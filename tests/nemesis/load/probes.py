@@ -21,17 +21,14 @@ def _new_key(node):
         return client.is_greeted
 
 
-def _recipient_without_key(node):
-    """Stores a blob at this very node, and reads it there."""
-    name, text = new_name(), new_name()
+def _sender(node, name, text):
     with MailboxClient(node, seconds=PATIENCE_SECONDS) as sender:
-        if sender.store(name, text, PATIENCE_SECONDS) != "Stored":
-            return False
+        return sender.store(name, text, PATIENCE_SECONDS) == "Stored"
+
+
+def _recipient(node, name, text):
     with MailboxClient(node, name, seconds=PATIENCE_SECONDS) as recipient:
         return recipient.read_until_it_has([text], PATIENCE_SECONDS)
-
-
-CLIENTS = {"a new vault": _new_vault, "a new key": _new_key, "a recipient without a key": _recipient_without_key}
 
 
 class Probes:
@@ -44,14 +41,22 @@ class Probes:
     def _launch(self, rng):
         """Gives each probe a thread of its own, so that a slow one delays no other."""
         if nodes := self._testbed.must_serve:
-            for client in CLIENTS:
-                self._workers.once(self._probe, client, rng.choice(nodes))
+            self._workers.once(self._probe, "a new vault", _new_vault, rng.choice(nodes))
+            self._workers.once(self._probe, "a new key", _new_key, rng.choice(nodes))
+            self._workers.once(self._probe_mailbox, rng.choice(nodes))
             time.sleep(0.5)
 
-    def _probe(self, client, node):
+    def _probe_mailbox(self, node):
+        """Stores a blob at this very node, and reads it there."""
+        name, text = new_name(), new_name()
+        if self._probe("a sender", _sender, node, name, text):
+            self._probe("a recipient without a key", _recipient, node, name, text)
+
+    def _probe(self, client, visit, node, *arguments):
         opened = self._history.now()
         try:
-            is_served = CLIENTS[client](node)
+            is_served = visit(node, *arguments)
         except OSError:
             is_served = False
         self._history.note("probe", client=client, node=node.name, opened=opened, is_served=is_served)
+        return is_served

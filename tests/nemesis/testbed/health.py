@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 WHOLE_SECONDS = 30
+# After this long, the output shows what each node still lacks.
+PROMPT_SECONDS = 10
 MIB = 1 << 20
 
 
@@ -52,7 +54,10 @@ def heal(testbed):
     for node in _ended_nodes(testbed):
         testbed.start(node)
     history.note("healed")
-    if testbed.becomes_whole(WHOLE_SECONDS):
+    deadline = time.monotonic() + WHOLE_SECONDS
+    if not testbed.becomes_whole(PROMPT_SECONDS):
+        history.say(f"not whole yet: {testbed.describe_views()}")
+    if testbed.becomes_whole(deadline - time.monotonic()):
         history.say("all nodes are linked again")
     else:
         history.trouble(f"the cluster is not whole {WHOLE_SECONDS} s after healing", testbed.describe_views())

@@ -11,14 +11,21 @@ from testbed.setups import SMALLEST_CLUSTER
 from testbed.system import comes_true
 
 MOST_NODES = 7
+READY_SECONDS = 30
+# A starting node tries to reach its database for so long, and then exits.
+DATABASE_PATIENCE_SECONDS = 30
 
 
 def _bring_up(testbed, nodes, pause=0):
-    """Starts nodes one after the other, and waits until they are ready."""
+    """Starts nodes in turn, and waits until they are ready. Those that give up on the database start again."""
+    began = time.monotonic()
     for node in nodes:
         testbed.start(node)
         time.sleep(pause)
-    comes_true(lambda: all(node.is_ready() or not node.runs() for node in nodes), 30)
+    seconds = READY_SECONDS + (DATABASE_PATIENCE_SECONDS if testbed.database else 0)
+    comes_true(lambda: all(node.is_ready() or not node.runs() for node in nodes), seconds)
+    if testbed.database and time.monotonic() > began + DATABASE_PATIENCE_SECONDS:
+        _bring_up(testbed, [node for node in nodes if not node.runs()])
 
 
 @contextmanager
