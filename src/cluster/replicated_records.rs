@@ -83,7 +83,8 @@ impl ReplicatedRecords {
         self.store_without(&record, &[]).await.map(|_| ())
     }
 
-    /// Like [`ReplicatedRecords::store`], but ignores the stores in `gone`. Returns false if an owner did not answer.
+    /// Like [`ReplicatedRecords::store`], but ignores the stores in `gone`. Returns false if an owner did not answer
+    /// and a retry may help, which it does not at one that has long been silent.
     ///
     /// # Errors
     /// When this node's store fails.
@@ -98,7 +99,7 @@ impl ReplicatedRecords {
         let body = Body::StoreShared(StoreShared { record: Some(record.clone()) });
         let mut answers = self.links.ask_each(elsewhere(&view, owners), &body, NODE_TIMEOUT);
         let mut all = true;
-        while let Some((_, answer)) = answers.next().await {
+        while let Some((owner, answer)) = answers.next().await {
             if let Err(error) = answer {
                 if let Some(left_out) = log_limiter::once_a_minute("replicate record") {
                     tracing::warn!(
@@ -106,7 +107,7 @@ impl ReplicatedRecords {
                         "cannot replicate a record to an owner node; this node keeps its copy"
                     );
                 }
-                all = false;
+                all &= self.links.is_silent(&owner);
             }
         }
         Ok(all)

@@ -18,6 +18,7 @@ use tower::service_fn;
 use crate::cluster::proto::{Hello, PROTOCOL};
 use crate::observe::problems::Kind;
 use crate::runtime::backoff::Backoff;
+use crate::runtime::time;
 use crate::security::tls::ClusterTls;
 
 use super::codec::LinkCodec;
@@ -223,7 +224,7 @@ struct Up<'a>(&'a Inner, &'a Link);
 
 impl<'a> Up<'a> {
     fn new(inner: &'a Inner, link: &'a Link) -> Self {
-        link.is_up.store(true, Ordering::Relaxed);
+        link.silence.link_up(time::monotonic());
         inner.metrics.cluster.links_up.inc();
         Self(inner, link)
     }
@@ -231,7 +232,7 @@ impl<'a> Up<'a> {
 
 impl Drop for Up<'_> {
     fn drop(&mut self) {
-        self.1.is_up.store(false, Ordering::Relaxed);
+        self.1.silence.link_down(time::monotonic());
         self.0.metrics.cluster.links_up.dec();
     }
 }

@@ -19,6 +19,7 @@ pub mod response_permit;
 mod sender;
 mod server;
 mod services;
+mod silence;
 pub mod stream;
 
 use std::collections::HashMap;
@@ -39,6 +40,7 @@ use crate::domain::ids::{NodeId, NodeRun};
 use crate::observe::metrics::Metrics;
 use crate::runtime::slot::Slot;
 use crate::runtime::supervisor::Supervisor;
+use crate::runtime::time;
 
 pub use circuits::{CircuitHandler, RemoteHalf};
 use pending_requests::PendingRequests;
@@ -46,6 +48,7 @@ pub use pending_requests::{Answer, AskError, LinkRefused};
 use pull_permits::Permits;
 use queue::FrameQueue;
 pub use services::{AdminHandler, FrameHandler, MailboxHandler, RowHandler, Services};
+use silence::Silence;
 
 /// Most bytes in the queue of one link, apart from the largest frames: a quarter of a second on a 256 Mbit/s line.
 pub const QUEUE_BYTES: usize = 8 << 20;
@@ -90,7 +93,7 @@ struct Link {
     grpc: String,
     gossip: SocketAddr,
     queue: LinkQueue,
-    is_up: AtomicBool,
+    silence: Silence,
     /// Notified when the link breaks, so that requests on it fail at once.
     broken: Notify,
     /// Connection for mailbox pages and moved blobs, opened by the first of them.
@@ -151,10 +154,17 @@ impl Links {
     #[must_use]
     pub fn unlinked(&self) -> Vec<NodeId> {
         let links = self.inner.links.read();
-        let down = links.values().filter(|link| !link.is_up.load(Ordering::Relaxed));
+        let down = links.values().filter(|link| !link.silence.is_link_up());
         let mut nodes: Vec<_> = down.map(|link| link.run.node.clone()).collect();
         nodes.sort();
         nodes
+    }
+
+    /// Whether a node of the view has been out of reach for so long that clients should not wait for it.
+    #[must_use]
+    pub fn is_silent(&self, run: &NodeRun) -> bool {
+        let links = self.inner.links.read();
+        links.get(&run.node).is_some_and(|link| link.run == *run && link.silence.is_silent(time::monotonic()))
     }
 
     /// Opens links to new members of `view`, and closes those to nodes that are not in it any more.
@@ -201,7 +211,7 @@ impl Link {
             grpc: member.info.grpc.clone(),
             gossip: member.gossip,
             queue: FrameQueue::new(QUEUE_BYTES, metrics.cluster.link_queued_bytes.clone()),
-            is_up: AtomicBool::new(false),
+            silence: Silence::new(time::monotonic()),
             broken: Notify::new(),
             pulls: OnceLock::new(),
             circuits: OnceLock::new(),

@@ -18,6 +18,7 @@ use crate::cluster::proto::{
     Batch, CircuitPart, Frame, MoveReply, MoveRequest, PullPage, PullRequest, Welcome, frame::Body, reply,
 };
 use crate::domain::ids::NodeRun;
+use crate::runtime::time;
 
 use super::client::MAX_CONNECT_TIMEOUT;
 use super::response_permit::until_sent;
@@ -120,6 +121,9 @@ impl Links {
         self.inner.services.all().for_each(|service| service.link_up(&from));
         while let Some(Ok(Some(batch))) = token.run_until_cancelled(batches.message()).await {
             self.inner.metrics.cluster.frames_received.inc_by(batch.frames.len() as u64);
+            if let Some(link) = self.inner.links.read().get(&from.node) {
+                link.silence.heard(time::monotonic());
+            }
             for frame in batch.frames {
                 self.receive(&from, frame);
             }

@@ -22,6 +22,7 @@ use crate::cluster::proto::{
 };
 use crate::cluster::view::Member;
 use crate::domain::ids::NodeRun;
+use crate::runtime::time;
 
 use super::bounded_codec::NodeCodec;
 use super::client::{channel, hello};
@@ -103,7 +104,8 @@ impl Links {
         result
     }
 
-    /// Sends a request to this run of a node and waits for the reply, as long as the link is up.
+    /// Sends a request to this run of a node and waits for the reply, as long as the link is up. A node that
+    /// [is silent](Links::is_silent) is waited for only briefly.
     ///
     /// # Errors
     /// [`AskError`], after `timeout` at the latest.
@@ -112,11 +114,17 @@ impl Links {
         let broken = OptionFuture::from(link.as_ref().map(|link| link.broken.notified()));
         let (number, answer) = self.inner.pending.open();
         self.send(to, Frame { ask: number.get(), body: Some(body) })?;
-        tokio::select! {
+        let sent_at = time::monotonic();
+        let timeout = link.as_ref().map_or(timeout, |link| link.silence.shorten(timeout, sent_at));
+        let answer = tokio::select! {
             biased;
             answer = answer.within(timeout) => answer,
             Some(()) = broken => Err(AskError::Broken),
+        };
+        if let (Err(AskError::TimedOut), Some(link)) = (&answer, &link) {
+            link.silence.timed_out(sent_at);
         }
+        answer
     }
 
     /// Sends a request to each of these nodes except this one. Yields their answers in the order of arrival.
@@ -206,6 +214,10 @@ impl Links {
             grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
             grpc.unary(Request::new(request), method, NodeCodec::<Q, A>::default()).await
         };
-        Ok(tokio::time::timeout(timeout, calling).await??.into_inner())
+        let sent_at = time::monotonic();
+        let reply = tokio::time::timeout(link.silence.shorten(timeout, sent_at), calling).await;
+        let reply = reply.inspect_err(|_| link.silence.timed_out(sent_at))??;
+        link.silence.heard(time::monotonic());
+        Ok(reply.into_inner())
     }
 }

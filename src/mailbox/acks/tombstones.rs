@@ -72,9 +72,10 @@ impl Acks {
         let ask = |run: NodeRun| {
             let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(messages) };
             async move {
-                match self.nodes.ask(&Remote::Node(run), Body::MailKnown(known)).await {
+                match self.nodes.ask(&Remote::Node(run.clone()), Body::MailKnown(known)).await {
                     Ok(reply::Body::MailDone(done)) => Some(done),
-                    _ => None,
+                    // A node without a working link delays the client no longer than one that is gone.
+                    _ => self.context.cluster.links.is_silent(&run).then(MailDone::default),
                 }
             }
             .boxed()

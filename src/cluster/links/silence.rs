@@ -1,0 +1,105 @@
+//! Notices that a node of the view cannot be reached over its link.
+//!
+//! A node that is gone leaves the view after two seconds, and nobody waits for it from then on. One that still gossips
+//! stays in the view although its links fail. Without this, every step of every client would wait for it anew.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use crate::domain::clock::Millis;
+
+/// A node is silent once it has left a request unanswered and has sent nothing for this long. The failure detector
+/// waits as long for a heartbeat.
+const UNANSWERED: Duration = Duration::from_secs(2);
+
+/// A node is also silent once its link has been down for this long. A new link needs a moment on a busy machine.
+const UNLINKED: Duration = Duration::from_secs(3);
+
+/// Timeout of requests to a silent node. They are still sent, because the reply shows that the node is back.
+const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Stands for "not at the moment" in the times below.
+const NEVER: u64 = u64::MAX;
+
+/// What one link knows about the silence of its node. All times are monotonic.
+#[derive(Debug)]
+pub struct Silence {
+    /// Since when the link has been down.
+    down_since: AtomicU64,
+    /// When the last frame of the node arrived.
+    heard_at: AtomicU64,
+    /// When the first request after that frame was sent that has timed out.
+    unanswered_since: AtomicU64,
+}
+
+impl Silence {
+    /// Starts with a link that is not up yet.
+    pub fn new(now: Millis) -> Self {
+        Self { down_since: now.0.into(), heard_at: 0.into(), unanswered_since: NEVER.into() }
+    }
+
+    pub fn link_up(&self, now: Millis) {
+        self.down_since.store(NEVER, Ordering::Relaxed);
+        self.heard(now);
+    }
+
+    pub fn link_down(&self, now: Millis) {
+        self.down_since.store(now.0, Ordering::Relaxed);
+    }
+
+    pub fn is_link_up(&self) -> bool {
+        self.down_since.load(Ordering::Relaxed) == NEVER
+    }
+
+    pub fn heard(&self, now: Millis) {
+        self.heard_at.store(now.0, Ordering::Relaxed);
+        self.unanswered_since.store(NEVER, Ordering::Relaxed);
+    }
+
+    /// Records that a request has timed out. It does not count if the node has sent anything else meanwhile.
+    pub fn timed_out(&self, sent_at: Millis) {
+        if self.heard_at.load(Ordering::Relaxed) <= sent_at.0 {
+            self.unanswered_since.fetch_min(sent_at.0, Ordering::Relaxed);
+        }
+    }
+
+    pub fn is_silent(&self, now: Millis) -> bool {
+        let elapsed = |since: &AtomicU64| now.since(Millis(since.load(Ordering::Relaxed)));
+        elapsed(&self.unanswered_since) >= UNANSWERED || elapsed(&self.down_since) >= UNLINKED
+    }
+
+    /// The time for which a request waits. Callers with a timeout above [`UNANSWERED`] keep it, because they do work for
+    /// which no client waits.
+    pub fn shorten(&self, timeout: Duration, now: Millis) -> Duration {
+        if timeout <= UNANSWERED && self.is_silent(now) { timeout.min(SHORT_TIMEOUT) } else { timeout }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const START: Millis = Millis(5_000);
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_node_is_silent_while_its_link_stays_down_although_its_own_link_works() {
+        let silence = Silence::new(START);
+        silence.heard(START.plus(UNLINKED));
+        assert_eq!([UNLINKED - SECOND, UNLINKED].map(|after| silence.is_silent(START.plus(after))), [false, true]);
+        silence.link_up(START.plus(UNLINKED));
+        assert!(!silence.is_silent(START.plus(100 * SECOND)), "a link at rest carries nothing");
+    }
+
+    #[test]
+    fn a_node_that_leaves_a_request_unanswered_is_waited_for_briefly_until_it_sends_anything() {
+        let (silence, later) = (Silence::new(START), START.plus(UNANSWERED));
+        silence.link_up(START);
+        silence.timed_out(START);
+        assert_eq!(silence.shorten(SECOND, START.plus(SECOND)), SECOND);
+        assert_eq!([SECOND, 10 * SECOND].map(|timeout| silence.shorten(timeout, later)), [SHORT_TIMEOUT, 10 * SECOND]);
+        silence.heard(later);
+        silence.timed_out(START.plus(SECOND));
+        assert!(!silence.is_silent(later.plus(UNANSWERED)), "the node was heard while that request waited");
+    }
+}
