@@ -164,6 +164,8 @@ impl Node {
         if let Some(move_in) = &self.move_in {
             move_in.run().await;
         }
+        let membership = self.membership.clone();
+        self.cluster.claims.joined(move || membership.size_by_seeds()).await;
         self.federation.iter().for_each(Federation::open);
         self.joined.cancel();
     }

@@ -1,9 +1,12 @@
 //! Handles the frames of other nodes about presence, the index, claims and replicated records.
 
+use futures::TryFutureExt;
+
 use crate::cluster::proto::{Done, Outranked, frame::Body, reply};
 use crate::domain::clock::Epoch;
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
+use crate::store::StoreError;
 
 use super::links::{FrameHandler, pending_requests};
 use super::{Cluster, convert};
@@ -35,6 +38,16 @@ impl Cluster {
                 links.reply(&from, ask, pending_requests::busy());
             }
         }
+    }
+
+    /// Like [`Cluster::spawn_reply`], for work that fails if the store does.
+    fn spawn_result(
+        &self,
+        from: &NodeRun,
+        ask: u64,
+        work: impl Future<Output = Result<reply::Body, StoreError>> + Send + 'static,
+    ) {
+        self.spawn_reply(from, ask, work.unwrap_or_else(|error| reply::Body::Failed(error.to_string())));
     }
 }
 
@@ -71,8 +84,14 @@ impl FrameHandler for Cluster {
                 let claims = claims.clone();
                 self.spawn_reply(from, ask, async move { reply::Body::Claim(claims.decide(&claim).await) });
             }
-            Body::Bound(bound) => self.spawn_reply(from, ask, claims.clone().answer_bound(from.clone(), bound)),
-            Body::BindingQuery(query) => self.spawn_reply(from, ask, claims.clone().answer_query(query)),
+            Body::Bound(bound) => self.spawn_result(from, ask, claims.clone().answer_bound(from.clone(), bound)),
+            Body::BindingQuery(query) => self.spawn_result(from, ask, claims.clone().answer_query(query)),
+            Body::BindingsSpread(batch) => {
+                self.spawn_result(from, ask, claims.clone().answer_spread(from.clone(), batch))
+            }
+            Body::BindingsCompare(page) => {
+                self.spawn_result(from, ask, claims.clone().answer_compare(from.clone(), page))
+            }
             Body::StoreShared(store) => self.spawn_reply(from, ask, records.clone().answer_store(store)),
             Body::FetchShared(fetch) => self.spawn_reply(from, ask, records.clone().answer_fetch(fetch)),
             Body::MoveRows(moved) => match self.services.rows.get() {
@@ -94,11 +113,13 @@ impl FrameHandler for Cluster {
 
     fn stream_closed(&self, node: &NodeRun) {
         self.index.stream_closed(node);
+        self.claims.may_have_missed(node);
     }
 
     fn link_up(&self, node: &NodeRun) {
         self.index.link_up(node);
         self.presence.link_up(node);
+        self.claims.may_have_missed(node);
     }
 }
 

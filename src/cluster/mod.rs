@@ -40,7 +40,7 @@ use crate::store::{Record, Records, StoreError};
 use claims::Claims;
 use federation_api::FederationApi;
 use handover::ReplacedViews;
-use index::{Index, Topic, Topics};
+use index::{Index, Topics};
 use links::{Answer, AskError, Links};
 pub use links::{FrameHandler, Services};
 use presence::Presence;
@@ -110,8 +110,14 @@ impl Cluster {
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
         let presence = Presence::new(me.clone(), view.clone(), links.clone(), grace, metrics.clone());
         let index = presence.index().clone();
-        let claims =
-            Claims::new(me.clone(), view.clone(), links.clone(), presence.clone(), records.clone(), supervisor.clone());
+        let claims = Claims::new(
+            view.clone(),
+            links.clone(),
+            presence.clone(),
+            records.clone(),
+            metrics.clone(),
+            supervisor.clone(),
+        );
         let records = ReplicatedRecords::new(me.clone(), view.clone(), links.clone(), presence.clone(), records);
         let federation = Arc::default();
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
@@ -216,7 +222,11 @@ impl Cluster {
         let ((linked, views), replaced) = (watch::channel(first), ReplacedViews::default());
         // Nodes that are in the first view may lack what this store has.
         replaced.add(Arc::new(View::empty(self.me.clone())));
-        tokio::join!(self.keep_links(changes, linked, &replaced), self.keep_owners(views, &replaced));
+        tokio::join!(
+            self.keep_links(changes, linked, &replaced),
+            self.claims.keep_up(views.clone()),
+            self.keep_owners(views, &replaced)
+        );
     }
 
     /// Updates links and services as soon as the view changes, and passes the view on to `linked`.
@@ -279,9 +289,6 @@ impl Cluster {
     /// Returns whether all owners have confirmed everything.
     async fn hand_over(&self, before: &[Arc<View>], now: &Arc<View>) -> Result<bool, StoreError> {
         let claims = self.claims.hand_over(before, now).await;
-        if claims.is_err() {
-            self.index.set_unready(Topic::Bindings);
-        }
         Ok(self.records.hand_over(before, now).await? & claims?)
     }
 }

@@ -23,6 +23,7 @@ const STORE: &str = "store";
 const INDEX: &str = "index";
 const ROWS: &str = "rows";
 const ADMIN: &str = "admin";
+const BINDINGS: &str = "bindings";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
@@ -53,6 +54,8 @@ pub struct NodeInfo {
     pub takes_rows: bool,
     /// Whether the node answers the queries of other nodes' admin ports. Older releases do not.
     pub answers_admin: bool,
+    /// Whether the node keeps all key bindings. Older releases keep those of the names that they own.
+    pub has_all_bindings: bool,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -96,6 +99,7 @@ impl NodeInfo {
             has_index: true,
             takes_rows: true,
             answers_admin: true,
+            has_all_bindings: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -138,8 +142,9 @@ impl NodeInfo {
         let index = self.has_index.then(|| (INDEX, flag(true).to_owned()));
         let rows = self.takes_rows.then(|| (ROWS, flag(true).to_owned()));
         let admin = self.answers_admin.then(|| (ADMIN, flag(true).to_owned()));
+        let bindings = self.has_all_bindings.then(|| (BINDINGS, flag(true).to_owned()));
         let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
-        let optional = store.chain(index).chain(rows).chain(admin).chain(unwritable);
+        let optional = store.chain(index).chain(rows).chain(admin).chain(bindings).chain(unwritable);
         optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
@@ -174,6 +179,7 @@ impl NodeInfo {
             has_index: is_on(INDEX).unwrap_or(false),
             takes_rows: is_on(ROWS).unwrap_or(false),
             answers_admin: is_on(ADMIN).unwrap_or(false),
+            has_all_bindings: is_on(BINDINGS).unwrap_or(false),
             version: text(VERSION)?.to_owned(),
             protocol,
             draining: is_on(DRAINING)? && !is_unwritable,
@@ -276,6 +282,7 @@ mod tests {
             has_index: true,
             takes_rows: true,
             answers_admin: true,
+            has_all_bindings: true,
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,

@@ -1,5 +1,6 @@
 //! Clusters whose views the test decides, with real links between them.
 
+mod bindings;
 mod missed_binding;
 mod pause;
 mod reconnect;
@@ -15,10 +16,12 @@ use tokio::net::TcpListener;
 
 use super::claims::Proof;
 use super::claims::bindings::{Binding, Bindings};
+use super::index::Topic;
 use super::links::{LinkRefused, QUEUE_BYTES};
 use super::node_info::NodeInfo;
 use super::partition::Partition;
 use super::proto::{SharedRecord, Withdraw, frame::Body};
+use super::replicated_records::hash;
 use super::view::Member;
 use super::*;
 use crate::domain::clock::{Epoch, Millis};
@@ -50,7 +53,9 @@ impl Cluster {
             partition: Partition::default(),
         };
         let view = watch::channel(Arc::new(View::assemble(mine, []).0)).1;
-        Self::start(settings, view, records, metrics, supervisor)
+        let cluster = Self::start(settings, view, records, metrics, supervisor);
+        cluster.claims.assume_caught_up();
+        cluster
     }
 
     /// The parts of two nodes, for all tests. The first has a link to the second.
@@ -71,8 +76,15 @@ struct Node {
 }
 
 impl Node {
-    /// Starts a node that accepts links and sees `others`.
+    /// Starts a node that accepts links and sees `others`. Its store counts as one that has been in the cluster before.
     async fn start(name: &str, records: Arc<dyn Records>, others: &[&Self]) -> Self {
+        let node = Self::start_new(name, records, others).await;
+        node.cluster.claims.assume_caught_up();
+        node
+    }
+
+    /// Like [`Node::start`], but an empty store has yet to catch up.
+    async fn start_new(name: &str, records: Arc<dyn Records>, others: &[&Self]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let me = NodeRun { node: name.parse().unwrap(), generation: Generation(1) };
@@ -109,12 +121,12 @@ fn view(mine: &Member, others: &[&Node]) -> Arc<View> {
 }
 
 fn memory() -> MemoryRecords {
-    MemoryRecords::new(1 << 20)
+    MemoryRecords::new(1 << 22)
 }
 
-/// Waits for the two scans of a node's first handover, and begins to count anew.
+/// Waits for the scan of a node's first handover, and begins to count anew.
 async fn after_first_handover(scans: &AtomicUsize) {
-    until("the first handover is over", || scans.load(Ordering::Relaxed) >= 2).await;
+    until("the first handover is over", || scans.load(Ordering::Relaxed) >= 1).await;
     scans.store(0, Ordering::Relaxed);
 }
 
@@ -123,7 +135,7 @@ fn counted() -> (Arc<dyn Records>, Arc<AtomicUsize>) {
     let scans = Arc::new(AtomicUsize::new(0));
     let count = scans.clone();
     let before_scan = move |prefix: &[u8]| -> Outcome {
-        count.fetch_add(usize::from(prefix != b"tag/"), Ordering::Relaxed);
+        count.fetch_add(usize::from(prefix == b"shared/"), Ordering::Relaxed);
         ready(Ok(())).boxed()
     };
     (Arc::new((memory(), before_scan)), scans)
@@ -224,6 +236,8 @@ async fn peers_that_a_full_link_refused_are_announced_later_and_the_others_once(
     announce(&first);
     a.partition.unblock(b.member.gossip);
     until("the vault is announced when the link is up", || is_known(&first)).await;
+    let has_caught_up = |node: &&Node| node.cluster.index.is_settled(Topic::Bindings, &node.member.run);
+    until("the nodes have compared their bindings", || [&a, &b].iter().all(has_caught_up)).await;
 
     let sent = || a.cluster.metrics.cluster.frames_sent.get();
     let dropped = || a.cluster.metrics.dropped.get_or_create(&Dropped { queue: "link", reason: "full" }).get();
@@ -264,7 +278,7 @@ async fn records_reach_their_new_owner_after_the_store_has_failed() {
 
     fails.store(true, Ordering::Relaxed);
     a.views.send_replace(a.view(&[&b]));
-    until("both scans fail", || failed.load(Ordering::Relaxed) >= 2).await;
+    until("the scans fail", || failed.load(Ordering::Relaxed) >= 2).await;
     until("a link in each direction", || [&a, &b].iter().all(|node| node.cluster.metrics.cluster.links_up.get() == 1))
         .await;
     fails.store(false, Ordering::Relaxed);
@@ -290,8 +304,8 @@ async fn records_reach_a_new_owner_whose_link_comes_up_after_they_were_sent() {
     b.views.send_replace(b.view(&[&a]));
     a.partition.block(b.member.gossip);
     a.views.send_replace(a.view(&[&b]));
-    // One for claims, one that finds the record, and one after it was sent.
-    until("the handover is over", || scans.load(Ordering::Relaxed) >= 3).await;
+    // One scan finds the record, and one follows after it was sent.
+    until("the handover is over", || scans.load(Ordering::Relaxed) >= 2).await;
     a.partition.unblock(b.member.gossip);
     receives(&b, "id").await;
 }
@@ -307,77 +321,31 @@ async fn three(first: Arc<dyn Records>, second: Arc<dyn Records>) -> [Node; 3] {
     [a, b, c]
 }
 
-/// The second of three nodes is the last to see that the third has died. Returns a name that it owns from then on,
-/// and the first node before it.
-fn inherited(nodes: &[Node; 3]) -> Principal {
-    let [a, b, c] = nodes;
-    let (before, after) = (a.view(&[b, c]), a.view(&[b]));
-    let is_inherited = |vault: &Principal| {
-        before.owners(vault.hash()).all(|owner| owner.run != b.member.run)
-            && after.owners(vault.hash()).next().is_some_and(|owner| owner.run == a.member.run)
-    };
-    (0..1000).map(|n| Principal::vault(&format!("vault_{n}"))).find(is_inherited).unwrap()
-}
-
 #[tokio::test]
-async fn a_binding_reaches_a_new_owner_with_an_older_view() {
-    let ((records, scans), theirs) = (counted(), Arc::new(memory()));
-    let nodes = three(records.clone(), theirs.clone()).await;
-    after_first_handover(&scans).await;
-    let ([a, b, _], vault) = (&nodes, inherited(&nodes));
-    let binding = Binding { key: Bytes::from_static(b"k"), bound_at: Epoch(1) };
-    Bindings::new(records).merge(&vault, binding.clone()).await.unwrap();
-    a.views.send_replace(a.view(&[b]));
-    // One finds the binding, and the next comes after the answer.
-    until("the binding has been sent", || scans.load(Ordering::Relaxed) >= 2).await;
-    b.views.send_replace(b.view(&[a]));
-    has_binding(&Bindings::new(theirs), &vault, &binding.key).await;
-}
-
-#[tokio::test]
-async fn a_binding_made_after_the_handover_reaches_a_new_owner_with_an_older_view() {
-    let ((records, scans), theirs) = (counted(), Arc::new(memory()));
-    let nodes = three(records, theirs.clone()).await;
-    after_first_handover(&scans).await;
-    let ([a, b, _], vault) = (&nodes, inherited(&nodes));
-    a.views.send_replace(a.view(&[b]));
-    // One for claims, and one for records.
-    until("there is nothing to hand over", || scans.load(Ordering::Relaxed) >= 2).await;
-    let proof = Proof { key: Bytes::from_static(b"k"), nonce: Bytes::from_static(b"n"), nonce_until: Millis(u64::MAX) };
-    a.cluster.claims.claim(&vault, &proof, true).await.unwrap();
-    b.views.send_replace(b.view(&[a]));
-    has_binding(&Bindings::new(theirs), &vault, &proof.key).await;
-    assert_eq!(scans.load(Ordering::Relaxed), 2, "no other binding is sent again");
-}
-
-#[tokio::test]
-async fn a_node_that_is_an_owner_again_after_a_handover_gets_the_bindings_made_meanwhile() {
+async fn a_node_that_is_an_owner_again_after_a_handover_gets_the_records_made_meanwhile() {
     let (scans, (open, opened)) = (Arc::new(AtomicUsize::new(0)), watch::channel(true));
     let count = scans.clone();
     let before_scan = move |prefix: &[u8]| -> Outcome {
-        count.fetch_add(usize::from(prefix != b"tag/"), Ordering::Relaxed);
+        count.fetch_add(usize::from(prefix == b"shared/"), Ordering::Relaxed);
         let mut opened = opened.clone();
         async move { opened.wait_for(|is_open| *is_open).await.map(drop).map_err(|_| StoreError::Stopped) }.boxed()
     };
     let records = Arc::new((memory(), before_scan));
-    let theirs = Arc::new(memory());
-    let [a, b, c] = three(records.clone(), theirs.clone()).await;
+    let [a, b, c] = three(records, Arc::new(memory())).await;
     after_first_handover(&scans).await;
     open.send_replace(false);
     let d = Node::start("d", Arc::new(memory()), &[]).await;
     let (few, many) = (a.view(&[&b, &c]), a.view(&[&b, &c, &d]));
-    let owns = |view: &View, vault: &Principal| view.owners(vault.hash()).any(|owner| owner.run == b.member.run);
-    let mut vaults = (0..1000).map(|n| Principal::vault(&format!("vault_{n}")));
-    let vault = vaults.find(|vault| owns(&few, vault) && !owns(&many, vault)).unwrap();
+    let owns = |view: &View, id: &str| view.owners(hash("kind", id)).any(|owner| owner.run == b.member.run);
+    let id = (0..1000).map(|n| n.to_string()).find(|id| owns(&few, id) && !owns(&many, id)).unwrap();
 
     a.views.send_replace(a.view(&[&b]));
     until("a handover begins", || scans.load(Ordering::Relaxed) == 1).await;
     a.views.send_replace(many);
     until("the fourth node is seen", || a.has_link_to(&d)).await;
-    let binding = Binding { key: Bytes::from_static(b"k"), bound_at: Epoch(1) };
-    Bindings::new(records).merge(&vault, binding.clone()).await.unwrap();
+    a.cluster.records.merge(&record(&id)).await.unwrap();
     a.views.send_replace(few);
     until("the fourth node has gone", || !a.has_link_to(&d)).await;
     open.send_replace(true);
-    has_binding(&Bindings::new(theirs), &vault, &binding.key).await;
+    receives(&b, &id).await;
 }

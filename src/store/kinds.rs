@@ -45,7 +45,7 @@ record_kinds! {
     SeenStore = "seen/",
     /// A journal entry of blobs that were offered to a federated cluster.
     Offer = "offer/",
-    /// The lease of the one node that does a job for a shared store.
+    /// The lease of the one node that does a job for a shared store, or other state that concerns one store only.
     Lease = "lease/",
     /// The first key of a federated relay, as releases kept it before they replicated such keys.
     RelayKey = "relay/",

@@ -52,10 +52,11 @@ impl Vaults {
     /// first that it is registered.
     pub async fn open_session(self: &Arc<Self>, proof: &Verified, number: u64, epoch: Epoch, outbox: Option<Outbox>) {
         let vault = proof.vault_id.as_str();
-        let key = Bytes::copy_from_slice(&proof.signing_key.0);
-        let session = Session { number, epoch, key, outbox };
+        let proven = Bytes::copy_from_slice(&proof.signing_key.0);
+        let session = Session { number, epoch, key: proven.clone(), outbox };
         let cluster = &self.context.cluster;
-        let key = Principal::vault(vault).hash();
+        let principal = Principal::vault(vault);
+        let key = principal.hash();
         // Once the vault is told, every node must find it.
         let _listing = cluster.index.list(Topic::Presence, key);
         cluster.index.nodes_with(Topic::Presence, key).await;
@@ -71,7 +72,11 @@ impl Vaults {
         let Some((liveness, epoch)) = opened else { return };
         let standing = convert::liveness(liveness).into();
         let adopt = Body::Adopt(Adopt { vault_id: vault.to_owned(), epoch: epoch.0, standing });
-        let replies = cluster.ask_nodes_with(Topic::Vault | Topic::Watchers, key, &adopt, HANDOVER_TIMEOUT).await;
+        // Nothing is delivered before the handover is done. If the store fails, the claim of a moment ago stands.
+        let (replies, _) = tokio::join!(
+            cluster.ask_nodes_with(Topic::Vault | Topic::Watchers, key, &adopt, HANDOVER_TIMEOUT),
+            cluster.claims.recheck(&principal, &proven)
+        );
         let complete = replies.iter().all(|(_, reply)| reply.is_ok());
         let outranking = replies.into_iter().filter_map(|(node, reply)| match reply {
             Ok(reply::Body::Adopted(adopted)) if adopted.newer_here => {

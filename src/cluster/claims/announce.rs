@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::Claims;
-use super::bindings::Binding;
-use super::owner::{PAGE, bound};
+use super::bindings::{Binding, Merged, binding_found, bound, bound_from};
+use super::{Claims, PAGE};
 use crate::cluster::index::Topic;
-use crate::cluster::proto::frame::Body;
+use crate::cluster::proto::{Bound, frame::Body, reply};
 use crate::cluster::view::Member;
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::MailboxKey;
@@ -45,6 +45,7 @@ impl Claims {
     /// Has bindings announced that may have been stored in silence, because a node of this store has died or the store
     /// has failed.
     pub fn announce_missed(&self) {
+        self.fall_behind();
         self.inner.missed.notify_one();
     }
 
@@ -61,10 +62,63 @@ impl Claims {
     async fn announce(&self, principal: &Principal) -> Result<(), StoreError> {
         if let Some(binding) = self.inner.bindings.get(principal).await? {
             self.notify(principal, &binding);
-            let view = self.inner.view.borrow().clone();
-            self.ask_all(view.others(), &Body::Bound(bound(principal, &binding))).await;
+            self.ask_all(self.view().others(), &Body::Bound(bound(principal, &binding))).await;
         }
         self.inner.bindings.announced(principal).await
+    }
+
+    /// Ends the sessions that a merge concerns. `is_announced`: another node has sent the binding. That may be news to
+    /// this node although it is none to its store, which another node of it has written first.
+    pub(super) async fn announce_merged(&self, principal: &Principal, merged: &Merged, is_announced: bool) {
+        if merged.has_new_key() || (is_announced && self.inner.is_store_shared) {
+            self.notify(principal, &merged.binding);
+        }
+        if !merged.has_new_key() {
+            return;
+        }
+        let view = self.view();
+        if merged.before.is_some() {
+            // Any node of an older release may have accepted the replaced key.
+            let older = view.others().filter(|node| !node.info.has_all_bindings);
+            self.tell(older, principal, &merged.binding);
+        }
+        // These would never find out, because their store has the binding now.
+        if view.siblings().next().is_some() {
+            self.ask_all(view.siblings(), &Body::Bound(bound(principal, &merged.binding))).await;
+        }
+    }
+
+    /// Stores the binding that another node announces. If another one wins, the sender gets that one.
+    pub async fn answer_bound(self, from: NodeRun, offered: Bound) -> Result<reply::Body, StoreError> {
+        let Some((principal, binding)) = bound_from(offered) else {
+            return Ok(reply::Body::Failed("unknown kind of principal".to_owned()));
+        };
+        let learnt = self.learn(&principal, binding.clone(), Some(&from)).await;
+        // Sessions of other keys end even if the store cannot take the binding.
+        let winner = match learnt {
+            Ok(merged) => merged.binding,
+            Err(error) => {
+                if self.inner.bindings.get(&principal).await.is_ok_and(|known| known.is_none()) {
+                    self.notify(&principal, &binding);
+                }
+                return Err(error);
+            }
+        };
+        if winner != binding {
+            self.inner.links.send(&from, Body::Bound(bound(&principal, &winner))).unwrap_or_default();
+        }
+        Ok(reply::Body::Binding(binding_found(&winner)))
+    }
+
+    /// Ends the sessions of `key` under a name if another key has won it. Call this after a session has opened: a binding
+    /// that arrived between its claim and then has found no session to end.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn recheck(&self, principal: &Principal, key: &Bytes) -> Result<(), StoreError> {
+        let binding = self.inner.bindings.get(principal).await.inspect_err(|error| self.log_store(error))?;
+        binding.filter(|binding| binding.key != *key).inspect(|winner| self.notify(principal, winner));
+        Ok(())
     }
 
     /// The nodes whose sessions a name's first key may end. Such a session is listed before it asks who owns the name.
@@ -88,7 +142,7 @@ impl Claims {
     }
 
     /// Sends a binding to these nodes, without waiting for them.
-    pub(super) fn tell<'a>(&self, nodes: impl Iterator<Item = &'a Member>, principal: &Principal, binding: &Binding) {
+    fn tell<'a>(&self, nodes: impl Iterator<Item = &'a Member>, principal: &Principal, binding: &Binding) {
         for node in nodes {
             self.inner.links.send(&node.run, Body::Bound(bound(principal, binding))).unwrap_or_default();
         }

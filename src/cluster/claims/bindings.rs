@@ -7,7 +7,10 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::cluster::convert;
+use crate::cluster::proto::{BindingFound, Bound};
 use crate::domain::clock::{Epoch, Millis};
+use crate::domain::placement::KeyHash;
 use crate::domain::principal::{Kind, Principal};
 use crate::runtime::time;
 use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
@@ -39,8 +42,41 @@ impl Binding {
 pub struct Merged {
     /// The binding that has won.
     pub binding: Binding,
-    /// Whether it has another key than this node's binding before, or is its first.
-    pub changed: bool,
+    /// The binding that the store had before.
+    pub before: Option<Binding>,
+}
+
+impl Merged {
+    /// Whether the store has changed.
+    #[must_use]
+    pub fn is_news(&self) -> bool {
+        self.before.as_ref() != Some(&self.binding)
+    }
+
+    /// Whether the name has its first key in this store, or another one than before.
+    #[must_use]
+    pub fn has_new_key(&self) -> bool {
+        self.before.as_ref().is_none_or(|before| before.key != self.binding.key)
+    }
+}
+
+/// A binding as it is stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Row {
+    /// The key of its record. All stores sort their bindings by it.
+    pub key: Bytes,
+    /// The name.
+    pub principal: Principal,
+    /// The key that owns the name.
+    pub binding: Binding,
+}
+
+impl Row {
+    /// A hash that is the same in all stores that have this binding. It is on the wire, so it never changes.
+    #[must_use]
+    pub fn fingerprint(&self) -> u64 {
+        KeyHash::of(&[&self.key, &self.binding.bound_at.0.to_be_bytes(), &self.binding.key]).0
+    }
 }
 
 /// The bindings in this node's store.
@@ -119,7 +155,7 @@ impl Bindings {
             if let Some(binding) = &binding
                 && (*binding == offered || binding.beats(&offered))
             {
-                return Ok(Merged { binding: binding.clone(), changed: false });
+                return Ok(Merged { binding: binding.clone(), before: Some(binding.clone()) });
             }
             let write = Write::PutIf {
                 key: key.clone(),
@@ -129,26 +165,23 @@ impl Bindings {
             // The write was refused because another caller wrote first: compare again. The loop ends, because each such
             // write is an older binding.
             if self.records.apply(vec![write], time::now()).await? == Applied::Done {
-                let changed = binding.is_none_or(|binding| binding.key != offered.key);
-                return Ok(Merged { binding: offered, changed });
+                return Ok(Merged { binding: offered, before: binding });
             }
         }
     }
 
-    /// Returns up to `limit` bindings in the order of their store keys, after `after`. Each comes with its own, to go
-    /// on from.
+    /// Returns up to `limit` bindings that follow the row `after`, and the row to go on from; `None` after the last.
+    /// Rows that cannot be decoded are left out.
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn page(
-        &self,
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Principal, Binding)>, StoreError> {
-        let rows = self.records.scan(PREFIX, after, limit, time::now()).await?;
-        let with_row =
-            |(row, record): (Bytes, Record)| parse(&row, &record).map(|(name, binding)| (row, name, binding));
-        Ok(rows.into_iter().filter_map(with_row).collect())
+    pub async fn page(&self, after: Option<&[u8]>, limit: usize) -> Result<(Vec<Row>, Option<Bytes>), StoreError> {
+        let records = self.records.scan(PREFIX, after, limit, time::now()).await?;
+        let last = records.last().map(|(key, _)| key.clone());
+        let row = |(key, record): (Bytes, Record)| {
+            parse(&key, &record).map(|(principal, binding)| Row { key, principal, binding })
+        };
+        Ok((records.into_iter().filter_map(row).collect(), last))
     }
 
     /// Records a nonce until `until`. Returns false if another claim has used it.
@@ -175,6 +208,23 @@ impl Bindings {
 #[must_use]
 pub fn parse(row: &[u8], record: &Record) -> Option<(Principal, Binding)> {
     Some((principal_in(PREFIX, row)?, decode(&record.value)?))
+}
+
+/// Encodes a binding for other nodes.
+#[must_use]
+pub fn bound(principal: &Principal, binding: &Binding) -> Bound {
+    Bound { principal: Some(convert::principal(principal)), key: binding.key.clone(), bound_at: binding.bound_at.0 }
+}
+
+/// Decodes the binding that another node has sent; `None` if this release does not know its kind of name.
+#[must_use]
+pub fn bound_from(bound: Bound) -> Option<(Principal, Binding)> {
+    let principal = convert::principal_from(bound.principal.as_ref())?;
+    Some((principal, Binding { key: bound.key, bound_at: Epoch(bound.bound_at) }))
+}
+
+pub(super) fn binding_found(binding: &Binding) -> BindingFound {
+    BindingFound { key: binding.key.clone(), bound_at: binding.bound_at.0, is_new: false }
 }
 
 fn row(prefix: &[u8], principal: &Principal) -> Bytes {
@@ -243,9 +293,9 @@ mod tests {
         for name in ["a", "b", "c"] {
             bindings.merge(&Principal::vault(name), binding(b"k", 1)).await.unwrap();
         }
-        let first = bindings.page(None, 2).await.unwrap();
-        let rest = bindings.page(Some(&first[1].0), 2).await.unwrap();
-        let names: Vec<_> = first.iter().chain(&rest).map(|(_, p, _)| p.name.to_string()).collect();
+        let (first, last) = bindings.page(None, 2).await.unwrap();
+        let (rest, _) = bindings.page(last.as_deref(), 2).await.unwrap();
+        let names: Vec<_> = first.iter().chain(&rest).map(|row| row.principal.name.to_string()).collect();
         assert_eq!(names, ["a", "b", "c"]);
     }
 

@@ -2,12 +2,10 @@
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::bindings::{self, Binding};
-use super::owner::bound;
+use super::bindings::{self, Binding, bound};
 use super::{Claims, MAX_BINDS};
 use crate::cluster::proto::frame::Body;
 use crate::domain::principal::Principal;
-use crate::runtime::time;
 use crate::store::{Record, StoreError};
 
 impl Claims {
@@ -15,24 +13,22 @@ impl Claims {
     pub(in crate::cluster) async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
         let Some((principal, binding)) = bindings::parse(key, record) else { return Ok(false) };
         let merged = self.inner.bindings.merge(&principal, binding).await?;
-        if merged.changed {
+        if merged.has_new_key() {
             // While this node was away, others may have given the name to a newer key, or to clients without one.
-            let view = self.inner.view.borrow().clone();
-            self.ask_all(view.others(), &Body::Bound(bound(&principal, &merged.binding))).await;
+            self.ask_all(self.view().others(), &Body::Bound(bound(&principal, &merged.binding))).await;
         }
         Ok(true)
     }
 
-    /// Merges a binding of an evacuated node. It is durable on return, also if this node is not one of its owners: the
-    /// two nodes' views may differ, or an owner has failed.
+    /// Merges a binding of an evacuated node. It is durable on return.
     ///
     /// # Errors
     /// When the store fails.
     pub async fn take_over(&self, principal: &Principal, binding: Binding) -> Result<(), StoreError> {
-        self.inner.clock.lock().observe(time::now(), binding.bound_at);
-        if self.adopt(principal, binding.clone()).await?.is_none() {
-            self.inner.bindings.merge(principal, binding).await?;
-            self.send_later(principal);
+        let merged = self.learn(principal, binding, None).await?;
+        // The sender has chosen this node because their views differ, or an owner has failed.
+        if merged.has_new_key() && self.view().owners(principal.hash()).all(|owner| owner.run != self.inner.me) {
+            self.hand_over_later(principal);
         }
         Ok(())
     }

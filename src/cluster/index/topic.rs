@@ -21,7 +21,7 @@ pub enum Topic {
     Tombstones = 5,
     /// Replicated records with a tag.
     Tags = 6,
-    /// Key bindings. They are handed over to their owner nodes, and so are not listed.
+    /// Key bindings. They are not listed: a node is settled when it has caught up, and others have all of its own.
     Bindings = 7,
     /// Federated clusters that wait for a vault to register.
     Watchers = 8,

@@ -96,6 +96,8 @@ impl Services {
             | Body::Claim(_)
             | Body::Bound(_)
             | Body::BindingQuery(_)
+            | Body::BindingsSpread(_)
+            | Body::BindingsCompare(_)
             | Body::StoreShared(_)
             | Body::MoveRows(_)
             | Body::AdminQuery(_)

@@ -21,7 +21,7 @@ mod view_updater;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chitchat::{ChitchatHandle, ChitchatId};
@@ -81,6 +81,8 @@ struct Shared {
     standing: Mutex<Standing>,
     /// The addresses to which the seeds lead, without this node's own.
     seeds: Mutex<Vec<SocketAddr>>,
+    /// The number of other nodes that the seeds stand for.
+    seeded_nodes: AtomicUsize,
     roster: watch::Receiver<Roster>,
     view: watch::Receiver<Arc<View>>,
     superseded: watch::Receiver<Option<Superseded>>,
@@ -136,6 +138,20 @@ impl Membership {
                 ?timeout, "found no other node (RELAY_JOIN_TIMEOUT_SECS); serving alone until one joins"
             ),
         }
+    }
+
+    /// The number of nodes that the cluster has according to the seeds, this one included. A name that does not resolve
+    /// counts as one node.
+    #[must_use]
+    pub fn size_by_seeds(&self) -> usize {
+        let roster = self.shared.roster.borrow();
+        let runs = || roster.live.keys().chain(roster.absent.keys());
+        // A seed at which another run of this node was found stands for this node.
+        let is_mine = |seed: &&SocketAddr| {
+            runs().any(|id| id.gossip_advertise_addr == **seed && *id.node_id == *self.shared.me.node.as_str())
+        };
+        let mine = self.shared.seeds.lock().iter().filter(is_mine).count();
+        1 + self.shared.seeded_nodes.load(Ordering::Relaxed).saturating_sub(mine)
     }
 
     /// Waits until the seeds have led to this node alone for [`ALONE_TIME`].

@@ -6,6 +6,7 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures::future::join_all;
@@ -53,16 +54,17 @@ impl Seeds {
     pub async fn run(self, shared: Arc<Shared>, leads: watch::Sender<Leads>) {
         let mut reports = LogLimiter::once_a_minute();
         loop {
-            let (mut found, complete) = self.look_up(&mut reports).await;
+            let (mut found, unresolved) = self.look_up(&mut reports).await;
             found.extend(&self.addresses);
-            let others = found.iter().any(|address| !self.is_own(*address, shared.gossip));
+            let others = found.iter().filter(|address| !self.is_own(**address, shared.gossip)).count();
+            shared.seeded_nodes.store(others + unresolved, Ordering::Relaxed);
             // Another node may have this port at another address of this machine, so such a seed is contacted too.
             found.retain(|address| ![shared.gossip, self.bound].contains(address));
             *shared.seeds.lock() = found.into_iter().collect();
-            let now = match (others, complete) {
-                (true, _) => Leads::ToOthers,
-                (false, true) => Leads::ToThisNode,
-                (false, false) => Leads::Unknown,
+            let now = match (others, unresolved) {
+                (0, 0) => Leads::ToThisNode,
+                (0, _) => Leads::Unknown,
+                (_, _) => Leads::ToOthers,
             };
             leads.send_if_modified(|before| std::mem::replace(before, now) != now);
             if self.names.is_empty() {
@@ -74,23 +76,23 @@ impl Seeds {
     }
 
     /// Resolves all names at once, so that a name server that does not answer delays no other name. Also returns
-    /// whether each name resolved.
-    async fn look_up(&self, reports: &mut LogLimiter) -> (HashSet<SocketAddr>, bool) {
+    /// how many names did not resolve.
+    async fn look_up(&self, reports: &mut LogLimiter) -> (HashSet<SocketAddr>, usize) {
         let lookups = self.names.iter().map(|name| self.resolver.lookup(name, self.bound));
         let mut found = HashSet::new();
-        let mut complete = true;
+        let mut unresolved = 0;
         for (name, outcome) in self.names.iter().zip(join_all(lookups).await) {
             match outcome {
                 Ok(addresses) => found.extend(addresses),
                 Err(error) => {
-                    complete = false;
+                    unresolved += 1;
                     if reports.pass("no address", Instant::now()).is_some() {
                         tracing::info!(seed = %name, %error, "cannot resolve a seed (RELAY_CLUSTER_SEEDS); retrying");
                     }
                 }
             }
         }
-        (found, complete)
+        (found, unresolved)
     }
 
     /// Whether `address` is this node's own: a name may lead to another address of the machine than the published one.

@@ -146,6 +146,7 @@ impl Membership {
             follows_load: AtomicBool::new(false),
             standing: Mutex::default(),
             seeds: Mutex::default(),
+            seeded_nodes: cluster.seeds.len().into(),
             roster,
             view,
             superseded,

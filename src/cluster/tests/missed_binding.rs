@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use super::{memory, three, until};
 use crate::cluster::claims::bindings::{Binding, Bindings};
 use crate::cluster::claims::{ClaimError, Proof};
+use crate::cluster::index::Topic;
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::principal::Principal;
 
@@ -17,6 +18,11 @@ async fn a_node_that_missed_the_older_binding_of_a_name_accepts_its_key_and_no_o
     let [a, b, c] = &three(ours.clone(), theirs.clone()).await;
     c.views.send_replace(c.view(&[a, b]));
     until("links from the third node", || c.cluster.metrics.cluster.links_up.get() == 2).await;
+    // The bindings below are written behind the nodes' backs, when these have compared their stores.
+    until("all have caught up", || {
+        [a, b, c].iter().all(|node| node.cluster.index.is_settled(Topic::Bindings, &node.member.run))
+    })
+    .await;
     let view = a.view(&[b, c]);
     let is_of_others = |vault: &Principal| view.owners(vault.hash()).all(|owner| owner.run != a.member.run);
     let vault = (0..100).map(|n| Principal::vault(&format!("vault_{n}"))).find(is_of_others).unwrap();

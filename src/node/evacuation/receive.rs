@@ -9,8 +9,7 @@ use futures::future::{BoxFuture, try_join_all};
 use super::kinds::Kind;
 use super::send::keep_newer;
 use super::{Evacuation, rows};
-use crate::cluster::claims::bindings::Binding;
-use crate::cluster::convert;
+use crate::cluster::claims::bindings;
 use crate::cluster::links::RowHandler;
 use crate::cluster::proto::row::Row;
 use crate::cluster::proto::{Done, MoveRows, StoredRecord, reply};
@@ -87,8 +86,7 @@ impl Evacuation {
                     stored.push(async move { self.cluster.records.merge(&record).await }.boxed())
                 }
                 Row::Binding(bound) => {
-                    let name = convert::principal_from(bound.principal.as_ref()).ok_or(UNKNOWN)?;
-                    let binding = Binding { key: bound.key, bound_at: Epoch(bound.bound_at) };
+                    let (name, binding) = bindings::bound_from(bound).ok_or(UNKNOWN)?;
                     stored.push(async move { self.cluster.claims.take_over(&name, binding).await }.boxed());
                 }
                 Row::Record(_) if kind == Kind::Unknown => return Err(UNKNOWN.to_owned()),

@@ -8,7 +8,7 @@ use super::kinds::Kind;
 use crate::acme;
 use crate::cluster::claims::bindings;
 use crate::cluster::proto::row::Row;
-use crate::cluster::proto::{Bound, MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
+use crate::cluster::proto::{MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
 use crate::cluster::{convert, replicated_records};
 use crate::domain::placement::KeyHash;
 use crate::federation::is_trust_record;
@@ -73,8 +73,7 @@ fn encode(kind: Option<RecordKind>, key: Bytes, record: Record) -> Option<Row> {
     Some(match kind {
         Some(RecordKind::Binding) => {
             let (name, binding) = bindings::parse(&key, &record)?;
-            let principal = Some(convert::principal(&name));
-            Row::Binding(Bound { principal, key: binding.key, bound_at: binding.bound_at.0 })
+            Row::Binding(bindings::bound(&name, &binding))
         }
         Some(RecordKind::Replicated) => Row::Replicated(SharedRecord::decode(record.value).ok()?),
         _ => Row::Record(StoredRecord { key, value: record.value, expires_ms: record.expires.map(|at| at.0) }),

@@ -30,6 +30,9 @@ metrics! {
     unsettled_nodes: Gauge = "cluster_unsettled_nodes", "Other nodes that are asked about keys without the index";
     /// `local`, `cached`, `owner`, `asked_all`, `absent` or `unreachable`.
     lookups: Family<Reason, Counter> = "presence_lookups", "Presence look-ups, by how they were answered";
+    bindings_received: Counter = "bindings_received", "Key bindings that this node has stored and not made itself";
+    /// One follows each start of the node, and each break of the link by which it gets new bindings.
+    binding_comparisons: Counter = "binding_comparisons", "Comparisons of all key bindings with those of another node";
     /// The process was stopped, or got no CPU time. Counted only while the cluster has other nodes.
     pauses: Counter = "process_pauses", "Pauses of this process of a second or longer";
 }

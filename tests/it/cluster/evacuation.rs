@@ -105,7 +105,7 @@ async fn write_directly(store: Arc<RocksStore>, count: u64) {
 /// that no kind is missing.
 async fn rows(store: &RocksStore, is_source: bool) -> BTreeMap<String, Option<Millis>> {
     let mut rows = BTreeMap::new();
-    // Only nodes that share a store have these two.
+    // These two concern one store only.
     let kinds = RecordKind::ALL.iter().filter(|kind| ![RecordKind::Lease, RecordKind::Unannounced].contains(kind));
     for kind in kinds {
         let mut after = None::<Bytes>;

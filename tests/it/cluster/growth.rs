@@ -45,7 +45,7 @@ async fn visits_to_mailboxes_ask_only_the_nodes_that_have_something() {
         client.settle().await;
         client.close().await;
     };
-    takes_at_most(18, "a visit without a proof", &nodes, async |node, n| {
+    takes_at_most(14, "a visit without a proof", &nodes, async |node, n| {
         let mut client = TestMailbox::plain(node.public, &name(1, n)).await;
         // An acknowledgment waits until the access is decided. This one has expired, so nobody is asked for it.
         client.acknowledge("00000000-0001-7000-8000-000000000000", "Delivered").await;

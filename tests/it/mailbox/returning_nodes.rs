@@ -6,14 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use waystation::cluster::FrameHandler;
-use waystation::cluster::index::Topic;
 use waystation::domain::mailbox::MailboxKey;
 use waystation::runtime::time::monotonic;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, kill, split};
-use crate::support::mailbox::{deliver_from_second, expect_only_new, store_backlog};
-use crate::support::{Process, TestMailbox, TestNode, id, until, until_async};
+use crate::support::mailbox::{deliver_from_second, expect_only_new, proven_id, store_backlog};
+use crate::support::{Process, TestMailbox, TestNode, free_address, id, until, until_async};
 
 /// Puts a node into the state of one that starts: it is linked, and has no services yet. Returns its mailbox and vault services.
 fn stop_services(node: &TestNode) -> [Arc<dyn FrameHandler>; 2] {
@@ -98,31 +97,19 @@ async fn a_sender_gets_receipts_for_blobs_delivered_while_its_node_did_not_answe
 
 #[tokio::test]
 async fn a_client_gets_blobs_and_receipts_once_the_owner_of_its_name_is_known() {
-    let nodes = TestNode::cluster(3, &[]).await;
-    let mut sender = TestMailbox::plain(nodes[2].public, &id('a')).await;
+    // The node has no data and its seed is down, so it cannot tell whether a key owns a name.
+    let seed = free_address().to_string();
+    let node = TestNode::named("new", "seed-comes-late", &seed, &[("RELAY_JOIN_TIMEOUT_SECS", "0")]).await;
+    let mut sender = TestMailbox::proven(node.public, 1).await;
     sender.store("m", &id('b'), b"x").await;
-    // Gossip passes through the third, so both stay in the view, though neither reaches the other.
-    let (node, unknown) = (nodes[0].node(), &nodes[0].node().metrics.mailbox.access_unknown);
-    let view = node.cluster.nodes();
-    nodes[0].block(&nodes[1]);
-    for node in &nodes[..2] {
-        node.links_are(1).await;
-    }
-    // As long as the other node counts as settled, it is asked only for the names that it owns.
-    let (index, other) = (&node.cluster.index, &nodes[1].node().cluster.me);
-    until("the other node is asked for all names", || !index.is_settled(Topic::Bindings, other)).await;
-    let mut unproven = TestMailbox::plain(nodes[0].public, &id('b')).await;
-    unproven.store("n", &id('a'), b"y").await;
+    let mut unproven = TestMailbox::plain(node.public, &id('b')).await;
+    unproven.store("n", &proven_id(1), b"y").await;
     let blob = sender.expect_blob(b"y").await;
     sender.acknowledge(&blob, "ReceivedByRecipient").await;
-    // If the machine stalls, the two may leave each other's view for a moment, and then its access is decided at once.
-    let has_stalled = || !Arc::ptr_eq(&view, &node.cluster.nodes());
-    until("its access is undecided", || unknown.get() == 1 || has_stalled()).await;
-    if !has_stalled() {
-        // Meanwhile it is sent nothing.
-        unproven.settle().await;
-    }
-    nodes[0].unblock(&nodes[1]);
+    until("its access is undecided", || node.node().metrics.mailbox.access_unknown.get() == 1).await;
+    // Meanwhile it is sent nothing.
+    unproven.settle().await;
+    let _seed = TestNode::named("seed", "seed-comes-late", "", &[("RELAY_GOSSIP_ADDR", &seed)]).await;
     unproven.expect_status("n", "Delivered").await;
     unproven.expect_status("n", "ReceivedByRecipient").await;
     let blob = unproven.expect_blob(b"x").await;

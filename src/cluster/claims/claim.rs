@@ -1,0 +1,163 @@
+//! A claim at the client's node: it asks the name's owner nodes, and decides by itself if the first of them cannot.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::Claims;
+use super::bindings::Binding;
+use crate::cluster::convert;
+use crate::cluster::proto::claim_verdict::Outcome;
+use crate::cluster::proto::{self, ClaimVerdict, frame::Body, reply};
+use crate::cluster::view::View;
+use crate::domain::clock::{Epoch, Millis};
+use crate::domain::ids::NodeRun;
+use crate::domain::principal::Principal;
+
+/// Timeout for an owner node to decide on a claim. It may have to ask all nodes itself.
+const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// How long a claim is retried, and the pause between attempts. A new node needs this time to meet its cluster on a busy
+/// machine.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Time after which a client is sent elsewhere: the disk of this node may hang.
+const MAX_CLAIM_TIME: Duration = Duration::from_secs(12);
+
+/// A client's proof that it has a key. Its signature has been verified.
+#[derive(Debug, Clone)]
+pub struct Proof {
+    /// The public key.
+    pub key: Bytes,
+    /// The nonce of the proof.
+    pub nonce: Bytes,
+    /// End of the time in which the nonce must not be used again.
+    pub nonce_until: Millis,
+}
+
+/// Why a claim was rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum ClaimError {
+    /// Another key owns the name.
+    #[error("another key owns that name")]
+    KeyMismatch,
+    /// The nonce of the proof has been used before.
+    #[error("that proof has been used before")]
+    NonceReused,
+    /// No key owns the name, and this claim may not bind it.
+    #[error("nobody owns that name")]
+    Unbound,
+    /// No node can tell who owns the name, or a store has failed. The client may retry.
+    #[error("the claim could not be checked; try again")]
+    Unavailable,
+}
+
+impl Claims {
+    /// Claims `principal` with `proof`. With `may_bind`, a name that no key owns is bound to this one. Returns an epoch
+    /// for the session, newer than any known.
+    ///
+    /// # Errors
+    /// [`ClaimError`].
+    pub async fn claim(&self, principal: &Principal, proof: &Proof, may_bind: bool) -> Result<Epoch, ClaimError> {
+        let decided = tokio::time::timeout(MAX_CLAIM_TIME, self.decided(principal, proof, may_bind)).await;
+        decided.unwrap_or(Err(ClaimError::Unavailable))
+    }
+
+    async fn decided(&self, principal: &Principal, proof: &Proof, may_bind: bool) -> Result<Epoch, ClaimError> {
+        // An older binding may have won against the one here, and may not have arrived yet. So this node asks the owner
+        // nodes all the same, but only once, and they bind nothing.
+        let known = self.key_here(principal).await.inspect_err(|error| self.log_store(error));
+        let has_other_key = known.is_ok_and(|known| known.is_some_and(|key| key != proof.key));
+        let claim = proto::Claim {
+            principal: Some(convert::principal(principal)),
+            key: proof.key.clone(),
+            nonce: proof.nonce.clone(),
+            nonce_until_ms: proof.nonce_until.0,
+            may_bind: may_bind && !has_other_key,
+            // All retries have the same id, so that a node that has recorded the nonce for this claim grants it again.
+            attempt: rand::random::<[u8; 16]>().to_vec().into(),
+        };
+        let begun = Instant::now();
+        loop {
+            let view = self.view();
+            match self.attempt(&view, principal, &claim).await {
+                Err(_) if has_other_key => return Err(ClaimError::KeyMismatch),
+                Err(ClaimError::Unavailable) if begun.elapsed() < RETRY_TIMEOUT => {
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+                Ok(verdict) => return self.granted(&view, principal, proof, &verdict).await,
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        view: &View,
+        principal: &Principal,
+        claim: &proto::Claim,
+    ) -> Result<ClaimVerdict, ClaimError> {
+        let owners: Vec<_> = view.owners(principal.hash()).map(|owner| &owner.run).collect();
+        let mut verdicts = join_all(owners.iter().map(|owner| self.ask_owner(owner, claim))).await;
+        if let Some(combined) = combine(&verdicts) {
+            return combined;
+        }
+        // The first owner may stay in the view for as long as it gossips, so the client cannot wait for it to leave.
+        if owners.first() != Some(&&self.inner.me) && verdicts.first().is_some_and(is_undecided) {
+            verdicts[0] = self.decide_as_first_owner(principal, claim).await;
+        }
+        let is_unbound = !claim.may_bind && verdicts.first().is_some_and(|first| first.outcome() == Outcome::Unbound);
+        combine(&verdicts).unwrap_or(Err(if is_unbound { ClaimError::Unbound } else { ClaimError::Unavailable }))
+    }
+
+    async fn ask_owner(&self, owner: &NodeRun, claim: &proto::Claim) -> ClaimVerdict {
+        if *owner == self.inner.me {
+            return self.decide(claim).await;
+        }
+        match self.inner.links.ask(owner, Body::Claim(claim.clone()), CLAIM_TIMEOUT).await {
+            Ok(reply::Body::Claim(verdict)) => verdict,
+            _ => ClaimVerdict::default(),
+        }
+    }
+
+    /// Stores the binding that an owner node of `view` has confirmed.
+    async fn granted(
+        &self,
+        view: &View,
+        principal: &Principal,
+        proof: &Proof,
+        verdict: &ClaimVerdict,
+    ) -> Result<Epoch, ClaimError> {
+        let binding = Binding { key: proof.key.clone(), bound_at: Epoch(verdict.bound_at) };
+        let merged = self.learn(principal, binding, None).await.map_err(|_| ClaimError::Unavailable)?;
+        if merged.binding.key != proof.key {
+            return Err(ClaimError::KeyMismatch);
+        }
+        // The handover to the new owners may have passed the name already.
+        if merged.has_new_key() && !view.has_same_owners(&self.view()) {
+            self.hand_over_later(principal);
+        }
+        let newest = Epoch(verdict.newest_epoch).max(self.inner.presence.newest_epoch(principal));
+        Ok(self.next_epoch(newest))
+    }
+}
+
+fn is_undecided(verdict: &ClaimVerdict) -> bool {
+    matches!(verdict.outcome(), Outcome::Unspecified | Outcome::Unavailable)
+}
+
+/// Combines the verdicts on a claim; `None` if no node has refused it, and none has granted it.
+fn combine(verdicts: &[ClaimVerdict]) -> Option<Result<ClaimVerdict, ClaimError>> {
+    let has = |outcome| verdicts.iter().any(|verdict| verdict.outcome() == outcome);
+    if has(Outcome::KeyMismatch) {
+        return Some(Err(ClaimError::KeyMismatch));
+    }
+    if has(Outcome::NonceReused) {
+        return Some(Err(ClaimError::NonceReused));
+    }
+    let newest_epoch = verdicts.iter().map(|verdict| verdict.newest_epoch).max().unwrap_or(0);
+    let bound_at = verdicts.iter().map(|verdict| verdict.bound_at).filter(|at| *at > 0).min().unwrap_or(0);
+    has(Outcome::Granted).then_some(Ok(ClaimVerdict { outcome: Outcome::Granted.into(), newest_epoch, bound_at }))
+}

@@ -1,0 +1,124 @@
+//! Spreads new bindings to all stores in batches: each node passes what is new to it on to its neighbours.
+//!
+//! In a cluster that works, all nodes have the same upstream. So a binding takes two steps, a batch costs one request for
+//! each node however many bindings it has, and a cluster at rest sends nothing.
+
+use std::time::Duration;
+
+use futures::future::try_join_all;
+
+use super::bindings::{Binding, Merged, bound, bound_from};
+use super::neighbours::Batch;
+use super::{Claims, PAGE, PAGE_TIMEOUT};
+use crate::cluster::links::AskError;
+use crate::cluster::proto::{BindingsSpread, BindingsTaken, Bound, frame::Body, reply};
+use crate::domain::ids::NodeRun;
+use crate::domain::principal::Principal;
+use crate::runtime::time;
+use crate::store::StoreError;
+
+/// Time for which a binding waits for others at each step, unless they fill a batch.
+const BATCH_DELAY: Duration = Duration::from_millis(300);
+
+/// Timeout for a batch without bindings, which only asks whether a node answers.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Retry delays, from first to longest, for a neighbour that has not confirmed a batch.
+const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+
+impl Claims {
+    /// Merges a binding into the store. If that is news, it ends the sessions of other keys and passes the binding on.
+    /// All bindings that this node has not made itself come in here.
+    pub(super) async fn learn(
+        &self,
+        principal: &Principal,
+        binding: Binding,
+        from: Option<&NodeRun>,
+    ) -> Result<Merged, StoreError> {
+        self.inner.clock.lock().observe(time::now(), binding.bound_at);
+        let merging = async {
+            self.inner.standing.before_write().await?;
+            self.inner.bindings.merge(principal, binding).await
+        };
+        let merged = merging.await.inspect_err(|error| {
+            self.log_store(error);
+            // The store lacks the binding now, or has it without having passed it on.
+            self.fall_behind();
+        })?;
+        if merged.is_news() {
+            self.inner.metrics.cluster.bindings_received.inc();
+            self.pass_on(principal, &merged.binding, from);
+        }
+        self.announce_merged(principal, &merged, from.is_some()).await;
+        Ok(merged)
+    }
+
+    /// Merges the bindings that a neighbour has sent. Those of an unknown kind are from a later release, and are skipped.
+    pub(super) async fn learn_all(&self, bindings: Vec<Bound>, from: &NodeRun) -> Result<(), StoreError> {
+        let learn = async |(principal, binding)| self.learn(&principal, binding, Some(from)).await.map(drop);
+        try_join_all(bindings.into_iter().filter_map(bound_from).map(learn)).await.map(drop)
+    }
+
+    /// Queues a binding for the neighbours, except the one that it came from.
+    pub(super) fn pass_on(&self, principal: &Principal, binding: &Binding, from: Option<&NodeRun>) {
+        self.had_news();
+        let woken = self.inner.neighbours.lock().add(bound(principal, binding), from);
+        woken.into_iter().for_each(|node| self.inner.batches.request(node));
+    }
+
+    /// Sends the batches, for ever.
+    pub(super) async fn send_batches(&self) {
+        self.inner.batches.run(RETRY, |to| async move { self.send_waiting(&to).await }).await;
+    }
+
+    /// Sends a neighbour all that waits for it. Returns false if it has not confirmed a batch.
+    async fn send_waiting(&self, to: &NodeRun) -> bool {
+        loop {
+            if self.inner.neighbours.lock().waiting(to) < PAGE {
+                tokio::time::sleep(BATCH_DELAY).await;
+            }
+            let Some(Batch { message, follows_since }) = self.inner.neighbours.lock().take(to, PAGE) else {
+                return true;
+            };
+            if message.has_gap {
+                self.may_have_missed(to);
+            }
+            let reply = self.send_bindings(to, message).await;
+            let mut neighbours = self.inner.neighbours.lock();
+            match reply {
+                Ok(taken) if taken.is_follower => {}
+                Ok(_) => neighbours.remove_follower(to, follows_since),
+                Err(error) => {
+                    tracing::debug!(node = %to.node, %error, "could not pass key bindings on; the stores will be compared");
+                    neighbours.lost(to);
+                    drop(neighbours);
+                    self.may_have_missed(to);
+                    return false;
+                }
+            }
+            if neighbours.waiting(to) == 0 {
+                return true;
+            }
+        }
+    }
+
+    /// Sends bindings to a node, and waits until they are durable there.
+    pub(super) async fn send_bindings(&self, to: &NodeRun, batch: BindingsSpread) -> Result<BindingsTaken, AskError> {
+        let timeout = if batch.bindings.is_empty() { PROBE_TIMEOUT } else { PAGE_TIMEOUT };
+        match self.inner.links.ask(to, Body::BindingsSpread(batch), timeout).await? {
+            reply::Body::BindingsTaken(taken) => Ok(taken),
+            _ => Err(AskError::Failed("unexpected reply".to_owned())),
+        }
+    }
+
+    /// Stores the bindings that another node passes on.
+    pub async fn answer_spread(self, from: NodeRun, batch: BindingsSpread) -> Result<reply::Body, StoreError> {
+        if batch.has_gap {
+            self.may_have_missed(&from);
+        }
+        self.learn_all(batch.bindings, &from).await?;
+        let is_new = self.inner.standing.is_new().await?;
+        let is_follower = self.inner.neighbours.lock().follows(&from);
+        Ok(reply::Body::BindingsTaken(BindingsTaken { is_new, is_follower }))
+    }
+}
