@@ -216,10 +216,27 @@ impl FederationApi {
     /// # Errors
     /// [`AskError::Busy`] if none names a key and one is overloaded: the name may be owned there.
     pub async fn owner(&self, principal: &Principal) -> Result<Option<(ClusterName, Bytes)>, AskError> {
+        self.owner_noting_silence(principal, |_| {}).await
+    }
+
+    /// Like [`FederationApi::owner`], and calls `is_silent` for each cluster that has not answered.
+    ///
+    /// # Errors
+    /// As [`FederationApi::owner`].
+    pub async fn owner_noting_silence(
+        &self,
+        principal: &Principal,
+        is_silent: impl Fn(&ClusterName),
+    ) -> Result<Option<(ClusterName, Bytes)>, AskError> {
+        let is_silent = &is_silent;
         let serving = self.client.get().map(|client| client.serving_clusters()).unwrap_or_default();
         let clusters = BTreeSet::from_iter(self.linked_clusters().into_iter().chain(serving));
         let asked = clusters.into_iter().map(|cluster| async move {
-            let owners = self.owners_at(&cluster, std::slice::from_ref(principal)).await?;
+            let owners = self.owners_at(&cluster, std::slice::from_ref(principal)).await;
+            if owners.as_ref().is_err_and(AskError::is_silence) {
+                is_silent(&cluster);
+            }
+            let owners = owners?;
             Ok(owners.into_iter().next().flatten().map(|key| (cluster, key)))
         });
         let mut owner = Ok(None);

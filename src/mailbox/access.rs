@@ -3,6 +3,7 @@
 //! A `client_id` is the hex of a public key. Once a client proves that key on any node, the id is *claimed*: only
 //! clients with that proof may read, acknowledge and purge its mailbox, and write to its devices. A routing token in a
 //! handshake with a proof belongs to the proven key. Without the proof, a client under a claimed name may only send.
+//! With `RELAY_REQUIRE_PROOF` that holds under any name.
 //!
 //! Ids and tokens are claimed separately, and an id takes precedence: otherwise anyone could claim another client's id
 //! as a token, and own that client's mailbox before it does.
@@ -16,9 +17,9 @@ use bytes::Bytes;
 use super::ClusterName;
 use super::context::Context;
 use super::delivery::Delivery;
-use super::nodes::Nodes;
+use super::nodes::{Nodes, Remote};
 use super::parts::Parts;
-use super::refusal::HandshakeRefusal;
+use super::refusal::{AccessRefusal, HandshakeRefusal};
 use super::session::{Channel, Identity, MailboxKind, Registry, SHARDS, Session, frame};
 use crate::cluster::claims::Proof;
 use crate::cluster::index::Topic;
@@ -34,8 +35,8 @@ use crate::wire::vauchi::proof::{Proof as Signed, TIME_SKEW_SECS};
 /// between the nodes' clocks.
 const NONCE_MEMORY: Duration = Duration::from_secs(TIME_SKEW_SECS + 60);
 
-/// Time-out and pause for the first check of who owns a name. The time-out outlasts the removal of a dead node from the
-/// view, also on a busy machine. After it, the session may only send, until a later check succeeds.
+/// Time-out and pause for the first check of who owns a name. The time-out gives a new node the time to meet its
+/// cluster, also on a busy machine. After it, the session may only send, until a later check succeeds.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -127,19 +128,43 @@ impl AccessControl {
     pub fn open_proven(self: &Arc<Self>, who: Identity, channel: Channel) -> Arc<Session> {
         let names = names(&who).into_iter().take(1 + usize::from(who.has_token()));
         let session = self.open(who, channel);
-        session.grant(MailboxKind::Blobs);
         session.grant(MailboxKind::Devices);
         // Sessions under these names without the proof lose access now: if this node knew the claim already, no change
         // of owner triggers that.
         let key = session.who.key.map(|key| Bytes::copy_from_slice(&key.0)).unwrap_or_default();
         names.for_each(|name| self.take_from_others(&name, &key, |_| true));
+        if session.who.has_token() {
+            self.context.supervisor.spawn_quiet(self.clone().grant_token(session.clone(), key));
+        } else {
+            session.grant(MailboxKind::Blobs);
+        }
         self.delivery.wake(&session);
         session
+    }
+
+    /// Grants a session the mailbox of its routing token, unless another key has won that name since the claim.
+    async fn grant_token(self: Arc<Self>, session: Arc<Session>, key: Bytes) {
+        let claims = &self.context.cluster.claims;
+        let id = Principal::mailbox_client(&session.who.routing_id);
+        let token = Principal::mailbox_token(&session.who.routing_id);
+        match tokio::try_join!(claims.recheck(&id, &key), claims.recheck(&token, &key)) {
+            Ok(_) => self.grant(&session, MailboxKind::Blobs),
+            Err(_) => {
+                self.mark_unknown(&session, MailboxKind::Blobs);
+                self.reject(&session.channel, HandshakeRefusal::Unavailable);
+            }
+        }
     }
 
     /// Opens the session of a client without a proof. It may send at once; its access is decided in the background.
     pub fn open_unproven(self: &Arc<Self>, who: Identity, channel: Channel) -> Arc<Session> {
         let session = self.open(who, channel);
+        if self.context.config.require_proof {
+            self.context.metrics.refusal_log.log(&AccessRefusal::ProofRequired, Some(session.address));
+            self.deny(&session, MailboxKind::Blobs);
+            self.deny(&session, MailboxKind::Devices);
+            return session;
+        }
         let this = self.clone();
         let of = session.clone();
         self.context.supervisor.spawn_quiet(async move {
@@ -208,12 +233,15 @@ impl AccessControl {
     /// Returns whether a key owns a name, in this cluster or a federated one; `None` if that is unknown after
     /// `timeout`. It asks at least once.
     async fn is_claimed(&self, principal: &Principal, timeout: Duration) -> Option<bool> {
+        // A cluster that is silent counts as one without a key. Its link may recover without a break, so it is treated as
+        // new: none of its blobs is read before it has been asked about all sessions.
+        let ask_later = |cluster: &ClusterName| self.nodes.pending.link_up(Remote::Cluster(cluster.clone()));
         let begun = Instant::now();
         loop {
             match self.context.cluster.claims.is_owned(principal).await {
                 Ok(true) => return Some(true),
                 // An overloaded federated cluster has not said that the name has no owner there, so this is retried.
-                Ok(false) => match self.context.cluster.federation.owner(principal).await {
+                Ok(false) => match self.context.cluster.federation.owner_noting_silence(principal, ask_later).await {
                     Ok(owner) => return Some(owner.is_some()),
                     Err(error) => tracing::debug!(%error, "could not ask a federated cluster who owns a mailbox name"),
                 },
@@ -227,7 +255,8 @@ impl AccessControl {
     }
 
     /// Asks a federated cluster, once its link is back, which names it owns, and denies access to sessions under those
-    /// names that have no proof. Fails with [`LinkRefused::Full`] if that cluster is overloaded: call this again.
+    /// names that have no proof. Fails with [`LinkRefused::Full`] if that cluster is overloaded or silent: call this
+    /// again.
     pub async fn check_owners_at(&self, cluster: &ClusterName) -> Result<(), LinkRefused> {
         for shard in 0..SHARDS {
             let mut sessions = self.sessions.in_shard(shard);
@@ -236,9 +265,10 @@ impl AccessControl {
                 let names: Vec<_> = some.iter().flat_map(|session| names(&session.who)).collect();
                 let owners = match self.context.cluster.federation.owners_at(cluster, &names).await {
                     Ok(owners) => owners,
-                    Err(AskError::Busy) => return Err(LinkRefused::Full),
-                    // A cluster that does not answer counts as one that owns no names.
-                    Err(_) => return Ok(()),
+                    Err(AskError::Refused(refused)) => return Err(refused),
+                    Err(AskError::Busy | AskError::TimedOut | AskError::Broken) => return Err(LinkRefused::Full),
+                    // A cluster that refuses the question counts as one that owns no names.
+                    Err(AskError::Failed(_)) => return Ok(()),
                 };
                 for (name, owner) in names.iter().zip(owners) {
                     if let Some(owner) = owner {

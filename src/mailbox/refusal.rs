@@ -27,6 +27,13 @@ refusals! {
 }
 
 refusals! {
+    /// A reason for which a session may only send, although no key owns its name.
+    pub enum AccessRefusal {
+        ProofRequired = "proof_required", "RELAY_REQUIRE_PROOF";
+    }
+}
+
+refusals! {
     /// A reason to drop a frame without an answer.
     pub enum FrameRefusal {
         Text = "text";

@@ -72,6 +72,12 @@ settings! {
         "Time for which an acknowledged or purged message is remembered, so that a duplicate is not stored",
     )
     .or("86400");
+    REQUIRE_PROOF => require_proof: bool = Setting::new(
+        "RELAY_REQUIRE_PROOF",
+        Kind::Boolean,
+        "Whether only clients that prove a key may read, acknowledge and purge a mailbox; others can still send",
+    )
+    .or("false");
 }
 
 settings! {

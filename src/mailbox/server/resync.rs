@@ -53,14 +53,15 @@ impl Server {
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
         let is_confirmed = self.nodes.pending.purge_confirmation(to);
+        // The blobs of a cluster are read once it has confirmed the purges, so the strangers in its mailboxes go first.
+        if let Remote::Cluster(cluster) = to {
+            self.access.check_owners_at(cluster).await?;
+        }
         // Purges go before subscriptions: these make the receiver report its blobs, which include purged ones until it
         // has the purges.
         if !is_confirmed.load(Ordering::Relaxed) {
             self.purges.repeat(to).await?;
             is_confirmed.store(true, Ordering::Relaxed);
-        }
-        if let Remote::Cluster(cluster) = to {
-            self.access.check_owners_at(cluster).await?;
         }
         self.nodes.send_subscriptions(to).await
     }

@@ -9,7 +9,7 @@ use waystation::cluster::proto::{OwnersFound, frame::Body, reply};
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located};
 use crate::support::metrics::metric;
 use crate::support::vault::{key, registration};
-use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, id};
+use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, id, until};
 
 /// A node that is linked to a fake cluster.
 async fn linked() -> (TestNode, FakeCluster, FakeLink) {
@@ -95,4 +95,24 @@ async fn a_query_for_the_owner_of_a_vault_is_repeated_at_a_busy_cluster() {
     let (ask, _) = next_query(&mut link).await;
     link.reply(ask, owners(vec![key(SEED + 1).public_key().0.to_vec().into()]));
     vault.expect_error("RELAY_UNAUTHORIZED", "vault_id is already registered to a different key").await;
+}
+
+#[tokio::test]
+async fn a_cluster_that_was_silent_about_a_name_is_asked_again_although_its_link_did_not_break() {
+    let (node, _cluster, mut link) = linked().await;
+    let _stranger = TestMailbox::plain(node.public, &id('b')).await;
+    let send_only = &node.node().metrics.mailbox.send_only;
+    let answer_all_but_the_first_check = async {
+        loop {
+            // A session's own check asks for one name at a time, and a check of all sessions for several.
+            let (ask, names) = next_query(&mut link).await;
+            if names.len() > 1 {
+                link.reply(ask, owners(vec![Bytes::from(vec![7; 32]); names.len()]));
+            }
+        }
+    };
+    tokio::select! {
+        () = answer_all_but_the_first_check => {}
+        () = until("the stranger may only send", || send_only.get() == 1) => {}
+    }
 }

@@ -1,0 +1,156 @@
+//! A proven name stays its owner's in a split and while nodes are down, and half a failure stops no client.
+//!
+//! All tests are about stores that differ between nodes, which a shared store rules out.
+
+use std::net::{SocketAddr, UdpSocket};
+
+use waystation::domain::principal::Principal;
+
+use crate::support::cluster::{heal, kill, live_nodes_are, split};
+use crate::support::mailbox::{proof, proven_id, with};
+use crate::support::metrics::metrics_sum_to;
+use crate::support::{RestartableNode, TestMailbox, TestNode, TestVault, id, registration, until, until_async};
+
+/// So many names that some have both their owners, and the node of their proof, among any two nodes of five.
+const NAMES: u8 = 40;
+
+/// The seed of a key that owns no name.
+const STRANGER: u8 = 200;
+
+fn vault(seed: u8) -> String {
+    format!("vault_{seed}")
+}
+
+/// Proves a key for a vault and for a mailbox, at all nodes in turn, and waits until all stores have the bindings.
+async fn bind_names(nodes: &[TestNode]) {
+    for (seed, node) in (1..=NAMES).zip(nodes.iter().cycle()) {
+        TestVault::registered(node.public, &vault(seed), seed).await.close().await;
+        TestMailbox::proven(node.public, seed).await.close().await;
+    }
+    let names = |seed| [Principal::vault(&vault(seed)), Principal::mailbox_client(&proven_id(seed))];
+    for node in nodes {
+        for name in (1..=NAMES).flat_map(names) {
+            let claims = &node.node().cluster.claims;
+            until_async("the store has the binding", async || claims.key_here(&name).await.unwrap().is_some()).await;
+        }
+    }
+}
+
+async fn strangers_are_refused(address: SocketAddr) {
+    let mut sender = TestMailbox::quiet(address, &id('a')).await;
+    for seed in 1..=NAMES {
+        let mut stranger = TestVault::connect(address).await;
+        stranger.send_frame("register", registration(&vault(seed), STRANGER)).await;
+        assert_eq!(stranger.expect("error").await["code"], "RELAY_UNAUTHORIZED");
+        sender.store(&format!("m{seed}"), &proven_id(seed), b"secret").await;
+        assert_eq!(TestMailbox::plain(address, &proven_id(seed)).await.purge().await, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_is_cut_off_gives_no_name_away() {
+    let nodes = TestNode::cluster(3, &[]).await;
+    bind_names(&nodes).await;
+    split(&nodes).await;
+    strangers_are_refused(nodes[0].public).await;
+    TestVault::registered(nodes[0].public, &vault(1), 1).await;
+    TestMailbox::proven(nodes[0].public, 1).await.expect_blob(b"secret").await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_joined_later_gives_no_name_away_when_all_others_are_down() {
+    let mut nodes = TestNode::cluster(2, &[]).await;
+    bind_names(&nodes).await;
+    let later = nodes[0].join(&[]).await;
+    let received = &later.node().metrics.cluster.bindings_received;
+    until("it has all bindings", || received.get() >= 2 * u64::from(NAMES)).await;
+    nodes.push(later);
+    kill(&mut nodes, 0).await;
+    kill(&mut nodes, 0).await;
+    strangers_are_refused(nodes[0].public).await;
+}
+
+#[tokio::test]
+async fn the_first_node_back_from_a_power_failure_gives_no_name_away() {
+    let nodes = RestartableNode::cluster(&[("RELAY_JOIN_TIMEOUT_SECS", "1"), ("RELAY_RATE_LIMIT", "1000000")]);
+    let mut running = RestartableNode::start_all(&nodes).await;
+    live_nodes_are(running.iter().map(|process| process.public), 3).await;
+    for seed in 1..=NAMES {
+        TestVault::registered(running[0].public, &vault(seed), seed).await.close().await;
+        TestMailbox::proven(running[0].public, seed).await.close().await;
+    }
+    // A node learns the bindings that it has not made, and stores each once.
+    let addresses: Vec<_> = running.iter().map(|process| process.public).collect();
+    let copies = 2.0 * 2.0 * f64::from(NAMES);
+    metrics_sum_to(&addresses, "waystation_bindings_received_total", copies).await;
+    running.iter_mut().for_each(|process| process.sigkill());
+    for process in &mut running {
+        process.ended().await;
+    }
+    let first = nodes[2].start().await;
+    strangers_are_refused(first.public).await;
+}
+
+#[tokio::test]
+async fn a_node_without_data_that_misses_its_seeds_gives_no_name_away_and_says_so() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let seed = silent.local_addr().unwrap().to_string();
+    let node = TestNode::named("empty", "misses-its-seeds", &seed, &[("RELAY_JOIN_TIMEOUT_SECS", "0")]).await;
+    TestMailbox::quiet(node.public, &id('a')).await.store("m", &proven_id(1), b"x").await;
+    let mut stranger = TestMailbox::plain(node.public, &proven_id(1)).await;
+    let metrics = &node.node().metrics;
+    until("the node cannot tell who owns the name", || metrics.mailbox.access_unknown.get() == 1).await;
+    stranger.settle().await;
+    let is_listed = || metrics.problems.list().iter().any(|problem| problem.kind == "bindings_unknown");
+    until("the problem is listed", is_listed).await;
+    TestMailbox::proven(node.public, 1).await.expect_blob(b"x").await;
+}
+
+#[tokio::test]
+async fn sessions_lose_a_name_that_was_first_bound_in_the_other_half_when_the_split_heals() {
+    let nodes = TestNode::cluster(4, &[]).await;
+    split(&nodes).await;
+    let token = |seed| serde_json::json!({"routing_token": format!("{seed:064x}")});
+    let mut strangers = Vec::new();
+    for seed in 1..=8 {
+        TestMailbox::with(nodes[0].public, &with(proof(seed), token(seed))).await.close().await;
+        strangers.push(TestMailbox::plain(nodes[2].public, &proven_id(seed)).await);
+        strangers.push(TestMailbox::with(nodes[2].public, &with(proof(STRANGER), token(seed))).await);
+    }
+    heal(&nodes).await;
+    let send_only = &nodes[2].node().metrics.mailbox.send_only;
+    until("all strangers have lost access", || send_only.get() == 16).await;
+    let mut sender = TestMailbox::quiet(nodes[2].public, &id('a')).await;
+    sender.store("id", &proven_id(1), b"secret").await;
+    sender.store("token", &format!("{:064x}", 1), b"secret").await;
+    for stranger in &mut strangers[..2] {
+        assert_eq!(stranger.purge().await, 0);
+    }
+    TestMailbox::with(nodes[3].public, &with(proof(1), token(1))).await.expect_blob(b"secret").await;
+}
+
+#[tokio::test]
+async fn all_kinds_of_client_are_served_while_a_link_is_cut() {
+    let nodes = TestNode::cluster(3, &[]).await;
+    let mut sender = TestMailbox::quiet(nodes[0].public, &id('a')).await;
+    sender.store("m", &id('b'), b"x").await;
+    // Gossip passes through the third node, so the two stay in each other's view.
+    nodes[0].block(&nodes[1]);
+    let (links, other) = (&nodes[0].node().cluster.links, &nodes[1].node().cluster.me);
+    until("the node counts as silent", || links.is_silent(other)).await;
+    for seed in 1..=12 {
+        TestVault::registered(nodes[0].public, &vault(seed), seed).await;
+        TestMailbox::proven(nodes[0].public, seed).await;
+    }
+    TestMailbox::plain(nodes[0].public, &id('b')).await.expect_blob(b"x").await;
+    assert_eq!(nodes[0].node().metrics.mailbox.access_unknown.get(), 0);
+}
+
+#[tokio::test]
+async fn only_a_proven_key_reads_a_mailbox_if_the_operator_requires_that() {
+    let node = TestNode::start(&[("RELAY_REQUIRE_PROOF", "true")]).await;
+    let mut unproven = TestMailbox::plain(node.public, &proven_id(1)).await;
+    unproven.store("m", &proven_id(1), b"x").await;
+    assert_eq!(unproven.purge().await, 0, "no key has been proven for this name yet");
+    TestMailbox::proven(node.public, 1).await.expect_blob(b"x").await;
+}
