@@ -5,12 +5,15 @@
 //! the same time is subtracted. Packets are counted in a network namespace of the benchmark's own, if `unshare` and `ip`
 //! can make one.
 //!
-//! `cargo bench --bench growth` takes three minutes.
+//! Then a node joins two that have 100,000 key bindings, and one joins two that have a million.
+//!
+//! `cargo bench --bench growth` takes five minutes.
 //!
 //! | variable | effect |
 //! | --- | --- |
 //! | `GROWTH_BENCH_BINARY=/path/to/waystation` | measures another binary, such as that of a release |
 //! | `GROWTH_BENCH_NODES=3,10` | other sizes of the cluster. The last is compared with the first |
+//! | `GROWTH_BENCH_BINDINGS=5000000` | other numbers of bindings. Leave it empty for a release that does not spread them |
 //! | `GROWTH_BENCH_SHARE=0.2` | does a fifth of everything |
 
 #[allow(dead_code, reason = "only the client is used")]
@@ -20,6 +23,7 @@ mod peers;
 mod servers;
 
 use std::env;
+use std::num::NonZeroUsize;
 use std::os::unix::process::CommandExt;
 use std::path::{self, Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -28,9 +32,10 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use operations::cluster::Cluster;
 use operations::meter::{Cost, Meter};
-use operations::{Operation, Runner};
+use operations::{Operation, Runner, catch_up};
 
 const NODES: &str = "3,10,30";
+const BINDINGS: &str = "100000,1000000";
 
 /// Times that each operation is done in each cluster.
 const REPEATS: f64 = 450.0;
@@ -64,14 +69,21 @@ fn main() -> anyhow::Result<()> {
     }
     let binary = env::var_os("GROWTH_BENCH_BINARY").map_or(env!("CARGO_BIN_EXE_waystation").into(), PathBuf::from);
     let share: f64 = env::var("GROWTH_BENCH_SHARE").map_or(Ok(1.0), |share| share.parse())?;
-    let sizes = env::var("GROWTH_BENCH_NODES").unwrap_or_else(|_| NODES.to_owned());
-    let sizes: Result<Vec<usize>, _> = sizes.split(',').map(str::parse).collect();
-    let sizes = sizes.context("GROWTH_BENCH_NODES must be numbers with commas between")?;
-    ensure!(share > 0.0 && !sizes.contains(&0), "GROWTH_BENCH_SHARE and GROWTH_BENCH_NODES must be above 0");
+    let sizes = numbers("GROWTH_BENCH_NODES", NODES)?;
+    let bindings = numbers("GROWTH_BENCH_BINDINGS", BINDINGS)?;
+    ensure!(share > 0.0, "GROWTH_BENCH_SHARE must be above 0");
     let (runtime, binary) = (tokio::runtime::Runtime::new()?, path::absolute(binary)?);
     let results = sizes.into_iter().map(|nodes| runtime.block_on(measure(&binary, nodes, share)));
     print_ratios(&results.collect::<anyhow::Result<Vec<_>>>()?);
-    Ok(())
+    bindings.into_iter().try_for_each(|count| runtime.block_on(catch_up::measure(&binary, count)))
+}
+
+/// Reads a list of numbers from a variable.
+fn numbers(variable: &str, default: &str) -> anyhow::Result<Vec<usize>> {
+    let text = env::var(variable).unwrap_or_else(|_| default.to_owned());
+    let numbers: Result<Vec<_>, _> =
+        text.split_terminator(',').map(|number| number.parse().map(NonZeroUsize::get)).collect();
+    numbers.with_context(|| format!("{variable} must be numbers above 0, with commas between"))
 }
 
 /// Replaces this process by one in a new network namespace. Returns if none can be made.

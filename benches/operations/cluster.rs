@@ -55,39 +55,51 @@ pub struct Node {
 }
 
 /// Nodes that are killed when this is dropped.
+#[derive(Default)]
 pub struct Cluster {
     pub nodes: Vec<Node>,
+    /// The gossip port of the first node.
+    seed: Option<u16>,
+    /// The highest port that a node has got.
+    last_port: u16,
 }
 
 impl Cluster {
     /// Starts the nodes, and waits until they have settled.
     pub fn start(binary: &Path, count: usize) -> anyhow::Result<Self> {
-        let mut ports = PORTS.filter(|port| is_free(*port));
-        let mut port = || ports.next().context("no port is free");
-        let (mut nodes, mut seed) = (Vec::new(), None);
-        for number in 0..count {
-            let [public, grpc, gossip, p2p, turn] = [port()?, port()?, port()?, port()?, port()?];
-            let (p2p, relayed) = (format!("/ip4/127.0.0.1/tcp/{p2p}"), FIRST_RELAYED + number * RELAYED_PORTS);
-            let mut program = Command::new(binary);
-            program.arg("serve").envs(SETTINGS).envs([
-                ("RELAY_LISTEN_ADDR", local(public)),
-                ("RELAY_GRPC_ADDR", local(grpc)),
-                ("RELAY_GOSSIP_ADDR", local(gossip)),
-                ("RELAY_CLUSTER_SEEDS", seed.map(local).unwrap_or_default()),
-                ("RELAY_VAULT_RECONNECT_GRACE_SECS", GRACE.as_secs().to_string()),
-                ("RELAY_P2P_LISTEN", p2p.clone()),
-                ("RELAY_TURN_UDP_PORT", turn.to_string()),
-                ("RELAY_TURN_TCP_PORT", turn.to_string()),
-                ("RELAY_TURN_PORT_RANGE_START", relayed.to_string()),
-                ("RELAY_TURN_PORT_RANGE_END", (relayed + RELAYED_PORTS - 1).to_string()),
-            ]);
-            seed.get_or_insert(gossip);
-            let server = Server::run("a node", program, public)?;
-            nodes.push(Node { server, p2p: p2p.parse()?, turn: (Ipv4Addr::LOCALHOST, turn).into() });
-        }
-        let cluster = Self { nodes };
+        let mut cluster = Self::default();
+        (0..count).try_for_each(|_| cluster.add_node(binary, None))?;
         cluster.await_settled()?;
         Ok(cluster)
+    }
+
+    /// Starts one more node, on this data directory or on one of its own.
+    pub fn add_node(&mut self, binary: &Path, directory: Option<&Path>) -> anyhow::Result<()> {
+        let (number, seed, last_port) = (self.nodes.len(), self.seed, self.last_port);
+        let mut ports = PORTS.filter(|port| *port > last_port && is_free(*port));
+        let mut port = || ports.next().context("no port is free");
+        let [public, grpc, gossip, p2p, turn] = [port()?, port()?, port()?, port()?, port()?];
+        let (p2p, relayed) = (format!("/ip4/127.0.0.1/tcp/{p2p}"), FIRST_RELAYED + number * RELAYED_PORTS);
+        let mut program = Command::new(binary);
+        program.arg("serve").envs(SETTINGS).envs([
+            ("RELAY_LISTEN_ADDR", local(public)),
+            ("RELAY_GRPC_ADDR", local(grpc)),
+            ("RELAY_GOSSIP_ADDR", local(gossip)),
+            ("RELAY_CLUSTER_SEEDS", seed.map(local).unwrap_or_default()),
+            ("RELAY_VAULT_RECONNECT_GRACE_SECS", GRACE.as_secs().to_string()),
+            ("RELAY_P2P_LISTEN", p2p.clone()),
+            ("RELAY_TURN_UDP_PORT", turn.to_string()),
+            ("RELAY_TURN_TCP_PORT", turn.to_string()),
+            ("RELAY_TURN_PORT_RANGE_START", relayed.to_string()),
+            ("RELAY_TURN_PORT_RANGE_END", (relayed + RELAYED_PORTS - 1).to_string()),
+        ]);
+        if let Some(directory) = directory {
+            program.env("RELAY_DATA_DIR", directory);
+        }
+        (self.seed, self.last_port) = (seed.or(Some(gossip)), turn);
+        let server = Server::run("a node", program, public)?;
+        self.nodes.push(Node { server, p2p: p2p.parse()?, turn: (Ipv4Addr::LOCALHOST, turn).into() });
+        Ok(())
     }
 
     /// Whether all links are up, and no node has to ask others than the owners of a key.

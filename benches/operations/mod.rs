@@ -1,5 +1,6 @@
 //! The operations whose cost is measured in clusters of several sizes.
 
+pub mod catch_up;
 pub mod cluster;
 mod mailbox;
 pub mod meter;
@@ -19,6 +20,9 @@ use meter::{Cost, Meter};
 
 /// Time after the last operation in which the nodes send what is left of it, delayed TCP acknowledgments included.
 const TAIL: Duration = Duration::from_millis(300);
+
+/// The same time for operations that bind a name: the last batch of bindings has reached all nodes by then.
+const SPREAD: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub enum Operation {
@@ -88,7 +92,9 @@ impl<'a> Runner<'a> {
         // A client comes back at another node, and in the long run at each other as often.
         let other = |number: usize| node(number + 1 + number / nodes.len() % (nodes.len() - 1).max(1));
         match operation {
-            Operation::FirstVisit => self.repeat(TAIL, async |n| mailbox::visit(node(n), Some(&keys[n])).await).await,
+            Operation::FirstVisit => {
+                self.repeat(SPREAD + TAIL, async |n| mailbox::visit(node(n), Some(&keys[n])).await).await
+            }
             Operation::SignedVisit => self.repeat(TAIL, async |n| mailbox::visit(other(n), Some(&keys[n])).await).await,
             Operation::UnsignedVisit => self.repeat(TAIL, async |n| mailbox::visit(node(n), None).await).await,
             Operation::Store => {

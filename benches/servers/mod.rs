@@ -64,8 +64,10 @@ impl Server {
     /// Starts any program in a directory of its own, and waits until it accepts connections on `port`.
     pub fn run(name: &'static str, mut program: Command, port: u16) -> anyhow::Result<Self> {
         let directory = tempfile::tempdir()?;
+        if program.get_envs().all(|(name, _)| name != "RELAY_DATA_DIR") {
+            program.env("RELAY_DATA_DIR", directory.path());
+        }
         let child = program
-            .env("RELAY_DATA_DIR", directory.path())
             .current_dir(directory.path())
             .stdout(Stdio::null())
             .spawn()

@@ -1,0 +1,106 @@
+//! What many key bindings cost: the bytes on each node, and the time in which a new node catches up.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, ensure};
+use futures::future::try_join_all;
+use waystation::bench::process::usage;
+use waystation::cluster::claims::bindings::{Binding, Bindings};
+use waystation::domain::clock::Epoch;
+use waystation::domain::principal::Principal;
+use waystation::runtime::time::now;
+use waystation::security::ed25519::SigningKey;
+use waystation::store::RocksStore;
+use waystation::store::data_dir::STORE;
+
+use super::cluster::{Cluster, Node};
+use super::mailbox;
+
+/// Bindings that are written at a time.
+const PAGE: usize = 1_000;
+
+const TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Pause between two visits to the nodes that serve meanwhile.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Has two nodes with `count` bindings serve, and a third one join them. Prints what that takes.
+pub async fn measure(binary: &Path, count: usize) -> anyhow::Result<()> {
+    let directories = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
+    fill(directories[0].path(), count).await?;
+    let mut cluster = Cluster::default();
+    for directory in &directories[..2] {
+        cluster.add_node(binary, Some(directory.path()))?;
+    }
+    cluster.await_settled()?;
+    let quiet_until = Instant::now() + Duration::from_secs(2);
+    let quiet = visit_until(&cluster.nodes, || Ok(Instant::now() > quiet_until)).await?;
+
+    let begun = Instant::now();
+    cluster.add_node(binary, Some(directories[2].path()))?;
+    let mut most_memory = [0; 3];
+    let has_all = || {
+        ensure!(begun.elapsed() < TIMEOUT, "the new node has not caught up in {TIMEOUT:?}");
+        for (most, node) in most_memory.iter_mut().zip(&cluster.nodes) {
+            *most = usage(node.server.child.id())?.resident_bytes.max(*most);
+        }
+        // The node serves no metrics before it has joined. Its count includes the names of the visitors.
+        Ok(cluster.is_settled().unwrap_or(false) && received(&cluster.nodes[2])? >= count as f64)
+    };
+    let busy = visit_until(&cluster.nodes[..2], has_all).await?;
+    println!("{count} bindings. A new node has caught up, and all have settled, after {:.1?}.", begun.elapsed());
+    println!("  most memory of the three nodes, MiB: {:?}", most_memory.map(|bytes| bytes >> 20));
+    println!("  first visits to the others before: {}; meanwhile: {}", describe(quiet), describe(busy));
+
+    // A clean start writes the log to tables.
+    drop(cluster);
+    let store = directories[2].path().join(STORE);
+    drop(RocksStore::open(&store)?);
+    let sizes = fs::read_dir(store)?.map(|entry| Ok(entry?.metadata()?.len()));
+    let bytes = sizes.sum::<anyhow::Result<u64>>()?;
+    println!("  store of the new node: {} MiB, {} bytes for each binding", bytes >> 20, bytes / count as u64);
+    Ok(())
+}
+
+/// Writes bindings like those of mailbox clients, whose name is their key in hexadecimal.
+async fn fill(directory: &Path, count: usize) -> anyhow::Result<()> {
+    let bindings = Bindings::new(Arc::new(RocksStore::open(&directory.join(STORE))?));
+    let bind = async |_| {
+        let key = rand::random::<[u8; 32]>();
+        let binding = Binding { key: key.to_vec().into(), bound_at: Epoch(now().0 << 16) };
+        bindings.merge(&Principal::mailbox_client(&hex::encode(key)), binding).await
+    };
+    for first in (0..count).step_by(PAGE) {
+        try_join_all((first..count.min(first + PAGE)).map(bind)).await?;
+    }
+    Ok(())
+}
+
+fn received(node: &Node) -> anyhow::Result<f64> {
+    node.server.metric("waystation_bindings_received_total")
+}
+
+/// Has new keys visit these nodes in turn. Returns the time of each visit.
+async fn visit_until(
+    nodes: &[Node],
+    mut is_done: impl FnMut() -> anyhow::Result<bool>,
+) -> anyhow::Result<Vec<Duration>> {
+    let mut times = Vec::new();
+    // Reading the metrics takes the nodes more time than a visit.
+    while times.is_empty() || times.len() % 10 != 0 || !is_done()? {
+        let key = SigningKey::from_seed(&rand::random()).ok().context("cannot make a key")?;
+        let begun = Instant::now();
+        mailbox::visit(&nodes[times.len() % nodes.len()], Some(&key)).await?;
+        times.push(begun.elapsed());
+        tokio::time::sleep(PAUSE).await;
+    }
+    Ok(times)
+}
+
+fn describe(mut times: Vec<Duration>) -> String {
+    times.sort();
+    format!("median {:.1?}, longest {:.1?} of {}", times[times.len() / 2], times[times.len() - 1], times.len())
+}
