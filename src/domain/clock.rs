@@ -20,6 +20,19 @@ impl Millis {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
     }
 
+    /// Milliseconds by which this time is later than `other`; negative if it is earlier.
+    #[must_use]
+    pub fn ahead_of(self, other: Self) -> i64 {
+        let signed = |time: Self| i64::try_from(time.0).unwrap_or(i64::MAX);
+        signed(self) - signed(other)
+    }
+
+    /// Adds milliseconds, which may be negative; stops at the smallest and the largest timestamp.
+    #[must_use]
+    pub fn shifted(self, millis: i64) -> Self {
+        Self(self.0.saturating_add_signed(millis))
+    }
+
     /// The first later time that is a multiple of `interval`, which counts as a millisecond at least.
     #[must_use]
     pub fn next_multiple_of(self, interval: Duration) -> Self {

@@ -123,7 +123,10 @@ fn quota(config: &MailboxConfig) -> Quota {
 #[cfg(test)]
 pub mod tests {
     use super::*;
+    use crate::cluster::claims::bindings::Binding;
     use crate::cluster::view::Member;
+    use crate::domain::clock::Epoch;
+    use crate::domain::principal::Principal;
     use crate::store::Records;
 
     /// The context of a node that is alone, with the default settings.
@@ -138,5 +141,11 @@ pub mod tests {
         let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
         let cluster = Cluster::alone_as(Member::test(node, 1).sharing("database"), records, &metrics, &supervisor);
         Context::new(&Config::from_pairs([]).unwrap(), cluster, metrics, supervisor)
+    }
+
+    /// Binds a name in the store of a node that is alone, also if a younger binding is there.
+    pub async fn bind(context: &Context, name: &Principal, key: u8, bound_at: u64) {
+        let binding = Binding { key: vec![key; 32].into(), bound_at: Epoch(bound_at) };
+        context.cluster.claims.take_over(name, binding).await.unwrap();
     }
 }

@@ -14,9 +14,10 @@
 //! | `parts` | creates the parts below |
 //! | `delivery/` | reads blobs from the nodes that store them, and sends them to recipients |
 //! | `acks/` | deletes acknowledged messages, and recognizes copies of them by tombstones |
-//! | `purges` | purges mailboxes on all nodes |
+//! | `purges/` | purges mailboxes on all nodes |
 //! | `nodes/` | exchange with other nodes: subscriptions, notifications, pages, receipts, requests |
 //! | `local_store/` | this node's store, with its metrics and device records |
+//! | `author` | who has made a purge or an acknowledgment, and at which stores that is void |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
 //! | `span` | trace spans of blobs |
@@ -24,6 +25,7 @@
 
 mod access;
 mod acks;
+mod author;
 mod connection;
 mod context;
 mod delivery;
@@ -43,6 +45,7 @@ use crate::cluster::federation_api::ClusterName;
 pub use connection::MailboxProtocol;
 pub use local_store::{LargestMailboxes, MAX_LARGEST};
 pub use offload::{Goal, Progress as OffloadProgress};
+pub use purges::PurgeError;
 pub use service::{MailboxParts, MailboxService};
 
 /// Maximum length of a name that a client chooses (recipient, sender, device or message id), in bytes. Shipped clients

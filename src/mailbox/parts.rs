@@ -31,7 +31,7 @@ impl Parts {
         let nodes = Nodes::new(&context, &sessions, &store);
         let purges = Purges::new(&context, &store, records.clone(), &nodes);
         let acks = Acks::new(&context, records.clone(), &store, &nodes, &purges);
-        let delivery = Delivery::new(&context, &sessions, &store, &nodes, &acks);
+        let delivery = Delivery::new(&context, &sessions, &store, &nodes, &purges, &acks);
         Self { context, sessions, store, nodes, purges, acks, delivery }
     }
 }

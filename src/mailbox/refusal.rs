@@ -59,7 +59,7 @@ refusals! {
 }
 
 refusals! {
-    /// A reason to answer `Failed` to a blob, a message between devices or a recovery proof.
+    /// A reason to answer `Failed` to a blob, a message between devices, a recovery proof or a purge.
     pub enum BlobRefusal {
         /// A name is too long, or is not an id where one is needed.
         Name = "name";
@@ -74,6 +74,10 @@ refusals! {
         StoreFull = "store_full", "RELAY_MAX_STORAGE_BYTES";
         DiskFull = "disk_full";
         StoreFailed = "store";
+        /// No node could say who owns the name of a purge.
+        AccessUnknown = "access_unknown";
+        /// A store has not confirmed a purge, and too many are kept already.
+        PurgeNotKept = "purges_kept";
     }
 }
 

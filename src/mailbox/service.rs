@@ -13,11 +13,14 @@ use super::context::Context;
 use super::local_store::{LISTING, LargestMailboxes, LargestScan, SWEEP};
 use super::offload::{Goal, Offload, Progress};
 use super::parts::Parts;
+use super::purges::{PurgeError, Subject};
 use super::server::Server;
 use super::session::{SHARDS, Session};
 use crate::cluster::Cluster;
 use crate::cluster::federation_api::ClusterName;
+use crate::cluster::links::AskError;
 use crate::cluster::proto::MailEntry;
+use crate::cluster::remote::Remote;
 use crate::config::Config;
 use crate::domain::mailbox::{MailboxKey, Usage};
 use crate::observe::metrics::Metrics;
@@ -102,6 +105,10 @@ impl MailboxService {
             }
         });
         offload.start();
+        let purges = parts.purges.clone();
+        context.run("mailbox clock", async move { purges.watch_clock().await });
+        let purges = parts.purges.clone();
+        context.cluster.claims.on_rebound(Arc::new(move |principal, _| purges.owner_changed(principal)));
         let access = access.clone();
         context.cluster.claims.on_rebound(Arc::new(move |principal, key| access.owner_changed(principal, key)));
     }
@@ -162,9 +169,18 @@ impl MailboxService {
     /// blobs on the nodes that answered in time. The others purge it later.
     ///
     /// # Errors
-    /// When this node's store fails. Some blobs may be deleted by then.
-    pub async fn purge_everywhere(&self, mailbox: MailboxKey) -> Result<u64, StoreError> {
-        self.inner.parts.purges.purge(mailbox).await
+    /// When the purge must be repeated. Some blobs may be deleted by then.
+    pub async fn purge_everywhere(&self, mailbox: MailboxKey) -> Result<u64, PurgeError> {
+        self.inner.parts.purges.purge(Subject::Mailbox(mailbox), None).await
+    }
+
+    /// Returns the value of a purge record as another node or cluster must get it: one for each purge that is not void,
+    /// with its time by the receiver's clock.
+    ///
+    /// # Errors
+    /// When the receiver does not tell its time, or this node's store fails.
+    pub async fn purge_records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
+        self.inner.parts.purges.records_for(to, value).await
     }
 
     /// Number of parts for [`MailboxService::sessions`].

@@ -159,7 +159,8 @@ pub enum StoreError {
 
 impl StoreError {
     /// Whether a read has failed because a part of a file is damaged.
-    pub(super) fn is_damage(&self) -> bool {
+    #[must_use]
+    pub fn is_damage(&self) -> bool {
         matches!(self, Self::Read { detail } if is_damage(detail))
     }
 }

@@ -115,6 +115,14 @@ impl BlobId {
         Stamp(millis << COUNTER_BITS | counter)
     }
 
+    /// The id with milliseconds added to its time, which keeps the order of ids. It stays as it is if that time would be
+    /// before 1970 or past the year 10889.
+    #[must_use]
+    pub fn shifted(self, millis: i64) -> Self {
+        let stamp = millis.checked_mul(1 << COUNTER_BITS).and_then(|by| self.stamp().0.checked_add_signed(by));
+        stamp.and_then(Stamp::new).map_or(self, |stamp| Self::new(stamp, self.message()))
+    }
+
     /// The key of the message in the blob.
     #[must_use]
     pub fn message(self) -> MessageKey {

@@ -12,7 +12,7 @@ use futures::{StreamExt, stream};
 use super::Acks;
 use crate::cluster::index::Topic;
 use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{MailKnown, frame::Body, reply};
+use crate::cluster::proto::{MailAuthor, MailKnown, frame::Body, reply};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::mailbox::ClusterName;
 use crate::mailbox::nodes::{ack, ack_result, convert};
@@ -36,15 +36,15 @@ impl Acks {
     /// durable here.
     pub(super) fn forward(
         self: &Arc<Self>,
-        mailbox: MailboxKey,
-        message: MessageKey,
+        (mailbox, message): AckedMessage,
         destination: Bytes,
         receipts: Receipts,
+        author: Option<MailAuthor>,
     ) {
         let this = self.clone();
         // If this fails, the next exchange repeats it.
         self.context.until_stopped(async move {
-            if this.forward_one(&destination, (mailbox, message), receipts).await.is_ok()
+            if this.forward_one(&destination, (mailbox, message), receipts, author.as_ref()).await.is_ok()
                 && let Err(error) = this.end_forwarding(vec![(mailbox, message)]).await
             {
                 this.context.store_failed("forward", &error);
@@ -116,7 +116,11 @@ impl Acks {
     ) -> (Vec<AckedMessage>, bool) {
         let mut confirmed = Vec::new();
         for message in messages {
-            match self.forward_one(destination, message, Receipts::None).await {
+            let forwarded = match self.author_of(message.0, message.1).await {
+                Ok(author) => self.forward_one(destination, message, Receipts::None, author.as_ref()).await,
+                Err(error) => Err(AskError::Failed(error.to_string())),
+            };
+            match forwarded {
                 Ok(()) => confirmed.push(message),
                 Err(error) if error.is_silence() => return (confirmed, true),
                 // The error concerns this message only.
@@ -131,13 +135,18 @@ impl Acks {
         destination: &Bytes,
         (mailbox, message): AckedMessage,
         receipts: Receipts,
+        author: Option<&MailAuthor>,
     ) -> Result<(), AskError> {
+        let failed = |error: StoreError| AskError::Failed(error.to_string());
+        // The other store keeps its blob for the owner of the name.
+        if self.is_void(author).await.map_err(failed)? {
+            return Ok(());
+        }
         match convert::destination_from(destination) {
-            Some(cluster) => ack_result(self.ask(&cluster, ack(mailbox, message, receipts)).await).map(drop),
+            Some(cluster) => ack_result(self.ask(&cluster, ack(mailbox, message, receipts, author)).await).map(drop),
             // The blob is on another node of this cluster. If no live node knew the message, that one may be away.
             None => {
-                let confirmed = self.nodes.acknowledge_in_cluster(mailbox, message, receipts).await;
-                let failed = |error: StoreError| AskError::Failed(error.to_string());
+                let confirmed = self.nodes.acknowledge_in_cluster(mailbox, message, receipts, author).await;
                 let is_away = !confirmed.result.is_known()
                     && !self.unconfirmed_stores(&confirmed).await.map_err(failed)?.is_empty();
                 confirmed.by_all(&self.nodes.other_stores())?;
@@ -184,8 +193,10 @@ impl Acks {
 mod tests {
     use super::*;
     use crate::domain::mailbox::{Quota, SenderKey};
-    use crate::mailbox::context::tests::context;
+    use crate::domain::principal::Principal;
+    use crate::mailbox::context::tests::{bind, context};
     use crate::mailbox::parts::Parts;
+    use crate::mailbox::purges::Subject;
     use crate::store::{ForwardedBlob, Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
 
     #[tokio::test]
@@ -203,10 +214,35 @@ mod tests {
             let moved = vec![ForwardedBlob { mailbox, id, remote_id: id }];
             blobs.forward(moved, Bytes::new(), context.moment()).await.unwrap();
         }
-        purges.purge(purged).await.unwrap();
+        purges.purge(Subject::Mailbox(purged), None).await.unwrap();
         store.acknowledge(other, message).await.unwrap();
         acks.exchange(None).await.unwrap();
         let open = async |mailbox| store.moved_blobs(mailbox, 1).await.unwrap().len();
         assert_eq!((open(purged).await, open(other).await), (1, 0));
+    }
+
+    #[tokio::test]
+    async fn moved_blobs_that_a_stranger_has_deleted_are_not_hidden_from_the_owner() {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let Parts { context, purges, acks, .. } = Parts::new(context(records.clone()), &blobs, &records);
+        let message = MessageKey::of("s", "r", "m");
+        for name in ["acknowledged", "purged"] {
+            let mailbox = MailboxKey::blobs(name);
+            let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
+            let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+            let Ok(Put::Stored(id)) = blobs.put(blob, Quota::UNLIMITED, context.moment()).await else { panic!() };
+            let moved = vec![ForwardedBlob { mailbox, id, remote_id: id }];
+            blobs.forward(moved, "elsewhere".into(), context.moment()).await.unwrap();
+            let author = Some(MailAuthor { name: name.to_owned(), ..MailAuthor::default() });
+            match name {
+                "purged" => assert_eq!(purges.purge(Subject::Mailbox(mailbox), author).await, Ok(0)),
+                _ => assert!(acks.acknowledge(mailbox, message, Receipts::None, author.as_ref()).await.is_ok()),
+            }
+            let is_hidden = async || !acks.look_up_here(mailbox, vec![message]).await.unwrap().acknowledged.is_empty();
+            assert!(is_hidden().await, "{name}");
+            bind(&context, &Principal::mailbox_client(name), 1, 1).await;
+            assert!(!is_hidden().await, "{name}");
+        }
     }
 }

@@ -10,11 +10,13 @@ mod unreachable;
 
 use std::sync::Arc;
 
+use super::author;
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::nodes::{AckResult, Nodes};
 use super::purges::Purges;
 use super::session::Receipts;
+use crate::cluster::proto::MailAuthor;
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::store::{Acked, Records, StoreError};
@@ -56,12 +58,18 @@ impl Acks {
         Arc::new(Self { context, records, store, nodes, purges, unresponsive, before_pause, quota })
     }
 
+    /// Whether the acknowledgments of an author must not be applied in this node's store.
+    pub async fn is_void(&self, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
+        author::is_void(&self.context, author).await
+    }
+
     /// Deletes a message from this node's store, and sends receipts to its sender.
     pub async fn acknowledge(
         self: &Arc<Self>,
         mailbox: MailboxKey,
         message: MessageKey,
         receipts: Receipts,
+        author: Option<&MailAuthor>,
     ) -> Result<AckResult, StoreError> {
         match self.store.acknowledge(mailbox, message).await? {
             Some(Acked::Blob { delivered, receipt, .. }) => {
@@ -76,7 +84,8 @@ impl Acks {
                 Ok(AckResult { deleted: 1, has_tombstone: true })
             }
             Some(Acked::Forwarded { destination }) => {
-                self.forward(mailbox, message, destination, receipts);
+                self.keep_author(mailbox, message, author).await?;
+                self.forward((mailbox, message), destination, receipts, author.cloned());
                 Ok(AckResult { deleted: 1, has_tombstone: false })
             }
             None => {

@@ -7,18 +7,20 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
+use prost::Message;
 
 use super::Acks;
 use super::fan_out::RetryPolicy;
 use crate::cluster::index::Topic;
-use crate::cluster::proto::{MailDone, MailKnown, SharedRecord, frame::Body, reply};
+use crate::cluster::proto::{MailAuthor, MailDone, MailKnown, SharedRecord, frame::Body, reply};
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::mailbox::nodes::{Remote, convert};
 use crate::runtime::time;
 use crate::store::{MessageState, StoreError};
 
-/// Kind of the replicated records that serve as tombstones. Their tag is the mailbox.
+/// Kind of the replicated records that serve as tombstones. Their tag is the mailbox, and their value the
+/// [author](crate::mailbox::author) of the acknowledgment, if it has one.
 const KIND: &str = "mail-done";
 
 /// Retry policy for look-ups. It outlasts the removal of a killed node from the view, and the time that a restarted
@@ -124,6 +126,8 @@ impl Acks {
             match state {
                 MessageState::Live(position) if !has_tombstone => found.copies.push((None, position)),
                 MessageState::Absent | MessageState::Forwarded if !has_tombstone => {}
+                // The blob may have moved to another store, which keeps it for the owner of the name.
+                MessageState::Tombstone if self.is_void(self.author_of(mailbox, message).await?.as_ref()).await? => {}
                 MessageState::Absent | MessageState::Forwarded | MessageState::Live(_) | MessageState::Tombstone => {
                     found.acknowledged.insert(message);
                 }
@@ -132,8 +136,51 @@ impl Acks {
         Ok(found)
     }
 
+    /// Whether this node has a replicated tombstone of a message that is not void.
     pub async fn has_tombstone(&self, mailbox: MailboxKey, message: MessageKey) -> Result<bool, StoreError> {
-        self.context.cluster.records.is_here(KIND, &record_id(mailbox, message)).await
+        match self.context.cluster.records.fetch_here(KIND, &record_id(mailbox, message)).await? {
+            Some(record) => Ok(!self.is_void(author_in(record).as_ref()).await?),
+            None => Ok(false),
+        }
+    }
+
+    /// Records who has acknowledged a blob that was moved: the store's own entry has no room for that.
+    pub(super) async fn keep_author(
+        &self,
+        mailbox: MailboxKey,
+        message: MessageKey,
+        author: Option<&MailAuthor>,
+    ) -> Result<(), StoreError> {
+        if author.is_some() {
+            self.context.cluster.records.merge(&self.tombstone(mailbox, message, author)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the author of a message's deletion in this node's store. Without a record of its own, the message may
+    /// have been deleted by the last purge. If that is wrong, a copy is at worst delivered again.
+    pub(super) async fn author_of(
+        &self,
+        mailbox: MailboxKey,
+        message: MessageKey,
+    ) -> Result<Option<MailAuthor>, StoreError> {
+        match self.context.cluster.records.fetch_here(KIND, &record_id(mailbox, message)).await? {
+            Some(record) => Ok(author_in(record)),
+            None => self.purges.last_author(mailbox).await,
+        }
+    }
+
+    fn tombstone(&self, mailbox: MailboxKey, message: MessageKey, author: Option<&MailAuthor>) -> SharedRecord {
+        SharedRecord {
+            kind: KIND.to_owned(),
+            id: record_id(mailbox, message),
+            tag: hex::encode(mailbox.0),
+            value: author.map(Message::encode_to_vec).unwrap_or_default().into(),
+            // A tombstone replaces one that is void at more stores.
+            version: author.map_or(3, |author| if author.key.is_empty() { 1 } else { 2 }),
+            // The copies have expired by then.
+            expires_ms: time::now().plus(self.context.config.ttl).0,
+        }
     }
 
     /// Writes a replicated tombstone for a message whose copies at `holders` cannot be deleted now. Durable here on
@@ -144,16 +191,9 @@ impl Acks {
         mailbox: MailboxKey,
         message: MessageKey,
         holders: &[StoreId],
+        author: Option<&MailAuthor>,
     ) -> Result<(), StoreError> {
-        let record = SharedRecord {
-            kind: KIND.to_owned(),
-            id: record_id(mailbox, message),
-            tag: hex::encode(mailbox.0),
-            version: 1,
-            // The copies have expired by then.
-            expires_ms: time::now().plus(self.context.config.ttl).0,
-            ..SharedRecord::default()
-        };
+        let record = self.tombstone(mailbox, message, author);
         self.context.metrics.mailbox.tombstones_written.inc();
         let begun = Instant::now();
         let store = || self.context.cluster.records.store_without(&record, holders);
@@ -162,6 +202,10 @@ impl Acks {
         }
         Ok(())
     }
+}
+
+fn author_in(tombstone: SharedRecord) -> Option<MailAuthor> {
+    MailAuthor::decode(tombstone.value).ok().filter(|author| !author.name.is_empty())
 }
 
 fn record_id(mailbox: MailboxKey, message: MessageKey) -> String {

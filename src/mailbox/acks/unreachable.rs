@@ -1,20 +1,17 @@
 //! Finds the stores that may have a copy of an acknowledged message and cannot be reached.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Acks, Requester};
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::local_store::store_in;
 use crate::mailbox::nodes::Confirmed;
 use crate::runtime::time;
 use crate::store::{Record, RecordKind, StoreError};
 
 const PREFIX: &[u8] = RecordKind::SeenStore.prefix().as_bytes();
-
-const MAX_STORES: usize = 256;
 
 /// Stores and federated clusters that may have a copy of an acknowledged message and have not confirmed the
 /// acknowledgment.
@@ -92,18 +89,11 @@ impl Acks {
 
     /// Returns the other stores of this cluster, live or seen lately, that did not confirm.
     pub(super) async fn unconfirmed_stores(&self, confirmed: &Confirmed) -> Result<SmallVec<[StoreId; 2]>, StoreError> {
-        let seen = self.records.scan(PREFIX, None, MAX_STORES, time::now()).await?;
-        let mut stores: BTreeSet<_> = seen.iter().filter_map(|(key, _)| store_in(key)).collect();
-        stores.extend(self.nodes.other_stores().into_iter().map(|(store, _)| store));
-        stores.remove(&self.context.cluster.store);
+        let stores = self.store.other_stores().await?;
         Ok(stores.into_iter().filter(|store| !confirmed.stores.contains(store)).collect())
     }
 }
 
 fn key_of(store: &StoreId) -> Bytes {
     [PREFIX, store.as_str().as_bytes()].concat().into()
-}
-
-fn store_in(key: &[u8]) -> Option<StoreId> {
-    std::str::from_utf8(key.strip_prefix(PREFIX)?).ok()?.parse().ok()
 }

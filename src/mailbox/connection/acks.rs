@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 use super::{Connections, Request};
 use crate::domain::mailbox::{BlobId, MailboxKey};
 use crate::mailbox::acks::{Requester, Unconfirmed};
+use crate::mailbox::author;
 use crate::mailbox::nodes::AckResult;
 use crate::mailbox::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use crate::runtime::backoff::Backoff;
@@ -55,7 +56,9 @@ impl Connections {
         };
         if !unconfirmed.is_empty() {
             // The tombstone prevents delivery of the remaining copies when their nodes are back.
-            self.retry(session, || self.acks.write_tombstone(mailbox, ack.message, &unconfirmed.stores)).await;
+            let author = author::of(session, ack.kind);
+            let write = || self.acks.write_tombstone(mailbox, ack.message, &unconfirmed.stores, author.as_ref());
+            self.retry(session, write).await;
         }
         if deleted == 0 {
             self.context.metrics.mailbox.acknowledged_nothing.inc();
@@ -101,8 +104,10 @@ impl Connections {
                     // A node of this cluster may have moved the blob there. It records the acknowledgment and forwards
                     // it later.
                     deleted += self.delete_here(session, mailbox, ack).await.deleted;
-                    let confirmed = self.nodes.acknowledge_in_cluster(mailbox, ack.message, ack.receipts).await;
-                    deleted += confirmed.result.deleted;
+                    let author = author::of(session, ack.kind);
+                    let confirmed =
+                        self.nodes.acknowledge_in_cluster(mailbox, ack.message, ack.receipts, author.as_ref());
+                    deleted += confirmed.await.result.deleted;
                 }
                 None => {}
             }
@@ -134,7 +139,8 @@ impl Connections {
             return (known.deleted, Unconfirmed::default());
         }
         self.wait_for_query(session).await;
-        let ask = || self.nodes.acknowledge_everywhere(mailbox, ack.message, ack.receipts);
+        let author = author::of(session, ack.kind);
+        let ask = || self.nodes.acknowledge_everywhere(mailbox, ack.message, ack.receipts, author.as_ref());
         let confirmed = self.acks.retry_after_pause(ask, |confirmed| confirmed.result.is_known()).await;
         // A message that came after the session began was delivered to this session, if to any.
         let now = self.context.moment().now;
@@ -161,7 +167,8 @@ impl Connections {
     }
 
     async fn delete_here(&self, session: &Session, mailbox: MailboxKey, ack: PendingAck) -> AckResult {
-        let result = self.retry(session, || self.acks.acknowledge(mailbox, ack.message, ack.receipts));
+        let author = author::of(session, ack.kind);
+        let result = self.retry(session, || self.acks.acknowledge(mailbox, ack.message, ack.receipts, author.as_ref()));
         result.await.unwrap_or_default()
     }
 

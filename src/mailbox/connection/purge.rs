@@ -1,9 +1,13 @@
-//! Purge requests of clients. A client without access deletes nothing and gets counts of zero.
+//! Purge requests of clients. A client whose name another key owns deletes nothing and gets counts of zero. A purge that
+//! is neither done nor durably owed to every store is answered `Failed`, so that the client repeats it.
 
 use std::sync::Arc;
 
 use super::{Connections, Request};
-use crate::mailbox::session::{MailboxKind, Outcome, frame_as};
+use crate::mailbox::author;
+use crate::mailbox::purges::{PurgeError, Subject};
+use crate::mailbox::refusal::BlobRefusal;
+use crate::mailbox::session::{MailboxKind, Outcome, Session, frame_as};
 use crate::store::StoreError;
 use crate::wire::vauchi::outgoing::RelayPayload;
 use crate::wire::vauchi::payload::PurgeRequest;
@@ -15,27 +19,85 @@ impl Connections {
         let session = request.session.clone();
         let id = request.id.to_owned();
         request.run(true, async move {
-            let zero_if_failed = |deleted: Result<u64, StoreError>| {
-                deleted.unwrap_or_else(|error| {
-                    this.context.store_failed("purge", &error);
-                    0
-                })
-            };
-            let blobs_deleted = match session.may_read(MailboxKind::Blobs).await {
-                true => zero_if_failed(this.purges.purge(session.blobs).await),
-                false => 0,
-            };
-            let device_sync_deleted = match purge.include_device_sync && session.may_read(MailboxKind::Devices).await {
-                true => zero_if_failed(this.purges.purge_devices(&session.who.client_id).await),
-                false => 0,
-            };
-            let proof = purge.recovery_key_hash.filter(|_| purge.include_recovery_proofs);
-            let recovery_proofs_deleted = match proof {
-                Some(hash) => zero_if_failed(this.purge_proof(&session, hash).await.map(u64::from)),
-                None => 0,
-            };
-            let counts = RelayPayload::PurgeResponse { blobs_deleted, device_sync_deleted, recovery_proofs_deleted };
-            Outcome::answer(frame_as(&id, counts))
+            match this.purge_all(&session, purge).await {
+                Ok(counts) => Outcome::answer(frame_as(&id, counts)),
+                Err(why) => this.failed(&id, why),
+            }
         });
+    }
+
+    async fn purge_all(&self, session: &Session, purge: PurgeRequest) -> Result<RelayPayload<'static>, BlobRefusal> {
+        let blobs_deleted = self.purge_mailboxes(session, MailboxKind::Blobs).await?;
+        let device_sync_deleted = match purge.include_device_sync {
+            true => self.purge_mailboxes(session, MailboxKind::Devices).await?,
+            false => 0,
+        };
+        let recovery_proofs_deleted = match purge.recovery_key_hash.filter(|_| purge.include_recovery_proofs) {
+            Some(hash) => self.purge_proof(session, hash).await.map_err(|error| self.purge_failed(&error))?.into(),
+            None => 0,
+        };
+        Ok(RelayPayload::PurgeResponse { blobs_deleted, device_sync_deleted, recovery_proofs_deleted })
+    }
+
+    async fn purge_mailboxes(&self, session: &Session, kind: MailboxKind) -> Result<u64, BlobRefusal> {
+        if !session.may_read(kind).await {
+            return if session.is_denied(kind) { Ok(0) } else { Err(BlobRefusal::AccessUnknown) };
+        }
+        let subject = match kind {
+            MailboxKind::Blobs => Subject::Mailbox(session.blobs),
+            MailboxKind::Devices => Subject::Devices(&session.who.client_id),
+        };
+        self.purges.purge(subject, author::of(session, kind)).await.map_err(|error| match error {
+            PurgeError::Store(error) => self.purge_failed(&error),
+            PurgeError::NotKept => BlobRefusal::PurgeNotKept,
+        })
+    }
+
+    fn purge_failed(&self, error: &StoreError) -> BlobRefusal {
+        self.context.store_failed("purge", error);
+        BlobRefusal::StoreFailed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+    use serde_json::Value;
+
+    use super::*;
+    use crate::mailbox::connection::tests::connections;
+    use crate::mailbox::context::tests::context;
+    use crate::mailbox::parts::Parts;
+    use crate::mailbox::session::Pipeline;
+    use crate::mailbox::session::tests::session;
+    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+
+    /// The answer to a purge of both mailboxes, at a node with so many bytes for records. `decide` sets the access to
+    /// one of them, and that to the other is granted.
+    async fn answer(room: usize, kind: MailboxKind, decide: fn(&Session, MailboxKind) -> bool) -> Value {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(room));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let connections = connections(&Parts::new(context(records.clone()), &blobs, &records));
+        let (session, mut pipeline) = (Arc::new(session(1, None, None)), Pipeline::default());
+        session.grant(if kind == MailboxKind::Blobs { MailboxKind::Devices } else { MailboxKind::Blobs });
+        decide(&session, kind);
+        let purge = PurgeRequest { include_device_sync: true, include_recovery_proofs: false, recovery_key_hash: None };
+        connections.purge(Request { session: &session, pipeline: &mut pipeline, id: "p", bytes: 1 }, purge);
+        let frame = pipeline.next().await.unwrap().answer.unwrap();
+        serde_json::from_slice::<Value>(&frame[4..]).unwrap()["payload"].take()
+    }
+
+    #[tokio::test]
+    async fn a_purge_fails_while_access_is_unknown_and_deletes_nothing_when_it_is_denied() {
+        for kind in [MailboxKind::Blobs, MailboxKind::Devices] {
+            let unknown = answer(1 << 20, kind, Session::mark_unknown).await;
+            assert!(unknown["status"] == "Failed" && unknown["message_id"] == "p", "{unknown}");
+            assert_eq!(answer(1 << 20, kind, Session::deny).await["type"], "PurgeResponse");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_purge_fails_when_the_store_does() {
+        assert_eq!(answer(0, MailboxKind::Blobs, Session::grant).await["status"], "Failed");
     }
 }

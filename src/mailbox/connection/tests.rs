@@ -51,7 +51,7 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
     });
 }
 
-fn connections(parts: &Parts) -> Arc<Connections> {
+pub fn connections(parts: &Parts) -> Arc<Connections> {
     let noise = Responder::new(StaticKey::from_private([7; 32]).unwrap());
     Connections::new(parts, &AccessControl::new(parts), noise, false)
 }

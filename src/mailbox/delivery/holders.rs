@@ -11,7 +11,7 @@ use crate::cluster::links::AskError;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, MessageKey};
 use crate::mailbox::acks::KnownMessages;
-use crate::mailbox::session::{Holder, PendingAck, PendingAcks, Receipts, Session};
+use crate::mailbox::session::{Holder, MailboxKind, PendingAck, PendingAcks, Receipts, Session};
 use crate::runtime::time;
 use crate::store::{StoreError, StoredBlob};
 use crate::wire::vauchi::payload::Status;
@@ -87,7 +87,8 @@ impl Delivery {
 
     /// Retries the delivery marks that a holder has not confirmed; false if it did not answer.
     pub(super) async fn flush_marks(&self, session: &Session, holder: Holder) -> bool {
-        if !session.delivery.lock().pending_acks(holder).is_some_and(|pending| pending.has_marks()) {
+        let has_marks = session.delivery.lock().pending_acks(holder).is_some_and(|pending| pending.has_marks());
+        if !has_marks || !session.may_read_now(MailboxKind::Blobs) {
             return true;
         }
         let _delivered = session.delivered.lock().await;
@@ -109,7 +110,9 @@ impl Delivery {
 
     /// Retries the acknowledgments that a holder has not confirmed; false if one of them is still not confirmed.
     pub(super) async fn flush_acks(&self, session: &Session, holder: Holder) -> bool {
-        let acks = session.delivery.lock().pending_acks(holder).map(PendingAcks::take).unwrap_or_default();
+        let mut acks = session.delivery.lock().pending_acks(holder).map(PendingAcks::take).unwrap_or_default();
+        // A session that has lost one of its mailboxes may still read the other.
+        acks.retain(|ack| session.may_read_now(ack.kind));
         let results = join_all(acks.iter().map(|ack| self.nodes.acknowledge_at(session, holder, *ack))).await;
         let unconfirmed = acks.iter().zip(&results).filter(|(_, result)| result.is_none());
         unconfirmed.for_each(|(ack, _)| session.retry_later(holder, *ack));

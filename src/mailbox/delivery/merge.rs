@@ -2,7 +2,8 @@
 
 use std::collections::VecDeque;
 
-use crate::mailbox::session::Holder;
+use crate::domain::mailbox::BlobPosition;
+use crate::mailbox::session::{Holder, Holders};
 use crate::store::{Page, PageLimit, StoredBlob};
 
 /// Merge of the pages that the holders of one mailbox returned.
@@ -15,11 +16,44 @@ struct Pages {
     holder: Holder,
     blobs: VecDeque<StoredBlob>,
     more: bool,
+    /// The holders to which this one is moving its blobs.
+    targets: Holders,
+    /// The time that a move adds to the id of a blob, in milliseconds.
+    shift: i64,
+}
+
+impl Pages {
+    fn new(holder: Holder) -> Self {
+        Self { holder, blobs: VecDeque::new(), more: true, targets: Holders::new(), shift: 0 }
+    }
+
+    /// The position that the first blob would have after its move, so that it sorts behind those that have moved.
+    fn first(&self) -> Option<BlobPosition> {
+        let position = self.blobs.front()?.position;
+        Some(BlobPosition { id: position.id.shifted(self.shift), ..position })
+    }
 }
 
 impl Merge {
     pub fn new(holders: &[Holder]) -> Self {
-        Self { holders: holders.iter().map(|&holder| Pages { holder, blobs: VecDeque::new(), more: true }).collect() }
+        Self { holders: holders.iter().copied().map(Pages::new).collect() }
+    }
+
+    pub fn holders(&self) -> impl Iterator<Item = Holder> {
+        self.holders.iter().map(|pages| pages.holder)
+    }
+
+    /// Drops what was read of a holder, which may be a new one, and expects its page after the session's cursor.
+    pub fn read_again(&mut self, holder: Holder) {
+        self.holders.retain(|pages| pages.holder != holder);
+        self.holders.push(Pages::new(holder));
+    }
+
+    /// Records where a holder is moving its blobs, and how many milliseconds that adds to their ids.
+    pub fn set_moves(&mut self, holder: Holder, targets: Holders, shift: i64) {
+        if let Some(pages) = self.holders.iter_mut().find(|pages| pages.holder == holder) {
+            (pages.targets, pages.shift) = (targets, shift);
+        }
     }
 
     /// Returns the holders whose next page is needed.
@@ -35,9 +69,11 @@ impl Merge {
         }
     }
 
-    /// Expects no more pages of a holder.
-    pub fn leave_out(&mut self, holder: Holder) {
+    /// Expects no more pages of a holder. Drops and returns the holders that are moving blobs to it, because their
+    /// remaining blobs must not overtake those.
+    pub fn leave_out(&mut self, holder: Holder) -> Holders {
         self.add(holder, Page::default());
+        self.holders.extract_if(.., |pages| pages.targets.contains(&holder)).map(|pages| pages.holder).collect()
     }
 
     /// Returns the next blobs, each with its holder: at most `limit`, and none that a missing page might have to
@@ -46,7 +82,7 @@ impl Merge {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while batch.len() < limit.blobs && bytes < limit.bytes && self.missing().next().is_none() {
-            let heads = self.holders.iter_mut().filter_map(|pages| Some((pages.blobs.front()?.position, pages)));
+            let heads = self.holders.iter_mut().filter_map(|pages| Some((pages.first()?, pages)));
             let Some((_, first)) = heads.min_by_key(|(position, _)| *position) else { break };
             if let Some(blob) = first.blobs.pop_front() {
                 bytes += blob.header.len() + blob.body.len();
@@ -62,7 +98,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey, Stamp};
+    use crate::domain::mailbox::{BlobId, MessageKey, Stamp};
 
     fn blob(stamp: u64, holder: usize) -> StoredBlob {
         let message = MessageKey::of("s", "r", &format!("{stamp} {holder}"));
@@ -115,5 +151,27 @@ mod tests {
         assert_eq!(merge.batch(all).len(), 1);
         merge.add(one, Page { blobs: Vec::new(), more: true });
         assert_eq!(merge.missing().count(), 0);
+    }
+
+    #[test]
+    fn blobs_that_have_moved_to_a_clock_that_is_ahead_come_before_the_rest() {
+        let [source, target] = [0, 1].map(Holder::other);
+        let mut merge = Merge::new(&[source]);
+        merge.add(source, Page { blobs: vec![blob(2, 0)], more: false });
+        merge.set_moves(source, [target][..].into(), 20_000);
+        merge.read_again(target);
+        merge.add(target, Page { blobs: vec![blob((20_000 << 12) + 1, 1)], more: false });
+        let batch = merge.batch(PageLimit { blobs: 10, bytes: 1000 });
+        assert_eq!(batch.iter().map(|(holder, _)| *holder).collect::<Vec<_>>(), [target, source]);
+    }
+
+    #[test]
+    fn a_holder_waits_while_the_one_to_which_it_moves_blobs_does_not_answer() {
+        let [source, target] = [0, 1].map(Holder::other);
+        let mut merge = Merge::new(&[source, target]);
+        merge.add(source, Page { blobs: vec![blob(2, 0)], more: false });
+        merge.set_moves(source, [target][..].into(), 0);
+        assert_eq!(merge.leave_out(target)[..], [source]);
+        assert!(merge.batch(PageLimit { blobs: 10, bytes: 1000 }).is_empty() && merge.missing().next().is_none());
     }
 }

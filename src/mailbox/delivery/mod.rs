@@ -8,25 +8,26 @@ mod hints;
 mod holders;
 mod merge;
 mod missed;
+mod pages;
+mod purged;
 #[cfg(test)]
 mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
-use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::acks::Acks;
 use super::context::Context;
 use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
 use super::nodes::{Nodes, Unreadable};
+use super::purges::Purges;
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session, frame_as};
 use super::span::{self, Timer};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::runtime::backoff::Backoff;
-use crate::store::{Page, PageLimit, StoreError, StoredBlob};
+use crate::store::{PageLimit, StoreError, StoredBlob};
 use crate::wire::vauchi::outgoing::RelayPayload;
 
 use merge::Merge;
@@ -47,6 +48,7 @@ pub struct Delivery {
     sessions: Arc<Registry>,
     store: Arc<LocalStore>,
     nodes: Arc<Nodes>,
+    purges: Arc<Purges>,
     acks: Arc<Acks>,
     /// Wakes the search for blobs that were stored and not announced.
     missed: Notify,
@@ -65,6 +67,8 @@ struct Recipient<'a> {
 /// Reason why a delivery stopped.
 enum Stop {
     Closed,
+    /// The pages that were read may have purged blobs, and must be read again.
+    Stale,
     Store(StoreError),
 }
 
@@ -80,6 +84,7 @@ impl Delivery {
         sessions: &Arc<Registry>,
         store: &Arc<LocalStore>,
         nodes: &Arc<Nodes>,
+        purges: &Arc<Purges>,
         acks: &Arc<Acks>,
     ) -> Arc<Self> {
         let context = context.clone();
@@ -90,6 +95,7 @@ impl Delivery {
             sessions,
             store,
             nodes: nodes.clone(),
+            purges: purges.clone(),
             acks: acks.clone(),
             missed: Notify::new(),
             store_recovered: Notify::new(),
@@ -152,6 +158,7 @@ impl Delivery {
                 }
                 // The task returns with its `running` flag set, so no other one is started for this connection.
                 Err(Stop::Closed) => return,
+                Err(Stop::Stale) => session.delivery.lock().repeat_pass(),
                 Err(Stop::Store(error)) => {
                     self.context.store_failed("delivery", &error);
                     session.delivery.lock().repeat_pass();
@@ -179,23 +186,33 @@ impl Delivery {
             return Ok(());
         }
         let out_of_order = session.delivery.lock().take_out_of_order(kind);
-        for (at, (holder, position)) in out_of_order.iter().enumerate() {
-            if let Err(stop) = self.deliver_out_of_order(to, *holder, *position).await {
-                let mut state = session.delivery.lock();
-                out_of_order[at..]
-                    .iter()
-                    .for_each(|(holder, position)| state.add_out_of_order(kind, *holder, *position));
-                return Err(stop);
-            }
-        }
-        let holders = session.delivery.lock().take_holders(kind);
-        let delivered = self.deliver_pages(to, &holders).await;
+        self.deliver_arrivals(to, &out_of_order).await?;
+        let mut merge = Merge::new(&session.delivery.lock().take_holders(kind));
+        let delivered = self.deliver_pages(to, &mut merge).await;
         if delivered.is_err() {
             // A holder whose last blobs are in the interrupted batch is read again too.
             let mut state = session.delivery.lock();
-            holders.iter().for_each(|holder| state.interrupted(kind, *holder));
+            merge.holders().for_each(|holder| state.interrupted(kind, holder));
         }
         delivered
+    }
+
+    /// Delivers blobs that have arrived behind the cursors of their holders. After a failure the rest is kept.
+    async fn deliver_arrivals(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        arrivals: &[(Holder, BlobPosition)],
+    ) -> Result<(), Stop> {
+        for (at, (holder, position)) in arrivals.iter().enumerate() {
+            if let Err(stop) = self.deliver_out_of_order(to, *holder, *position).await {
+                let mut state = to.session.delivery.lock();
+                arrivals[at..]
+                    .iter()
+                    .for_each(|(holder, position)| state.add_out_of_order(to.kind, *holder, *position));
+                return Err(stop);
+            }
+        }
+        Ok(())
     }
 
     /// Delivers the blob at a position, if it still exists. It sorts before its holder's cursor, so no later page has
@@ -227,16 +244,13 @@ impl Delivery {
     }
 
     /// Reads one page at a time from each holder, and the next one only when the last is written to the socket.
-    async fn deliver_pages(self: &Arc<Self>, to: Recipient<'_>, holders: &[Holder]) -> Result<(), Stop> {
-        let mut merge = Merge::new(holders);
+    async fn deliver_pages(self: &Arc<Self>, to: Recipient<'_>, merge: &mut Merge) -> Result<(), Stop> {
         while to.session.may_read(to.kind).await {
-            let missing: SmallVec<[Holder; 2]> = merge.missing().collect();
-            let pages = missing.iter().map(|holder| self.read_page(to, *holder));
-            for (holder, page) in missing.iter().zip(join_all(pages).await) {
-                match page? {
-                    Some(page) => merge.add(*holder, page),
-                    None => merge.leave_out(*holder),
-                }
+            self.read_pages(to, merge).await?;
+            if to.kind == MailboxKind::Blobs {
+                // Blobs move oldest first, so these come before those that their former holder still has.
+                let moved = to.session.delivery.lock().take_passed(to.kind);
+                self.deliver_arrivals(to, &moved).await?;
             }
             let batch = merge.batch(PAGE);
             if batch.is_empty() {
@@ -249,29 +263,6 @@ impl Delivery {
         Ok(())
     }
 
-    /// Reads the next page after the session's cursor from a holder; `None` if another node did not answer.
-    async fn read_page(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) -> Result<Option<Page>, StoreError> {
-        let Recipient { session, kind, mailbox } = to;
-        let after = session.delivery.lock().cursor(kind, holder);
-        if holder == Holder::Here {
-            return self.store.blobs.page(mailbox, after, PAGE, self.context.moment()).await.map(Some);
-        }
-        if session.delivery.lock().is_paused(holder) {
-            // The node failed since the last page, and waits for its retry.
-            session.delivery.lock().interrupted(kind, holder);
-            return Ok(None);
-        }
-        if self.flush_marks(session, holder).await
-            && self.flush_acks(session, holder).await
-            && let Ok(page) = self.nodes.pull(session, holder, mailbox, after, PAGE).await
-        {
-            session.delivery.lock().answered(holder);
-            return Ok(Some(page));
-        }
-        self.leave_out(to, holder);
-        Ok(None)
-    }
-
     /// Sends a batch of blobs, waits until it is written to the socket, and marks the blobs as delivered, which sends
     /// receipts to their senders.
     async fn send_batch(self: &Arc<Self>, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
@@ -282,6 +273,8 @@ impl Delivery {
             span::deliver(timer, blobs.map(|(_, blob)| blob), is_written);
         };
         let known = self.known_messages(to, batch).await?;
+        // This comes second: the look-up waits for the purges of nodes whose link is new.
+        self.check_purges(to, batch).await?;
         // With a single holder its cursor suffices to recognize repeats.
         let remember = kind == MailboxKind::Devices || self.nodes.has_remotes();
         let mut sent: Vec<(Holder, MessageKey)> = Vec::with_capacity(batch.len());

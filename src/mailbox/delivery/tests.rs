@@ -9,7 +9,8 @@ use super::*;
 use crate::domain::mailbox::{Quota, SenderKey};
 use crate::mailbox::context::tests::context;
 use crate::mailbox::parts::Parts;
-use crate::mailbox::session::{Channel, Identity};
+use crate::mailbox::session::tests::session;
+use crate::mailbox::session::{Channel, Identity, PendingAck};
 use crate::runtime::outbox::{Next, Outbox};
 use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
 use crate::wire::vauchi::handshake::Handshake;
@@ -49,4 +50,18 @@ async fn a_delivery_is_retried_after_the_store_has_failed() {
     let sent = tokio::time::timeout(Duration::from_secs(30), poll_fn(|context| outbox.poll_next(context))).await;
     assert!(matches!(sent, Ok(Next::Write(_))), "{sent:?}");
     assert!(HAS_FAILED.load(Ordering::Relaxed));
+}
+
+#[tokio::test]
+async fn pending_acknowledgments_are_dropped_when_their_session_loses_access() {
+    let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+    let Parts { delivery, .. } = Parts::new(context(records.clone()), &blobs, &records);
+    let (session, kind) = (session(1, None, None), MailboxKind::Blobs);
+    let holder = session.delivery.lock().add_holder(Some(&Location::Store("down".parse().unwrap())), kind);
+    session.grant(kind);
+    session.retry_later(holder, PendingAck { kind, message: MessageKey::of("s", "r", "m"), receipts: Receipts::None });
+    assert!(!delivery.flush_acks(&session, holder).await);
+    session.deny(kind);
+    assert!(delivery.flush_acks(&session, holder).await);
 }

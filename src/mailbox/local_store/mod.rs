@@ -6,6 +6,8 @@ mod largest;
 mod lease;
 mod listing;
 mod metadata;
+mod moves;
+mod other_stores;
 mod out_of_order;
 
 use std::sync::Arc;
@@ -26,6 +28,8 @@ pub use lease::{Lease, LeaseGuard};
 pub use listing::LISTING;
 use listing::Listing;
 pub use metadata::{BlobHeader, DeviceHeader, Receipt};
+pub use moves::{MAX_MOVES, Moves};
+pub use other_stores::store_in;
 use out_of_order::OutOfOrderBlobs;
 
 /// Name of the background sweep among the node's tasks.
@@ -41,6 +45,8 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 pub struct LocalStore {
     /// The store itself, for calls without a method here.
     pub blobs: Arc<dyn Mailboxes>,
+    /// Where an evacuation has moved blobs of this store.
+    pub moves: Moves,
     context: Arc<Context>,
     records: Arc<dyn Records>,
     out_of_order: OutOfOrderBlobs,
@@ -56,7 +62,7 @@ impl LocalStore {
         let sweep_lease = Lease::new("sweep", &context, &records);
         let out_of_order = OutOfOrderBlobs::default();
         let listing = Listing::default();
-        Arc::new(Self { blobs, context, records, out_of_order, sweep_lease, listing })
+        Arc::new(Self { blobs, moves: Moves::default(), context, records, out_of_order, sweep_lease, listing })
     }
 
     /// Marks blobs as delivered. Returns the receipt data of those that were not marked before.

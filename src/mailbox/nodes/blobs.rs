@@ -7,19 +7,27 @@ use futures::future::join_all;
 use smallvec::SmallVec;
 
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
-use super::{Nodes, Remote, convert};
+use super::{ClockOffset, Nodes, Remote, convert};
 use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
-use crate::cluster::proto::{MailHolds, MailWaiting, PullPage, PullRequest, frame::Body, reply};
+use crate::cluster::proto::{MailHolds, MailMove, MailWaiting, PullPage, PullRequest, frame::Body, reply};
+use crate::domain::clock::Millis;
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 use crate::mailbox::session::{Holder, Location, Session};
 use crate::mailbox::span::{self, Timer};
+use crate::runtime::time;
 use crate::store::{Page, PageLimit, StoredBlob};
 
 /// A holder cannot be read now: it is gone, has not answered, or has not confirmed all purges.
 #[derive(Debug)]
 pub struct Unreadable;
+
+/// A page of a holder, and the stores to which that has moved blobs which the page may lack.
+pub struct Pulled {
+    pub page: Page,
+    pub moved_to: Vec<MailMove>,
+}
 
 impl Nodes {
     /// Notifies the subscribers of a mailbox that a blob was stored on this node.
@@ -108,7 +116,7 @@ impl Nodes {
         mailbox: MailboxKey,
         after: Option<BlobPosition>,
         limit: PageLimit,
-    ) -> Result<Page, Unreadable> {
+    ) -> Result<Pulled, Unreadable> {
         let request = PullRequest {
             mailbox: convert::mailbox(&mailbox),
             after: after.map(convert::position),
@@ -129,15 +137,15 @@ impl Nodes {
     ) -> Result<Option<StoredBlob>, Unreadable> {
         let mailbox = convert::mailbox(&mailbox);
         let at = vec![convert::position(position)];
-        let page = self.pull_page(session, holder, PullRequest { mailbox, at, ..PullRequest::default() }).await?;
-        Ok(page.blobs.into_iter().next())
+        let pulled = self.pull_page(session, holder, PullRequest { mailbox, at, ..PullRequest::default() }).await?;
+        Ok(pulled.page.blobs.into_iter().next())
     }
 
-    async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Page, Unreadable> {
+    async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {
         // Until the holder has confirmed all purges, it may store blobs that were purged while it was away.
         let ready = self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from));
         let (from, store) = ready.ok_or(Unreadable)?;
-        let timer = Timer::start();
+        let (timer, sent) = (Timer::start(), time::now());
         let page = match &from {
             Remote::Node(run) => self.context.cluster.links.pull(run, request, NODE_TIMEOUT).await,
             Remote::Cluster(cluster) => {
@@ -146,11 +154,13 @@ impl Nodes {
             Remote::Caller(_) => return Err(Unreadable),
         };
         match page {
-            Ok(PullPage { blobs, more }) => {
+            Ok(PullPage { blobs, more, now_ms, moved_to }) => {
+                let lead = (now_ms > 0).then(|| ClockOffset::between(sent, Millis(now_ms), time::now()).most());
+                session.delivery.lock().set_clock_lead(holder, lead);
                 self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
                 let blobs: Vec<_> = blobs.into_iter().filter_map(convert::blob_from).collect();
                 span::pull(timer, &blobs, store.as_str());
-                Ok(Page { blobs, more })
+                Ok(Pulled { page: Page { blobs, more }, moved_to })
             }
             Err(error) => {
                 tracing::debug!(?from, %store, %error, "could not read blobs from another node; will retry");

@@ -7,11 +7,11 @@ use smallvec::SmallVec;
 
 use super::{Nodes, Remote, convert};
 use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{MailAck, MailMark, frame::Body, reply};
+use crate::cluster::proto::{MailAck, MailAuthor, MailMark, frame::Body, reply};
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::mailbox::ClusterName;
 use crate::mailbox::session::{Holder, Location, PendingAck, Receipts, Session};
+use crate::mailbox::{ClusterName, author};
 
 /// Time-out for another node of this cluster. Its blobs are delivered later.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +42,7 @@ impl Nodes {
     }
 
     /// Sends a request. `store`: the store of a federated cluster that it is for.
-    async fn ask_store(&self, to: &Remote, store: Option<&StoreId>, body: Body) -> Result<reply::Body, AskError> {
+    pub async fn ask_store(&self, to: &Remote, store: Option<&StoreId>, body: Body) -> Result<reply::Body, AskError> {
         match to {
             Remote::Node(run) => self.context.cluster.links.ask(run, body, NODE_TIMEOUT).await,
             Remote::Cluster(cluster) => {
@@ -54,7 +54,7 @@ impl Nodes {
     }
 
     /// Returns another holder of a session's blobs, and how to reach it; `None` if it is not live.
-    pub(super) fn holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
+    pub fn holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
         let location = session.delivery.lock().location(holder)?;
         match location {
             Location::Store(store) => Some((Remote::Node(self.node_of(&store)?), store)),
@@ -80,7 +80,8 @@ impl Nodes {
 
     /// Deletes a message at another holder, and returns the result; `None` if it does not answer.
     pub async fn acknowledge_at(&self, session: &Session, holder: Holder, pending: PendingAck) -> Option<AckResult> {
-        let body = ack(session.mailbox(pending.kind)?, pending.message, pending.receipts);
+        let author = author::of(session, pending.kind);
+        let body = ack(session.mailbox(pending.kind)?, pending.message, pending.receipts, author.as_ref());
         ack_result(self.ask_holder(session, holder, body).await).ok()
     }
 
@@ -90,9 +91,11 @@ impl Nodes {
         mailbox: MailboxKey,
         message: MessageKey,
         receipts: Receipts,
+        author: Option<&MailAuthor>,
     ) -> Confirmed {
         let mut confirmed = Confirmed::default();
-        for (store, reply) in self.context.cluster.ask_stores(&ack(mailbox, message, receipts), NODE_TIMEOUT).await {
+        let ack = ack(mailbox, message, receipts, author);
+        for (store, reply) in self.context.cluster.ask_stores(&ack, NODE_TIMEOUT).await {
             match ack_result(reply) {
                 Ok(result) => {
                     confirmed.result = confirmed.result.and(result);
@@ -111,14 +114,15 @@ impl Nodes {
         mailbox: MailboxKey,
         message: MessageKey,
         receipts: Receipts,
+        author: Option<&MailAuthor>,
     ) -> Confirmed {
-        let mut confirmed = self.acknowledge_in_cluster(mailbox, message, receipts).await;
+        let mut confirmed = self.acknowledge_in_cluster(mailbox, message, receipts, author).await;
         if confirmed.result.is_known() {
             return confirmed;
         }
         let asked = self.context.cluster.federation.linked_clusters().into_iter().map(|cluster| async {
             let remote = Remote::Cluster(cluster.clone());
-            (cluster, ack_result(self.ask(&remote, ack(mailbox, message, receipts)).await))
+            (cluster, ack_result(self.ask(&remote, ack(mailbox, message, receipts, author)).await))
         });
         for (cluster, result) in join_all(asked).await {
             if let Ok(result) = result {
@@ -176,16 +180,17 @@ impl Confirmed {
     }
 }
 
-pub fn ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts) -> Body {
+pub fn ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, author: Option<&MailAuthor>) -> Body {
     Body::MailAck(MailAck {
         mailbox: convert::mailbox(&mailbox),
         message: convert::message(message),
         quiet: receipts == Receipts::None,
         received: receipts == Receipts::Received,
+        author: author.cloned(),
     })
 }
 
-/// Decodes the reply to an acknowledgment or a purge.
+/// Decodes the reply to an acknowledgment.
 pub fn ack_result(reply: Result<reply::Body, AskError>) -> Result<AckResult, AskError> {
     match reply? {
         reply::Body::Done(done) => Ok(AckResult { deleted: done.count, has_tombstone: done.yes }),

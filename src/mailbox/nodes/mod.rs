@@ -17,6 +17,7 @@
 
 mod blobs;
 mod client;
+mod clocks;
 pub mod convert;
 mod lookups;
 mod pending;
@@ -36,8 +37,10 @@ pub use crate::cluster::remote::Remote;
 use crate::domain::ids::{NodeId, NodeRun, StoreId};
 use crate::domain::mailbox::MailboxKey;
 
-pub use blobs::Unreadable;
+pub use blobs::{Pulled, Unreadable};
 pub use client::{AckResult, Confirmed, NODE_TIMEOUT, ack, ack_result};
+use clocks::Readings;
+pub use clocks::{ClockOffset, Reading};
 use lookups::Lookups;
 use pending::Pending;
 pub use subscribe::confirmed;
@@ -53,6 +56,7 @@ pub struct Nodes {
     /// Whether subscriptions of callers have ended that may still be listed in the index.
     has_void_listings: AtomicBool,
     lookups: Lookups,
+    readings: Readings,
     /// Resyncs and notifications that wait to be sent.
     pub pending: Pending,
 }
@@ -67,6 +71,7 @@ impl Nodes {
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
             lookups: Lookups::default(),
+            readings: Readings::default(),
             pending: Pending::default(),
         })
     }

@@ -11,7 +11,7 @@ use crate::cluster::convert::principal as principal_to_wire;
 use crate::cluster::federation_api::Caller;
 use crate::cluster::index::Topic;
 use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{Bound, MailInterest, frame::Body, reply};
+use crate::cluster::proto::{Bound, MailInterest, frame::Body};
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::MailboxKey;
 use crate::domain::principal::Principal;
@@ -232,7 +232,7 @@ impl Nodes {
 }
 
 /// Maps a failed request to [`LinkRefused::Full`], so that the resync is retried, unless the link is gone.
-pub fn confirmed(reply: Result<reply::Body, AskError>) -> Result<(), LinkRefused> {
+pub fn confirmed<T>(reply: Result<T, AskError>) -> Result<(), LinkRefused> {
     match reply {
         Ok(_) => Ok(()),
         Err(AskError::Refused(refused)) => Err(refused),

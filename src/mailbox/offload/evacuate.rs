@@ -1,18 +1,26 @@
 //! Evacuates a node: moves all blobs of its store to the other stores of its cluster, and those that these refuse to
 //! federated clusters. A store that another node keeps in service is left as it is.
+//!
+//! The blobs of one mailbox go to one store, oldest first, which keeps their order. Their ids are converted to the clock
+//! of that store, by which it applies purges.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures::future::join_all;
 
 use super::journal::Offered;
 use super::run::Goal;
 use super::select::Scope;
 use super::{Devices, Offload, span};
-use crate::cluster::proto::{MailMoveOutcome, MailMoved};
-use crate::domain::ids::NodeRun;
-use crate::mailbox::nodes::convert;
+use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
+use crate::domain::clock::MAX_CLOCK_LEAD;
+use crate::domain::ids::{NodeRun, StoreId};
+use crate::domain::mailbox::{BlobPosition, MailboxKey};
+use crate::mailbox::local_store::Moves;
+use crate::mailbox::nodes::{Remote, convert};
 use crate::mailbox::session::Receipts;
 use crate::mailbox::span::Timer;
 use crate::store::{ForwardResult, ForwardedBlob, PageLimit, StoreError, TransferBlob};
@@ -24,6 +32,13 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Destination recorded for blobs that moved to another node of this cluster.
 const IN_CLUSTER: Bytes = Bytes::new();
 
+/// A node of this cluster that may take blobs.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Target {
+    run: NodeRun,
+    store: StoreId,
+}
+
 impl Offload {
     /// See [`MailboxService::evacuate`](crate::mailbox::MailboxService::evacuate).
     pub async fn evacuate(self: &Arc<Self>, report: &mut (dyn FnMut(u64) + Send)) -> Result<u64, StoreError> {
@@ -32,8 +47,9 @@ impl Offload {
             report(0);
             return Ok(0);
         }
+        let serving = view.others().filter(|member| !member.info.draining);
         let mut targets: Vec<_> =
-            view.others().filter(|member| !member.info.draining).map(|member| member.run.clone()).collect();
+            serving.map(|node| Target { run: node.run.clone(), store: node.store.clone() }).collect();
         let is_last = targets.is_empty();
         // The permit prevents offers to federated clusters meanwhile. Blobs already offered are skipped until the
         // outcome of their offer is known, unless the cluster is away: then no answer may come before this node is
@@ -53,20 +69,8 @@ impl Offload {
         let mut after = None;
         while !targets.is_empty() {
             let oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
-            let mut blobs: Vec<_> = oldest.blobs.into_iter().filter(may_move).collect();
-            // Nodes take turns, so that the blobs spread over all of them. Each gets what those before it refused.
-            targets.rotate_left(1);
-            for target in targets.clone() {
-                if blobs.is_empty() {
-                    break;
-                }
-                let (refused, accepts) = self.transfer(&target, &blobs, &devices).await?;
-                if !accepts {
-                    targets.retain(|other| *other != target);
-                }
-                blobs = refused;
-                report(self.store.blobs.usage().await?.blobs);
-            }
+            self.distribute(oldest.blobs.into_iter().filter(may_move).collect(), &mut targets, &devices).await?;
+            report(self.store.blobs.usage().await?.blobs);
             after = oldest.next;
             if after.is_none() {
                 break;
@@ -103,17 +107,79 @@ impl Offload {
         Ok(Offered::by(entries.filter(|entry| !reachable.contains(&entry.target) && !self.in_flight.has(entry))))
     }
 
+    /// Transfers each blob to the target of its mailbox, and to the following ones while it is refused. Removes the
+    /// targets that accept no more.
+    async fn distribute(
+        &self,
+        blobs: Vec<TransferBlob>,
+        targets: &mut Vec<Target>,
+        devices: &Devices,
+    ) -> Result<(), StoreError> {
+        let all = targets.clone();
+        let mut shares = BTreeMap::<usize, Vec<TransferBlob>>::new();
+        for blob in blobs {
+            shares.entry(self.first_target(&blob.mailbox, &all)).or_default().push(blob);
+        }
+        let all = &all;
+        let transfers = shares.into_iter().map(|(first, mut blobs)| async move {
+            let mut closed = Vec::new();
+            for target in all.iter().cycle().skip(first).take(all.len()) {
+                if blobs.is_empty() {
+                    break;
+                }
+                let (refused, accepts) = self.transfer(target, &blobs, devices).await?;
+                closed.extend((!accepts).then_some(target));
+                blobs = refused;
+            }
+            Ok::<_, StoreError>(closed)
+        });
+        for closed in join_all(transfers.collect::<Vec<_>>()).await {
+            let closed = closed?;
+            targets.retain(|target| !closed.contains(&target));
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the target that has the earlier blobs of a mailbox. The groups of mailboxes that have not
+    /// moved yet spread over all targets.
+    fn first_target(&self, mailbox: &MailboxKey, targets: &[Target]) -> usize {
+        let last = self.store.moves.last(mailbox);
+        let known = targets.iter().position(|target| Some(&target.store) == last.as_ref());
+        known.unwrap_or_else(|| usize::from(Moves::group(mailbox)) % targets.len().max(1))
+    }
+
+    /// Returns the milliseconds that are added to the ids of a target's blobs; `None` if it does not tell its time. They
+    /// err on the late side, so that no blob comes to lie before a purge that it has followed.
+    async fn shift_for(&self, target: &Target) -> Option<i64> {
+        let read = self.nodes.clock(&Remote::Node(target.run.clone()), None).await.ok()?.offset;
+        let mut clocks = self.clocks.lock();
+        // Readings differ by a few milliseconds, which would change the order of two batches.
+        let offset = clocks.entry(target.store.clone()).or_insert(read);
+        if !offset.agrees_with(read) {
+            *offset = read;
+        }
+        // Beyond this a clock is not set at all, and blobs that were dated by it would expire once it is.
+        let is_set = Duration::from_millis(offset.high().unsigned_abs()) <= MAX_CLOCK_LEAD;
+        Some(if is_set { offset.high() } else { 0 })
+    }
+
+    fn encode_shifted(&self, blob: &TransferBlob, shift: i64, devices: &Devices) -> MailMoving {
+        let position = BlobPosition { id: blob.position.id.shifted(shift), ..blob.position };
+        let blob = TransferBlob { position, expires: blob.expires.map(|ends| ends.shifted(shift)), ..blob.clone() };
+        self.encode(&blob, blob.hops, devices, self.context.moment())
+    }
+
     /// Transfers blobs to another node, and deletes those that it stored durably. Returns those that it refused, and
     /// whether it accepts more.
     async fn transfer(
         &self,
-        to: &NodeRun,
+        target: &Target,
         blobs: &[TransferBlob],
         devices: &Devices,
     ) -> Result<(Vec<TransferBlob>, bool), StoreError> {
-        let at = self.context.moment();
-        let moving = blobs.iter().map(|blob| self.encode(blob, blob.hops, devices, at));
-        let timer = Timer::start();
+        let Some(shift) = self.shift_for(target).await else { return Ok((blobs.to_vec(), false)) };
+        let moving = blobs.iter().map(|blob| self.encode_shifted(blob, shift, devices));
+        let (to, timer) = (&target.run, Timer::start());
         let answers = self.context.cluster.links.move_to(to, moving.collect(), NODE_TIMEOUT).await;
         let answers = answers.unwrap_or_else(|error| {
             tracing::debug!(node = %to.node, %error, "could not transfer blobs to a node; trying the next");
@@ -129,7 +195,11 @@ impl Offload {
             let answer = answers.get(number);
             let there = answer.and_then(|answer| convert::blob_id_from(&answer.there));
             match (answer.map(MailMoved::outcome), there.filter(|there| there.message() == id.message())) {
-                (Some(MailMoveOutcome::Taken), Some(remote_id)) => moved.push(ForwardedBlob { mailbox, id, remote_id }),
+                (Some(MailMoveOutcome::Taken), Some(_)) => {
+                    self.store.moves.add(&mailbox, &target.store, shift, Instant::now());
+                    // The forwarding entry keeps the id by this node's clock, which purges compare it with.
+                    moved.push(ForwardedBlob { mailbox, id, remote_id: id });
+                }
                 (Some(MailMoveOutcome::Done), _) => drop(self.store.acknowledge(mailbox, id.message()).await?),
                 (outcome, _) => {
                     accepts &= !matches!(outcome, Some(MailMoveOutcome::Full | MailMoveOutcome::Closed));
@@ -144,7 +214,7 @@ impl Offload {
         for (moving, _) in moved.iter().zip(&forwarded).filter(|(_, result)| **result == ForwardResult::Tombstone) {
             // The message was acknowledged here during the transfer. If the other node misses this acknowledgment, the
             // tombstone on this node still prevents delivery of the copy.
-            self.nodes.acknowledge_in_cluster(moving.mailbox, moving.id.message(), Receipts::None).await;
+            self.nodes.acknowledge_in_cluster(moving.mailbox, moving.id.message(), Receipts::None, None).await;
         }
         self.context.metrics.offload.blobs_evacuated.inc_by(count as u64);
         self.context.count_blobs(0, count as u64);

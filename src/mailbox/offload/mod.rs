@@ -67,11 +67,12 @@ use super::acks::Acks;
 use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::{Lease, LocalStore};
-use super::nodes::Nodes;
+use super::nodes::{ClockOffset, Nodes};
 use super::parts::Parts;
 use super::purges::Purges;
 use crate::cluster::proto::MailMoving;
 use crate::config::FederationConfig;
+use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
 use crate::domain::offload::StorageCapacity;
 use crate::store::{Moment, Records, StoreError, TransferBlob};
@@ -117,6 +118,8 @@ pub struct Offload {
     targets: Mutex<Targets>,
     unmovable: Mutex<Unmovable>,
     in_flight: Arc<InFlight>,
+    /// The clock of each store of this cluster to which blobs were evacuated.
+    clocks: Mutex<HashMap<StoreId, ClockOffset>>,
     /// Permit of the one task that may move blobs.
     permit: Arc<Semaphore>,
     /// Lease of the one node of this store that may move blobs.
@@ -149,6 +152,7 @@ impl Offload {
             targets: Mutex::default(),
             unmovable: Mutex::default(),
             in_flight: Arc::default(),
+            clocks: Mutex::default(),
             permit: Arc::new(Semaphore::new(1)),
             receiving: RwLock::new(()),
             recover_now: Notify::new(),

@@ -81,7 +81,10 @@ impl Offload {
                 }
                 Some(answer) => {
                     let there = self.handle_answer(&target, blob, answer, &mut sent).await?;
-                    moved.extend(there.map(|remote_id| ForwardedBlob { mailbox: item.0, id: item.1, remote_id }));
+                    // A target whose clock is behind dates the blob earlier. With that time in its forwarding entry, an
+                    // earlier purge that reaches this store late would delete it.
+                    let remote_id = there.map(|there| there.max(item.1));
+                    moved.extend(remote_id.map(|remote_id| ForwardedBlob { mailbox: item.0, id: item.1, remote_id }));
                 }
                 None => open.push(item),
             }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use super::{Server, ack_reply, decode_ack, decode_known, done, malformed};
 use crate::cluster::convert::principal_from;
 use crate::cluster::federation_api::{Caller, FederationHandler};
-use crate::cluster::proto::{frame::Body, reply};
+use crate::cluster::proto::{Done, frame::Body, reply};
 use crate::domain::ids::StoreId;
 use crate::mailbox::ClusterName;
 use crate::mailbox::acks::Requester;
 use crate::mailbox::nodes::Remote;
+use crate::mailbox::purges::Subject;
 use crate::mailbox::session::Location;
 use crate::store::StoreError;
 
@@ -78,9 +79,13 @@ impl Server {
         match question {
             Body::MailAck(ack) => {
                 let Some((mailbox, message, receipts)) = decode_ack(&ack) else { return Ok(malformed()) };
-                let ask = || self.nodes.acknowledge_in_cluster(mailbox, message, receipts);
+                let author = ack.author.as_ref();
+                if self.acks.is_void(author).await? {
+                    return Ok(done(0));
+                }
+                let ask = || self.nodes.acknowledge_in_cluster(mailbox, message, receipts, author);
                 let (here, confirmed) = tokio::join!(
-                    self.acks.acknowledge(mailbox, message, receipts),
+                    self.acks.acknowledge(mailbox, message, receipts, author),
                     self.acks.retry_after_pause(ask, |confirmed| confirmed.result.is_known())
                 );
                 let result = here?.and(confirmed.result);
@@ -92,7 +97,7 @@ impl Server {
                     let by = Requester::federation(&tenant);
                     let unconfirmed = self.acks.unconfirmed(mailbox, &confirmed, by).await?;
                     if !unconfirmed.is_empty() {
-                        self.acks.write_tombstone(mailbox, message, &unconfirmed.stores).await?;
+                        self.acks.write_tombstone(mailbox, message, &unconfirmed.stores, author).await?;
                     }
                 }
                 Ok(ack_reply(result))
@@ -103,7 +108,10 @@ impl Server {
                 }
                 None => Ok(malformed()),
             },
-            Body::MailPurge(purge) => Ok(done(self.purges.apply_in_cluster(&purge).await?)),
+            Body::MailPurge(purge) if Subject::of(&purge).is_some() => {
+                let purged = self.purges.apply_in_cluster(&purge).await?;
+                Ok(reply::Body::Done(Done { count: purged.deleted, yes: !purged.is_safe }))
+            }
             question => self.answer(question).await,
         }
     }

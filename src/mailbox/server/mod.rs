@@ -17,19 +17,20 @@ use super::local_store::LocalStore;
 use super::nodes::{AckResult, NODE_TIMEOUT, Nodes, Remote, convert};
 use super::offload::{Offload, Origin};
 use super::parts::Parts;
-use super::purges::Purges;
+use super::purges::{Purges, Subject};
 use super::session::{Location, Receipts};
 use super::span::{self, Timer};
 use crate::cluster::FrameHandler;
 use crate::cluster::links::MailboxHandler;
 use crate::cluster::links::pending_requests::busy;
 use crate::cluster::proto::{
-    Done, MailAck, MailHeld, MailHolds, MailKnown, MailMark, MailMoved, MailMoving, MailWaiting, PullPage, PullRequest,
-    frame::Body, reply,
+    Done, MailAck, MailHeld, MailHolds, MailKnown, MailMark, MailMoved, MailMoving, MailPurge, MailWaiting, PullPage,
+    PullRequest, frame::Body, reply,
 };
 use crate::cluster::view::View;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
+use crate::runtime::time;
 use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
 use crate::wire::vauchi::payload::Status;
 
@@ -169,15 +170,16 @@ impl Server {
         match question {
             Body::MailMark(mark) => self.answer_mark(mark).await,
             Body::MailAck(ack) => match decode_ack(&ack) {
+                Some(_) if self.acks.is_void(ack.author.as_ref()).await? => Ok(done(0)),
                 Some((mailbox, message, receipts)) => {
-                    Ok(ack_reply(self.acks.acknowledge(mailbox, message, receipts).await?))
+                    Ok(ack_reply(self.acks.acknowledge(mailbox, message, receipts, ack.author.as_ref()).await?))
                 }
                 None => Ok(malformed()),
             },
             Body::MailHolds(holds) => self.answer_holds(&holds).await,
             Body::MailHints(hints) => self.delivery.answer_hints(&hints).await,
             Body::MailCopies(copies) => self.offload.answer_copies(&copies).await,
-            Body::MailPurge(purge) => Ok(done(self.purges.apply(&purge).await?)),
+            Body::MailPurge(purge) => self.answer_purge(purge).await,
             // A frame of a newer version.
             _ => {
                 self.context.metrics.drop_one("mailbox", "unknown_frame");
@@ -204,7 +206,12 @@ impl Server {
             false => self.read_positions(mailbox, request).await?,
         };
         span::read(timer, &page.blobs);
-        Ok(PullPage { blobs: page.blobs.into_iter().map(convert::blob).collect(), more: page.more })
+        Ok(PullPage {
+            blobs: page.blobs.into_iter().map(convert::blob).collect(),
+            more: page.more,
+            now_ms: time::now().0,
+            moved_to: self.store.moves.recent(&mailbox),
+        })
     }
 
     async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
@@ -235,6 +242,17 @@ impl Server {
             }
         }
         Ok(page)
+    }
+
+    async fn answer_purge(&self, purge: MailPurge) -> Result<reply::Body, StoreError> {
+        if Subject::of(&purge).is_none() {
+            return Ok(reply::Body::Done(Done { count: self.purges.time_for(&purge).await?.0, yes: true }));
+        }
+        let purged = self.purges.apply(&purge).await?;
+        if purge.pass_on {
+            self.purges.pass_on(purge);
+        }
+        Ok(done(purged.deleted))
     }
 
     async fn answer_holds(&self, holds: &MailHolds) -> Result<reply::Body, StoreError> {

@@ -119,6 +119,11 @@ impl Session {
         }
     }
 
+    /// Whether another key owns the name. Without access and without this, the owner is not known yet.
+    pub fn is_denied(&self, kind: MailboxKind) -> bool {
+        *self.access.lock().to(kind) == Access::Denied
+    }
+
     pub fn may_read_now(&self, kind: MailboxKind) -> bool {
         *self.access.lock().to(kind) == Access::Granted
     }

@@ -6,7 +6,8 @@ use smallvec::SmallVec;
 
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
-use super::{Holder, Location, MailboxKind};
+use super::{Holder, Holders, Location, MailboxKind};
+use crate::domain::clock::Millis;
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey};
 
@@ -40,6 +41,8 @@ struct Cursor {
     position: Option<BlobPosition>,
     /// Whether the holder may have blobs after the cursor.
     has_more: bool,
+    /// Whether blobs have moved to the holder since it was last read.
+    is_target: bool,
 }
 
 /// Another store with blobs of the session's mailboxes.
@@ -55,6 +58,10 @@ struct RemoteHolder {
     /// Acknowledgments and delivery marks that it has not confirmed. They are sent before the next page is read from
     /// it.
     pending: PendingAcks,
+    /// The most by which its clock was ahead at the last page, in milliseconds; `None` if it does not tell its time.
+    clock_lead: Option<i64>,
+    /// The epoch of the last purge that it has confirmed for this session, by [`MailboxKind`].
+    purges: [Option<u64>; 2],
 }
 
 impl DeliveryState {
@@ -87,10 +94,16 @@ impl DeliveryState {
             return Holder::Here;
         };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
-            let location = location.clone();
-            let cursors = Cursors::default();
-            let pending = PendingAcks::default();
-            self.others.push(RemoteHolder { location, cursors, failures: 0, is_paused: false, pause: 0, pending });
+            self.others.push(RemoteHolder {
+                location: location.clone(),
+                cursors: Cursors::default(),
+                failures: 0,
+                is_paused: false,
+                pause: 0,
+                pending: PendingAcks::default(),
+                clock_lead: None,
+                purges: [None; 2],
+            });
             self.others.len() - 1
         });
         // The node has just reported blobs, so it needs no retry delay.
@@ -99,8 +112,17 @@ impl DeliveryState {
         Holder::other(at)
     }
 
+    /// Like [`DeliveryState::add_holder`], for a store that another one has named. Its retry delay goes on.
+    pub fn add_target(&mut self, location: Option<&Location>, kind: MailboxKind) -> Holder {
+        let known = self.others.iter().position(|other| Some(&other.location) == location);
+        known.map_or_else(|| self.add_holder(location, kind), Holder::other)
+    }
+
     /// Records an arrival that may sort before the holder's cursor.
     pub fn add_out_of_order(&mut self, kind: MailboxKind, holder: Holder, position: BlobPosition) {
+        if let Some(cursor) = self.cursor_mut(kind, holder) {
+            cursor.is_target = kind == MailboxKind::Blobs;
+        }
         if self.out_of_order.len() < MAX_OUT_OF_ORDER {
             self.out_of_order.push((kind, holder, position));
         } else if kind == MailboxKind::Blobs
@@ -120,12 +142,63 @@ impl DeliveryState {
         due.filter(|(holder, position)| self.cursor(kind, *holder).is_some_and(|cursor| *position <= cursor)).collect()
     }
 
+    /// Takes the arrivals that their holder's cursor has passed, in order, and keeps the others: a page that was read
+    /// before they came does not contain them.
+    pub fn take_passed(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
+        let is_passed = |(of, holder, position): &(MailboxKind, Holder, BlobPosition)| {
+            *of == kind && !self.is_paused(*holder) && self.cursor(kind, *holder) >= Some(*position)
+        };
+        let (mut passed, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_passed);
+        self.out_of_order = left;
+        passed.sort_by_key(|(.., position)| *position);
+        passed.into_iter().map(|(_, holder, position)| (holder, position)).collect()
+    }
+
     /// Takes the holders that may have blobs and are not waiting for a retry; the caller reads them now.
-    pub fn take_holders(&mut self, kind: MailboxKind) -> SmallVec<[Holder; 2]> {
+    pub fn take_holders(&mut self, kind: MailboxKind) -> Holders {
+        self.take_if(kind, |cursor| cursor.has_more)
+    }
+
+    /// Takes those of them to which blobs have moved.
+    pub fn take_targets(&mut self, kind: MailboxKind) -> Holders {
+        self.take_if(kind, |cursor| cursor.is_target)
+    }
+
+    fn take_if(&mut self, kind: MailboxKind, is_due: impl Fn(&Cursor) -> bool) -> Holders {
         let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.is_paused);
         let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
         let ready = std::iter::once((Holder::Here, &mut self.here)).chain(others);
-        ready.filter_map(|(holder, of)| std::mem::take(&mut of[kind as usize].has_more).then_some(holder)).collect()
+        let due = ready.map(|(holder, of)| (holder, &mut of[kind as usize])).filter(|(_, cursor)| is_due(cursor));
+        let take = |(holder, cursor): (Holder, &mut Cursor)| {
+            (cursor.has_more, cursor.is_target) = (false, false);
+            holder
+        };
+        due.map(take).collect()
+    }
+
+    pub fn set_clock_lead(&mut self, holder: Holder, millis: Option<i64>) {
+        if let Some(other) = self.other_mut(holder) {
+            other.clock_lead = millis;
+        }
+    }
+
+    /// Whether a blob that another holder has dated at `time` may be older than a purge, with its time here and its
+    /// epoch, and that holder may have missed the purge.
+    pub fn may_be_purged(
+        &self,
+        kind: MailboxKind,
+        holder: Holder,
+        time: Millis,
+        (until, epoch): (Millis, u64),
+    ) -> bool {
+        let Some(other) = holder.index().and_then(|at| self.others.get(at)) else { return false };
+        other.purges[kind as usize] != Some(epoch) && other.clock_lead.is_none_or(|lead| time <= until.shifted(lead))
+    }
+
+    pub fn purge_applied(&mut self, kind: MailboxKind, holder: Holder, epoch: u64) {
+        if let Some(other) = self.other_mut(holder) {
+            other.purges[kind as usize] = Some(epoch);
+        }
     }
 
     /// Records that a read from a holder was interrupted, so it may still have blobs.

@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU32;
 
+use smallvec::SmallVec;
+
 use crate::domain::ids::StoreId;
 use crate::mailbox::ClusterName;
 
@@ -14,6 +16,9 @@ pub enum Holder {
     /// Another store.
     Other(HolderNumber),
 }
+
+/// Some holders of one mailbox. Most mailboxes have one or two.
+pub type Holders = SmallVec<[Holder; 2]>;
 
 /// A session numbers the other stores from one, in the order in which they first reported blobs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -30,7 +30,7 @@ use crate::wire::vauchi::handshake::Handshake;
 use access_state::AccessState;
 pub use channel::{Channel, acknowledgment, frame, frame_as, random_id};
 pub use cursors::DeliveryState;
-pub use holder::{Holder, Location};
+pub use holder::{Holder, Holders, Location};
 pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Turn};
 pub use recently_sent::DedupResult;

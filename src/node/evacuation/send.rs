@@ -5,16 +5,18 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use futures::{TryStreamExt, stream};
 
-use super::kinds::Placement;
+use super::kinds::{Kind, Placement};
 use super::{Evacuation, rows};
 use crate::cluster::federation_api::ClusterName;
 use crate::cluster::links::{AskError, LinkRefused};
 use crate::cluster::proto::row::Row;
-use crate::cluster::proto::{self, MoveRows, frame::Body, reply};
+use crate::cluster::proto::{self, MoveRows, StoredRecord, frame::Body, reply};
+use crate::cluster::remote::Remote;
 use crate::cluster::view::{Member, View};
 use crate::domain::ids::NodeRun;
 use crate::domain::placement::{self, KeyHash};
 use crate::p2p;
+use crate::store::RecordKind;
 
 /// Timeout for a node to make a page of rows durable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -114,14 +116,36 @@ impl Evacuation {
             _ if rows.is_empty() => Ok(()),
             Address::Node(run, _) if *run == self.cluster.me => self.store(rows).await.map_err(AskError::Failed),
             address if target.is_older => {
+                let rows = self.convert_purges(address, rows).await?;
                 let frames: Vec<_> = rows.into_iter().filter_map(rows::older_frame).map(Ok).collect();
                 stream::iter(frames).try_for_each_concurrent(OLDER_REQUESTS, |frame| self.ask(address, frame)).await
             }
             address => {
+                let rows = self.convert_purges(address, rows).await?;
                 let rows = rows.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
                 self.ask(address, Body::MoveRows(MoveRows { rows })).await
             }
         }
+    }
+
+    /// Converts the times of the purges among these rows to the receiver's clock.
+    async fn convert_purges(&self, to: &Address, rows: Vec<Row>) -> Result<Vec<Row>, AskError> {
+        let to = match to {
+            Address::Node(run, _) => Remote::Node(run.clone()),
+            Address::Cluster(name) => Remote::Cluster(name.clone()),
+        };
+        let mut converted = Vec::with_capacity(rows.len());
+        for row in rows {
+            match (rows::kind_of(&row), row) {
+                (Kind::Records(RecordKind::Purge), Row::Record(record)) => {
+                    let values = self.mailbox.purge_records_for(&to, &record.value).await?;
+                    converted
+                        .extend(values.into_iter().map(|value| Row::Record(StoredRecord { value, ..record.clone() })));
+                }
+                (_, row) => converted.push(row),
+            }
+        }
+        Ok(converted)
     }
 
     async fn ask(&self, to: &Address, body: Body) -> Result<(), AskError> {

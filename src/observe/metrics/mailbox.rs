@@ -33,7 +33,7 @@ metrics! {
         "Sessions whose reads were delayed because the owner of their mailbox's name could not be looked up";
     /// `malformed`, `oversize`, `text`, `sealed`, `identity`, `hash` or `ignored`.
     ignored: Family<Reason, Counter> = "mailbox_ignored", "Frames dropped without an answer, by reason";
-    failed: Family<Reason, Counter> = "mailbox_failed", "Blobs refused with Failed, by reason";
+    failed: Family<Reason, Counter> = "mailbox_failed", "Blobs and purges refused with Failed, by reason";
     /// `name`, `address` or `recovery`.
     limited: Family<Reason, Counter> = "mailbox_limited", "Frames over a rate limit, by limit";
     store_seconds: Histogram = "mailbox_store_seconds", "Seconds from the receipt of a blob to its answer",

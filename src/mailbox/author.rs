@@ -1,0 +1,76 @@
+//! The author of a purge or an acknowledgment: the client that has made it, if its access rests on what its node knew.
+//!
+//! During a partition a node may give a name to a client while another key binds it elsewhere. So the author travels
+//! with the deletion, and each store compares it with the keys that it knows. A deletion is *void* at a store at which
+//! its author would have no access.
+
+use bytes::Bytes;
+
+use super::context::Context;
+use super::session::{MailboxKind, Session};
+use crate::cluster::proto::MailAuthor;
+use crate::domain::principal::Principal;
+use crate::store::StoreError;
+
+/// Returns the author of a session's deletions in one of its mailboxes. `None` under a proven id, which no other key
+/// can own.
+pub fn of(session: &Session, kind: MailboxKind) -> Option<MailAuthor> {
+    let who = &session.who;
+    let of_devices = kind == MailboxKind::Devices;
+    if who.key.is_some() && (of_devices || !who.has_token()) {
+        return None;
+    }
+    let name = if of_devices { &who.client_id } else { &who.routing_id };
+    let key = who.key.map(|key| Bytes::copy_from_slice(&key.0)).unwrap_or_default();
+    Some(MailAuthor { name: name.clone(), key, of_devices })
+}
+
+/// Whether the store of this node binds the name of an author to another key.
+pub async fn is_void(context: &Context, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
+    let Some(author) = author else { return Ok(false) };
+    is_void_by(author, |name| async move { context.cluster.claims.key_here(&name).await }).await
+}
+
+/// The same for any store. `key_of` returns the key to which that store binds a name.
+pub async fn is_void_by<E, F: Future<Output = Result<Option<Bytes>, E>>>(
+    author: &MailAuthor,
+    key_of: impl Fn(Principal) -> F,
+) -> Result<bool, E> {
+    // An id takes precedence over a token, and the client that has proven the id is not named as an author.
+    if key_of(Principal::mailbox_client(&author.name)).await?.is_some() {
+        return Ok(true);
+    }
+    if author.of_devices {
+        return Ok(false);
+    }
+    Ok(key_of(Principal::mailbox_token(&author.name)).await?.is_some_and(|key| key != author.key))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+    use crate::mailbox::session::tests::session;
+
+    /// Whether a store that has only this binding spares the mailbox of a session.
+    async fn spares(session: &Session, kind: MailboxKind, bound: Principal, key: u8) -> bool {
+        let Some(author) = of(session, kind) else { return false };
+        let key_of = |name| ready(Ok::<_, ()>((name == bound).then(|| vec![key; 32].into())));
+        is_void_by(&author, key_of).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_deletion_is_void_where_its_author_would_have_no_access() {
+        use MailboxKind::{Blobs, Devices};
+        let (id, token) = (Principal::mailbox_client, Principal::mailbox_token);
+        let (unproven, proven) = (session(1, None, None), session(1, None, Some(1)));
+        assert!(spares(&unproven, Blobs, id("client"), 1).await && spares(&unproven, Devices, id("client"), 1).await);
+        assert!(spares(&unproven, Blobs, token("client"), 1).await);
+        assert!(!spares(&unproven, Devices, token("client"), 1).await && !spares(&unproven, Blobs, id("x"), 1).await);
+        assert!(!spares(&proven, Blobs, token("client"), 2).await);
+        let with_token = session(1, Some("t"), Some(1));
+        assert!(!spares(&with_token, Blobs, token("t"), 1).await && spares(&with_token, Blobs, token("t"), 2).await);
+        assert!(spares(&with_token, Blobs, id("t"), 1).await && !spares(&with_token, Devices, id("client"), 1).await);
+    }
+}

@@ -1,0 +1,96 @@
+//! Reads the pages of a mailbox from its holders, and follows blobs that move from one holder to another meanwhile.
+//!
+//! A blob is durable at its new holder before the old one deletes it. So no blob is skipped if the new holder is read
+//! after each page of the old one.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use smallvec::SmallVec;
+
+use super::merge::Merge;
+use super::{Delivery, PAGE, Recipient};
+use crate::cluster::proto::MailMove;
+use crate::domain::ids::StoreId;
+use crate::mailbox::local_store::MAX_MOVES;
+use crate::mailbox::nodes::Pulled;
+use crate::mailbox::session::{Holder, Holders, Location};
+use crate::store::StoreError;
+
+/// Maximum number of times that holders are read again for one batch. Blobs may have moved on from their new holder, or
+/// back to the old one.
+const MAX_REREADS: usize = 3;
+
+impl Delivery {
+    /// Reads the pages that the next batch needs.
+    pub(super) async fn read_pages(self: &Arc<Self>, to: Recipient<'_>, merge: &mut Merge) -> Result<(), StoreError> {
+        let mut targets = self.read_missing(to, merge).await?;
+        // Older releases and other clusters do not tell where they move blobs, but the new holder announces them.
+        targets.extend(to.session.delivery.lock().take_targets(to.kind));
+        for _ in 0..MAX_REREADS {
+            if targets.is_empty() {
+                break;
+            }
+            targets.into_iter().for_each(|target| merge.read_again(target));
+            targets = self.read_missing(to, merge).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the missing pages. Returns the holders to which blobs have moved that these pages may lack.
+    async fn read_missing(self: &Arc<Self>, to: Recipient<'_>, merge: &mut Merge) -> Result<Holders, StoreError> {
+        let missing: Holders = merge.missing().collect();
+        let pages = join_all(missing.iter().map(|holder| self.read_page(to, *holder))).await;
+        let mut all_targets = SmallVec::new();
+        for (holder, page) in missing.into_iter().zip(pages) {
+            let Some(Pulled { page, moved_to }) = page? else {
+                // The retry of the holder that has failed reads these again.
+                let waiting = merge.leave_out(holder);
+                waiting.into_iter().for_each(|source| to.session.delivery.lock().interrupted(to.kind, source));
+                continue;
+            };
+            merge.add(holder, page);
+            let targets = moved_to.iter().take(MAX_MOVES).filter_map(|moved| self.target(to, holder, moved));
+            let targets: Holders = targets.filter(|target| *target != holder).collect();
+            all_targets.extend(targets.iter().copied());
+            merge.set_moves(holder, targets, moved_to.first().map_or(0, |moved| moved.shift_ms));
+        }
+        Ok(all_targets)
+    }
+
+    /// Returns the holder to which `source` has moved blobs; `None` if it is down, because nobody waits for that.
+    fn target(&self, to: Recipient<'_>, source: Holder, moved: &MailMove) -> Option<Holder> {
+        let store: StoreId = moved.store.parse().ok()?;
+        let source = to.session.delivery.lock().location(source);
+        let location = match source {
+            Some(Location::Federated(cluster, _)) => Some(Location::Federated(cluster, store)),
+            _ if store == self.context.cluster.store => None,
+            _ => Some(self.nodes.node_of(&store).map(|_| Location::Store(store))?),
+        };
+        Some(to.session.delivery.lock().add_target(location.as_ref(), to.kind))
+    }
+
+    /// Reads the next page after the session's cursor from a holder; `None` if another node did not answer.
+    async fn read_page(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) -> Result<Option<Pulled>, StoreError> {
+        let Recipient { session, kind, mailbox } = to;
+        let after = session.delivery.lock().cursor(kind, holder);
+        if holder == Holder::Here {
+            let page = self.store.blobs.page(mailbox, after, PAGE, self.context.moment()).await?;
+            return Ok(Some(Pulled { page, moved_to: self.store.moves.recent(&mailbox) }));
+        }
+        if session.delivery.lock().is_paused(holder) {
+            // The node failed since the last page, and waits for its retry.
+            session.delivery.lock().interrupted(kind, holder);
+            return Ok(None);
+        }
+        if self.flush_marks(session, holder).await
+            && self.flush_acks(session, holder).await
+            && let Ok(page) = self.nodes.pull(session, holder, mailbox, after, PAGE).await
+        {
+            session.delivery.lock().answered(holder);
+            return Ok(Some(page));
+        }
+        self.leave_out(to, holder);
+        Ok(None)
+    }
+}

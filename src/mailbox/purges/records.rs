@@ -1,0 +1,163 @@
+//! The records of the purges that this node's store has applied, with their times by its own clock.
+//!
+//! A mailbox has one record with the latest purge of each [author](crate::mailbox::author), so that a purge which turns
+//! out to be void has not replaced that of the owner. The latest of all is the value as older releases read it.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::steps::Clocks;
+use crate::cluster::proto::MailPurge;
+use crate::domain::clock::Millis;
+use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::context::Context;
+use crate::mailbox::nodes::convert;
+use crate::runtime::time;
+use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
+
+/// Number of records that are read, and repeated to another node or cluster, at a time: a quarter of the requests that
+/// a cluster answers at once for each caller.
+const PAGE: usize = 64;
+
+/// Maximum number of records: some 40 MiB. Beyond it, a purge fails unless all stores confirm it.
+pub const MAX_KEPT: usize = 1 << 17;
+
+/// Maximum number of purges in one record: without an author, without a proof, and by two keys that claim one token.
+const MAX_AUTHORS: usize = 4;
+
+pub const PREFIX: &[u8] = RecordKind::Purge.prefix().as_bytes();
+
+/// The mailboxes that one purge empties.
+#[derive(Debug, Clone, Copy)]
+pub enum Subject<'a> {
+    Mailbox(MailboxKey),
+    /// The mailboxes of all devices of this client.
+    Devices(&'a str),
+}
+
+impl<'a> Subject<'a> {
+    /// `None` if the purge names no mailbox.
+    pub fn of(purge: &'a MailPurge) -> Option<Self> {
+        match purge.devices_of.as_str() {
+            "" => convert::mailbox_from(&purge.mailbox).map(Self::Mailbox),
+            client => Some(Self::Devices(client)),
+        }
+    }
+
+    /// A purge of these mailboxes, without a time.
+    pub(super) fn purge(self) -> MailPurge {
+        match self {
+            Self::Mailbox(mailbox) => MailPurge { mailbox: convert::mailbox(&mailbox), ..MailPurge::default() },
+            Self::Devices(client) => MailPurge { devices_of: client.to_owned(), ..MailPurge::default() },
+        }
+    }
+
+    fn key(self) -> Bytes {
+        match self {
+            Self::Mailbox(mailbox) => [PREFIX, b"mailbox/", hex::encode(mailbox.0).as_bytes()].concat().into(),
+            Self::Devices(client) => [PREFIX, b"devices/", client.as_bytes()].concat().into(),
+        }
+    }
+}
+
+/// The part of a record that follows its latest purge.
+#[derive(Clone, PartialEq, Message)]
+struct Earlier {
+    #[prost(message, repeated, tag = "15")]
+    purges: Vec<MailPurge>,
+}
+
+pub struct PurgeRecords {
+    context: Arc<Context>,
+    records: Arc<dyn Records>,
+    pub(super) kept: AtomicUsize,
+}
+
+impl PurgeRecords {
+    pub fn new(context: &Arc<Context>, records: Arc<dyn Records>) -> Self {
+        Self { context: context.clone(), records, kept: AtomicUsize::new(0) }
+    }
+
+    /// Returns the purges of these mailboxes, the latest first, in one read.
+    pub async fn of(&self, subject: Subject<'_>) -> Result<Vec<MailPurge>, StoreError> {
+        let record = self.records.get(&subject.key(), time::now()).await?;
+        Ok(record.map(|record| decode(&record.value)).unwrap_or_default())
+    }
+
+    /// Returns the purges of the next records, and moves the cursor past them; `None` after the last.
+    pub async fn next_page(&self, after: &mut Option<Bytes>) -> Result<Option<Vec<Vec<MailPurge>>>, StoreError> {
+        let page = self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        *after = Some(last.clone());
+        Ok(Some(page.iter().map(|(_, record)| decode(&record.value)).collect()))
+    }
+
+    /// Records a purge, unless a later one of its author is recorded. False if too many are kept.
+    pub async fn add(&self, subject: Subject<'_>, purge: &MailPurge) -> Result<bool, StoreError> {
+        let key = subject.key();
+        loop {
+            let expected = self.records.get(&key, time::now()).await?.map(|record| record.value);
+            let mut purges = expected.as_ref().map(decode).unwrap_or_default();
+            if purges.iter().any(|known| known.author == purge.author && covers(known, purge)) {
+                return Ok(true);
+            }
+            if expected.is_none() && self.kept.fetch_add(1, Ordering::Relaxed) >= MAX_KEPT {
+                self.context.metrics.drop_one("mailbox", "purges_kept");
+                return Ok(false);
+            }
+            purges.retain(|known| known.author != purge.author);
+            // A purge without an author is never void, so it is the last one to make room.
+            purges.sort_by_key(|known| known.author.is_some());
+            purges.truncate(MAX_AUTHORS - 1);
+            purges.insert(0, MailPurge { your_until_ms: 0, pass_on: false, ..purge.clone() });
+            let write = Write::PutIf { key: key.clone(), expected, record: self.encode(purges) };
+            if self.records.apply(vec![write], time::now()).await? == Applied::Done {
+                return Ok(true);
+            }
+        }
+    }
+
+    /// Corrects the number of records, which expire.
+    pub async fn count(&self) -> Result<(), StoreError> {
+        let (mut count, mut after) = (0, None);
+        while let Some(page) = self.next_page(&mut after).await? {
+            count += page.len();
+        }
+        self.kept.store(count, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn encode(&self, mut purges: Vec<MailPurge>) -> Record {
+        // Nodes that share a store have different origins, so none could tell from it that its clock was set.
+        let origin = if self.context.cluster.is_store_shared() { 0 } else { Clocks::read().origin.0 };
+        purges.iter_mut().for_each(|purge| purge.clock_origin_ms = origin);
+        purges.sort_by_key(|purge| Reverse(purge.until_ms));
+        let mut purges = purges.into_iter();
+        let latest = purges.next().unwrap_or_default();
+        let value = [latest.encode_to_vec(), Earlier { purges: purges.collect() }.encode_to_vec()].concat();
+        // All blobs that they would delete have expired by then.
+        Record::until(value, Millis(latest.until_ms).plus(self.context.config.ttl))
+    }
+}
+
+/// Returns the purges in the value of a record, the latest first, with their times by the present clock.
+pub fn decode(value: &Bytes) -> Vec<MailPurge> {
+    let earlier = Earlier::decode(value.clone()).unwrap_or_default().purges;
+    let purges = MailPurge::decode(value.clone()).into_iter().chain(earlier).take(MAX_AUTHORS);
+    let clocks = Clocks::read();
+    let correct = |purge: MailPurge| {
+        let until_ms = clocks.correct(Millis(purge.until_ms), Millis(purge.clock_origin_ms)).0;
+        MailPurge { until_ms, clock_origin_ms: 0, ..purge }
+    };
+    purges.filter(|purge| Subject::of(purge).is_some()).map(correct).collect()
+}
+
+/// Whether a recorded purge makes another one needless. Both times are by this node's clock; epochs come from any, and
+/// so only identify a purge. A time in the future is from a clock that was wrong, and says nothing about the order.
+pub fn covers(known: &MailPurge, other: &MailPurge) -> bool {
+    known.epoch == other.epoch || (other.until_ms..=time::now().0).contains(&known.until_ms)
+}

@@ -1,0 +1,260 @@
+//! Sends purges to other nodes and federated clusters, each with its time converted to the receiver's clock.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use prost::Message;
+use tokio::sync::oneshot;
+
+use super::{Purged, Purges, Subject, records};
+use crate::cluster::convert::principal;
+use crate::cluster::links::{AskError, LinkRefused};
+use crate::cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
+use crate::domain::clock::Millis;
+use crate::domain::ids::StoreId;
+use crate::domain::principal::Principal;
+use crate::mailbox::author;
+use crate::mailbox::nodes::{Reading, Remote, confirmed};
+use crate::runtime::backoff::Backoff;
+use crate::runtime::time;
+use crate::store::StoreError;
+
+/// Timeout for the answers of other nodes, after which the client gets its answer without them.
+const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Time in which a receiver must tell up to which time it has dated blobs, and in which a federated cluster then asks
+/// its own stores. Both end before the client has its answer: blobs that are stored after that must stay.
+const CUTOFF_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Retry delays, from first to longest, for a node that did not answer.
+const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+
+/// Number of nodes that are asked to pass on a purge which this node could not bring to all others.
+const RELAYS: usize = 2;
+
+/// The receivers that have confirmed a purge, and the number of blobs that they have deleted.
+#[derive(Debug, Default)]
+pub(super) struct Confirmations {
+    pub deleted: u64,
+    pub remotes: Vec<Remote>,
+}
+
+impl Purges {
+    /// Applies a purge from a federated cluster on all nodes of this one.
+    pub async fn apply_in_cluster(self: &Arc<Self>, purge: &MailPurge) -> Result<Purged, StoreError> {
+        let now = time::now();
+        let purge = MailPurge { until_ms: purge.until_ms.min(now.0), pass_on: false, ..purge.clone() };
+        let here = self.apply(&purge).await?;
+        if author::is_void(&self.context, purge.author.as_ref()).await? {
+            return Ok(here);
+        }
+        let others = self.other_stores();
+        let elsewhere = match purge.your_until_ms {
+            0 => self.repeat_at(others, &purge).await,
+            cutoff => {
+                let age = now.since(Millis(cutoff));
+                self.purge_at(others, &MailPurge { your_until_ms: 0, ..purge }, age).await
+            }
+        };
+        let is_safe = here.is_safe || self.are_all_stores(&elsewhere).await?;
+        Ok(Purged { deleted: here.deleted + elsewhere.deleted, is_safe })
+    }
+
+    /// Sends a purge whose client has waited for `age`, and returns the answers that come in time.
+    pub(super) async fn purge_at(self: &Arc<Self>, to: Vec<Remote>, purge: &MailPurge, age: Duration) -> Confirmations {
+        let deadline = Instant::now() + CUTOFF_TIMEOUT.saturating_sub(age);
+        let asked = to.iter().map(|remote| {
+            let (this, remote, purge, (sender, answer)) =
+                (self.clone(), remote.clone(), purge.clone(), oneshot::channel());
+            // The task continues after the client has its answer. If this node restarts, the other node gets the purge
+            // on the next link.
+            self.context.until_stopped(async move {
+                sender.send(this.retry_at(&remote, &purge, deadline).await).unwrap_or_default();
+            });
+            async { tokio::time::timeout(PURGE_TIMEOUT, answer).await.ok()?.ok()? }
+        });
+        let confirmations = Confirmations::of(&to, join_all(asked).await);
+        let is_node = |remote: &&Remote| matches!(remote, Remote::Node(_));
+        if to.iter().filter(is_node).any(|node| !confirmations.remotes.contains(node)) {
+            let relays = confirmations.remotes.iter().filter(is_node).take(RELAYS).cloned().collect();
+            self.send_in_background(relays, MailPurge { pass_on: true, ..purge.clone() });
+        }
+        confirmations
+    }
+
+    /// Sends a purge to the other stores for a node that has not reached all of them.
+    pub fn pass_on(self: &Arc<Self>, purge: MailPurge) {
+        self.send_in_background(self.other_stores(), MailPurge { pass_on: false, your_until_ms: 0, ..purge });
+    }
+
+    fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
+        let this = self.clone();
+        // One attempt is enough, because the node that has made the purge still owes it to these stores.
+        self.context.until_stopped(async move {
+            join_all(to.iter().map(|remote| this.send(remote, None, &purge))).await;
+        });
+    }
+
+    /// Sends a purge that a federated cluster has repeated. These come by the thousand, so a node that fails gets all
+    /// records anew instead of a task for each.
+    async fn repeat_at(&self, to: Vec<Remote>, purge: &MailPurge) -> Confirmations {
+        let asked = to.iter().map(|remote| async move {
+            let answer = tokio::time::timeout(PURGE_TIMEOUT, self.send(remote, None, purge)).await;
+            let answer = answer.ok().and_then(Result::ok);
+            if answer.is_none() && self.nodes.is_live(remote) {
+                self.nodes.pending.link_up(remote.clone());
+            }
+            answer
+        });
+        Confirmations::of(&to, join_all(asked).await)
+    }
+
+    /// Sends a purge until the receiver confirms it. A receiver that is gone gets the purge when it is back.
+    async fn retry_at(&self, remote: &Remote, purge: &MailPurge, deadline: Instant) -> Option<Purged> {
+        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut cutoff = None;
+        while self.nodes.is_live(remote) {
+            if cutoff.is_none() && Instant::now() < deadline {
+                cutoff = self.nodes.cutoff(remote).await.ok().filter(|_| Instant::now() < deadline);
+            }
+            let answer = match cutoff {
+                Some(cutoff) => {
+                    let purge = MailPurge { your_until_ms: cutoff.time.0, ..converted(purge, cutoff) };
+                    self.ask(remote, None, purge).await.ok()
+                }
+                None if Instant::now() >= deadline => self.send(remote, None, purge).await.ok(),
+                None => None,
+            };
+            if answer.is_some() {
+                return answer;
+            }
+            tokio::time::sleep(backoff.next(rand::random())).await;
+        }
+        None
+    }
+
+    /// Repeats all purges that this node has applied to a node or cluster whose link is new, unless that has the same
+    /// store.
+    pub async fn repeat(&self, to: &Remote) -> Result<(), LinkRefused> {
+        if self.nodes.is_sibling(to) {
+            return Ok(());
+        }
+        let mut after = None;
+        loop {
+            let page = match self.records.next_page(&mut after).await {
+                Ok(Some(page)) => page,
+                Ok(None) => return Ok(()),
+                Err(error) => {
+                    self.context.store_failed("purges", &error);
+                    // The rest is still owed. Only damage does not pass, and must not end all exchange with the receiver.
+                    return if error.is_damage() { Ok(()) } else { Err(LinkRefused::Full) };
+                }
+            };
+            // The purges of the page share this reading.
+            confirmed(self.nodes.clock(to, None).await)?;
+            let asked = page.iter().map(|purges| async move {
+                for purge in purges {
+                    confirmed(self.send(to, None, purge).await)?;
+                }
+                Ok(())
+            });
+            join_all(asked).await.into_iter().collect::<Result<(), LinkRefused>>()?;
+        }
+    }
+
+    /// Sends a purge whose client has its answer, unless it is void. `store`: the only store of a federated cluster
+    /// that gets it.
+    pub async fn send(&self, to: &Remote, store: Option<&StoreId>, purge: &MailPurge) -> Result<Purged, AskError> {
+        let Some((mut sent, clock)) = self.prepare(to, store, purge).await? else { return Ok(Purged::NOTHING) };
+        // An older cluster as a whole would take a purge with this field for a new one, and delete later blobs.
+        if clock.is_older && (matches!(to, Remote::Node(_)) || store.is_some()) {
+            sent.your_until_ms = Millis(purge.until_ms).shifted(clock.offset.low()).0.min(clock.time.0);
+        }
+        self.ask(to, store, sent).await
+    }
+
+    /// See [`MailboxService::purge_records_for`](crate::mailbox::MailboxService::purge_records_for).
+    pub async fn records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
+        let mut values = Vec::new();
+        for purge in records::decode(value) {
+            values.extend(self.prepare(to, None, &purge).await?.map(|(purge, _)| Bytes::from(purge.encode_to_vec())));
+        }
+        Ok(values)
+    }
+
+    /// Returns a purge as a receiver gets it, and that receiver's clock; `None` if the purge is void.
+    async fn prepare(
+        &self,
+        to: &Remote,
+        store: Option<&StoreId>,
+        purge: &MailPurge,
+    ) -> Result<Option<(MailPurge, Reading)>, AskError> {
+        let is_void = author::is_void(&self.context, purge.author.as_ref()).await;
+        if is_void.map_err(|error| AskError::Failed(error.to_string()))? || Subject::of(purge).is_none() {
+            return Ok(None);
+        }
+        let clock = self.nodes.clock(to, store).await?;
+        // An older release does not check the author, so this node does it with the keys that the receiver knows.
+        if let Some(author) = purge.author.as_ref().filter(|_| clock.is_older)
+            && author::is_void_by(author, |name| self.key_at(to, name)).await?
+        {
+            return Ok(None);
+        }
+        Ok(Some((converted(purge, clock), clock)))
+    }
+
+    async fn key_at(&self, remote: &Remote, name: Principal) -> Result<Option<Bytes>, AskError> {
+        if let Remote::Cluster(cluster) = remote {
+            return Ok(self.context.cluster.federation.owners_at(cluster, &[name]).await?.pop().flatten());
+        }
+        match self.nodes.ask(remote, Body::BindingQuery(BindingQuery { principal: Some(principal(&name)) })).await? {
+            reply::Body::Binding(found) => Ok(Some(found.key).filter(|key| !key.is_empty())),
+            _ => Err(AskError::Failed("it says something else".to_owned())),
+        }
+    }
+
+    async fn ask(&self, to: &Remote, store: Option<&StoreId>, purge: MailPurge) -> Result<Purged, AskError> {
+        match self.nodes.ask_store(to, store, Body::MailPurge(purge)).await? {
+            reply::Body::Done(done) => Ok(Purged { deleted: done.count, is_safe: !done.yes }),
+            _ => Err(AskError::Failed("it says something else".to_owned())),
+        }
+    }
+
+    fn other_stores(&self) -> Vec<Remote> {
+        self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run)).collect()
+    }
+
+    /// Whether these are all stores of this cluster that may have blobs: the live ones, and those seen lately.
+    pub(super) async fn are_all_stores(&self, confirmations: &Confirmations) -> Result<bool, StoreError> {
+        let store_of = |remote: &Remote| match remote {
+            Remote::Node(run) => self.nodes.store_of(&run.node),
+            Remote::Cluster(_) | Remote::Caller(_) => None,
+        };
+        let confirmed: Vec<_> = confirmations.remotes.iter().filter_map(store_of).collect();
+        Ok(self.store.other_stores().await?.iter().all(|store| confirmed.contains(store)))
+    }
+}
+
+impl Confirmations {
+    fn of(asked: &[Remote], answers: Vec<Option<Purged>>) -> Self {
+        let mut all = Self::default();
+        for (remote, answer) in asked.iter().zip(answers) {
+            all.deleted = all.deleted.saturating_add(answer.map_or(0, |purged| purged.deleted));
+            all.remotes.extend(answer.filter(|purged| purged.is_safe).map(|_| remote.clone()));
+        }
+        all
+    }
+}
+
+/// Converts the time of a purge to the receiver's clock. It errs on the early side, so it does not creep forward when it
+/// passes through several nodes.
+fn converted(purge: &MailPurge, clock: Reading) -> MailPurge {
+    let until = Millis(purge.until_ms);
+    // An older release repeats this time to others as it is. And a time in the future shows that the clock of this node
+    // has been set back, and may be the wrong one.
+    let may_advance = !clock.is_older && until <= time::now();
+    let shift = if may_advance { clock.offset.low() } else { clock.offset.low().min(0) };
+    MailPurge { until_ms: until.shifted(shift).0, ..purge.clone() }
+}
