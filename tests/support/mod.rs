@@ -13,6 +13,7 @@ pub mod gif_provider; // a fake provider of GIFs
 pub mod gossiper; // a stock gossipsub peer
 pub mod http; // an HTTP client
 pub mod identify; // the identify protocol, as go-libp2p answers it
+pub mod intercept; // changes the frames and pages that a node gets from others
 pub mod mailbox; // a mailbox client
 pub mod mailbox_client; // the same for nodes that may die at any moment
 pub mod mailbox_load; // blobs while nodes restart

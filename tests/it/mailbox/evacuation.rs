@@ -9,8 +9,10 @@ use futures::future::BoxFuture;
 use waystation::cluster::links::MailboxHandler;
 use waystation::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving, PullPage, PullRequest};
 use waystation::domain::ids::StoreId;
+use waystation::domain::mailbox::MailboxKey;
 
 use crate::support::cluster::{all_meet, heal, split};
+use crate::support::intercept::replace_mailbox_handler;
 use crate::support::mailbox::expect_only_new;
 use crate::support::offload::{blobs, fill};
 use crate::support::{TestMailbox, TestNode, id};
@@ -83,10 +85,9 @@ async fn blobs_that_one_node_refuses_move_to_the_next() {
     }
     all_meet(&nodes).await;
     fill(&nodes[0], 0, 3).await;
-    // The last node is asked first.
-    let links = &nodes[2].node().cluster.links;
-    links.clear();
-    links.set_mailbox_handler(Arc::new(FullMailboxes));
+    // The key of a mailbox decides which node is asked first.
+    let first = 1 + usize::from(MailboxKey::blobs(&id('b')).0[0] % 2);
+    replace_mailbox_handler(&nodes[first], Arc::new(FullMailboxes));
     assert_eq!(evacuate(&nodes[0]).await, 0);
-    assert_eq!((blobs(&nodes[0]), blobs(&nodes[1]), blobs(&nodes[2])), (0, 3, 0));
+    assert_eq!((blobs(&nodes[0]), blobs(&nodes[first]), blobs(&nodes[3 - first])), (0, 0, 3));
 }

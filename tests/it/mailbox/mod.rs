@@ -3,12 +3,15 @@
 mod access; // who may read a mailbox
 mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
+mod evacuation_order; // recipients that read while their blobs move
 mod late_acks; // acknowledgments while the node that stores the blob is away
 mod limits; // sizes, quotas, rates and lifetimes
 mod messages; // each message of the protocol
+mod missed_purges; // purges that reach a store late, or by another node
 mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
 mod returning_nodes; // blobs of nodes that were away
 mod sessions; // how connections begin, deliver and end
+mod strangers; // purges and acknowledgments under a name that another key has bound elsewhere
 pub mod torture; // kills at random moments, and full disks
 mod wrong_clocks; // nodes whose clock is or was ahead

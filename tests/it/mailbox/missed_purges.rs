@@ -1,0 +1,176 @@
+//! Purges that a store has missed: other nodes bring them, and their time is converted to that store's clock.
+//!
+//! All nodes here have one clock, and some only tell another time. A blob of a node that claims to be 20 seconds behind
+//! then counts as stored 20 seconds later than it was.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::FutureExt;
+use prost::Message;
+use serde_json::json;
+use waystation::cluster::proto::{MailPurge, frame::Body};
+use waystation::cluster::remote::Remote;
+use waystation::domain::clock::Millis;
+use waystation::domain::mailbox::MailboxKey;
+use waystation::runtime::time::now;
+
+use crate::support::cluster::{heal, split};
+use crate::support::fake_federation::FakeFederation;
+use crate::support::federation::two_clusters;
+use crate::support::intercept::{Verdict, mailbox_frames, pages, tell_time};
+use crate::support::mailbox::device_message;
+use crate::support::offload::blobs;
+use crate::support::{TIMEOUT, TestMailbox, TestNode, id, until};
+
+async fn store(node: &TestNode, body: &str) {
+    TestMailbox::plain(node.public, &id('a')).await.store(body, &id('b'), body.as_bytes()).await;
+}
+
+/// Purges the mailbox of `b`, and returns once the clock has moved on.
+async fn purge(node: &TestNode) {
+    node.node().mailbox.purge_everywhere(MailboxKey::blobs(&id('b'))).await.unwrap();
+    let purged = now();
+    until("the clock moves on", || now() > purged).await;
+}
+
+/// Three nodes. The third gets no purge from the first.
+async fn with_a_cut() -> Vec<TestNode> {
+    let nodes = TestNode::cluster(3, &[]).await;
+    let first = nodes[0].node().cluster.me.clone();
+    mailbox_frames(&nodes[2], move |from, body| match body {
+        Body::MailPurge(_) if *from == first => Verdict::Lose,
+        _ => Verdict::Pass,
+    });
+    nodes
+}
+
+/// The same, and the second does not pass purges on.
+async fn without_a_relay() -> Vec<TestNode> {
+    let nodes = with_a_cut().await;
+    mailbox_frames(&nodes[1], |_, body| match body {
+        Body::MailPurge(purge) if purge.pass_on => Verdict::Lose,
+        _ => Verdict::Pass,
+    });
+    nodes
+}
+
+#[tokio::test]
+async fn a_purge_reaches_a_node_by_way_of_another() {
+    let nodes = with_a_cut().await;
+    store(&nodes[2], "purged").await;
+    purge(&nodes[0]).await;
+    until("the blob is deleted", || blobs(&nodes[2]) == 0).await;
+}
+
+#[tokio::test]
+async fn a_node_that_knows_a_purge_delivers_only_later_blobs_of_one_that_has_missed_it() {
+    for is_older in [false, true] {
+        let nodes = without_a_relay().await;
+        pages(&nodes[2], is_older, |_| async {}.boxed());
+        store(&nodes[2], "purged").await;
+        purge(&nodes[0]).await;
+        store(&nodes[2], "later").await;
+        TestMailbox::plain(nodes[1].public, &id('b')).await.expect_blob(b"later").await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_knows_a_purge_of_devices_delivers_no_purged_message() {
+    let nodes = without_a_relay().await;
+    let mut sender = TestMailbox::device(nodes[2].public, &id('b'), &id('1')).await;
+    let mut send = async |version: u64| {
+        sender.send_message(&version.to_string(), &device_message(&id('b'), &id('1'), &id('2'), version)).await;
+        sender.expect_status(&version.to_string(), "Stored").await;
+    };
+    send(1).await;
+    TestMailbox::plain(nodes[0].public, &id('b')).await.purge_everywhere(0, 0).await;
+    send(2).await;
+    let mut device = TestMailbox::device(nodes[1].public, &id('b'), &id('2')).await;
+    assert_eq!(device.expect_type("DeviceSyncMessage").await["payload"]["version"], json!(2));
+}
+
+#[tokio::test]
+async fn a_node_that_knows_a_purge_delivers_no_purged_blob_of_another_cluster() {
+    let (us, eu) = two_clusters(&[], [&[], &[]]).await;
+    store(&eu, "purged").await;
+    // Only the first form of a purge has the receiver's cutoff, and it is repeated until it is confirmed.
+    let federation = FakeFederation::transparent(&us);
+    federation.ask_only(|body| !matches!(body, Body::MailPurge(purge) if purge.your_until_ms > 0));
+    purge(&us).await;
+    store(&eu, "later").await;
+    TestMailbox::plain(us.public, &id('b')).await.expect_blob(b"later").await;
+}
+
+#[tokio::test]
+async fn a_blob_that_is_later_than_a_purge_is_delivered_without_further_frames() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    // The blob must be later by more than a pull can take.
+    let until_ms = now().shifted(-60_000).0;
+    let purge = MailPurge { mailbox: MailboxKey::blobs(&id('b')).0.to_vec().into(), until_ms, ..MailPurge::default() };
+    store(&nodes[1], "first").await;
+    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
+    recipient.expect_blob(b"first").await;
+    nodes[1].node().cluster.ask_all(&Body::MailPurge(purge), TIMEOUT).await;
+    let frames = Arc::new(AtomicUsize::new(0));
+    let counted = frames.clone();
+    mailbox_frames(&nodes[1], move |_, body| {
+        counted.fetch_add(usize::from(matches!(body, Body::MailPurge(_))), Ordering::Relaxed);
+        Verdict::Pass
+    });
+    store(&nodes[1], "second").await;
+    recipient.expect_blob(b"second").await;
+    assert_eq!(frames.load(Ordering::Relaxed), 0);
+}
+
+/// Two nodes, of which the second is 20 seconds behind. Its blob is later than a purge that it has missed.
+async fn behind_with_a_later_blob(is_older: bool) -> Vec<TestNode> {
+    let nodes = TestNode::cluster(2, &[]).await;
+    tell_time(&nodes[0], 20, false);
+    tell_time(&nodes[1], -20, is_older);
+    split(&nodes).await;
+    store(&nodes[1], "later").await;
+    purge(&nodes[0]).await;
+    heal(&nodes).await;
+    // A node reads from another only when that has confirmed its purges.
+    TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
+    nodes
+}
+
+#[tokio::test]
+async fn a_purge_spares_the_later_blobs_of_a_node_whose_clock_is_behind() {
+    for is_older in [false, true] {
+        assert_eq!(blobs(&behind_with_a_later_blob(is_older).await[1]), 1);
+    }
+}
+
+#[tokio::test]
+async fn a_purge_deletes_the_earlier_blobs_of_a_node_whose_clock_is_ahead() {
+    for is_older in [false, true] {
+        let nodes = TestNode::cluster(2, &[]).await;
+        tell_time(&nodes[1], 20, is_older);
+        split(&nodes).await;
+        purge(&nodes[0]).await;
+        store(&nodes[1], "earlier").await;
+        heal(&nodes).await;
+        until("the blob is deleted", || blobs(&nodes[1]) == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_later_blob_of_a_node_whose_clock_is_behind_can_be_evacuated() {
+    let nodes = behind_with_a_later_blob(false).await;
+    assert_eq!(nodes[1].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
+    TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
+}
+
+#[tokio::test]
+async fn an_evacuation_hands_a_purge_over_with_the_time_of_the_receiver() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    tell_time(&nodes[1], -20, false);
+    let (to, until) = (Remote::Node(nodes[1].node().cluster.me.clone()), now());
+    let record = MailPurge { devices_of: id('b'), until_ms: until.0, ..MailPurge::default() }.encode_to_vec().into();
+    let handed = nodes[0].node().mailbox.purge_records_for(&to, &record).await.unwrap().remove(0);
+    let shift = Millis(MailPurge::decode(handed).unwrap().until_ms).ahead_of(until);
+    assert!((-23_000..=-20_000).contains(&shift), "{shift}");
+}
