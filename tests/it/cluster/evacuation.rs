@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::join_all;
+use prost::Message;
 use tempfile::TempDir;
 use waystation::cluster::claims::bindings::{Binding, Bindings};
+use waystation::cluster::proto::MailPurge;
 use waystation::domain::clock::{Epoch, Millis};
 use waystation::domain::mailbox::{BlobId, MailboxKey, MessageKey, Stamp};
 use waystation::domain::principal::Principal;
@@ -101,6 +103,14 @@ async fn write_directly(store: Arc<RocksStore>, count: u64) {
     Records::put(&*store, key.into(), Record::lasting(offer.concat()), now()).await.unwrap();
 }
 
+/// Returns the value of a record without the part that each store has for itself.
+fn comparable(kind: RecordKind, value: &Bytes) -> Bytes {
+    if kind != RecordKind::Purge {
+        return value.clone();
+    }
+    MailPurge { clock_origin_ms: 0, ..MailPurge::decode(value.clone()).unwrap() }.encode_to_vec().into()
+}
+
 /// Describes every row of a store that has to outlive its node, with the expiry of each record. With `is_source`, checks
 /// that no kind is missing.
 async fn rows(store: &RocksStore, is_source: bool) -> BTreeMap<String, Option<Millis>> {
@@ -113,7 +123,8 @@ async fn rows(store: &RocksStore, is_source: bool) -> BTreeMap<String, Option<Mi
             && let Some((last, _)) = page.last()
         {
             after = Some(last.clone());
-            rows.extend(page.iter().map(|(key, record)| (format!("{key:?} {:?}", record.value), record.expires)));
+            let describe = |key: &Bytes, record: &Record| format!("{key:?} {:?}", comparable(*kind, &record.value));
+            rows.extend(page.iter().map(|(key, record)| (describe(key, record), record.expires)));
         }
         assert!(after.is_some() || !is_source, "the test writes no record of the kind {kind:?}");
     }
