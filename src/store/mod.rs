@@ -132,4 +132,4 @@ pub use records::{
     Applied, MAX_CHANGE_BYTES, MAX_CHANGE_WRITES, MAX_KEY_BYTES, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_VALUE_BYTES,
     Record, Records, Write,
 };
-pub use rocks::{RocksOptions, RocksStore, Verification};
+pub use rocks::{Opening, RocksOptions, RocksStore, Verification};

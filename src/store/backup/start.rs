@@ -8,7 +8,7 @@ use std::path::Path;
 use super::list::{FileList, LIST, Lists};
 use super::{BackupError, RESTORING, Report, at, is_backup, stores_in, sync_directory};
 use crate::store::data_dir::STORE;
-use crate::store::rocks::{self, MANIFEST};
+use crate::store::rocks::{self, MANIFEST, SYNC_MARK};
 
 /// What [`accept_copy`] has found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,6 +50,10 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
     let store = data_dir.join(STORE);
     if found != FirstStart::Whole {
         not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
+    }
+    if found == FirstStart::Whole {
+        // A mark of the store that was here before would show the backup as damaged. Usually there is none.
+        fs::remove_file(store.join(SYNC_MARK)).unwrap_or_default();
     }
     if found != FirstStart::NoList {
         // In this order, a crash leaves only the list in the store, which is enough for the next start.

@@ -1,11 +1,14 @@
 //! The open RocksDB: lookups, scans, and synced writes of many changes.
 
+use std::sync::OnceLock;
+
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, DBWithThreadMode, FlushOptions, ReadOptions, SingleThreaded, WriteBatch};
 
 use super::options::synced;
 use crate::store::StoreError;
+use crate::store::error::is_damage;
 use crate::store::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit};
 
 /// RocksDB with a fixed set of column families.
@@ -16,12 +19,14 @@ pub(super) struct Database {
     rocks: Rocks,
     /// The part of the blob files whose live blobs a compaction moves.
     pub(super) moved_part: Mutex<f64>,
+    /// RocksDB's message about the first damaged part of a file that a read or a compaction has met.
+    pub(super) damage: OnceLock<String>,
 }
 
 impl Database {
     /// Wraps a RocksDB that was opened with [`options`](super::options::options).
     pub(super) fn new(rocks: Rocks) -> Self {
-        Self { rocks, moved_part: Mutex::new(0.0) }
+        Self { rocks, moved_part: Mutex::new(0.0), damage: OnceLock::new() }
     }
 
     /// RocksDB itself.
@@ -54,7 +59,7 @@ impl Database {
                 None => batch.delete_cf(handle, key),
             }
         }
-        self.rocks.write_opt(batch, &synced()).map_err(|error| StoreError::Write { detail: error.to_string() })
+        self.rocks.write_opt(batch, &synced()).map_err(|error| StoreError::Write { detail: self.describe(&error) })
     }
 
     /// Number of the oldest write-ahead log that RocksDB still needs, by its manifest: changes in older logs are in
@@ -73,6 +78,19 @@ impl Database {
         flushed.map_err(|error| StoreError::Write { detail: error.to_string() })
     }
 
+    /// Returns RocksDB's message, and keeps it if it is about damage.
+    fn describe(&self, error: &rocksdb::Error) -> String {
+        let detail = error.to_string();
+        if is_damage(&detail) {
+            self.damage.get_or_init(|| detail.clone());
+        }
+        detail
+    }
+
+    fn read_error(&self, error: &rocksdb::Error) -> StoreError {
+        StoreError::Read { detail: self.describe(error) }
+    }
+
     pub(super) fn handle(&self, family: Family) -> Result<&ColumnFamily, StoreError> {
         let missing = || StoreError::Read { detail: format!("column family {} is missing", family.name()) };
         self.rocks.cf_handle(family.name()).ok_or_else(missing)
@@ -81,7 +99,7 @@ impl Database {
 
 impl Lookup for Database {
     fn get(&self, family: Family, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.rocks.get_cf(self.handle(family)?, key).map_err(read_error)?.map(Bytes::from))
+        Ok(self.rocks.get_cf(self.handle(family)?, key).map_err(|error| self.read_error(&error))?.map(Bytes::from))
     }
 }
 
@@ -108,10 +126,6 @@ impl Scan for Database {
             }
         }
         // Without this check, a failed read would look like the end.
-        entries.status().map_err(read_error)
+        entries.status().map_err(|error| self.read_error(&error))
     }
-}
-
-fn read_error(error: rocksdb::Error) -> StoreError {
-    StoreError::Read { detail: error.to_string() }
 }

@@ -12,6 +12,7 @@ use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,9 @@ use parking_lot::Mutex;
 
 use super::database::Database;
 use super::options::RocksOptions;
+use super::reserve;
+use super::sync_mark::{Opening, SyncMark};
 use super::wal_list::{self, WalList};
-use super::{open, reserve};
 use crate::observe::log_limiter;
 use crate::observe::metrics::StoreMetrics;
 use crate::runtime::backoff::Backoff;
@@ -65,6 +67,11 @@ pub(super) struct RocksEngine {
     health: Mutex<Health>,
     /// Locked only by a thread that holds [`RocksEngine::database`], after it has loaded that.
     wal_list: Mutex<WalList>,
+    /// Locked after [`RocksEngine::wal_list`].
+    mark: Mutex<SyncMark>,
+    pub(super) opening: Opening,
+    /// Whether damage that a read has met was passed to the mark. Each read of that part meets it again.
+    has_met_damage: AtomicBool,
     /// When compaction may make room again.
     next_compaction: Mutex<Instant>,
     metrics: StoreMetrics,
@@ -99,12 +106,21 @@ impl Health {
 impl RocksEngine {
     /// Opens the files.
     pub(super) fn open(path: &Path, options: RocksOptions, metrics: StoreMetrics) -> Result<Self, StoreError> {
-        let database = ArcSwapOption::from_pointee(open::open(path, &options)?);
+        let (database, mark, opening) = SyncMark::open(path, &options)?;
         let backoff = Backoff::new(options.retry, MAX_RETRY.max(options.retry));
         let health = Mutex::new(Health { failure: None, writing_since: None, backoff, next_moves: Instant::now() });
-        let wal_list = Mutex::new(WalList::new(path));
-        let next_compaction = Mutex::new(Instant::now());
-        let engine = Self { path: path.to_owned(), options, database, health, wal_list, next_compaction, metrics };
+        let engine = Self {
+            path: path.to_owned(),
+            options,
+            database: ArcSwapOption::from_pointee(database),
+            health,
+            wal_list: Mutex::new(WalList::new(path)),
+            mark: Mutex::new(mark),
+            opening,
+            has_met_damage: AtomicBool::new(false),
+            next_compaction: Mutex::new(Instant::now()),
+            metrics,
+        };
         engine.check_logs();
         engine.limit_moves();
         Ok(engine)
@@ -131,6 +147,37 @@ impl RocksEngine {
     pub(super) fn check_logs(&self) {
         if let Some(database) = self.database() {
             self.save_logs(&database, WalList::update);
+            self.renew_mark(&database);
+        }
+    }
+
+    /// Records how much is synced.
+    pub(super) fn renew_mark(&self, database: &Database) {
+        let list = self.wal_list.lock();
+        self.mark.lock().renew(database, list.synced());
+    }
+
+    /// Whether the mark lacks changes. One that is being written counts as complete: its disk may hang.
+    pub(super) fn is_mark_behind(&self) -> bool {
+        self.database().zip(self.mark.try_lock()).is_some_and(|(database, mark)| mark.is_behind(&database))
+    }
+
+    /// Describes the damage that has not been reported.
+    pub(super) fn damage(&self) -> Option<String> {
+        self.database().iter().for_each(|database| self.keep_damage(database));
+        self.mark.lock().damage().map(str::to_owned)
+    }
+
+    /// Records that the damage was reported.
+    pub(super) fn forget_damage(&self) {
+        self.mark.lock().set_damage(None);
+    }
+
+    fn keep_damage(&self, database: &Database) {
+        if let Some(damage) = database.damage.get()
+            && !self.has_met_damage.swap(true, Ordering::Relaxed)
+        {
+            self.mark.lock().set_damage(Some(damage.clone()));
         }
     }
 
@@ -149,16 +196,16 @@ impl RocksEngine {
             Ok(()) => {
                 tracing::error!(
                     ?logs, %path,
-                    "another program has deleted write-ahead logs of the open store. Nothing is lost: their changes \
-                     were flushed to other files. Exclude the data folder from clean-up jobs"
+                    "another program has deleted or cut write-ahead logs of the open store. Nothing is lost: their \
+                     changes were flushed to other files. Exclude the data folder from clean-up jobs"
                 );
                 list.remove(&missing);
                 list.update(database);
             }
             Err(error) => tracing::error!(
                 ?logs, %path, %error,
-                "another program has deleted write-ahead logs of the open store, and their changes cannot be flushed \
-                 to other files: they are lost if the node stops now. Check the disk"
+                "another program has deleted or cut write-ahead logs of the open store, and their changes cannot be \
+                 flushed to other files: they are lost if the node stops now. Check the disk"
             ),
         }
     }
@@ -213,15 +260,18 @@ impl RocksEngine {
 
     fn reopen(&self) -> Result<(), String> {
         self.probe().map_err(|error| error.to_string())?;
+        let unreported = self.damage();
         if let Some(database) = self.database.swap(None)
             && let Err(database) = close_when_unused(database)
         {
             self.database.store(Some(database));
             return Err("a read does not end".to_owned());
         }
-        let database = open::open(&self.path, &self.options).map_err(|error| error.to_string())?;
-        self.database.store(Some(Arc::new(database)));
+        let (database, mut mark, _) = SyncMark::open(&self.path, &self.options).map_err(|error| error.to_string())?;
+        mark.set_damage(mark.damage().map(str::to_owned).or(unreported));
         *self.wal_list.lock() = WalList::new(&self.path);
+        *self.mark.lock() = mark;
+        self.database.store(Some(Arc::new(database)));
         self.check_logs();
         self.limit_moves();
         Ok(())
@@ -298,6 +348,10 @@ impl Engine for RocksEngine {
         let written = self.use_database(|database| {
             database.write(changes)?;
             self.save_logs(database, WalList::after_write);
+            let is_due = self.mark.lock().is_due();
+            if is_due {
+                self.renew_mark(database);
+            }
             Ok(())
         });
         let mut health = self.health.lock();

@@ -7,6 +7,7 @@
 //! | `database` | the open RocksDB: reads, and synced writes of many changes |
 //! | `engine` | the database as the committing threads use it: reopened after a failed write |
 //! | `wal_list` | lists the write-ahead logs that must exist, to notice a deleted one |
+//! | `sync_mark` | records how much is synced, to notice a file that has lost its end |
 //! | `commit` | group commit: collects changes, writes them with one sync, answers all callers |
 //! | `reserve` | disk space that new blobs leave free |
 //! | `garbage` | frees the disk space of deleted blobs |
@@ -30,6 +31,7 @@ mod open;
 mod options;
 mod records;
 mod reserve;
+mod sync_mark;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -48,10 +50,12 @@ use super::stage::{Scan, Stage};
 use crate::observe::metrics::StoreMetrics;
 
 pub use options::RocksOptions;
+pub use sync_mark::Opening;
 pub use verify::Verification;
 
 pub(super) use copies::{LOCK, MANIFEST, current_manifest, holds_data, signs_of_bad_copy};
 pub(super) use open::CURRENT;
+pub(super) use sync_mark::SYNC_MARK;
 pub(super) use verify::{MAX_DAMAGE, verify};
 
 /// A persistent store in one directory, open in one process at a time.
@@ -124,6 +128,36 @@ impl RocksStore {
         let engine = self.engine.clone();
         // If it panics, the next call checks again.
         drop(tokio::task::spawn_blocking(move || engine.check_logs()).await);
+    }
+
+    /// What had happened to the store before it was opened.
+    #[must_use]
+    pub fn opening(&self) -> Opening {
+        self.engine.opening
+    }
+
+    /// Describes damaged files by which the store has lost changes: those that were cut before it was opened, and those
+    /// that a read has met. This lasts until [`RocksStore::forget_damage`], also over a restart.
+    #[must_use]
+    pub fn damage(&self) -> Option<String> {
+        self.engine.damage()
+    }
+
+    /// Records that the damage was reported.
+    pub fn forget_damage(&self) {
+        self.engine.forget_damage();
+    }
+
+    /// Records how much is synced, so that the next opening notices if some of it has gone. Writes do so ten times a
+    /// second; this call is for the last writes before a pause.
+    pub async fn mark_synced(&self) {
+        if !self.engine.is_mark_behind() {
+            return;
+        }
+        let engine = self.engine.clone();
+        let renew = move || engine.database().iter().for_each(|database| engine.renew_mark(database));
+        // If it panics, the next call tries again.
+        drop(tokio::task::spawn_blocking(renew).await);
     }
 
     /// Frees the disk space of deleted blobs if there is no room for new ones. Call this every few seconds: it also

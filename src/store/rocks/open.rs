@@ -35,8 +35,15 @@ pub const CURRENT: &str = "CURRENT";
 /// Prefixes of files that an interrupted first start may leave without `CURRENT`, or that the file system creates.
 const IGNORED_PREFIXES: [&str; 6] = ["LOCK", "LOG", "IDENTITY", "MANIFEST-", "OPTIONS-", "lost+found"];
 
-/// Opens the store in `path`; creates it if the directory is missing or empty.
+/// Opens a store that is whole.
+#[cfg(test)]
 pub(super) fn open(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
+    open_as(path, own, false)
+}
+
+/// Opens the store in `path`; creates it if the directory is missing or empty. `is_cut`: this format has written the
+/// store, and a file of it has lost its end since.
+pub(super) fn open_as(path: &Path, own: &RocksOptions, is_cut: bool) -> Result<Database, StoreError> {
     let absent = wal_list::absent(path);
     // First checks, read-only, that no changes are lost. If the store cannot be read, opening it below reports why.
     if !absent.is_empty()
@@ -52,6 +59,8 @@ pub(super) fn open(path: &Path, own: &RocksOptions) -> Result<Database, StoreErr
         Some(format) => return Err(wrong_format(path, String::from_utf8_lossy(&format).into_owned())),
         // No marker: a first start, or one that was interrupted before it stored anything.
         None if database.is_empty()? => {}
+        // The marker is among the changes that are lost.
+        None if is_cut => {}
         None => return Err(wrong_format(path, "unknown".to_owned())),
     }
     database.set_format(current.as_bytes()).map_err(|error| translate_error(path, &error))?;
@@ -98,7 +107,7 @@ pub(super) fn open_read_only(path: &Path, own: &RocksOptions) -> Result<Database
 }
 
 /// The same, whatever its format.
-fn open_any_format_read_only(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
+pub(super) fn open_any_format_read_only(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
     if !path.join(CURRENT).exists() {
         let detail = "there is no store".to_owned();
         return Err(StoreError::Open { path: path.to_owned(), detail });

@@ -1,5 +1,6 @@
 //! Damaged files, full disks and older formats: tests of the behaviour of RocksDB that the store's contract relies on.
 
+mod cut_files;
 mod damage;
 mod full_disk;
 mod logs;

@@ -27,7 +27,7 @@ pub(super) const FILE: &str = "WAL_LIST";
 const NEW_FILE: &str = "WAL_LIST.dbtmp";
 
 /// The end of a log's name.
-const LOG: &str = ".log";
+pub(super) const LOG: &str = ".log";
 
 /// The list of an open store.
 pub(super) struct WalList {
@@ -40,35 +40,48 @@ pub(super) struct WalList {
     oldest: u64,
     /// The length of the newest log after the last write.
     newest_bytes: u64,
+    /// The length of each listed log after the last write to it that has succeeded.
+    synced: BTreeMap<u64, u64>,
 }
 
 impl WalList {
     /// An empty list for the store in that directory; the first call of [`WalList::update`] reads its logs.
     pub(super) fn new(store: &Path) -> Self {
-        Self { store: store.to_owned(), listed: Vec::new(), written_for: None, oldest: 0, newest_bytes: 0 }
+        let store = store.to_owned();
+        Self { store, listed: Vec::new(), written_for: None, oldest: 0, newest_bytes: 0, synced: BTreeMap::new() }
+    }
+
+    /// The synced lengths of the logs that RocksDB needs, by their numbers.
+    pub(super) fn synced(&self) -> &BTreeMap<u64, u64> {
+        &self.synced
     }
 
     /// To be called after each synced write. Reads the directory if RocksDB has begun a new log, or no longer needs
     /// one. Returns the same as [`WalList::update`].
     pub(super) fn after_write(&mut self, database: &Database) -> Vec<u64> {
         let newest = self.listed.last().and_then(|newest| fs::metadata(self.store.join(name(*newest))).ok());
-        match newest.map(|newest| newest.len()) {
+        let missing = match newest.map(|newest| newest.len()) {
             Some(bytes) if bytes > self.newest_bytes && database.oldest_wal() == self.oldest => {
                 self.newest_bytes = bytes;
                 Vec::new()
             }
             _ => self.update(database),
+        };
+        if let Some(newest) = self.listed.last().filter(|_| missing.is_empty()) {
+            self.synced.insert(*newest, self.newest_bytes);
         }
+        missing
     }
 
-    /// Reads which logs exist, and writes the list if it has changed. Returns the logs that were deleted although
-    /// RocksDB needs them; the list is not changed then.
+    /// Reads which logs exist, and writes the list if it has changed. Returns the logs that were deleted or cut
+    /// although RocksDB needs them; the list is not changed then.
     pub(super) fn update(&mut self, database: &Database) -> Vec<u64> {
         // If the list cannot be updated, only the detection of missing logs suffers. The next call tries again.
         let Ok(found) = numbered_files(&self.store, LOG) else { return Vec::new() };
         // Must be read after the directory: RocksDB no longer needs the logs that it had deleted by then.
         let oldest = database.oldest_wal();
-        let missing: Vec<_> = self.needed(oldest).filter(|number| !found.contains_key(number)).collect();
+        let is_whole = |log: &u64| found.get(log).is_some_and(|bytes| Some(bytes) >= self.synced.get(log));
+        let missing: Vec<_> = self.needed(oldest).filter(|log| !is_whole(log)).collect();
         if missing.is_empty() {
             // An empty log has no changes to lose, and may itself be missing after a power failure.
             let needed = found.range(oldest..).filter(|(_, bytes)| **bytes > 0);
@@ -79,6 +92,7 @@ impl WalList {
             if needed != self.listed || current != self.written_for {
                 self.written_for = current.filter(|current| write(&self.store, current, &needed).is_ok());
             }
+            self.synced.retain(|log, _| needed.contains(log));
             (self.listed, self.oldest) = (needed, oldest);
         }
         missing
@@ -87,6 +101,7 @@ impl WalList {
     /// Removes logs from the list whose changes were flushed to other files.
     pub(super) fn remove(&mut self, logs: &[u64]) {
         self.listed.retain(|number| !logs.contains(number));
+        self.synced.retain(|number, _| !logs.contains(number));
     }
 
     fn needed(&self, oldest: u64) -> impl Iterator<Item = u64> {

@@ -51,13 +51,17 @@ async fn a_blob_with_a_flipped_bit_is_left_out_and_the_others_are_read() {
         let directory = store(body_bytes).await;
         damage(directory.path(), extension);
         let store = RocksStore::open(directory.path()).unwrap();
+        assert_eq!(store.damage(), None, "{extension}");
         let page = page(&store).await.unwrap();
+        assert!(store.damage().is_some(), "{extension}");
+        store.forget_damage();
         let delivered: Vec<_> = page.blobs.iter().map(|blob| blob.position.id.message()).collect();
         assert_eq!((delivered, page.more), (vec![message(2)], false), "{extension}");
         let oldest = store.oldest(None, 0, PageLimit { blobs: 10, bytes: usize::MAX }, AT).await.unwrap();
         let moved: Vec<_> = oldest.blobs.iter().map(|blob| blob.position.id.message()).collect();
         assert_eq!((moved, oldest.next), (vec![message(2)], None), "{extension}");
         assert!(matches!(put(&store, 3, b"new".to_vec()).await, Ok(Put::Stored(_))), "{extension}");
+        assert_eq!(store.damage(), None, "{extension}: the same damage is reported once");
     }
 }
 

@@ -21,17 +21,17 @@ use crate::store::{Put, RocksOptions, RocksStore, StoreError};
 /// With these options RocksDB begins a new log every few blobs.
 const SMALL: RocksOptions = RocksOptions { write_buffer_bytes: 1 << 20, ..RocksOptions::DEFAULT };
 
-async fn fill(store: &RocksStore, ids: std::ops::Range<usize>, body_bytes: usize) {
+pub(super) async fn fill(store: &RocksStore, ids: std::ops::Range<usize>, body_bytes: usize) {
     for id in ids {
         assert!(matches!(put(store, id, vec![id as u8; body_bytes]).await, Ok(Put::Stored(_))));
     }
 }
 
-async fn blobs(path: &Path) -> usize {
+pub(super) async fn blobs(path: &Path) -> usize {
     page(&RocksStore::open(path).unwrap()).await.unwrap().blobs.len()
 }
 
-fn logs(path: &Path) -> Vec<PathBuf> {
+pub(super) fn logs(path: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path());
     let mut logs: Vec<_> = files.filter(|path| path.extension().is_some_and(|found| found == "log")).collect();
     logs.sort();
@@ -43,7 +43,7 @@ fn delete_logs(path: &Path) {
 }
 
 /// Copies the files that `kill -9` leaves of an open, idle store.
-fn killed(store: &Path) -> TempDir {
+pub(super) fn killed(store: &Path) -> TempDir {
     let left = TempDir::new_in(store.parent().unwrap()).unwrap();
     for entry in fs::read_dir(store).unwrap().map(Result::unwrap) {
         let to = left.path().join(entry.file_name());
@@ -63,7 +63,7 @@ pub(super) fn wait_until_idle(store: &RocksStore) {
     database.rocks().wait_for_compact(&WaitForCompactOptions::default()).unwrap();
 }
 
-fn flush(store: &RocksStore, family: Family) {
+pub(super) fn flush(store: &RocksStore, family: Family) {
     let database = store.engine.database().unwrap();
     database.rocks().flush_cf(database.rocks().cf_handle(family.name()).unwrap()).unwrap();
 }
@@ -191,7 +191,7 @@ async fn a_backup_opens_in_any_directory() {
 }
 
 /// Opens the store like older versions of the relay, which used RocksDB's list of logs instead of this one.
-fn older_version(path: &Path) -> Database {
+pub(super) fn older_version(path: &Path) -> Database {
     let found = Rocks::list_cf(&rocksdb::Options::default(), path).unwrap();
     let (mut database, families) = options(&found, &SMALL).unwrap();
     database.set_track_and_verify_wals_in_manifest(true);
