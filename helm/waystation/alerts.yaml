@@ -65,7 +65,22 @@ groups:
             Nodes of job {{ $labels.job }} that are silent and did not say that they leave: {{ $value }}. Blobs on
             their disks are not delivered until they are back.
           action: >-
-            Start the node again on its data directory. One that is gone for good is forgotten an hour after it died.
+            Start the node again on its data directory. If it is gone for good, `waystation admin dismiss NODE` ends its
+            entry in the list of problems; this alert ends an hour after it died.
+
+      - alert: WaystationDataLost
+        expr: max by (namespace, job) (waystation_data_losses) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: A node has lost data
+          description: >-
+            Nodes of job {{ $labels.job }} have come back without their data, or have found damaged files. Blobs that
+            were stored there are not delivered. Losses that nobody has dismissed: {{ $value }}.
+          action: >-
+            `waystation admin status` lists the node. Start it on its former data directory, or restore its backup. To
+            accept the loss, type `waystation admin dismiss NODE`.
 
       - alert: WaystationLinksMissing
         expr: |
@@ -132,8 +147,8 @@ groups:
           description: >-
             {{ or $labels.pod $labels.instance }} takes no new clients and has not ended.
           action: >-
-            `waystation admin status` prints what it waits for. `waystation admin undrain` puts it back into service,
-            unless a signal has told it to end.
+            Its log says what it waits for. `waystation admin --addr ADDRESS undrain`, with the admin
+            port of that node, puts it back into service, unless a signal has told it to end.
 
       # Kubernetes waits for up to 5 minutes before it starts a container again, and the node is not scraped meanwhile.
       - alert: WaystationNodeRestarts
@@ -253,8 +268,8 @@ groups:
             The disk of {{ or $labels.pod $labels.instance }} has {{ $value | humanize1024 }}B free, less than the
             reserve that new blobs must leave. Acknowledgments and purges go on.
           action: >-
-            Enlarge the volume, or delete backups and other files on it. `waystation admin offload` moves blobs to
-            another cluster.
+            Enlarge the volume, or delete old backups on it. `waystation admin --addr ADDRESS offload`, with the admin
+            port of that node, moves blobs to another cluster.
 
       - alert: WaystationDiskFillsUp
         expr: |
@@ -481,7 +496,8 @@ groups:
             Nodes of job {{ $labels.job }} have failed for an hour to get or renew a certificate. The old one, if
             there is one, stays in effect until it expires.
           action: >-
-            `waystation admin certificates` shows the authority's error. Fix the cause, then add `--renew`.
+            `waystation admin certificates` shows the authority's error. Fix the cause, then type
+            `waystation admin certificates --renew NAME`.
 
       # The shortest certificates last 160 hours, and are renewed with more than two days left. Zero means that there
       # is none yet.
@@ -497,7 +513,8 @@ groups:
             The certificate for {{ $labels.name }} has {{ $value | humanizeDuration }} left at a node of job
             {{ $labels.job }}. Clients cannot use TLS after that.
           action: >-
-            `waystation admin certificates` shows why it was not renewed. Fix the cause, then add `--renew`.
+            `waystation admin certificates` shows why it was not renewed. Fix the cause, then type
+            `waystation admin certificates --renew NAME`.
 
       # The counter has no series before its first step, and increase() does not see that step.
       - alert: WaystationFilesNotTaken

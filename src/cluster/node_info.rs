@@ -36,6 +36,7 @@ const DRAINING: &str = "draining";
 /// with later ones on the owners of names.
 const UNWRITABLE: &str = "unwritable";
 pub(super) const PROBLEMS: &str = "problems";
+pub(super) const STORES: &str = "stores";
 pub(super) const LEFT: &str = "left";
 pub(super) const EXTRA_PREFIX: &str = "x.";
 

@@ -22,6 +22,7 @@ use crate::cluster::links::AskError;
 use crate::cluster::proto::MailEntry;
 use crate::cluster::remote::Remote;
 use crate::config::Config;
+use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{MailboxKey, Usage};
 use crate::observe::metrics::Metrics;
 use crate::runtime::outbox::Outbox;
@@ -181,6 +182,14 @@ impl MailboxService {
     /// When the receiver does not tell its time, or this node's store fails.
     pub async fn purge_records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
         self.inner.parts.purges.records_for(to, value).await
+    }
+
+    /// Keeps no more tombstones for a store that will not come back.
+    ///
+    /// # Errors
+    /// When this node's store fails.
+    pub async fn forget_store(&self, store: &StoreId) -> Result<(), StoreError> {
+        self.inner.parts.acks.forget_store(store).await
     }
 
     /// Number of parts for [`MailboxService::sessions`].

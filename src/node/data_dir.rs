@@ -25,27 +25,32 @@ pub fn check(config: &Config) -> Result<(), BackupError> {
 }
 
 /// Does the rest before the store is opened. It reads all of a restored backup, so the ports are open meanwhile.
+/// Returns whether the directory is such a backup.
 ///
 /// # Errors
 /// [`BackupError`].
-pub async fn prepare(config: &Config, node: &NodeId) -> Result<(), BackupError> {
+pub async fn prepare(config: &Config, node: &NodeId) -> Result<FirstStart, BackupError> {
     if config.storage == StorageBackend::Memory {
-        return Ok(());
+        return Ok(FirstStart::NoList);
     }
     let data_dir = config.data_dir.clone();
     let backups = config.admin.backups.clone();
     let node = node.clone();
     let preparing = tokio::task::spawn_blocking(move || {
-        match backup::accept_copy(&data_dir)? {
+        let first_start = backup::accept_copy(&data_dir)?;
+        match first_start {
             FirstStart::NoList => {}
-            FirstStart::Whole => tracing::info!("starting from a backup: all its files match their checksums"),
+            FirstStart::Whole => tracing::warn!(
+                "starting from a backup whose files all match their checksums: blobs that the node has stored since the \
+                 backup are gone"
+            ),
             FirstStart::UsedSince => {
                 tracing::warn!("deleted the list of a backup's files from the data directory: the store is newer");
             }
         }
         log_other_stores(&data_dir, &backups);
         note_node_id(&data_dir, &node);
-        Ok::<_, BackupError>(())
+        Ok::<_, BackupError>(first_start)
     });
     preparing.await.map_err(|_| StoreError::Stopped)?
 }

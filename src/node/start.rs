@@ -10,6 +10,8 @@ use super::load::LoadReport;
 use super::move_in::MoveIn;
 use super::ports::Ports;
 use super::problems::ProblemReport;
+use super::problems::losses::{LossParts, LossReport};
+use super::problems::stamp;
 use super::problems::store::StoreCheck;
 use super::stores::Stores;
 use super::{
@@ -22,7 +24,7 @@ use crate::cluster::partition::Partition;
 use crate::cluster::{Cluster, ClusterSettings};
 use crate::config::Config;
 use crate::domain::ids::NodeRun;
-use crate::edge::admin::{self, AdminParts};
+use crate::edge::admin::{self, AdminParts, Dismissals};
 use crate::edge::routes::{self, DeferredRoutes, MetricsAccess, ServiceGate, Services};
 use crate::edge::tls::{Certificates, Tls, TlsServices};
 use crate::edge::{Edge, EdgeSettings, Parts, accept};
@@ -98,9 +100,10 @@ impl<'a> Start<'a> {
         let (tls_listener, tls_port) = ports.tls.unzip();
         let http = self.accept_http(ports.public, tls_listener, ports.metrics);
 
-        data_dir::prepare(config, &me.node).await?;
+        let first_start = data_dir::prepare(config, &me.node).await?;
         replaced_relays::log_unread_files(config);
         let stores = Stores::open(config, metrics).await?;
+        let stamped = stamp::renew(stores.disk.clone(), &me, first_start).await;
         let secret = settings::cluster_secret(config)?;
         let noise = noise_key::responder(config, &secret)?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
@@ -143,10 +146,11 @@ impl<'a> Start<'a> {
         };
         closed_ports::report(config, &node).await;
         self.start_upkeep(&node, &stores);
+        let dismissals = LossReport::start(config, loss_parts(&node), &stores, stamped);
         self.set_routes(&node, &http, &noise, certificates.as_ref());
         self.set_tls_services(&node, &http.tls, certificates.clone());
         self.await_drain(&node, http.edge, &stores);
-        self.serve_admin(&node, ports.admin, stores, certificates);
+        self.serve_admin(&node, ports.admin, stores, certificates, dismissals);
         Ok(node)
     }
 
@@ -301,7 +305,7 @@ impl<'a> Start<'a> {
         };
         supervisor.spawn_until_stopped("load report", load.run());
         let store_check = StoreCheck { stores: stores.clone(), metrics: metrics.clone() };
-        let report = ProblemReport::new(config, store_check, node.membership.clone(), node.federation.clone());
+        let report = ProblemReport::new(store_check, node.membership.clone(), node.federation.clone());
         supervisor.spawn_until_stopped("problem report", report.run());
         supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
         if let Ok(store) = stores.blobs_on_disk() {
@@ -358,7 +362,14 @@ impl<'a> Start<'a> {
         self.supervisor.spawn_until_stopped("leaving service", task.run());
     }
 
-    fn serve_admin(&self, node: &Node, listener: TcpListener, stores: Stores, certificates: Option<Certificates>) {
+    fn serve_admin(
+        &self,
+        node: &Node,
+        listener: TcpListener,
+        stores: Stores,
+        certificates: Option<Certificates>,
+        dismissals: Arc<dyn Dismissals>,
+    ) {
         let store_check = StoreCheck { stores: stores.clone(), metrics: self.metrics.clone() };
         let parts = AdminParts {
             config: self.config.clone(),
@@ -379,8 +390,20 @@ impl<'a> Start<'a> {
             store: stores.blobs_on_disk(),
             check_store: Arc::new(move || _ = store_check.check()),
             store_status: database::status(stores, &node.cluster, node.move_in.clone()),
+            dismissals,
             identity_files: settings::identity_files(self.config),
         };
         self.supervisor.spawn("operators' port", admin::serve(parts, listener));
+    }
+}
+
+fn loss_parts(node: &Node) -> LossParts {
+    LossParts {
+        membership: node.membership.clone(),
+        mailbox: node.mailbox.clone(),
+        drain: node.drain.clone(),
+        joined: node.joined.clone(),
+        metrics: node.metrics.clone(),
+        supervisor: node.supervisor.clone(),
     }
 }

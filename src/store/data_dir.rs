@@ -9,6 +9,9 @@ pub const NODE_ID: &str = "node_id";
 /// The node id of the last start, whatever gave it.
 pub const LAST_NODE_ID: &str = "last_node_id";
 
+/// The ledger of the stores in the cluster. It is in no backup, because an old one would list nodes that have left.
+pub const KNOWN_STORES: &str = "known_stores";
+
 /// The id by which federated clusters know the node.
 pub const RELAY_ID: &str = "relay_id";
 

@@ -87,6 +87,11 @@ pub(super) enum Call {
         #[arg(long)]
         watch: bool,
     },
+    /// Give up a node that is gone for good, or the data that a live node has lost, on all nodes.
+    Dismiss {
+        /// The id of the node, as `status` prints it among the problems or losses
+        node: String,
+    },
     /// List the federated clusters that the node calls.
     #[command(name = "peers", args_conflicts_with_subcommands = true)]
     Clusters {

@@ -1,5 +1,7 @@
 //! `waystation admin`: the client of a node's admin port.
 
+#[cfg(test)]
+mod advice_tests;
 mod allocations;
 mod args;
 mod certificates;
@@ -54,6 +56,7 @@ impl AdminCli {
             Call::Status => self.status().await,
             Call::Members { watch: false } => self.members().await,
             Call::Members { watch: true } => self.watch_members().await,
+            Call::Dismiss { node } => self.dismiss(node).await,
             Call::Clusters { change: Some(change), .. } => self.change_clusters(change).await,
             Call::Clusters { watch: false, .. } => self.clusters().await,
             Call::Clusters { watch: true, .. } => self.watch_clusters().await,

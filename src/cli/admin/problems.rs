@@ -1,8 +1,8 @@
-//! The list of problems with which `waystation admin status` ends.
+//! The list of problems with which `waystation admin status` ends, and their dismissal.
 
 use super::AdminCli;
 use super::print::{ago, printable};
-use crate::edge::admin::proto::{ListProblemsRequest, ListProblemsResponse, Problem};
+use crate::edge::admin::proto::{DismissNodeRequest, ListProblemsRequest, ListProblemsResponse, Problem};
 
 impl AdminCli {
     /// Returns the problems of the cluster; `None` from a node of a release that lists none.
@@ -13,10 +13,18 @@ impl AdminCli {
             Err(status) => Err(status.into()),
         }
     }
+
+    pub(super) async fn dismiss(&mut self, node: String) -> anyhow::Result<()> {
+        let response = self.client.dismiss_node(DismissNodeRequest { node_id: node.clone() }).await?.into_inner();
+        self.print(&response, || match response.is_live {
+            true => format!("dismissed the losses of node {node}, which goes on serving"),
+            false => format!("dismissed node {node}"),
+        })
+    }
 }
 
-/// Prints the number of problems, and then each with its advice.
-pub(super) fn print(ListProblemsResponse { problems, left_out, unreported_nodes }: &ListProblemsResponse) {
+/// Prints the number of problems, and then each with its advice. The losses that are not among them follow.
+pub(super) fn print(ListProblemsResponse { problems, left_out, unreported_nodes, losses }: &ListProblemsResponse) {
     let mut summary = if problems.is_empty() { "none".to_owned() } else { problems.len().to_string() };
     if *left_out > 0 {
         summary += &format!(", and {left_out} more that their own nodes list");
@@ -25,9 +33,17 @@ pub(super) fn print(ListProblemsResponse { problems, left_out, unreported_nodes 
         summary += &format!("; not known of nodes with an earlier release: {}", unreported_nodes.join(", "));
     }
     say!("{:<11} {}", "problems", printable(&summary));
-    for Problem { kind, detail, advice, since_ms, node_ids, .. } in problems {
-        say!("  {}", printable(&format!("{kind} for {}, reported by {}", ago(*since_ms), node_ids.join(", "))));
-        say!("    {}", printable(detail));
-        say!("    {}", printable(advice));
+    problems.iter().for_each(print_one);
+    let is_listed = |loss: &Problem| problems.iter().any(|one| one.kind == loss.kind && one.subject == loss.subject);
+    let earlier: Vec<_> = losses.iter().filter(|loss| !is_listed(loss)).collect();
+    if !earlier.is_empty() {
+        say!("{:<11} {} not dismissed", "losses", earlier.len());
+        earlier.into_iter().for_each(print_one);
     }
+}
+
+fn print_one(Problem { kind, detail, advice, since_ms, node_ids, .. }: &Problem) {
+    say!("  {}", printable(&format!("{kind} for {}, reported by {}", ago(*since_ms), node_ids.join(", "))));
+    say!("    {}", printable(detail));
+    say!("    {}", printable(advice));
 }

@@ -30,7 +30,7 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
 pub use self::detector::INTERVAL;
-pub use self::problems::{AbsentNode, PublishedProblems};
+pub use self::problems::{AbsentRun, PublishedProblems, PublishedStores};
 pub use self::resolver::Resolver;
 use self::roster::Roster;
 use self::seeds::Leads;

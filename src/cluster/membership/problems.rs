@@ -1,4 +1,4 @@
-//! The problems of nodes in gossip, and the nodes that are absent.
+//! The problems of nodes in gossip, what they know of stores, and the runs that are absent.
 //!
 //! Problems travel by gossip and not by links, so that a node whose links fail can say so. They are no part of the
 //! view, so they wake no task that watches it.
@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Membership;
 use super::roster::Absence;
-use crate::cluster::node_info::{Load, NodeInfo, PROBLEMS};
-use crate::domain::ids::NodeId;
+use crate::cluster::node_info::{Load, NodeInfo, PROBLEMS, STORES};
+use crate::domain::ids::{Generation, NodeId, NodeRun};
 use crate::observe::problems::Problem;
 
 /// Most bytes of problems that a node publishes. A node that joins gets those of all others.
@@ -42,11 +42,24 @@ impl PublishedProblems {
     }
 }
 
-/// A node that had a store of its own, and of which no run is live.
+/// What a live node has published of its own store, and of those that other nodes had.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct AbsentNode {
-    /// Its id.
-    pub node: NodeId,
+#[non_exhaustive]
+pub struct PublishedStores {
+    /// The node.
+    pub run: NodeRun,
+    /// Whether it shares its store.
+    pub is_shared: bool,
+    /// Empty until the node has published something; `None` for a node of a release that publishes nothing.
+    pub text: Option<String>,
+}
+
+/// A run that had a store of its own, and is not live.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct AbsentRun {
+    /// The node, and the run of it.
+    pub run: NodeRun,
     /// Whether it has announced that it leaves.
     pub has_left: bool,
     /// Whether it had blobs by its last report. That of a node that has died may be some seconds older than its death.
@@ -73,18 +86,34 @@ impl Membership {
         published.collect()
     }
 
-    /// The absent nodes that gossip remembers, each as its last run was.
+    /// Publishes what this node knows of stores.
+    pub async fn publish_stores(&self, text: &str) {
+        self.shared.set(STORES, text).await;
+    }
+
+    /// What the nodes of the view know of stores.
     #[must_use]
-    pub fn absent_nodes(&self) -> Vec<AbsentNode> {
+    pub fn published_stores(&self) -> Vec<PublishedStores> {
         let view = self.view();
         let roster = self.shared.roster.borrow();
-        // Runs of one node are sorted by generation, so the last one stays.
-        let absent = roster.absent.iter().filter(|(id, _)| !view.members.contains_key(&*id.node_id));
-        let last_runs: BTreeMap<_, _> = absent.map(|(id, absence)| (&id.node_id, (id, absence))).collect();
-        let described = last_runs.into_values().filter_map(|(id, absence)| {
-            let has_blobs = *roster.had_blobs.get(id)?;
-            let has_left = *absence == Absence::Left;
-            Some(AbsentNode { node: id.node_id.parse().ok()?, has_left, has_blobs })
+        let states: BTreeMap<_, _> =
+            roster.live.iter().map(|(id, state)| ((&*id.node_id, id.generation_id), state)).collect();
+        let published = view.members.values().map(|member| {
+            // The view follows the roster a moment later.
+            let state = states.get(&(member.run.node.as_str(), member.run.generation.0));
+            let text = state.map_or(Some(""), |state| state.get(STORES)).map(str::to_owned);
+            PublishedStores { run: member.run.clone(), is_shared: member.info.shared_store.is_some(), text }
+        });
+        published.collect()
+    }
+
+    /// The absent runs that gossip remembers, also those of nodes that are back.
+    #[must_use]
+    pub fn absent_runs(&self) -> Vec<AbsentRun> {
+        let roster = self.shared.roster.borrow();
+        let described = roster.absent.iter().filter_map(|(id, absence)| {
+            let run = NodeRun { node: id.node_id.parse().ok()?, generation: Generation(id.generation_id) };
+            Some(AbsentRun { run, has_left: *absence == Absence::Left, has_blobs: *roster.had_blobs.get(id)? })
         });
         described.collect()
     }

@@ -19,7 +19,7 @@ use super::seeds::{Leads, Seeds};
 use super::view_updater::ViewUpdater;
 use super::{DEAD_MEMORY, Membership, Shared, address, address_change};
 use crate::cluster::gossip::SealedTransport;
-use crate::cluster::node_info::{HEARTBEATS, NodeInfo, PROBLEMS, flag, with_port};
+use crate::cluster::node_info::{HEARTBEATS, NodeInfo, PROBLEMS, STORES, flag, with_port};
 use crate::cluster::partition::Partition;
 use crate::cluster::view::{Member, View};
 use crate::config::ClusterConfig;
@@ -125,7 +125,8 @@ impl Membership {
         }
         let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
         // Gossip sends keys in order, so a node of which any key has arrived is never taken for an earlier release.
-        let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS)].map(|(key, value)| (key.into(), value.into()));
+        let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS), (STORES, "")];
+        let first = first.map(|(key, value)| (key.into(), value.into()));
         let pairs = first.into_iter().chain(info.to_pairs()).collect();
         let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
             .await

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `listener`, `auth` | accepts connections; authenticates calls |
 //! | `service` | implements each call in a few lines |
-//! | `status`, `problems`, `members`, `clusters`, `drain`, `settings`, `backups`, `verify`, `offload`, `certificates` | the work of the calls |
+//! | `status`, `problems`, `dismiss`, `members`, `clusters`, `drain`, `settings`, `backups`, `verify`, `offload`, `certificates` | the work of the calls |
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
 //! | `nodes` | the same of calls that ask other nodes, and this node's answers to theirs |
 //! | `watch` | streams the changes of a list |
@@ -17,6 +17,7 @@ mod auth;
 mod backups;
 mod certificates;
 mod clusters;
+mod dismiss;
 mod drain;
 mod listener;
 mod members;
@@ -60,6 +61,8 @@ use crate::runtime::supervisor::Supervisor;
 use crate::store::RocksStore;
 use crate::turn::TurnServer;
 use crate::vault::VaultService;
+
+pub use dismiss::{DismissError, Dismissals, Dismissed};
 
 use auth::Auth;
 use proto::admin_server::AdminServer;
@@ -118,6 +121,8 @@ pub struct AdminParts {
     pub check_store: Arc<dyn Fn() + Send + Sync>,
     /// Describes the node's store.
     pub store_status: Arc<dyn Fn() -> proto::StoreStatus + Send + Sync>,
+    /// Dismisses lost nodes and lost data.
+    pub dismissals: Arc<dyn Dismissals>,
     /// Files in the data directory that a backup includes if they exist.
     pub identity_files: Vec<PathBuf>,
 }

@@ -26,7 +26,13 @@ impl Service {
             }
         }
         reports.sort_by(|(one, _), (other, _)| one.cmp(other));
-        ListProblemsResponse { problems: merge(reports), ..response }
+        let mut problems = merge(reports);
+        // Nodes of earlier releases know of no dismissal, and the others learn of one a moment later.
+        problems.retain(|problem| {
+            problem.kind != Kind::NodeLost.name() || !self.parts.dismissals.is_dismissed(&problem.subject)
+        });
+        let losses = merge(vec![(self.parts.cluster.me.node.clone(), self.parts.metrics.problems.losses())]);
+        ListProblemsResponse { problems, losses, ..response }
     }
 }
 

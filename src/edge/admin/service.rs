@@ -12,17 +12,17 @@ use super::proto::admin_server::Admin;
 use super::proto::purge_mailbox_request::Mailbox as Purged;
 use super::proto::{
     AddPeerRequest, AddPeerResponse, BackupProgress, BackupRequest, ClusterStatusRequest, ClusterStatusResponse,
-    DescribeNodeRequest, DescribeNodeResponse, DisconnectSessionRequest, DisconnectSessionResponse, DrainRequest,
-    DrainResponse, DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest, EndAllocationsResponse,
-    GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest, ListAllocationsResponse,
-    ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest, ListCertificatesResponse, ListMailboxesRequest,
-    ListMailboxesResponse, ListMembersRequest, ListMembersResponse, ListMetricsRequest, ListMetricsResponse,
-    ListPeersRequest, ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSessionsRequest,
-    ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest,
-    NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse,
-    RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest,
-    UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest,
-    WatchPeersRequest,
+    DescribeNodeRequest, DescribeNodeResponse, DisconnectSessionRequest, DisconnectSessionResponse, DismissNodeRequest,
+    DismissNodeResponse, DrainRequest, DrainResponse, DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest,
+    EndAllocationsResponse, GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest,
+    ListAllocationsResponse, ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest,
+    ListCertificatesResponse, ListMailboxesRequest, ListMailboxesResponse, ListMembersRequest, ListMembersResponse,
+    ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListPeersResponse, ListProblemsRequest,
+    ListProblemsResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter,
+    MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent,
+    PurgeMailboxRequest, PurgeMailboxResponse, RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest,
+    RenewCertificateResponse, SetLogFilterRequest, UndrainRequest, UndrainResponse, VerifyBackupRequest,
+    VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -87,6 +87,15 @@ impl Admin for Service {
     ) -> Result<Response<ListProblemsResponse>, Status> {
         self.record_read("ListProblems", &request)?;
         Ok(Response::new(self.problems()))
+    }
+
+    async fn dismiss_node(
+        &self,
+        request: Request<DismissNodeRequest>,
+    ) -> Result<Response<DismissNodeResponse>, Status> {
+        let node = super::dismiss::parse_id(&request.get_ref().node_id)?;
+        self.record_change("DismissNode", &request, node.as_str())?;
+        self.dismiss(node).await.map(Response::new)
     }
 
     async fn list_metrics(

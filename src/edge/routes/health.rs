@@ -92,10 +92,16 @@ pub(super) fn readiness(ready: bool, mut state: Value) -> Response {
     json_response(status, &state)
 }
 
-/// `GET /problems` of the port for metrics: 200 while the node is ready and has no problems. It names only their kinds,
-/// because it asks for no token.
+/// `GET /problems` of the port for metrics: 200 while the node is ready, and knows of no problem of its own and no loss
+/// of data. It names only their kinds, because it asks for no token.
 pub async fn problems(State(services): State<Services>) -> Response {
-    let mut kinds: Vec<_> = services.edge.metrics.problems.list().into_iter().map(|problem| problem.kind).collect();
+    let problems = &services.edge.metrics.problems;
+    let mut kinds: Vec<_> = problems.list().into_iter().map(|problem| problem.kind).collect();
+    for loss in problems.losses() {
+        if !kinds.contains(&loss.kind) {
+            kinds.push(loss.kind);
+        }
+    }
     kinds.dedup();
     if !services.readiness.is_ready() {
         kinds.insert(0, "not_ready".to_owned());

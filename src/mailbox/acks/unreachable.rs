@@ -58,7 +58,12 @@ impl Acks {
 
     /// Records that the store which this node had before has no blobs left, so that it is no longer missed.
     pub async fn forget_former_store(&self) -> Result<(), StoreError> {
-        self.records.delete(key_of(&(&self.context.cluster.me.node).into()), time::now()).await
+        self.forget_store(&(&self.context.cluster.me.node).into()).await
+    }
+
+    /// Records that a store will not come back, so that it is no longer missed.
+    pub async fn forget_store(&self, store: &StoreId) -> Result<(), StoreError> {
+        self.records.delete(key_of(store), time::now()).await
     }
 
     /// Returns the stores and federated clusters that may have a message that no node knows, and that did not confirm

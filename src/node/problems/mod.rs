@@ -3,18 +3,26 @@
 //!
 //! The checks share the wake-up of the load report. They read memory, apart from the free space of the disk, and
 //! nothing is sent while the list stays the same.
+//!
+//! | file | content |
+//! |---|---|
+//! | `store` | finds stores that are full or fail |
+//! | `losses` | lists lost nodes and lost data, and dismisses them |
+//! | `ledger`, `ledger_file` | the rules by which they are found; their file |
+//! | `stamp` | tells a store from another one under the same node id |
 
-mod lost_nodes;
+mod ledger;
+mod ledger_file;
+pub mod losses;
+pub mod stamp;
 pub mod store;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use self::lost_nodes::LostNodes;
 use self::store::{StoreCheck, Writability};
 use super::load::REPORT_INTERVAL;
 use crate::cluster::membership::Membership;
-use crate::config::Config;
 use crate::federation::Federation;
 use crate::observe::metrics::Metrics;
 use crate::observe::problems::{Kind, Problem};
@@ -26,19 +34,15 @@ pub struct ProblemReport {
     membership: Membership,
     federation: Option<Federation>,
     metrics: Arc<Metrics>,
-    /// How long the blobs of a node outlast it.
-    blob_lifetime: Duration,
 }
 
 impl ProblemReport {
-    pub fn new(config: &Config, store: StoreCheck, membership: Membership, federation: Option<Federation>) -> Self {
-        let blob_lifetime = if store.stores.disk.is_some() { config.mailbox.ttl } else { Duration::ZERO };
-        Self { metrics: store.metrics.clone(), store, membership, federation, blob_lifetime }
+    pub fn new(store: StoreCheck, membership: Membership, federation: Option<Federation>) -> Self {
+        Self { metrics: store.metrics.clone(), store, membership, federation }
     }
 
     /// Runs forever.
     pub async fn run(self) {
-        let mut lost = LostNodes::new(self.blob_lifetime);
         let mut writability = Writability::default();
         let problems = &self.metrics.problems;
         let mut reported = Vec::new();
@@ -48,9 +52,6 @@ impl ProblemReport {
             if let Some(is_unwritable) = writability.observe(self.store.check(), now) {
                 self.announce(is_unwritable).await;
             }
-            let view = self.membership.view();
-            let missed = lost.observe(self.membership.absent_nodes(), |node| view.members.contains_key(node), now);
-            problems.replace(Kind::NodeLost, missed);
             let alone = "no node answers at the seeds, so this one serves alone";
             problems.set(Kind::NodeAlone, "", self.membership.misses_its_seeds().then_some(alone));
             self.federation.iter().for_each(Federation::report_problems);

@@ -65,6 +65,7 @@ metrics! {
     drain_start: Gauge = "drain_start_timestamp_seconds",
         "When the drain began, in seconds since 1970; 0 while the node serves";
     problems: Family<ProblemKind, Gauge> = "problems", "Problems that the node has now, by kind";
+    data_losses: Gauge = "data_losses", "Losses of data in the cluster that no operator has dismissed";
     certificate_expiry: Family<Certificate, Gauge> = "certificate_expiry_timestamp_seconds",
         "When the certificate of a port expires, in seconds since 1970";
     acme_expiry: Family<CertifiedName, Gauge> = "acme_certificate_expiry_timestamp_seconds",

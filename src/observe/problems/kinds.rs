@@ -1,5 +1,8 @@
 //! The table of all kinds of problems. A new kind is an entry here: the admin port, gossip and the metric take their
 //! names and advice from it.
+//!
+//! An operator reads advice at any node, so a command in it must do no harm there: it only reads, or it specifies what it
+//! changes by a word in capitals. A test of `cli/admin/` checks that.
 
 use std::time::Duration;
 
@@ -74,18 +77,26 @@ kinds! {
         "Make room on the disk, or repair it. The node tries again by itself.";
     /// Less than the reserve is free.
     DiskFull = "disk_full", AT_ONCE,
-        "Delete backups and other files on the disk, enlarge it, or lower RELAY_DISK_RESERVE_BYTES.";
+        "Enlarge the disk, delete old backups on it, or lower RELAY_DISK_RESERVE_BYTES.";
     /// PostgreSQL cannot be used.
     DatabaseAway = "database_away", AT_ONCE,
         "Check that the database runs, has a primary and can be reached. The node reconnects by itself.";
     /// The blobs are near their quota.
     StorageFull = "storage_full", AT_ONCE,
         "Raise RELAY_MAX_STORAGE_BYTES if the disk has room, or move blobs to another cluster with `waystation admin \
-         offload`.";
+         --addr ADDRESS offload`, where ADDRESS is the admin port of the node that reports this.";
+    /// A node has come back without its data. The subject is its id.
+    DataLost = "data_lost", AT_ONCE,
+        "If its volume was not mounted, start that node again on its former data directory, or restore its backup. To \
+         accept the loss, type `waystation admin dismiss NODE` with its id.";
+    /// A node has found damaged files in its store. The subject is its id.
+    DataDamaged = "data_damaged", AT_ONCE,
+        "Check the disk of that node, and keep jobs that cut or delete files away from its data directory. Then \
+         restore its backup or, to accept the loss, type `waystation admin dismiss NODE` with its id.";
     /// A node has died, or has left with blobs. The subject is its id.
     NodeLost = "node_lost", LASTING,
-        "Start it again on its data directory, or restore its backup. To remove a node for good, use `waystation admin \
-         drain --evacuate --watch`.";
+        "Start it again on its data directory, or restore its backup. If it is gone for good, type `waystation admin \
+         dismiss NODE` with its id.";
     /// The seeds lead to other addresses, and no node answers there.
     NodeAlone = "node_alone", LASTING,
         "Start the other nodes, let UDP through to the port of their RELAY_GOSSIP_ADDR, and compare \
@@ -115,15 +126,15 @@ kinds! {
         "If the cluster is welcome, compare RELAY_FEDERATION_SECRET, or the certificates and RELAY_FEDERATION_PINS.";
     /// A cluster calls that this node does not call. The subject is its id and region.
     FederationOneSided = "federation_one_sided", LASTING.with_warning(),
-        "Add its URL to RELAY_FEDERATION_PEERS on all nodes of this cluster; `waystation admin peers add URL` does so \
-         until a node restarts.";
+        "Add its URL to RELAY_FEDERATION_PEERS on all nodes of this cluster; `waystation admin --addr ADDRESS peers \
+         add URL` does so at the node with that admin port, until it restarts.";
     /// A certificate expires within a week, or has expired. The subject is its port.
     CertificateExpires = "certificate_expires", AT_ONCE.with_warning(),
         "Renew it. The node takes new files without a restart.";
     /// The last order of a certificate by ACME has failed. The subject is the name.
     CertificateOrderFailed = "certificate_order_failed", AT_ONCE,
         "Check that the name leads to this cluster, and that port 443 or 80 is open to the authority. The cluster tries \
-         again by itself; `waystation admin certificates --renew` does so at once.";
+         again by itself; `waystation admin certificates --renew NAME` does so at once.";
     /// Changed files of a certificate or secret cannot be used. The subject is the path of one.
     FilesInvalid = "files_invalid", AT_ONCE,
         "Correct the files before the node restarts. Until then their old contents stay in effect.";

@@ -37,6 +37,7 @@ pub struct Problem {
 #[derive(Debug, Default)]
 pub struct Problems {
     entries: Mutex<BTreeMap<(Kind, String), Entry>>,
+    losses: Mutex<Vec<Problem>>,
 }
 
 #[derive(Debug)]
@@ -93,6 +94,17 @@ impl Problems {
     #[must_use]
     pub fn list(&self) -> Vec<Problem> {
         self.list_at(Instant::now())
+    }
+
+    /// Replaces the losses of data. Unlike problems, they do not end by themselves: an operator dismisses them.
+    pub fn set_losses(&self, losses: Vec<Problem>) {
+        *self.losses.lock() = losses;
+    }
+
+    /// The losses of data in the cluster that no operator has dismissed.
+    #[must_use]
+    pub fn losses(&self) -> Vec<Problem> {
+        self.losses.lock().clone()
     }
 
     fn raise_at(&self, kind: Kind, subject: &str, detail: impl Display, now: Instant) {

@@ -57,6 +57,18 @@ tests:
         exp_samples: [{ labels: '{alertname="WaystationNodeLost", job="relay"}', value: 1 }]
       - { expr: ALERTS, eval_time: 70m, exp_samples: [] }
 
+  - name: a node comes back without its data, and the loss is dismissed two hours later
+    interval: 1m
+    input_series:
+      - { series: 'waystation_data_losses{job="relay", instance="a"}', values: 0x5 1x120 0x10 }
+      - { series: 'waystation_data_losses{job="relay", instance="b"}', values: 0x5 1x120 0x10 }
+    promql_expr_test:
+      - { expr: ALERTS, eval_time: 5m, exp_samples: [] }
+      - expr: 'sum by (alertname, job) (ALERTS{alertstate="firing"})'
+        eval_time: 125m
+        exp_samples: [{ labels: '{alertname="WaystationDataLost", job="relay"}', value: 1 }]
+      - { expr: ALERTS, eval_time: 130m, exp_samples: [] }
+
   - name: one of two links is missing
     interval: 1m
     input_series:

@@ -26,7 +26,7 @@
  * @property {number} links_up
  */
 
-/** @typedef {{kind: string, detail: string, advice: string, since_ms: number, node_ids: string[]}} Problem */
+/** @typedef {{kind: string, subject: string, detail: string, advice: string, since_ms: number, node_ids: string[]}} Problem */
 
 /**
  * @typedef {object} Cluster
@@ -35,7 +35,7 @@
  * @property {number} read_ms
  * @property {string} cluster_id
  * @property {boolean} is_older
- * @property {{problems: Problem[], left_out: number, unreported_nodes: string[]} | null} problems
+ * @property {{problems: Problem[], losses: Problem[], left_out: number, unreported_nodes: string[]} | null} problems
  * @property {ClusterNode[]} nodes
  * @property {Federated[]} federated
  */

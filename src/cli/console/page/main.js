@@ -6,7 +6,7 @@ import { byId, entry, html, pause, show } from "./dom.js";
 import * as format from "./format.js";
 import { showMap } from "./map.js";
 import { SPAN_MS, showPlots } from "./plots.js";
-import { showProblems } from "./problems.js";
+import { problemsOf, showProblems } from "./problems.js";
 
 /** @import { Cluster, Point } from "./api.js" */
 
@@ -42,7 +42,7 @@ function showTotals({ nodes, federated }) {
  */
 function showCluster(cluster, points) {
   const called = cluster.nodes.find((node) => node.is_self);
-  const problems = cluster.problems?.problems.length;
+  const problems = problemsOf(cluster).length;
   document.title = `${problems ? `(${problems}) ` : ""}${cluster.cluster_id} · Waystation`;
   show(byId("cluster"), html("b", {}, cluster.cluster_id), called ? ` as ${called.id} sees it` : "");
   document.querySelector("main")?.removeAttribute("hidden");

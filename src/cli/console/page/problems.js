@@ -5,9 +5,22 @@ import * as format from "./format.js";
 
 /** @import { Cluster, Problem } from "./api.js" */
 
+/**
+ * Returns the problems, and after them the losses of data that are not among them.
+ * @param {Cluster} cluster
+ */
+export function problemsOf({ problems: list }) {
+  const { problems = [], losses = [] } = list ?? {};
+  /** @param {Problem} loss */
+  const isListed = (loss) => problems.some((one) => one.kind === loss.kind && one.subject === loss.subject);
+  return [...problems, ...losses.filter((loss) => !isListed(loss))];
+}
+
 /** @param {Cluster} cluster */
-export function showProblems({ problems: list, is_older }) {
-  const count = list?.problems.length ?? 0;
+export function showProblems(cluster) {
+  const { problems: list, is_older } = cluster;
+  const all = problemsOf(cluster);
+  const count = all.length;
   show(byId("problems-title"), "Problems", count > 0 && html("span", { class: "count" }, `${count}`));
   const notes = [
     !list && "The console's node runs a release that lists no problems.",
@@ -18,8 +31,9 @@ export function showProblems({ problems: list, is_older }) {
   ];
   show(
     byId("problems"),
-    ...(list?.problems.map(problem) ?? []),
-    list?.problems.length === 0 &&
+    ...all.map(problem),
+    list !== null &&
+      count === 0 &&
       html("p", { class: "all-well" }, html("b", {}, "No problems"), "No node reports any."),
     ...notes.filter((note) => typeof note === "string").map((note) => html("p", { class: "note" }, note)),
   );

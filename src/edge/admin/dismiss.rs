@@ -1,0 +1,61 @@
+//! Dismisses a node that is gone for good, or the data that a live node has lost.
+
+use async_trait::async_trait;
+use tonic::Status;
+
+use super::proto::DismissNodeResponse;
+use super::service::Service;
+use crate::domain::ids::NodeId;
+
+/// The part of the node that knows which nodes and data the cluster misses.
+#[async_trait]
+pub trait Dismissals: Send + Sync {
+    /// Dismisses a node on all nodes. It is durable on this one when the call returns.
+    async fn dismiss(&self, node: NodeId) -> Result<Dismissed, DismissError>;
+
+    /// Whether the node with this id is absent and dismissed.
+    fn is_dismissed(&self, node: &str) -> bool;
+}
+
+/// What was dismissed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Dismissed {
+    /// An absent node, with all its data.
+    Node,
+    /// The losses of a live node.
+    Losses,
+}
+
+/// Why a dismissal has failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum DismissError {
+    /// The node is live, and has lost nothing.
+    #[error("that node is live and has lost no data, so there is nothing to dismiss")]
+    Live,
+    /// No node with a store of its own is known by that id.
+    #[error("the cluster misses no node with that id: `waystation admin status` lists the lost ones")]
+    Unknown,
+    /// This node cannot tell which nodes are live.
+    #[error("this node is starting or stopping, and cannot tell which nodes are live: ask another one")]
+    NotJoined,
+    /// The dismissal is in effect, but this node would forget it at a restart.
+    #[error("the node is dismissed, but this one cannot write that to its data directory: {0}; check the disk")]
+    NotSaved(String),
+}
+
+impl Service {
+    pub(super) async fn dismiss(&self, node: NodeId) -> Result<DismissNodeResponse, Status> {
+        let dismissed = self.parts.dismissals.dismiss(node).await.map_err(|error| match error {
+            DismissError::Live | DismissError::NotJoined => Status::failed_precondition(error.to_string()),
+            DismissError::Unknown => Status::not_found(error.to_string()),
+            DismissError::NotSaved(_) => Status::aborted(error.to_string()),
+        })?;
+        Ok(DismissNodeResponse { is_live: dismissed == Dismissed::Losses })
+    }
+}
+
+pub(super) fn parse_id(text: &str) -> Result<NodeId, Status> {
+    text.parse().map_err(|error| Status::invalid_argument(format!("a node id {error}")))
+}

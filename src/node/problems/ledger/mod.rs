@@ -1,0 +1,323 @@
+//! The ledger of the cluster's stores: which run of which node may have left data behind, and what became of it.
+//!
+//! Each live node states which store it has, and which run had that store before. An earlier run of the node that the
+//! statement does not continue has lost its data. Every node keeps a ledger on disk, and gossips the entries that are
+//! not about live runs. The state of an entry only advances, so ledgers merge in any order, and a node that was down
+//! learns of an evacuation or a dismissal from any other. The statement of a live run overrides all that others say of it.
+//!
+//! This module has the rules, without input or output. `text` has the form in gossip and on disk.
+
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::membership::{AbsentRun, DEAD_MEMORY};
+use crate::domain::clock::Millis;
+use crate::domain::ids::NodeId;
+
+/// Most entries of a ledger. Those that report nothing are dropped first, the oldest before others.
+const MAX_ENTRIES: usize = 1024;
+
+/// The store of a run that had it in memory, or has not said which it had.
+const UNKNOWN_STORE: u64 = 0;
+
+/// How a store came to its node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Origin {
+    /// The node has begun with an empty one.
+    Created,
+    /// It was there, from an earlier release or under another node id.
+    Found,
+    /// It is a backup.
+    Restored,
+}
+
+/// What a live run says of its store on disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Statement {
+    /// Identifies the store by the generation of the first run that had it.
+    pub store: u64,
+    pub origin: Origin,
+    /// The generation of the run that had the store before this one; zero if there was none.
+    pub previous_run: u64,
+    /// Whether other stores have confirmed all that it has.
+    pub is_evacuated: bool,
+}
+
+impl Statement {
+    /// The statement of a node that keeps nothing on disk.
+    pub const IN_MEMORY: Self =
+        Self { store: UNKNOWN_STORE, origin: Origin::Found, previous_run: 0, is_evacuated: false };
+}
+
+/// What is known of the store of a live run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Said {
+    /// Its statement has not arrived.
+    NotYet,
+    /// Its release makes no statement.
+    EarlierRelease,
+    Stated(Statement),
+}
+
+/// The live run of a node.
+#[derive(Debug, Clone, Copy)]
+pub struct LiveRun {
+    pub run: u64,
+    /// Whether its blobs are in a database, so that its data directory may be thrown away.
+    pub shares_store: bool,
+    pub said: Said,
+}
+
+pub type Live = BTreeMap<NodeId, LiveRun>;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Topic {
+    /// A run with a store of its own.
+    Run,
+    /// Damaged files that a node has found.
+    Damage,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Key {
+    pub node: NodeId,
+    pub topic: Topic,
+    /// The generation of the run, or the time at which the damage was found.
+    pub at: u64,
+}
+
+/// Of two states of an entry, the later one in this list wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    /// The run is live, or nobody has seen how it ended.
+    Open,
+    /// It has died, and had no blobs by its last report.
+    Died,
+    /// It has ended with blobs.
+    HeldBlobs,
+    /// The node is back without the data of this run, or has found damage.
+    Loss,
+    /// The run has left nothing behind.
+    Empty,
+    /// Its data is back, restored, or in a database.
+    Resolved,
+    /// An operator has given up its data.
+    Dismissed,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Entry {
+    store: u64,
+    state: State,
+    /// When the entry got its state; zero while the run is live.
+    since: Millis,
+}
+
+impl Entry {
+    fn advance(&mut self, state: State, since: Millis) {
+        if state > self.state || (state == self.state && self.since == Millis(0)) {
+            (self.state, self.since) = (state, since);
+        }
+    }
+
+    /// Whether the run may have left data behind that no later run was found to have or to lack.
+    fn is_pending(&self) -> bool {
+        self.state < State::Loss
+    }
+}
+
+/// Why a node cannot be dismissed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// It is live, and has lost nothing.
+    Live,
+    Unknown,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Ledger {
+    /// How long the blobs of a node outlast it.
+    blob_lifetime: Duration,
+    entries: BTreeMap<Key, Entry>,
+}
+
+impl Ledger {
+    pub fn new(blob_lifetime: Duration) -> Self {
+        Self { blob_lifetime: blob_lifetime.max(DEAD_MEMORY), entries: BTreeMap::new() }
+    }
+
+    /// Takes what gossip knows of the live and the absent runs.
+    pub fn observe(&mut self, live: &Live, absent: &[AbsentRun], now: Millis) {
+        for AbsentRun { run, has_left, has_blobs } in absent {
+            let key = Key { node: run.node.clone(), topic: Topic::Run, at: run.generation.0 };
+            let state = match (has_blobs, has_left) {
+                (true, _) => State::HeldBlobs,
+                (false, true) => State::Empty,
+                (false, false) => State::Died,
+            };
+            // Gossip remembers a run for an hour, also after a later one has continued it and its entry has gone.
+            if self.entries.contains_key(&key) || !live.contains_key(&run.node) {
+                self.merge(key, Entry { store: UNKNOWN_STORE, state, since: now });
+            }
+        }
+        for (node, run) in live {
+            let (store, state) = match run.said {
+                _ if run.shares_store => continue,
+                Said::NotYet => continue,
+                Said::EarlierRelease => (UNKNOWN_STORE, State::Open),
+                Said::Stated(said) => (said.store, if said.is_evacuated { State::Empty } else { State::Open }),
+            };
+            let key = Key { node: node.clone(), topic: Topic::Run, at: run.run };
+            self.entries.insert(key, Entry { store, state, since: Millis(0) });
+        }
+    }
+
+    /// Compares earlier runs with the live ones, and drops the entries that are no longer needed. Call it after
+    /// everything that other nodes say has been merged: they may know that a run was evacuated.
+    pub fn judge(&mut self, live: &Live, now: Millis) {
+        self.drop_continued(live);
+        self.entries.retain(|key, entry| {
+            if is_live(key, live) {
+                return true;
+            }
+            entry.advance(entry.state, now);
+            match live.get(&key.node).map_or(Some(entry.state), |successor| verdict(key, entry, successor)) {
+                Some(state) => entry.advance(state, now),
+                None => return false,
+            }
+            !has_expired(entry, self.blob_lifetime, now)
+        });
+        if self.entries.len() > MAX_ENTRIES {
+            let kept = self.by_importance().into_iter().take(MAX_ENTRIES);
+            self.entries = kept.map(|(key, entry)| (key.clone(), *entry)).collect();
+        }
+    }
+
+    /// Drops the runs whose store a later run has had, which has ended too. That one was judged while it was live.
+    fn drop_continued(&mut self, live: &Live) {
+        let ended = self.entries.iter().filter(|(key, _)| key.topic == Topic::Run && !is_live(key, live));
+        let mut last_runs = BTreeMap::new();
+        for (key, entry) in ended {
+            last_runs.insert((key.node.clone(), entry.store), key.at);
+            last_runs.insert((key.node.clone(), UNKNOWN_STORE), key.at);
+        }
+        self.entries.retain(|key, entry| {
+            let is_continued = last_runs.get(&(key.node.clone(), entry.store)).is_some_and(|last| *last > key.at);
+            !(is_continued && (entry.is_pending() || entry.state == State::Empty) && !is_live(key, live))
+        });
+    }
+
+    /// Records that a node has found damaged files.
+    pub fn add_damage(&mut self, node: NodeId, now: Millis) {
+        let entry = Entry { store: UNKNOWN_STORE, state: State::Loss, since: now };
+        self.merge(Key { node, topic: Topic::Damage, at: now.0 }, entry);
+    }
+
+    /// Records that the store of this run goes on under another node id.
+    pub fn add_renamed(&mut self, node: NodeId, run: u64, now: Millis) {
+        let entry = Entry { store: UNKNOWN_STORE, state: State::Resolved, since: now };
+        self.merge(Key { node, topic: Topic::Run, at: run }, entry);
+    }
+
+    /// Forgets the runs whose end is open. This is for a ledger that has missed what happened since it was written.
+    pub fn forget_pending(&mut self) {
+        self.entries.retain(|_, entry| !entry.is_pending());
+    }
+
+    /// Gives up all data of an absent node, or the losses of a live one.
+    pub fn dismiss(&mut self, node: &NodeId, live: &Live, now: Millis) -> Result<(), Refusal> {
+        let is_live = live.contains_key(node);
+        let of_node = self.entries.iter_mut().filter(|(key, _)| key.node == *node);
+        let mut outcome = Err(if is_live { Refusal::Live } else { Refusal::Unknown });
+        for (_, entry) in of_node.filter(|(_, entry)| !is_live || entry.state == State::Loss) {
+            entry.advance(State::Dismissed, now);
+            outcome = Ok(());
+        }
+        outcome
+    }
+
+    /// The absent nodes that are a problem, and whether each may have held blobs.
+    pub fn lost_nodes(&self, live: &Live, now: Millis) -> BTreeMap<NodeId, bool> {
+        let mut lost = BTreeMap::new();
+        for (key, entry) in self.entries.iter().filter(|(key, _)| !live.contains_key(&key.node)) {
+            let has_blobs = entry.state != State::Died;
+            let lifetime = if has_blobs { self.blob_lifetime } else { DEAD_MEMORY };
+            if entry.is_pending() && now.since(entry.since) < lifetime {
+                *lost.entry(key.node.clone()).or_default() |= has_blobs;
+            }
+        }
+        lost
+    }
+
+    /// The losses that nobody has dismissed, each with the time at which the last of its kind was found.
+    pub fn losses(&self) -> BTreeMap<(Topic, NodeId), Millis> {
+        let mut losses = BTreeMap::new();
+        for (key, entry) in self.entries.iter().filter(|(_, entry)| entry.state == State::Loss) {
+            let since = losses.entry((key.topic, key.node.clone())).or_insert(entry.since);
+            *since = entry.since.max(*since);
+        }
+        losses
+    }
+
+    /// The absent nodes whose last run is dismissed.
+    pub fn dismissed_nodes(&self, live: &Live) -> BTreeSet<NodeId> {
+        let runs = self.entries.iter().filter(|(key, _)| key.topic == Topic::Run && !live.contains_key(&key.node));
+        let last_runs: BTreeMap<_, _> = runs.map(|(key, entry)| (&key.node, entry.state)).collect();
+        last_runs.into_iter().filter(|(_, state)| *state == State::Dismissed).map(|(node, _)| node.clone()).collect()
+    }
+
+    fn merge(&mut self, key: Key, other: Entry) {
+        let entry = self.entries.entry(key).or_insert(other);
+        entry.store = entry.store.max(other.store);
+        entry.advance(other.state, other.since);
+    }
+
+    /// All entries: first those that report something, and of each sort the newest first.
+    fn by_importance(&self) -> Vec<(&Key, &Entry)> {
+        let mut entries: Vec<_> = self.entries.iter().collect();
+        entries.sort_by_key(|(_, entry)| (entry.state > State::Loss, Reverse(entry.since)));
+        entries
+    }
+}
+
+fn is_live(key: &Key, live: &Live) -> bool {
+    key.topic == Topic::Run && live.get(&key.node).is_some_and(|live| live.run == key.at)
+}
+
+/// A loss never expires. Other entries outlast both the blobs and the memory of gossip, which would bring them back.
+fn has_expired(entry: &Entry, blob_lifetime: Duration, now: Millis) -> bool {
+    entry.state != State::Loss && now.since(entry.since) >= blob_lifetime.saturating_add(DEAD_MEMORY)
+}
+
+/// The state of an entry, given the live run of its node; `None` if the entry of that run replaces it.
+fn verdict(key: &Key, entry: &Entry, successor: &LiveRun) -> Option<State> {
+    let said = match successor.said {
+        Said::Stated(said) => said,
+        Said::EarlierRelease if entry.is_pending() && key.at < successor.run => return Some(State::Resolved),
+        Said::EarlierRelease | Said::NotYet => return Some(entry.state),
+    };
+    if said.origin == Origin::Restored && key.at < said.store {
+        return Some(State::Resolved);
+    }
+    let is_continued = match entry.store {
+        UNKNOWN_STORE => said.origin != Origin::Created || said.store <= key.at,
+        store => said.store == store && said.previous_run >= key.at,
+    };
+    match entry.state {
+        // A store that went on from an older copy has later runs too, so only the very run counts.
+        State::Loss if key.topic == Topic::Run && said.previous_run == key.at => Some(State::Resolved),
+        State::Loss | State::Resolved | State::Dismissed => Some(entry.state),
+        _ if !is_continued => Some(State::Loss),
+        // A run with a database has no entry, so this one must tell the nodes that are down.
+        _ if successor.shares_store => Some(State::Resolved),
+        _ => None,
+    }
+}

@@ -1,0 +1,86 @@
+//! The ledger as text, in gossip and on disk: a heading, and a line for each entry.
+//!
+//! In gossip the heading is the node's statement in JSON. An entry is its node, topic, generation or time, store, state
+//! and the time of that state, with spaces between them. Lines that cannot be read are skipped, and so are further
+//! words, so later releases may add both.
+
+use super::{Entry, Key, Ledger, Live, Said, State, Statement, Topic, has_expired, is_live};
+use crate::domain::clock::Millis;
+
+/// Most bytes that a node gossips: about fifty entries. A node that joins gets those of all others.
+const MAX_GOSSIP_BYTES: usize = 4096;
+
+const TOPICS: [(Topic, &str); 2] = [(Topic::Run, "run"), (Topic::Damage, "damage")];
+
+const STATES: [(State, &str); 7] = [
+    (State::Open, "open"),
+    (State::Died, "died"),
+    (State::HeldBlobs, "blobs"),
+    (State::Loss, "loss"),
+    (State::Empty, "empty"),
+    (State::Resolved, "resolved"),
+    (State::Dismissed, "dismissed"),
+];
+
+impl Said {
+    /// Reads the statement in what a node has gossiped; `None` if its release gossips nothing.
+    pub fn read(gossip: Option<&str>) -> Self {
+        let Some(gossip) = gossip else { return Self::EarlierRelease };
+        gossip.lines().next().and_then(|line| serde_json::from_str(line).ok()).map_or(Self::NotYet, Self::Stated)
+    }
+}
+
+impl Statement {
+    /// The heading of a node's gossip.
+    pub fn heading(self) -> String {
+        serde_json::to_string(&self).unwrap_or_default()
+    }
+}
+
+impl Ledger {
+    /// Merges the entries in a file, or in the gossip of another node.
+    pub fn merge_text(&mut self, text: &str, now: Millis) {
+        for (key, entry) in text.lines().skip(1).filter_map(read) {
+            if entry.since == Millis(0) || !has_expired(&entry, self.blob_lifetime, now) {
+                self.merge(key, entry);
+            }
+        }
+    }
+
+    /// All entries.
+    pub fn to_file(&self, heading: &str) -> String {
+        let lines: String = self.entries.iter().map(|(key, entry)| line(key, entry)).collect();
+        format!("{heading}\n{lines}")
+    }
+
+    /// The entries that live nodes do not state themselves, as far as they fit.
+    pub fn to_gossip(&self, heading: &str, live: &Live) -> String {
+        let mut text = format!("{heading}\n");
+        for (key, entry) in self.by_importance().into_iter().filter(|(key, _)| !is_live(key, live)) {
+            let line = line(key, entry);
+            if text.len() + line.len() > MAX_GOSSIP_BYTES {
+                break;
+            }
+            text += &line;
+        }
+        text
+    }
+}
+
+fn line(Key { node, topic, at }: &Key, Entry { store, state, since }: &Entry) -> String {
+    format!("{node} {} {at} {store} {} {}\n", word(&TOPICS, topic), word(&STATES, state), since.0)
+}
+
+fn read(line: &str) -> Option<(Key, Entry)> {
+    let [node, topic, at, store, state, since, ..] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let key = Key { node: node.parse().ok()?, topic: named(&TOPICS, topic)?, at: at.parse().ok()? };
+    Some((key, Entry { store: store.parse().ok()?, state: named(&STATES, state)?, since: Millis(since.parse().ok()?) }))
+}
+
+fn word<T: PartialEq>(table: &[(T, &'static str)], value: &T) -> &'static str {
+    table.iter().find(|(known, _)| known == value).map_or("", |(_, word)| word)
+}
+
+fn named<T: Copy>(table: &[(T, &str)], word: &str) -> Option<T> {
+    table.iter().find(|(_, known)| *known == word).map(|(value, _)| *value)
+}

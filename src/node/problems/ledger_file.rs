@@ -1,0 +1,57 @@
+//! The file in the data directory that keeps the ledger while the node is down.
+
+use std::io;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use tokio::task::JoinHandle;
+
+use crate::security::file;
+use crate::store::data_dir::KNOWN_STORES;
+
+/// Most bytes that are read: more than the largest ledger has.
+const MAX_BYTES: u64 = 1 << 20;
+
+/// Timeout for a write. A disk that hangs must not keep the node from reporting lost nodes.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) struct LedgerFile {
+    /// `None` if the node keeps nothing on disk.
+    data_dir: Option<PathBuf>,
+    saved: String,
+    /// A write that has not ended, which returns what it has written.
+    writing: Option<JoinHandle<io::Result<String>>>,
+}
+
+impl LedgerFile {
+    /// Reads the file. A missing or damaged one counts as empty, because the other nodes know the same.
+    pub fn open(data_dir: Option<PathBuf>) -> Self {
+        let bytes = data_dir.as_ref().and_then(|path| file::read_up_to(&path.join(KNOWN_STORES), MAX_BYTES).ok());
+        Self { data_dir, saved: String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned(), writing: None }
+    }
+
+    /// What the file has.
+    pub fn text(&self) -> &str {
+        &self.saved
+    }
+
+    /// Makes `text` durable, unless the file has it already.
+    pub async fn save(&mut self, text: String) -> io::Result<()> {
+        self.finish_write().await?;
+        if let Some(data_dir) = self.data_dir.clone().filter(|_| text != self.saved) {
+            let unfinished = format!(".{KNOWN_STORES}");
+            let write =
+                move || file::write_private(&data_dir, KNOWN_STORES, &unfinished, text.as_bytes()).map(|()| text);
+            self.writing = Some(tokio::task::spawn_blocking(write));
+        }
+        self.finish_write().await
+    }
+
+    async fn finish_write(&mut self) -> io::Result<()> {
+        let Some(writing) = &mut self.writing else { return Ok(()) };
+        let ended = tokio::time::timeout(WRITE_TIMEOUT, writing).await?;
+        self.writing = None;
+        self.saved = ended??;
+        Ok(())
+    }
+}

@@ -1,0 +1,315 @@
+//! Keeps the [ledger](super::ledger) current, lists the lost nodes and the losses of data in it, and dismisses them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio_util::sync::CancellationToken;
+
+use super::ledger::{Ledger, Live, LiveRun, Refusal, Said, Statement, Topic};
+use super::ledger_file::LedgerFile;
+use super::stamp::Stamped;
+use crate::cluster::membership::Membership;
+use crate::config::Config;
+use crate::domain::clock::Millis;
+use crate::domain::ids::NodeId;
+use crate::edge::admin::{DismissError, Dismissals, Dismissed};
+use crate::mailbox::MailboxService;
+use crate::node::load::{REPORT_INTERVAL, gauge};
+use crate::node::stores::Stores;
+use crate::observe::log_limiter;
+use crate::observe::metrics::Metrics;
+use crate::observe::problems::{Kind, Problem};
+use crate::runtime::drain_state::{DrainState, Phase};
+use crate::runtime::supervisor::Supervisor;
+use crate::runtime::time;
+use crate::store::data_dir::KNOWN_STORES;
+use crate::store::{Opening, RocksStore};
+
+/// Time for which a node that is back without its data counts as a problem. The node itself is healthy, and so the
+/// cluster has no problem for long; the loss stays in the list of losses until it is dismissed.
+const NEW_LOSS: Duration = Duration::from_secs(20);
+
+/// Timeout for the store to forget a dismissed node. The next round tries again.
+const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Most dismissals that wait. Further callers wait for room.
+const QUEUED_DISMISSALS: usize = 16;
+
+type Request = (NodeId, oneshot::Sender<Result<Dismissed, DismissError>>);
+
+/// The parts of the node that the task uses.
+pub struct LossParts {
+    pub membership: Membership,
+    pub mailbox: MailboxService,
+    pub drain: DrainState,
+    /// Cancelled once the node has met the others.
+    pub joined: CancellationToken,
+    pub metrics: Arc<Metrics>,
+    pub supervisor: Supervisor,
+}
+
+/// The task that owns the ledger.
+pub struct LossReport {
+    ledger: Ledger,
+    file: LedgerFile,
+    /// The heading of the file. A data directory that joins another cluster must not miss the nodes of the former.
+    cluster: String,
+    /// `None` if the store could not be stamped.
+    statement: Option<Statement>,
+    published: String,
+    /// Whether the ledger has the damage that the store reports, and the file may not have it yet.
+    has_unsaved_damage: bool,
+    logged: BTreeMap<(Topic, NodeId), Millis>,
+    /// The dismissed nodes for which this node's store keeps no more tombstones.
+    forgotten: BTreeSet<NodeId>,
+    dismissed: watch::Sender<BTreeSet<NodeId>>,
+    requests: mpsc::Receiver<Request>,
+    disk: Option<Arc<RocksStore>>,
+    membership: Membership,
+    mailbox: MailboxService,
+    drain: DrainState,
+    joined: CancellationToken,
+    metrics: Arc<Metrics>,
+}
+
+/// Passes dismissals from the admin port to the task.
+struct Handle {
+    requests: mpsc::Sender<Request>,
+    dismissed: watch::Receiver<BTreeSet<NodeId>>,
+}
+
+impl LossReport {
+    /// Reads the ledger in the data directory, and starts the task.
+    pub fn start(config: &Config, parts: LossParts, stores: &Stores, stamped: Option<Stamped>) -> Arc<dyn Dismissals> {
+        let LossParts { membership, mailbox, drain, joined, metrics, supervisor } = parts;
+        let file = LedgerFile::open(stores.disk.as_ref().map(|_| config.data_dir.clone()));
+        let cluster = format!("cluster {}", config.cluster.cluster_id);
+        let mut ledger = Ledger::new(config.mailbox.ttl);
+        if file.text().lines().next() == Some(&cluster) {
+            ledger.merge_text(file.text(), time::now());
+        }
+        // Nodes may have been evacuated while the earlier release ran, which keeps no ledger.
+        if stores.disk.as_ref().is_some_and(|disk| disk.opening() == Opening::UsedByEarlierRelease) {
+            ledger.forget_pending();
+        }
+        if let Some((name, run)) = stamped.as_ref().and_then(|stamped| stamped.former_name.clone()) {
+            ledger.add_renamed(name, run, time::now());
+        }
+        let (sender, requests) = mpsc::channel(QUEUED_DISMISSALS);
+        let this = Self {
+            ledger,
+            file,
+            cluster,
+            statement: stamped.map(|stamped| stamped.statement),
+            published: String::new(),
+            has_unsaved_damage: false,
+            logged: BTreeMap::new(),
+            forgotten: BTreeSet::new(),
+            dismissed: watch::Sender::default(),
+            requests,
+            disk: stores.disk.clone(),
+            membership,
+            mailbox,
+            drain,
+            joined,
+            metrics,
+        };
+        let handle = Handle { requests: sender, dismissed: this.dismissed.subscribe() };
+        supervisor.spawn_until_stopped("loss report", this.run());
+        Arc::new(handle)
+    }
+
+    async fn run(mut self) {
+        let mut view = self.membership.watch();
+        let mut drain = self.drain.watch();
+        loop {
+            let has_joined = self.joined.is_cancelled();
+            let was_evacuated = drain.borrow().is_evacuated;
+            view.mark_unchanged();
+            let live = self.read_gossip();
+            if let Err(error) = self.pass_on(&live).await
+                && let Some(left_out) = log_limiter::once_a_minute(KNOWN_STORES)
+            {
+                tracing::warn!(%error, left_out, "cannot write {KNOWN_STORES} in the data directory: check the disk");
+            }
+            let request = tokio::select! {
+                Some(request) = self.requests.recv() => request,
+                // A node that leaves is recorded at once, because this one may be the next to stop.
+                Ok(()) = view.changed() => continue,
+                true = async { drain.wait_for(|now| now.is_evacuated != was_evacuated).await.is_ok() } => continue,
+                () = self.joined.cancelled(), if !has_joined => continue,
+                () = time::next_tick(REPORT_INTERVAL) => continue,
+            };
+            let (node, answer) = request;
+            // The caller may have disconnected.
+            drop(answer.send(self.dismiss(&node).await));
+        }
+    }
+
+    /// Brings the ledger up to date. Returns the live runs.
+    fn read_gossip(&mut self) -> Live {
+        let now = time::now();
+        let mut live = Live::new();
+        for published in self.membership.published_stores() {
+            let said = match published.run == *self.membership.me() {
+                true => self.own_statement().map_or(Said::NotYet, Said::Stated),
+                false => {
+                    self.ledger.merge_text(published.text.as_deref().unwrap_or_default(), now);
+                    Said::read(published.text.as_deref())
+                }
+            };
+            let run = LiveRun { run: published.run.generation.0, shares_store: published.is_shared, said };
+            live.insert(published.run.node, run);
+        }
+        self.ledger.observe(&live, &self.membership.absent_runs(), now);
+        if let Some(damage) = self.disk.as_ref().and_then(|disk| disk.damage()).filter(|_| !self.has_unsaved_damage) {
+            tracing::error!(damage, "the store has damaged files, and has lost changes that were acknowledged");
+            self.ledger.add_damage(self.membership.me().node.clone(), now);
+            self.has_unsaved_damage = true;
+        }
+        // Until the node has met the others, its ledger may be out of date.
+        if self.joined.is_cancelled() {
+            self.ledger.judge(&live, now);
+        }
+        live
+    }
+
+    fn own_statement(&self) -> Option<Statement> {
+        let drain = self.drain.now();
+        let is_evacuated = drain.is_evacuated && !matches!(drain.phase, Phase::Serving | Phase::Returning);
+        self.statement.map(|statement| Statement { is_evacuated, ..statement })
+    }
+
+    /// Passes the ledger on: to the list of problems, the other nodes, the disk and the mailbox service.
+    async fn pass_on(&mut self, live: &Live) -> io::Result<()> {
+        let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
+        if self.joined.is_cancelled() {
+            self.report(live, time::now());
+            text = self.ledger.to_gossip(&text, live);
+        }
+        let text = text.trim_end();
+        if text != self.published {
+            self.membership.publish_stores(text).await;
+            text.clone_into(&mut self.published);
+        }
+        let saved = self.file.save(self.ledger.to_file(&self.cluster)).await;
+        if let Some(disk) = &self.disk {
+            if saved.is_ok() && std::mem::take(&mut self.has_unsaved_damage) {
+                disk.forget_damage();
+            }
+            // The mark is renewed in the background all the same.
+            tokio::time::timeout(STORE_TIMEOUT, disk.mark_synced()).await.unwrap_or_default();
+        }
+        self.forget_dismissed().await;
+        saved
+    }
+
+    fn report(&mut self, live: &Live, now: Millis) {
+        let problems = &self.metrics.problems;
+        let lost = self.ledger.lost_nodes(live, now).into_iter();
+        problems.replace(Kind::NodeLost, lost.map(|(node, blobs)| (node.to_string(), describe_lost(&node, blobs))));
+        self.dismissed.send_replace(self.ledger.dismissed_nodes(live));
+
+        let found = self.ledger.losses();
+        let mut losses = Vec::new();
+        for (loss @ (topic, node), since) in &found {
+            let (kind, detail) = describe_loss(*topic, node);
+            if self.logged.get(loss) != Some(since) {
+                tracing::error!(problem = kind.name(), "{detail}. {}", kind.advice());
+            }
+            losses.push(Problem { kind: kind.name().to_owned(), subject: node.to_string(), detail, since_ms: since.0 });
+        }
+        for kind in [Kind::DataLost, Kind::DataDamaged] {
+            let listed = losses.iter().filter(|loss| loss.kind == kind.name() && is_problem(kind, loss, now));
+            problems.replace(kind, listed.map(|loss| (loss.subject.clone(), loss.detail.clone())));
+        }
+        self.metrics.node.data_losses.set(gauge(losses.len() as u64));
+        problems.set_losses(losses);
+        self.logged = found;
+    }
+
+    /// Has the mailbox service keep no more tombstones for the stores of dismissed nodes.
+    async fn forget_dismissed(&mut self) {
+        let dismissed = self.dismissed.borrow().clone();
+        self.forgotten.retain(|node| dismissed.contains(node));
+        for node in &dismissed - &self.forgotten {
+            match tokio::time::timeout(STORE_TIMEOUT, self.mailbox.forget_store(&(&node).into())).await {
+                Ok(Ok(())) => self.forgotten.insert(node),
+                // A store that fails is a problem of its own.
+                Ok(Err(_)) | Err(_) => return,
+            };
+        }
+    }
+
+    async fn dismiss(&mut self, node: &NodeId) -> Result<Dismissed, DismissError> {
+        if !self.joined.is_cancelled() {
+            return Err(DismissError::NotJoined);
+        }
+        let live = self.read_gossip();
+        self.ledger.dismiss(node, &live, time::now()).map_err(|refusal| match refusal {
+            Refusal::Live => DismissError::Live,
+            Refusal::Unknown => DismissError::Unknown,
+        })?;
+        self.pass_on(&live).await.map_err(|error| DismissError::NotSaved(error.to_string()))?;
+        Ok(if live.contains_key(node) { Dismissed::Losses } else { Dismissed::Node })
+    }
+}
+
+#[async_trait]
+impl Dismissals for Handle {
+    async fn dismiss(&self, node: NodeId) -> Result<Dismissed, DismissError> {
+        let (answer, answered) = oneshot::channel();
+        self.requests.send((node, answer)).await.map_err(|_| DismissError::NotJoined)?;
+        answered.await.map_err(|_| DismissError::NotJoined)?
+    }
+
+    fn is_dismissed(&self, node: &str) -> bool {
+        self.dismissed.borrow().contains(node)
+    }
+}
+
+/// Whether a loss is in the list of problems too. Its time may be from a clock that is ahead.
+fn is_problem(kind: Kind, loss: &Problem, now: Millis) -> bool {
+    kind == Kind::DataDamaged || Duration::from_millis(now.0.abs_diff(loss.since_ms)) < NEW_LOSS
+}
+
+fn describe_lost(node: &NodeId, has_blobs: bool) -> String {
+    match has_blobs {
+        true => format!("node {node} is gone, and the blobs that it held are not delivered"),
+        false => format!("node {node} has died; blobs that it stored in its last seconds are not delivered"),
+    }
+}
+
+fn describe_loss(topic: Topic, node: &NodeId) -> (Kind, String) {
+    match topic {
+        Topic::Run => (
+            Kind::DataLost,
+            format!(
+                "node {node} has come back with an empty data directory, another one or an older copy; the blobs that \
+                 it held are not delivered"
+            ),
+        ),
+        Topic::Damage => (
+            Kind::DataDamaged,
+            format!("node {node} has found damaged files in its store, and has lost blobs or records; see its log"),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn damage_is_a_problem_until_it_is_dismissed_and_a_return_without_data_while_it_is_new() {
+        let found = Millis(1_000_000);
+        let loss = Problem { kind: String::new(), subject: String::new(), detail: String::new(), since_ms: found.0 };
+        let listed = |after| [Kind::DataLost, Kind::DataDamaged].map(|kind| is_problem(kind, &loss, found.plus(after)));
+        assert_eq!(listed(NEW_LOSS - Duration::from_millis(1)), [true, true]);
+        assert_eq!(listed(NEW_LOSS), [false, true]);
+    }
+}

@@ -1,0 +1,64 @@
+//! The stamp of a store on disk, by which the cluster tells it from another one under the same node id, and from an
+//! older copy of itself.
+//!
+//! The stamp is a file beside RocksDB's. Earlier releases ignore it, and backups do not have it.
+
+use std::fs;
+use std::io;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::ledger::{Origin, Statement};
+use crate::domain::ids::{NodeId, NodeRun};
+use crate::security::file;
+use crate::store::backup::FirstStart;
+use crate::store::{Opening, RocksStore};
+
+const FILE: &str = "STAMP";
+
+/// The stamp while it is being written. A first start ignores files with this suffix.
+const NEW_FILE: &str = "STAMP.dbtmp";
+
+#[derive(Serialize, Deserialize)]
+struct Stamp {
+    /// The generation of the first run that had the store under this node id.
+    store: u64,
+    origin: Origin,
+    /// The last run that had the store.
+    node: String,
+    run: u64,
+}
+
+/// What the stamp says at a start.
+pub struct Stamped {
+    pub(super) statement: Statement,
+    /// The node id and the run under which the store was last used, if that id is another.
+    pub(super) former_name: Option<(NodeId, u64)>,
+}
+
+/// Stamps the store for this run. Returns `None` if that fails: the cluster then cannot tell which store the node has.
+pub async fn renew(disk: Option<Arc<RocksStore>>, me: &NodeRun, first_start: FirstStart) -> Option<Stamped> {
+    let Some(disk) = disk else { return Some(Stamped { statement: Statement::IN_MEMORY, former_name: None }) };
+    let me = me.clone();
+    let renewed = tokio::task::spawn_blocking(move || renew_file(&disk, &me, first_start)).await.ok()?;
+    renewed.inspect_err(|error| tracing::warn!(%error, "cannot write {FILE} in the store: check the disk")).ok()
+}
+
+fn renew_file(disk: &RocksStore, me: &NodeRun, first_start: FirstStart) -> io::Result<Stamped> {
+    let found = fs::read(disk.path().join(FILE)).ok().and_then(|bytes| serde_json::from_slice::<Stamp>(&bytes).ok());
+    let run = me.generation.0;
+    let (store, origin, previous_run) = match &found {
+        _ if first_start == FirstStart::Whole => (run, Origin::Restored, 0),
+        _ if disk.opening() == Opening::Created => (run, Origin::Created, 0),
+        Some(stamp) if stamp.node == me.node.as_str() => (stamp.store, stamp.origin, stamp.run),
+        _ => (run, Origin::Found, 0),
+    };
+    let stamp = Stamp { store, origin, node: me.node.to_string(), run };
+    file::write_private(disk.path(), FILE, NEW_FILE, &serde_json::to_vec(&stamp)?)?;
+    let former = found.filter(|found| found.node != stamp.node);
+    Ok(Stamped {
+        statement: Statement { store, origin, previous_run, is_evacuated: false },
+        former_name: former.and_then(|former| Some((former.node.parse().ok()?, former.run))),
+    })
+}

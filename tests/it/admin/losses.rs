@@ -1,0 +1,280 @@
+//! Nodes that come back without their data or with damaged files, and nodes that are dismissed.
+
+use std::fs::{self, OpenOptions};
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use futures::future::join_all;
+use waystation::edge::admin::proto::admin_client::AdminClient;
+use waystation::edge::admin::proto::{ListProblemsRequest, ListProblemsResponse, Problem};
+use waystation::runtime::time::now;
+use waystation::store::{Records, RocksStore};
+
+use crate::postgres::database::Database;
+use crate::support::admin::{channel, printed, run};
+use crate::support::cluster::live_nodes_are;
+use crate::support::everything::RELEASED;
+use crate::support::metrics::metric_is;
+use crate::support::{Process, RestartableNode, TestMailbox, free_address, get, id, until, until_async};
+
+/// A machine with a data directory, on which one node runs at a time.
+struct Machine {
+    node: RestartableNode,
+    admin: SocketAddr,
+    metrics: SocketAddr,
+    process: Option<Process>,
+}
+
+impl Machine {
+    async fn cluster<const NODES: usize>() -> [Self; NODES] {
+        let nodes = RestartableNode::cluster_of(NODES, &[("RELAY_JOIN_TIMEOUT_SECS", "3")]).into_iter();
+        let machine = |node| Self { node, admin: free_address(), metrics: free_address(), process: None };
+        let mut all: Vec<_> = nodes.map(machine).collect();
+        join_all(all.iter_mut().map(Self::start)).await;
+        for (one, other) in all.iter().flat_map(|one| all.iter().map(move |other| (one, other))) {
+            one.has_judged(other).await;
+        }
+        all.try_into().ok().unwrap()
+    }
+
+    async fn start(&mut self) {
+        self.start_with(env!("CARGO_BIN_EXE_waystation"), &[]).await;
+    }
+
+    async fn start_with(&mut self, binary: &str, more: &[(&str, &str)]) {
+        let (admin, metrics) = (self.admin.to_string(), self.metrics.to_string());
+        let ports = [("RELAY_ADMIN_ADDR", &*admin), ("RELAY_METRICS_ADDR", &*metrics)];
+        self.process = Some(Process::start_binary(binary, &[&self.node.settings(), &ports[..], more].concat()).await);
+    }
+
+    async fn end(&mut self, signal: fn(&Process)) {
+        let mut process = self.process.take().unwrap();
+        signal(&process);
+        process.ended().await;
+    }
+
+    fn name(&self) -> &str {
+        self.node.setting("RELAY_NODE_ID")
+    }
+
+    fn public(&self) -> SocketAddr {
+        self.process.as_ref().unwrap().public
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        PathBuf::from(self.node.setting("RELAY_DATA_DIR")).join(name)
+    }
+
+    fn wipe(&self) {
+        fs::remove_dir_all(self.path("")).unwrap();
+    }
+
+    async fn store_blob(&self, message: &str) {
+        TestMailbox::plain(self.public(), &id('a')).await.store(message, &id('b'), &[7; 1000]).await;
+    }
+
+    /// Waits until the ledger on this node's disk has the last run of `other`.
+    async fn has_judged(&self, other: &Self) {
+        let entry = format!("\n{} run {} ", other.name(), fs::read_to_string(other.path("generation")).unwrap());
+        self.ledger_has(&entry).await;
+    }
+
+    async fn ledger_has(&self, text: &str) {
+        let has_it = || fs::read_to_string(self.path("known_stores")).is_ok_and(|ledger| ledger.contains(text));
+        until(&format!("the ledger has {text:?}"), has_it).await;
+    }
+
+    async fn list(&self) -> ListProblemsResponse {
+        AdminClient::new(channel(self.admin).await).list_problems(ListProblemsRequest {}).await.unwrap().into_inner()
+    }
+
+    /// Waits until the node lists exactly these losses, each a kind and a node.
+    async fn losses_are(&self, expected: &[(&str, &str)]) {
+        let what = format!("{} lists the losses {expected:?}", self.name());
+        until_async(&what, async || named(&self.list().await.losses) == expected).await;
+    }
+
+    /// The same for its problems.
+    async fn problems_are(&self, expected: &[(&str, &str)]) {
+        let what = format!("{} lists the problems {expected:?}", self.name());
+        until_async(&what, async || named(&self.list().await.problems) == expected).await;
+    }
+
+    /// The node must list no loss once it has compared the last run of `other` with the earlier ones.
+    async fn finds_no_loss_of(&self, other: &Self) {
+        self.has_judged(other).await;
+        // A dismissal reads gossip anew, and is refused only if the live node has lost nothing.
+        let refused = run(self.admin, &["dismiss", other.name()]).await;
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("has lost no data"), "{refused:?}");
+    }
+}
+
+fn named(problems: &[Problem]) -> Vec<(&str, &str)> {
+    let mut named: Vec<_> = problems.iter().map(|problem| (&*problem.kind, &*problem.subject)).collect();
+    named.dedup();
+    named
+}
+
+#[tokio::test]
+async fn a_node_that_returns_empty_is_listed_until_it_is_dismissed_though_the_other_has_restarted() {
+    let [mut other, mut wiped] = Machine::cluster().await;
+    let loss = [("data_lost", "node-1")];
+    wiped.store_blob("m").await;
+    wiped.end(Process::sigkill).await;
+    other.end(Process::sigkill).await;
+    wiped.wipe();
+    tokio::join!(other.start(), wiped.start());
+    for node in [&other, &wiped] {
+        node.problems_are(&loss).await;
+        node.losses_are(&loss).await;
+        metric_is(node.public(), "waystation_data_losses", |losses| losses == 1.0).await;
+    }
+
+    other.problems_are(&[]).await;
+    let status = printed(other.admin, &["status"]).await;
+    assert!(status.contains("losses      1 not dismissed\n  data_lost"), "{status}");
+    assert_eq!(get(other.metrics, "/problems").await.expect(503)["status"], "data_lost");
+
+    assert!(printed(other.admin, &["dismiss", "node-1"]).await.contains("goes on serving"));
+    wiped.losses_are(&[]).await;
+    assert_eq!(get(other.metrics, "/problems").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_single_node_lists_a_store_that_has_gone_until_a_backup_is_restored() {
+    let [mut node] = Machine::cluster().await;
+    node.store_blob("m").await;
+    printed(node.admin, &["backup", "monday"]).await;
+    node.end(Process::sigterm).await;
+    fs::remove_dir_all(node.path("store")).unwrap();
+    node.start().await;
+    node.losses_are(&[("data_lost", "node-0")]).await;
+
+    node.end(Process::sigterm).await;
+    let mut restore = std::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
+    let restored = restore.env_clear().env("RELAY_DATA_DIR", node.path("")).args(["restore", "monday"]).output();
+    assert!(restored.unwrap().status.success());
+    node.start().await;
+    node.finds_no_loss_of(&node).await;
+}
+
+#[tokio::test]
+async fn a_node_under_a_new_id_does_not_miss_its_former_self() {
+    let [mut node] = Machine::cluster().await;
+    node.store_blob("m").await;
+    node.end(Process::sigkill).await;
+    node.start_with(env!("CARGO_BIN_EXE_waystation"), &[("RELAY_NODE_ID", "renamed")]).await;
+    node.ledger_has(" resolved ").await;
+}
+
+#[tokio::test]
+async fn an_evacuated_node_may_be_killed_and_come_back_empty() {
+    let [other, mut evacuated] = Machine::cluster().await;
+    evacuated.store_blob("m").await;
+    printed(evacuated.admin, &["drain", "--evacuate", "--stay", "--watch"]).await;
+    other.ledger_has(" empty ").await;
+    evacuated.end(Process::sigkill).await;
+    evacuated.wipe();
+    evacuated.start().await;
+    other.finds_no_loss_of(&evacuated).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_node_moves_into_a_database_and_throws_its_directory_away() {
+    let [other, mut moving] = Machine::cluster().await;
+    let database = Database::new().await;
+    moving.store_blob("m").await;
+    moving.end(Process::sigkill).await;
+    moving.start_with(env!("CARGO_BIN_EXE_waystation"), &database.settings()).await;
+    other.ledger_has(" resolved ").await;
+    moving.end(Process::sigkill).await;
+    moving.wipe();
+    moving.start_with(env!("CARGO_BIN_EXE_waystation"), &database.settings()).await;
+    moving.end(Process::sigterm).await;
+    moving.start().await;
+    other.finds_no_loss_of(&moving).await;
+}
+
+/// [`RELEASED`] may name the binary of a release; without it, all runs are of this one.
+#[tokio::test]
+async fn a_node_is_rolled_back_and_upgraded_without_an_alarm() {
+    let [other, mut rolled] = Machine::cluster().await;
+    let this = env!("CARGO_BIN_EXE_waystation");
+    let released = std::env::var(RELEASED).unwrap_or_else(|_| this.to_owned());
+    for (round, signal) in [Process::sigterm, Process::sigkill].into_iter().enumerate() {
+        for (step, binary) in [&released, this].into_iter().enumerate() {
+            rolled.store_blob(&format!("{round} {step}")).await;
+            rolled.end(signal).await;
+            rolled.start_with(binary, &[]).await;
+            other.finds_no_loss_of(&rolled).await;
+        }
+        rolled.finds_no_loss_of(&rolled).await;
+    }
+}
+
+#[tokio::test]
+async fn a_node_that_an_earlier_release_has_run_does_not_miss_nodes_that_may_have_left_meanwhile() {
+    let [mut rolled, mut gone] = Machine::cluster().await;
+    rolled.end(Process::sigkill).await;
+    gone.end(Process::sigkill).await;
+    // An earlier release opens the store, and leaves the mark as it is.
+    let mark = fs::read(rolled.path("store/SYNC_MARK")).unwrap();
+    drop(RocksStore::open(&rolled.path("store")).unwrap());
+    fs::write(rolled.path("store/SYNC_MARK"), mark).unwrap();
+    rolled.start().await;
+    let refused = run(rolled.admin, &["dismiss", gone.name()]).await;
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("misses no node"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_log_that_was_cut_is_listed_over_restarts_until_it_is_dismissed_at_any_node() {
+    let [other, mut damaged] = Machine::cluster().await;
+    let damage = [("data_damaged", "node-1")];
+    damaged.store_blob("m").await;
+    damaged.end(Process::sigterm).await;
+    let files = fs::read_dir(damaged.path("store")).unwrap().map(|entry| entry.unwrap().path());
+    for log in files.filter(|path| path.extension().is_some_and(|extension| extension == "log")) {
+        OpenOptions::new().write(true).open(&log).unwrap().set_len(log.metadata().unwrap().len() / 2).unwrap();
+    }
+    damaged.start().await;
+    other.problems_are(&damage).await;
+    damaged.end(Process::sigterm).await;
+    damaged.start().await;
+    damaged.losses_are(&damage).await;
+
+    printed(other.admin, &["dismiss", "node-1"]).await;
+    damaged.problems_are(&[]).await;
+    damaged.end(Process::sigterm).await;
+    damaged.start().await;
+    damaged.finds_no_loss_of(&damaged).await;
+}
+
+#[tokio::test]
+async fn a_lost_node_outlasts_restarts_and_its_dismissal_reaches_a_node_that_was_down() {
+    let [mut asked, mut down, mut lost] = Machine::cluster().await;
+    lost.store_blob("m").await;
+    live_nodes_are([asked.public(), down.public()], 3).await;
+    for (node, reason) in [("node-2", "is live"), ("node-9", "misses no node"), ("two words", "a node id must")] {
+        let refused = run(asked.admin, &["dismiss", node]).await;
+        assert_eq!(refused.status.code(), Some(1));
+        assert!(String::from_utf8_lossy(&refused.stderr).contains(reason), "{refused:?}");
+    }
+    for node in [&mut lost, &mut down, &mut asked] {
+        node.end(Process::sigkill).await;
+    }
+    asked.start().await;
+    let is_listed = async || named(&asked.list().await.problems).contains(&("node_lost", "node-2"));
+    until_async("the lost node is listed", is_listed).await;
+
+    assert_eq!(printed(asked.admin, &["dismiss", "node-2"]).await, "dismissed node node-2\n");
+    assert!(!named(&asked.list().await.problems).contains(&("node_lost", "node-2")));
+    down.start().await;
+    down.ledger_has(" dismissed ").await;
+    down.problems_are(&[]).await;
+
+    asked.end(Process::sigterm).await;
+    let store = RocksStore::open(&asked.path("store")).unwrap();
+    let seen = store.scan(b"seen/", None, 10, now()).await.unwrap();
+    assert_eq!(seen.iter().map(|(key, _)| key).collect::<Vec<_>>(), ["seen/node-1"], "tombstones are kept for these");
+}
