@@ -109,6 +109,12 @@ impl Server {
         output(psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", NAME, "-c", sql]))
     }
 
+    /// Runs the output of `pg_dump` as the role of [`Self::url`], which then owns all that it creates.
+    pub fn load(&self, dump: &str) {
+        let file = self.folder.write("dump.sql", &format!("SET ROLE {NAME};\n{dump}"));
+        output(self.client("psql").args(["-X", "-q", "-v", "ON_ERROR_STOP=1", "-d", NAME, "-f"]).arg(file));
+    }
+
     /// Waits until `query` returns `expected`.
     pub fn wait_for(&self, query: &str, expected: &str) {
         wait_until(|| self.sql(query) == expected, || format!("{query} returns {expected}\n{}", self.log()));
