@@ -15,7 +15,7 @@ use waystation::edge::admin::proto::{
 
 use crate::support::admin::{admin, printed};
 use crate::support::cluster::SECRET;
-use crate::support::metrics::metric;
+use crate::support::metrics::metric_is;
 use crate::support::p2p::{P2P, relay};
 use crate::support::peer::TestPeer;
 use crate::support::{
@@ -56,8 +56,7 @@ async fn the_status_of_a_node_and_of_its_cluster_is_returned() {
     let members = client.list_members(ListMembersRequest {}).await.unwrap().into_inner().members;
     assert_eq!(members.iter().filter(|member| member.is_self).count(), 1);
     assert_eq!(members.len(), 2);
-    let calls = metric(nodes[0].public, r#"waystation_admin_calls_total{call="NodeStatus"}"#).await;
-    assert_eq!(calls, 1.0);
+    metric_is(nodes[0].public, r#"waystation_admin_calls_total{call="NodeStatus"}"#, |calls| calls == 1.0).await;
 }
 
 #[tokio::test]

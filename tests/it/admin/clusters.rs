@@ -10,7 +10,7 @@ use crate::support::admin::{admin, channel, printed, run};
 use crate::support::federation::{
     FEDERATION_SECRET, federated_clusters, federation_settings, is_federated, other_cluster,
 };
-use crate::support::metrics::{metric, metric_is};
+use crate::support::metrics::metric_is;
 use crate::support::{
     LONG_TIMEOUT, Process, TcpProxy, TestMailbox, TestNode, free_address, id, until, until_async, within,
 };
@@ -98,8 +98,7 @@ async fn a_cluster_is_added_and_removed_while_the_node_runs() {
     assert_eq!(run(address, &["peers", "remove", &url]).await.status.code(), Some(1));
     assert_eq!(run(address, &["peers", "--watch", "add", &url]).await.status.code(), Some(64));
     assert_eq!(run(address, &["peers", "add", "http://127.0.0.1:74020"]).await.status.code(), Some(1));
-    let calls = metric(caller.public, r#"waystation_admin_calls_total{call="AddPeer"}"#).await;
-    assert_eq!(calls, 4.0);
+    metric_is(caller.public, r#"waystation_admin_calls_total{call="AddPeer"}"#, |calls| calls == 4.0).await;
 }
 
 #[tokio::test]

@@ -7,7 +7,7 @@ use waystation::cluster::links::pending_requests::busy;
 use waystation::cluster::proto::{OwnersFound, frame::Body, reply};
 
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located};
-use crate::support::metrics::metric;
+use crate::support::metrics::metric_is;
 use crate::support::vault::{key, registration};
 use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, id, until};
 
@@ -51,7 +51,7 @@ async fn a_lookup_at_a_busy_cluster_is_repeated_until_it_answers() {
         }
     }
     assert!(asked > 1, "it was asked once");
-    assert_eq!(metric(node.public, r#"waystation_federation_lookups_total{reason="busy"}"#).await, 1.0);
+    metric_is(node.public, r#"waystation_federation_lookups_total{reason="busy"}"#, |value| value == 1.0).await;
     // The node does not remember that the vault was not found.
     agent.send_frame("request", envelope(VAULT, "req_2")).await;
     let (ask, _) = link.next().await;

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::support::cluster::{LONG_GRACE, expect_requests};
 use crate::support::federation::{federated_clusters_by_proxy, federation_link_is, is_federated};
-use crate::support::metrics::metric;
+use crate::support::metrics::metric_is;
 use crate::support::{SEED, TcpProxy, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, registration};
 
 const NOT_CONNECTED: (&str, &str) = ("RELAY_VAULT_NOT_CONNECTED", "Vault vault_demo01 is not connected");
@@ -186,7 +186,7 @@ async fn an_absent_vault_is_reported_although_another_cluster_is_silent_or_down(
     regions.to_eu.silence();
     agent.send_frame("request", envelope(VAULT, "req_1")).await;
     agent.expect_error(NOT_CONNECTED.0, NOT_CONNECTED.1).await;
-    assert_eq!(metric(regions.us[0].public, "waystation_federation_silent_total").await, 1.0);
+    metric_is(regions.us[0].public, "waystation_federation_silent_total", |value| value == 1.0).await;
     regions.disconnect().await;
     agent.send_frame("request", envelope(VAULT, "req_2")).await;
     agent.expect_error(NOT_CONNECTED.0, NOT_CONNECTED.1).await;

@@ -8,7 +8,7 @@ use waystation::runtime::time::now;
 use waystation::wire::dcp::envelope::RecordId;
 
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located, patient_node};
-use crate::support::metrics::{metric, metric_is};
+use crate::support::metrics::metric_is;
 use crate::support::vault::{key, registration};
 use crate::support::{SEED, TestAgent, TestVault, VAULT, envelope, exchange};
 
@@ -129,7 +129,7 @@ async fn a_registration_refused_because_of_a_cluster_is_counted_for_that_cluster
     link.reply(ask, reply::Body::Owners(proto::OwnersFound { keys }));
     vault.expect_error("RELAY_UNAUTHORIZED", "vault_id is already registered to a different key").await;
     let refused = format!(r#"waystation_federation_names_refused_total{{peer="{}"}}"#, cluster.url);
-    assert_eq!(metric(node.public, &refused).await, 1.0);
+    metric_is(node.public, &refused, |value| value == 1.0).await;
 }
 
 fn refused(sent: &Deliver) -> Refused {
@@ -198,7 +198,7 @@ async fn malformed_and_forbidden_frames_of_a_caller_are_refused_and_reach_no_vau
         caller.send(0, deliver(odd));
         assert_eq!(reason_of(caller.next().await.1), Reason::NotHere);
     }
-    assert_eq!(metric(node.public, MALFORMED).await, count as f64);
+    metric_is(node.public, MALFORMED, |value| value == count as f64).await;
     caller.send(0, deliver(Deliver { expires_ms: 1, ..delivery(1, &asked) }));
     assert_eq!(reason_of(caller.next().await.1), Reason::Expired);
     let adopt = proto::Adopt { vault_id: VAULT.to_owned(), epoch: u64::MAX, standing: Standing::Live.into() };
@@ -207,7 +207,7 @@ async fn malformed_and_forbidden_frames_of_a_caller_are_refused_and_reach_no_vau
         caller.send(ask, body);
     }
     assert_eq!(caller.next_reply().await, (7, reply::Body::Failed("unfit_frame".to_owned())));
-    assert_eq!(metric(node.public, UNFIT).await, 2.0);
+    metric_is(node.public, UNFIT, |value| value == 2.0).await;
     caller.expect_nothing().await;
     vault.expect_nothing().await;
     let mut agent = TestAgent::connect(node.public).await;
@@ -265,7 +265,7 @@ async fn a_caller_that_floods_is_refused_without_effect_on_agents_here() {
             other => busy += usize::from(other == reply::Body::Failed("busy".to_owned())),
         }
     }
-    assert_eq!(metric(node.public, BUSY).await, busy as f64);
+    metric_is(node.public, BUSY, |value| value == busy as f64).await;
 
     let mut taken = 0;
     for number in 0..200 {
@@ -276,7 +276,7 @@ async fn a_caller_that_floods_is_refused_without_effect_on_agents_here() {
         }
     }
     assert!((40..200).contains(&taken), "{taken} of its requests were taken");
-    assert_eq!(metric(node.public, NO_ROOM).await, f64::from(200 - taken));
+    metric_is(node.public, NO_ROOM, |value| value == f64::from(200 - taken)).await;
     for number in 0..taken {
         vault.expect_request(&format!("req_{number}")).await;
     }

@@ -38,7 +38,7 @@ async fn the_relays_at_one_address_share_a_quota_of_links() {
         links.push(FakeLink::open_as(&node, &format!("relay-{}", n % 2)).await.unwrap());
     }
     assert_eq!(code(FakeLink::open_as(&node, "one-more").await), Some(Code::ResourceExhausted));
-    assert_eq!(metric(node.public, &refused("links")).await, 1.0);
+    metric_is(node.public, &refused("links"), |value| value == 1.0).await;
     drop(links.remove(0));
     metric_is(node.public, "waystation_federation_callers", |callers| callers == (LINKS - 1) as f64).await;
     FakeLink::open_as(&node, "one-more").await.unwrap();
@@ -70,7 +70,7 @@ async fn the_relays_of_one_certificate_share_a_quota_of_links() {
         links.push(client.link_as(names[n]).await.unwrap());
     }
     assert_eq!(code(clients[23].link_as(names[23]).await), Some(Code::ResourceExhausted));
-    assert_eq!(metric(node.public, &refused("links")).await, 1.0);
+    metric_is(node.public, &refused("links"), |value| value == 1.0).await;
     // Another key has its own.
     let another = authority.certify_until(&["another"], 2199);
     let client = FakeClient::connect_with(&node, &another, &pem).await;
@@ -118,7 +118,7 @@ async fn idle_offers_count_against_the_quota_until_they_end() {
         idle.push(offer("idle").await.unwrap());
     }
     assert_eq!(code(offer("idle").await), Some(Code::ResourceExhausted));
-    assert_eq!(metric(node.public, &refused("offers")).await, 1.0);
+    metric_is(node.public, &refused("offers"), |value| value == 1.0).await;
     assert_eq!(code(offer("another").await), Some(Code::ResourceExhausted), "all have one address");
     idle.pop();
     until_async("another offer is accepted", async || offer("idle").await.is_ok()).await;
@@ -168,7 +168,7 @@ async fn long_messages_are_refused_before_authentication() {
     assert_eq!(code(offered), Some(Code::OutOfRange));
     let ask = PullRequest { hello: Some(hello), node: "nobody".to_owned(), what: None };
     assert_eq!(code(client.pull(ask).await), Some(Code::OutOfRange));
-    assert_eq!(metric(node.public, &refused("too_long")).await, 3.0);
+    metric_is(node.public, &refused("too_long"), |value| value == 3.0).await;
 }
 
 #[tokio::test]
@@ -178,7 +178,7 @@ async fn a_batch_with_too_many_parts_ends_the_link_before_it_takes_memory() {
     // Two bytes each, and some three hundred once they are decoded.
     flooding.send_batch(vec![Frame::default(); 1 << 20]);
     flooding.ended().await;
-    assert_eq!(metric(node.public, &refused("too_many_parts")).await, 1.0);
+    metric_is(node.public, &refused("too_many_parts"), |value| value == 1.0).await;
     let received = metric(node.public, "waystation_federation_frames_received_total").await;
     assert_eq!(received, 0.0);
     FakeLink::open_as(&node, "flooding").await.unwrap();

@@ -10,7 +10,7 @@ use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{
     FEDERATION_SECRET, NO_PEERS, federated_clusters, federated_clusters_with, two_clusters,
 };
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::offload::{
     BLOBS_KEPT, BODY, HUGE_STORAGE, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill, knows_of, numbers,
     read,
@@ -26,8 +26,8 @@ async fn the_oldest_blobs_above_the_threshold_move_and_clients_still_get_all() {
     fill(us, 0, 20).await;
     until("the rest has moved", || blobs(us) == BLOBS_KEPT).await;
     until("it is there", || blobs(eu) == 20 - BLOBS_KEPT).await;
-    assert_eq!(us.node().metrics.offload.blobs_sent.get(), 11);
-    assert_eq!(eu.node().metrics.offload.bytes_received.get(), 11 * (BODY as u64 + 512));
+    counter_is(|| us.node().metrics.offload.blobs_sent.get(), 11).await;
+    counter_is(|| eu.node().metrics.offload.bytes_received.get(), 11 * (BODY as u64 + 512)).await;
     // A repeated message that has moved is not stored again.
     let mut sender = TestMailbox::plain(us.public, &id('a')).await;
     sender.store("0", &id('b'), &[0; BODY]).await;
@@ -168,8 +168,8 @@ async fn a_nearly_full_cluster_refuses_offers_and_no_blob_is_lost() {
     fill(eu, 100, 15).await;
     fill(us, 0, 40).await;
     // 0.2 is room for 19 blobs: four more.
-    until("it takes what fits", || eu.node().metrics.offload.blobs_received.get() == 4).await;
-    until("it refuses the rest", || count(&us.node().metrics.offload.refused_there, "full") > 0).await;
+    counter_is(|| eu.node().metrics.offload.blobs_received.get(), 4).await;
+    counter_is(|| count(&us.node().metrics.offload.refused_there, "full") > 0, true).await;
     until("what it took is deleted", || (blobs(us), blobs(eu)) == (36, 19)).await;
     let mut recipient = TestMailbox::plain(us.public, &id('b')).await;
     let seen = read(&mut recipient, 55).await;

@@ -8,7 +8,7 @@ use waystation::cluster::proto::frame::Body;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{FEDERATION_SECRET, is_federated, two_clusters};
-use crate::support::metrics::{count, metric_is};
+use crate::support::metrics::{count, counter_is, metric_is};
 use crate::support::offload::{
     BODY, HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, acknowledge, blobs, fill, fill_for_one_offer, numbers, read,
 };
@@ -98,7 +98,7 @@ async fn damaged_blobs_and_those_that_moved_before_are_refused_and_kept() {
         |_| (),
     );
     fill(&us, 0, 6).await;
-    until("all are refused", || count(&eu.node().metrics.offload.refused_here, "unfit") >= 6).await;
+    counter_is(|| count(&eu.node().metrics.offload.refused_here, "unfit") >= 6, true).await;
     assert_eq!((blobs(&us), blobs(&eu)), (6, 0));
     are_delivered_once(&us, &eu).await;
 }

@@ -20,7 +20,7 @@ use crate::support::federation::{
     two_clusters,
 };
 use crate::support::mailbox::device_message;
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::offload::{
     HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, acknowledge, blobs, fill, fill_for_one_offer, knows_of, numbers, read,
 };
@@ -70,7 +70,7 @@ async fn blobs_that_the_emptiest_cluster_refuses_go_to_the_next() {
     fill(&us, 0, 6).await;
     until("all have moved", || blobs(&us) == 0).await;
     assert_eq!((blobs(&eu), blobs(&ap)), (4, 2));
-    assert_eq!(refused(&us, "mailbox_full"), 2);
+    counter_is(|| refused(&us, "mailbox_full"), 2).await;
     let mut recipient = TestMailbox::plain(us.public, &id('b')).await;
     assert_eq!(numbers(&read(&mut recipient, 6).await), [0, 1, 2, 3, 4, 5]);
 }
@@ -225,7 +225,7 @@ async fn a_blob_is_kept_if_its_copy_at_the_target_expires_much_sooner() {
 async fn a_blob_is_deleted_if_its_copy_at_the_target_expires_slightly_sooner() {
     let (us, eu) = repeated_after(0, &[]).await;
     until("one is left", || (blobs(&us), blobs(&eu)) == (0, 1)).await;
-    assert_eq!(us.node().metrics.offload.blobs_sent.get(), 1);
+    counter_is(|| us.node().metrics.offload.blobs_sent.get(), 1).await;
 }
 
 #[apply(on_both_backends)]

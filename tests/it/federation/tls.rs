@@ -271,7 +271,7 @@ async fn changed_files_apply_to_new_links_and_faulty_ones_are_ignored() {
     let reloads = |outcome: &str| {
         format!(r#"waystation_reloads_total{{files="certificates of the federation",outcome="{outcome}"}}"#)
     };
-    assert_eq!(metric(called.node.public, &reloads("taken")).await, 1.0);
+    metric_is(called.node.public, &reloads("taken"), |value| value == 1.0).await;
     files.write("key.pem", &theirs.certify_until(&["called"], 2199).1);
     metric_is(called.node.public, &reloads("broken"), |count| count == 1.0).await;
     assert!(other_cluster(&caller).up, "what was before stays in force");

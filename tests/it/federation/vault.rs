@@ -42,8 +42,8 @@ async fn a_vault_in_one_region_answers_agents_at_every_node_of_another() {
             vault.expect_nothing().await;
         }
     }
-    let sent = metric(us[0].public, "waystation_federation_requests_sent_total").await;
-    assert_eq!(sent, 8.0, "each request crosses once");
+    // Each request crosses once.
+    metric_is(us[0].public, "waystation_federation_requests_sent_total", |sent| sent == 8.0).await;
     metric_is(eu[0].public, "waystation_federation_requests_open", |open| open == 0.0).await;
 }
 

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{device_message, frame};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::{ELSEWHERE, TestMailbox, TestNode, get, id, offload, until};
 
 #[apply(on_both_backends)]
@@ -28,7 +28,7 @@ async fn a_frame_above_the_limit_is_dropped_and_one_far_above_it_closes_the_conn
     client.send_bytes(sized(2049)).await;
     client.send_bytes(sized(8 * 2048)).await;
     client.settle().await;
-    assert_eq!(node.node().metrics.mailbox.rejected.get(), 2);
+    counter_is(|| node.node().metrics.mailbox.rejected.get(), 2).await;
     client.send_bytes(sized(8 * 2048 + 1)).await;
     assert_eq!(client.closed().await.0, 1009);
 }
@@ -190,7 +190,7 @@ async fn the_messages_for_one_device_are_limited() {
         phone.send_message(message, &sync(device, version)).await;
         phone.expect_status(message, status).await;
     }
-    assert_eq!(count(&node.node().metrics.mailbox.failed, "mailbox_full"), 1);
+    counter_is(|| count(&node.node().metrics.mailbox.failed, "mailbox_full"), 1).await;
     for blob in ["5", "6", "7"] {
         phone.store(blob, &id('b'), b"x").await;
     }
@@ -214,7 +214,7 @@ async fn messages_have_a_rate_limit_and_acknowledgments_have_none() {
         client.update(&n.to_string(), &id('b'), b"x").await;
     }
     let stored = node.node().metrics.mailbox.stored.clone();
-    until("all are stored or dropped", || stored.get() + limited.get() == 200).await;
+    counter_is(|| stored.get() + limited.get(), 200).await;
     let dropped = limited.get();
     // One more is stored for each second that this takes.
     assert!(dropped >= 100, "{dropped}");
@@ -242,7 +242,7 @@ async fn other_names_at_one_address_share_the_rate_of_the_address() {
         }
     }
     let metrics = &node.node().metrics.mailbox;
-    until("all are seen", || metrics.stored.get() + metrics.rate_limited.get() == 60).await;
+    counter_is(|| metrics.stored.get() + metrics.rate_limited.get(), 60).await;
     assert!(metrics.stored.get() < 50, "{}", metrics.stored.get());
 }
 
@@ -266,7 +266,7 @@ async fn recovery_messages_have_a_rate_limit_of_their_own() {
     }
     client.send_message("q", &json!({"type": "RecoveryProofQuery", "key_hashes": []})).await;
     assert_eq!(client.purge().await, 0);
-    assert_eq!(node.node().metrics.mailbox.rate_limited.get(), 1);
+    counter_is(|| node.node().metrics.mailbox.rate_limited.get(), 1).await;
 }
 
 #[apply(on_both_backends)]
@@ -278,7 +278,7 @@ async fn an_expired_blob_is_neither_delivered_nor_kept() {
         node
     };
     let (never, often) = (node_that_sweeps("86400").await, node_that_sweeps("1").await);
-    until("a sweep", || often.node().metrics.mailbox.expired.get() == 1).await;
+    counter_is(|| often.node().metrics.mailbox.expired.get(), 1).await;
     // The other blob is older, so it has expired, too.
     let mut recipient = TestMailbox::plain(never.public, &id('b')).await;
     assert_eq!(recipient.purge().await, 0, "expired, though nothing has swept it");

@@ -5,6 +5,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{frame, prefixed};
+use crate::support::metrics::counter_is;
 use crate::support::{Socket, TestMailbox, TestNode, get, id, offload, on_disk, until};
 
 #[apply(on_both_backends)]
@@ -29,7 +30,7 @@ async fn an_invalid_handshake_ends_the_connection() {
     let mut client = Socket::open(node.public, "/a/path", None).await.unwrap();
     client.send_raw(Message::text("{}")).await;
     client.ended().await;
-    assert_eq!(node.node().metrics.mailbox.handshake_errors.get(), 9);
+    counter_is(|| node.node().metrics.mailbox.handshake_errors.get(), 9).await;
     assert_eq!(node.node().metrics.mailbox.sessions_opened.get(), 0);
 }
 
@@ -67,7 +68,7 @@ async fn a_client_without_a_handshake_is_disconnected() {
     let node = TestNode::start(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "3")]).await;
     let mut silent = Socket::open(node.public, "/mailbox", None).await.unwrap();
     silent.ended().await;
-    assert_eq!(node.node().metrics.mailbox.handshake_errors.get(), 1);
+    counter_is(|| node.node().metrics.mailbox.handshake_errors.get(), 1).await;
 }
 
 #[apply(on_both_backends)]
@@ -122,7 +123,7 @@ async fn malformed_messages_are_ignored_and_counted() {
     }
     client.send_raw(Message::text("text")).await;
     client.settle().await;
-    assert_eq!(node.node().metrics.mailbox.rejected.get(), 10);
+    counter_is(|| node.node().metrics.mailbox.rejected.get(), 10).await;
 }
 
 #[apply(on_both_backends)]

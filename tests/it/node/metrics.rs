@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use waystation::observe::metrics::Reloads;
 use waystation::wire::dcp::time;
 
-use crate::support::metrics::metric_is;
+use crate::support::metrics::{counter_is, metric_is};
 use crate::support::{
     Reply, SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, exchange, get, http, id, in_time,
-    on_disk, one_of_each, until,
+    on_disk, one_of_each,
 };
 
 /// The value of a metric without labels.
@@ -210,7 +210,7 @@ async fn a_token_for_metrics_follows_its_file() {
     assert_eq!((ask("before").await, ask("after").await), (StatusCode::OK, StatusCode::UNAUTHORIZED));
     std::fs::write(file.path(), "after\n").unwrap();
     let taken = Reloads { files: settings[0].0, outcome: "taken" };
-    until("the new token is in force", || node.node().metrics.reloads.get_or_create(&taken).get() == 1).await;
+    counter_is(|| node.node().metrics.reloads.get_or_create(&taken).get(), 1).await;
     assert_eq!((ask("before").await, ask("after").await), (StatusCode::UNAUTHORIZED, StatusCode::OK));
 }
 

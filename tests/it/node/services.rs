@@ -11,7 +11,7 @@ use crate::support::admin::printed;
 use crate::support::cluster::all_meet;
 use crate::support::federation::two_clusters;
 use crate::support::mailbox::proven_id;
-use crate::support::metrics::metric;
+use crate::support::metrics::metric_is;
 use crate::support::offload::{acknowledge, blobs, fill, numbers, read};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 use crate::support::{
@@ -50,7 +50,7 @@ async fn a_node_for_mailboxes_refuses_vaults_and_agents() {
     vault.send_frame("register", registration(VAULT, SEED)).await;
     assert_eq!(vault.next().await, json!({"type": "error", "code": "RELAY_UNAVAILABLE", "message": NO_VAULTS}));
     assert_eq!(vault.closed().await, (1008, NO_VAULTS.to_owned()));
-    assert_eq!(metric(node.public, REFUSED).await, 6.0);
+    metric_is(node.public, REFUSED, |value| value == 6.0).await;
 
     TestMailbox::plain(node.public, &id('a')).await.store("m", &id('b'), b"x").await;
     assert_eq!(get(node.public, "/pubkey").await.status, 200);
@@ -67,7 +67,7 @@ async fn a_node_for_vaults_refuses_mailbox_clients_and_libp2p_peers() {
     let mut peer = Socket::open(node.public, "/", None).await.unwrap();
     peer.send_raw(b"\x13/multistream/1.0.0\n".to_vec()).await;
     assert_eq!(peer.closed().await, (1008, "this node does not serve libp2p peers: see RELAY_SERVICES".to_owned()));
-    assert_eq!(metric(node.public, REFUSED).await, 4.0);
+    metric_is(node.public, REFUSED, |value| value == 4.0).await;
 
     let mut vault = TestVault::registered(node.public, VAULT, SEED).await;
     exchange(&mut TestAgent::connect(node.public).await, &mut vault, "req_1").await;
@@ -87,7 +87,7 @@ async fn a_node_for_turn_relays_and_answers_operators_and_has_no_port_for_libp2p
     expect_refused_handshake(node.public, "/").await;
     assert_eq!(get(node.public, "/health").await.expect(200)["status"], "ok");
     assert_eq!(get(node.public, "/ready").await.expect(200)["ready"], true);
-    assert_eq!(metric(node.public, REFUSED).await, 1.0);
+    metric_is(node.public, REFUSED, |value| value == 1.0).await;
     assert!(printed(node.node().admin, &["status"]).await.contains("in service"));
 }
 

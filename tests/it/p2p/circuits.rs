@@ -4,7 +4,7 @@ use futures::future::join_all;
 use libp2p::multiaddr::Protocol;
 use libp2p::{PeerId, StreamProtocol};
 
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, all_know, relay, relay_by, relay_id, stalled};
 use crate::support::peer::{TestPeer, echoes};
 use crate::support::{LONG_TIMEOUT, TestNode, until, until_async, within};
@@ -17,8 +17,8 @@ async fn a_peer_is_reached_through_the_node_at_which_it_has_its_reservation() {
     source.dial_through(&relay(&node), target.id).await.unwrap();
     assert!(source.echoed(target.id, 1 << 20).await);
     let metrics = &node.node().metrics.p2p;
-    assert_eq!((metrics.reservations.get(), count(&metrics.circuits_opened, "here")), (1, 1));
-    assert!(metrics.circuit_bytes.get() > 2 << 20);
+    counter_is(|| (metrics.reservations.get(), count(&metrics.circuits_opened, "here")), (1, 1)).await;
+    counter_is(|| metrics.circuit_bytes.get() > 2 << 20, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,7 +45,7 @@ async fn a_peer_is_reached_through_any_node() {
     }
     source.dial_through(&relay(&nodes[1]), target.id).await.unwrap();
     assert!(source.echoed(target.id, 100 << 20).await);
-    assert_eq!(count(&nodes[1].node().metrics.p2p.circuits_opened, "node"), 1);
+    counter_is(|| count(&nodes[1].node().metrics.p2p.circuits_opened, "node"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

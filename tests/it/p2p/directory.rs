@@ -3,7 +3,7 @@
 use libp2p::{Multiaddr, PeerId};
 
 use crate::support::dusk::{DIRECTORY, Found, Request, Response};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, all_know, connected, relay, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::{TestNode, on_disk, until, until_async};
@@ -107,7 +107,7 @@ async fn an_invalid_name_is_refused_with_its_reason() {
         let before = refused(&node, reason);
         let Response::Error(error) = peer.register_name(at, name).await else { panic!("{name:?} was taken") };
         assert!(error.contains(expected), "{error}");
-        assert_eq!(refused(&node, reason), before + 1);
+        counter_is(|| refused(&node, reason), before + 1).await;
     }
     assert!(peer.search(at, &peer.id.to_string()).await.is_empty(), "nothing is kept");
     assert_eq!(peer.register_name(at, &longest).await, Response::Ok);
@@ -134,7 +134,7 @@ async fn a_profile_has_no_address_that_its_peer_made_up() {
         let Response::Error(error) = peer.directory(at, &register).await else { panic!("{relay_addr} was taken") };
         assert!(error.contains("relay_addr"), "{error}");
     }
-    assert_eq!(refused(&node, "relay_addr"), 7);
+    counter_is(|| refused(&node, "relay_addr"), 7).await;
     assert!(peer.search(at, "eve").await.is_empty(), "nothing is kept");
     for (through, expected) in [(at, relay(&node).to_string()), (listed, there)] {
         let relay_addr = format!("{evil}/p2p/{through}/p2p-circuit/p2p/{id}");
@@ -173,7 +173,7 @@ async fn the_memory_for_profiles_is_bounded_and_renewals_are_accepted() {
         }
     }
     assert!((2..8).contains(&taken.len()), "{}", taken.len());
-    assert_eq!(refused(&node, "address_full"), 8 - taken.len() as u64);
+    counter_is(|| refused(&node, "address_full"), 8 - taken.len() as u64).await;
     assert_eq!(taken[0].register_name(at, "Bob").await, Response::Ok);
     let profiles = &node.node().metrics.p2p.profiles;
     until("they are counted", || profiles.get() == i64::try_from(taken.len()).unwrap()).await;
@@ -198,7 +198,7 @@ async fn the_share_of_an_address_is_enforced_at_all_nodes() {
     assert_eq!(here.register_name(relay_id(&nodes[0]), "Ann").await, Response::Ok);
     found(&there, relay_id(&nodes[1]), "ann", &["Ann"]).await;
     assert!(matches!(there.register_name(relay_id(&nodes[1]), "Bob").await, Response::Error(_)));
-    assert_eq!(refused(&nodes[1], "address_full"), 1);
+    counter_is(|| refused(&nodes[1], "address_full"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -212,10 +212,10 @@ async fn requests_have_a_rate_limit_for_each_peer_and_address() {
         matches!(&answer, Response::Error(error) if error.contains("too many"))
     };
     assert!(!limited(&first).await && !limited(&first).await && limited(&first).await);
-    assert_eq!(refused(&node, "peer_rate"), 1);
+    counter_is(|| refused(&node, "peer_rate"), 1).await;
     assert!(!limited(&second).await && !limited(&second).await);
     assert!(!limited(&third).await && limited(&third).await);
-    assert_eq!(refused(&node, "address_rate"), 1);
+    counter_is(|| refused(&node, "address_rate"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -227,6 +227,6 @@ async fn a_malformed_request_gets_no_answer() {
     for request in bad {
         assert!(peer.request(at, DIRECTORY, request).await.is_empty(), "{request:x?}");
     }
-    until("all are counted", || count(&node.node().metrics.p2p.streams_refused, "malformed") == 5).await;
+    counter_is(|| count(&node.node().metrics.p2p.streams_refused, "malformed"), 5).await;
     assert_eq!(peer.request(at, DIRECTORY, b"\x66Remove").await, b"\x62Ok");
 }

@@ -13,7 +13,7 @@ use waystation::federation::proto::CircuitCall;
 
 use crate::support::fake_cluster::{FakeClient, hello_of};
 use crate::support::federation::{federated_clusters, is_federated};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, fill, relay, relay_id, stalled, with};
 use crate::support::peer::TestPeer;
 use crate::support::{TestNode, in_time, until, until_async};
@@ -38,10 +38,9 @@ async fn a_peer_is_reached_from_another_region_at_whichever_node_it_has_its_rese
         source.dial_through(&relay(&local), target.id).await.unwrap();
         assert!(source.echoed(target.id, size).await);
     }
-    assert_eq!(opened(&local), 2);
+    counter_is(|| opened(&local), 2).await;
     assert_eq!(opened(&called), 0, "it crosses once");
-    let carried = other.node().metrics.p2p.circuit_bytes.get();
-    assert!(carried > 40 << 20, "{carried}");
+    counter_is(|| other.node().metrics.p2p.circuit_bytes.get() > 40 << 20, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +68,7 @@ async fn a_peer_that_moves_to_another_region_is_reached_there() {
     target.reserve(&relay(&called)).await.unwrap();
     source.dial_through(&relay(&local), target.id).await.unwrap();
     assert!(source.echoed(target.id, 1 << 20).await);
-    assert_eq!(opened(&local), 1);
+    counter_is(|| opened(&local), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

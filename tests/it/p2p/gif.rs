@@ -5,7 +5,7 @@ use libp2p::StreamProtocol;
 use serde::{Deserialize, Serialize};
 
 use crate::support::gif_provider::{Answer, GifProvider};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, connected, relay, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::tls::Authority;
@@ -87,7 +87,7 @@ async fn search_results_are_returned_and_cached() {
         ]
     );
     let metrics = &node.node().metrics.p2p;
-    assert_eq!((metrics.gif_requests.get(), metrics.gif_cache_hits.get()), (2, 2));
+    counter_is(|| (metrics.gif_requests.get(), metrics.gif_cache_hits.get()), (2, 2)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -122,7 +122,8 @@ async fn a_slow_provider_times_out_and_delays_no_other_request() {
         assert_eq!(failed(&node, "timed_out"), 0, "the reservation was granted meanwhile");
     };
     let (found, ()) = tokio::join!(search(&peer, &node, "cat"), others);
-    assert_eq!((found, failed(&node, "timed_out")), (0, 1));
+    assert_eq!(found, 0);
+    counter_is(|| failed(&node, "timed_out"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -147,12 +148,13 @@ async fn an_invalid_provider_response_is_counted_and_not_cached() {
         let provider = GifProvider::start(answer).await;
         let (node, peer) = asking(&provider, &[]).await;
         assert_eq!([search(&peer, &node, "cat").await, search(&peer, &node, "cat").await], [0, 0]);
-        assert_eq!((failed(&node, reason), provider.calls().len()), (count, 2), "{reason}");
+        counter_is(|| (failed(&node, reason), provider.calls().len()), (count, 2)).await;
     }
     let gone = GifProvider::start(Answer::Found).await;
     let (node, peer) = asking(&gone, &[]).await;
     gone.stop().await;
-    assert_eq!((search(&peer, &node, "cat").await, failed(&node, "failed")), (0, 1));
+    assert_eq!(search(&peer, &node, "cat").await, 0);
+    counter_is(|| failed(&node, "failed"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,7 +167,7 @@ async fn each_rate_limit_is_enforced() {
         let provider = GifProvider::start(Answer::Found).await;
         let (node, peer) = asking(&provider, &[(setting, "1")]).await;
         assert_eq!([search(&peer, &node, "cat").await, search(&peer, &node, "dog").await], [20, 0], "{setting}");
-        assert_eq!(failed(&node, reason), 1, "{setting}");
+        counter_is(|| failed(&node, reason), 1).await;
         // Cached results cost no call, and another peer may search unless the limit is for its address.
         let other = connected(&node).await;
         assert_eq!(search(&other, &node, "cat").await, if reason == "address_rate" { 0 } else { 20 }, "{setting}");
@@ -179,7 +181,7 @@ async fn peers_at_one_address_share_a_part_of_the_calls() {
     let second = connected(&node).await;
     assert_eq!([search(&first, &node, "a").await, search(&second, &node, "b").await], [20, 20]);
     assert_eq!([search(&first, &node, "c").await, search(&second, &node, "d").await], [0, 0]);
-    assert_eq!((failed(&node, "address_calls"), provider.calls().len()), (2, 2));
+    counter_is(|| (failed(&node, "address_calls"), provider.calls().len()), (2, 2)).await;
     assert_eq!(search(&second, &node, "a").await, 20, "what is kept costs no call");
 }
 
@@ -190,7 +192,7 @@ async fn a_malformed_request_gets_no_answer() {
     for bad in [&b""[..], b"cat", &[0xa0], &[0x60; 5000]] {
         assert!(peer.request(relay_id(&node), GIF, bad).await.is_empty());
     }
-    until("all are counted", || count(&node.node().metrics.p2p.streams_refused, "malformed") == 4).await;
+    counter_is(|| count(&node.node().metrics.p2p.streams_refused, "malformed"), 4).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -200,6 +202,6 @@ async fn a_provider_with_a_certificate_of_a_configured_authority_is_trusted() {
         let provider = GifProvider::over(Some(authority.acceptor("127.0.0.1")), Answer::Found).await;
         let (node, peer) = asking(&provider, &[("RELAY_OUTBOUND_CA_FILE", &ours.file())]).await;
         assert_eq!(search(&peer, &node, "cat").await, found);
-        assert_eq!(failed(&node, "failed"), u64::from(found == 0));
+        counter_is(|| failed(&node, "failed"), u64::from(found == 0)).await;
     }
 }

@@ -10,7 +10,7 @@ use crate::support::gossiper::{
     As, DIRECTORY, Gossiper, MESHSUB, PubsubMessage, SYNC, announcing, publishing, publishing_bytes, requesting,
     subscribing,
 };
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, next_message, relay, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::{TestNode, in_time, until};
@@ -114,10 +114,10 @@ async fn messages_without_a_valid_signature_are_not_forwarded() {
     assert_eq!(listener.receive().await.2, b"good");
     for reason in ["signature", "unsigned", "source", "number", "too_large"] {
         let sent = bad.iter().filter(|(why, _)| *why == reason).count();
-        assert_eq!(count(&p2p(&node).gossip_refused, reason), sent as u64, "{reason}");
+        counter_is(|| count(&p2p(&node).gossip_refused, reason), sent as u64).await;
     }
-    assert_eq!(count(&p2p(&node).gossip_refused, "topic"), 2);
-    assert_eq!(p2p(&node).gossip_received.get(), 3);
+    counter_is(|| count(&p2p(&node).gossip_refused, "topic"), 2).await;
+    counter_is(|| p2p(&node).gossip_received.get(), 3).await;
 }
 
 /// go-libp2p-pubsub signs and verifies unknown fields. Peers of rust-libp2p accept no message that has any, so the
@@ -156,7 +156,7 @@ async fn a_message_published_several_times_is_delivered_once() {
     send_rpc(&mut at_second, &publishing(&[once, next])).await;
     assert_eq!(listener.receive().await.2, b"next");
     for node in &nodes {
-        until("the repeat is refused", || count(&p2p(node).gossip_refused, "duplicate") == 1).await;
+        counter_is(|| count(&p2p(node).gossip_refused, "duplicate"), 1).await;
     }
 }
 
@@ -196,7 +196,7 @@ async fn each_rate_limit_is_enforced() {
         for number in 1..=3 {
             send_rpc(&mut stream, &message(number)).await;
         }
-        until("a message is refused", || count(&p2p(&node).gossip_refused, refused) == 1).await;
+        counter_is(|| count(&p2p(&node).gossip_refused, refused), 1).await;
         let mut stream = rpc_stream(&node, &trusted).await;
         send_rpc(&mut stream, &message(4)).await;
         for number in [1, 2, 4] {
@@ -229,7 +229,7 @@ async fn the_memory_of_queued_messages_is_limited_and_slow_subscribers_delay_no_
         assert_eq!(listener.receive().await.2[0], number);
         assert!(p2p(&node).gossip_waiting_bytes.get() <= 131_072);
     }
-    assert!(dropped(&node, "memory") > 10, "{}", dropped(&node, "memory"));
+    counter_is(|| dropped(&node, "memory") > 10, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -249,7 +249,7 @@ async fn a_peer_with_several_connections_gets_each_message_once_until_the_last_c
             publisher.publish(SYNC, &[number, 2]).await.unwrap();
             assert_eq!(peer.receive().await.2, [number, 2], "{how:?}");
         }
-        until("every message is counted once", || p2p(&node).gossip_sent.get() == 6).await;
+        counter_is(|| p2p(&node).gossip_sent.get(), 6).await;
         assert_eq!((p2p(&node).gossip_peers.get(), p2p(&node).gossip_subscriptions.get()), (2, 2));
         drop(peer);
         subscriptions(&node, 1).await;
@@ -277,7 +277,7 @@ async fn a_peer_with_too_many_refused_messages_loses_its_stream_and_then_its_con
     let mut stream = rpc_stream(&node, &peer).await;
     let empty = PubsubMessage { from: None, data: None, seqno: None, topic: None, signature: None };
     send_rpc(&mut stream, &publishing(&vec![empty.clone(); 1025])).await;
-    until("the RPC is refused", || count(&p2p(&node).streams_refused, "too_many") == 1).await;
+    counter_is(|| count(&p2p(&node).streams_refused, "too_many"), 1).await;
     assert!(count(&p2p(&node).gossip_refused, "source") == 0, "none of them is looked at");
     // The number that is refused first depends on the speed of the machine.
     for _ in 0..100 {
@@ -285,7 +285,7 @@ async fn a_peer_with_too_many_refused_messages_loses_its_stream_and_then_its_con
             break;
         }
     }
-    until("its stream has ended", || count(&p2p(&node).streams_refused, "refused_much") == 1).await;
+    counter_is(|| count(&p2p(&node).streams_refused, "refused_much"), 1).await;
     let refused = count(&p2p(&node).gossip_refused, "source") + count(&p2p(&node).gossip_refused, "peer_rate");
     assert!(refused >= 1200, "{refused}");
     // Like js-libp2p, the peer opens no other stream.
@@ -302,7 +302,7 @@ async fn malformed_messages_are_counted_and_leave_the_connection_open() {
     {
         peer.request(at, MESHSUB, bad).await;
         let refused = || count(&p2p(&node).streams_refused, "malformed");
-        until("it is counted", || refused() == nth as u64 + 1).await;
+        counter_is(refused, nth as u64 + 1).await;
     }
     // Its connection stays open, and valid messages are forwarded.
     let mut stream = peer.open(at, MESHSUB).await;
@@ -323,7 +323,7 @@ async fn a_stream_goes_on_after_an_rpc_that_is_too_long_or_malformed() {
     for number in 0..70 {
         assert_eq!(listener.receive().await.2, [number]);
     }
-    assert_eq!(count(&p2p(&node).gossip_refused, "too_large"), 1);
+    counter_is(|| count(&p2p(&node).gossip_refused, "too_large"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -345,7 +345,7 @@ async fn a_message_of_a_megabyte_reaches_the_subscribers_that_can_read_it_and_ha
         assert!(next_message(&mut relayed).await == rpc, "message {number}");
     }
     assert_eq!(of_rust.receive().await.2, b"small");
-    assert_eq!(dropped(&nodes[1], "too_large"), 1);
+    counter_is(|| dropped(&nodes[1], "too_large"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -6,7 +6,7 @@ use libp2p::StreamProtocol;
 use prost::Message;
 
 use crate::support::identify::IDENTIFY;
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, relay, relay_id, with};
 use crate::support::peer::{TestPeer, echoes};
 use crate::support::{TestNode, until, until_async};
@@ -58,7 +58,7 @@ async fn the_circuits_of_a_node_and_of_an_address_are_bounded() {
         first.dial_through(&relay(&node), target.id).await.unwrap();
         second.dial_through(&relay(&node), target.id).await.unwrap_err();
         let refused = &node.node().metrics.p2p.circuits_refused;
-        assert_eq!(count(refused, refusal), 1, "{refusal}");
+        counter_is(|| count(refused, refusal), 1).await;
     }
 }
 
@@ -69,7 +69,7 @@ async fn the_connections_of_a_peer_are_bounded() {
     peer.dial(&relay(&node), relay_id(&node)).await.unwrap();
     peer.dial(&relay(&node), relay_id(&node)).await.unwrap_or_default();
     let refused = &node.node().metrics.p2p.connections_refused;
-    until("the second connection is refused", || count(refused, "peer") == 1).await;
+    counter_is(|| count(refused, "peer"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -80,7 +80,7 @@ async fn a_circuit_ends_at_its_duration_limit_or_idle_timeout() {
         target.reserve(&relay(&node)).await.unwrap();
         // On a busy machine, it may end before the peers have agreed on keys.
         source.dial_through(&relay(&node), target.id).await.unwrap_or_default();
-        until("the circuit has ended", || count(&node.node().metrics.p2p.circuits_ended, reason) == 1).await;
+        counter_is(|| count(&node.node().metrics.p2p.circuits_ended, reason), 1).await;
     };
     tokio::join!(ends("RELAY_P2P_CIRCUIT_SECS", "duration"), ends("RELAY_P2P_CIRCUIT_IDLE_TIMEOUT_SECS", "idle"));
 }
@@ -155,7 +155,7 @@ async fn connections_are_bounded_in_all_by_peer_and_by_address() {
         first.reserve(&relay(&node)).await.unwrap();
         second.reserve(&relay(&node)).await.unwrap_err();
         let refused = &node.node().metrics.p2p.connections_refused;
-        assert!(count(refused, reason) > 0, "{reason}");
+        counter_is(|| count(refused, reason) > 0, true).await;
     }
 }
 
@@ -169,7 +169,7 @@ async fn a_circuit_ends_at_its_byte_limit() {
     let stream = source.stream(target.id).await;
     assert!(tokio::spawn(echoes(stream, 1 << 20)).await.is_err(), "the circuit breaks");
     let ended = &node.node().metrics.p2p.circuits_ended;
-    until("the circuit has ended", || count(ended, "bytes") == 1).await;
+    counter_is(|| count(ended, "bytes"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -202,7 +202,7 @@ async fn reservations_have_a_rate_limit_for_each_address() {
     }
     assert_eq!(refused, 1);
     let refused = &node.node().metrics.p2p.reservations_refused;
-    assert_eq!(count(refused, "address_rate"), 1);
+    counter_is(|| count(refused, "address_rate"), 1).await;
 }
 
 /// The answer "dial error" would tell the peer that it cannot be reached.

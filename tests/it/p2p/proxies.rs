@@ -11,7 +11,7 @@ use waystation::runtime::session_info::PageQuery;
 
 use crate::support::federation::{federated_clusters, two_clusters};
 use crate::support::gossiper::{MESHSUB, SYNC, subscribing};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, relay, relay_by, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::{Process, TcpProxy, TestNode, in_time, until};
@@ -78,7 +78,7 @@ async fn a_trusted_proxy_names_the_client_on_every_port_for_tcp() {
         }
         TestPeer::start().dial(&address, relay_id(&node)).await.expect_err("the header is required");
     }
-    assert_eq!(count(&node.node().metrics.p2p.connections_refused, "proxy_policy"), 2);
+    counter_is(|| count(&node.node().metrics.p2p.connections_refused, "proxy_policy"), 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,7 +92,7 @@ async fn a_header_is_not_believed_unless_the_setting_lists_libp2p() {
     }
     let unlisted = TestNode::start(&with(&[PROXIED[0], ("RELAY_PROXY_PROTOCOL", "turn")])).await;
     TestPeer::start().dial(&balancer(&relay(&unlisted), HEADERS[0]).await, relay_id(&unlisted)).await.unwrap_err();
-    assert_eq!(count(&unlisted.node().metrics.p2p.connections_refused, "proxy_policy"), 1);
+    counter_is(|| count(&unlisted.node().metrics.p2p.connections_refused, "proxy_policy"), 1).await;
     TestPeer::start().dial(&relay(&unlisted), relay_id(&unlisted)).await.unwrap();
 }
 
@@ -126,7 +126,7 @@ async fn proxy_headers_of_untrusted_clients_are_refused() {
     let mut stream = TcpStream::connect(socket(&relay(&trusting))).await.unwrap();
     stream.write_all(b"PROXY TCP9 nobody\r\n").await.unwrap();
     assert_eq!(in_time("the connection ends", stream.read(&mut [0; 9])).await.unwrap_or_default(), 0);
-    until("it is counted", || count(&trusting.node().metrics.p2p.connections_refused, "proxy_protocol") == 1).await;
+    counter_is(|| count(&trusting.node().metrics.p2p.connections_refused, "proxy_protocol"), 1).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,5 +246,5 @@ async fn a_websocket_begins_with_as_many_headers_as_proxies_add() {
             "{answer}"
         );
     }
-    assert_eq!(count(&node.node().metrics.p2p.connections_refused, "headers"), 2);
+    counter_is(|| count(&node.node().metrics.p2p.connections_refused, "headers"), 2).await;
 }

@@ -1,6 +1,6 @@
 //! The list of the peers that may take a reservation.
 
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{relay, with};
 use crate::support::peer::TestPeer;
 use crate::support::{TestNode, until};
@@ -14,7 +14,7 @@ async fn only_listed_and_trusted_peers_reserve_and_any_peer_dials_them() {
     listed.reserve(&relay(&node)).await.unwrap();
     trusted.reserve(&relay(&node)).await.unwrap();
     stranger.reserve(&relay(&node)).await.unwrap_err();
-    assert_eq!(count(&node.node().metrics.p2p.reservations_refused, "not_listed"), 1);
+    counter_is(|| count(&node.node().metrics.p2p.reservations_refused, "not_listed"), 1).await;
     stranger.dial_through(&relay(&node), listed.id).await.unwrap();
 }
 

@@ -3,7 +3,7 @@
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{relay_by, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::tls::{Authority, TlsFiles};
@@ -48,5 +48,5 @@ async fn the_limits_for_libp2p_peers_apply_at_the_tls_port() {
     let (node, [first, second]) = (&nodes[0], [(); 2].map(|()| TestPeer::trusting(&authority)));
     first.dial(&tls_port(node), relay_id(node)).await.unwrap();
     second.dial(&tls_port(node), relay_id(node)).await.unwrap_err();
-    assert_eq!(count(&node.node().metrics.p2p.connections_refused, "address_connections"), 1);
+    counter_is(|| count(&node.node().metrics.p2p.connections_refused, "address_connections"), 1).await;
 }

@@ -3,10 +3,10 @@
 use libp2p::PeerId;
 use waystation::security::turn_password::turn_password;
 
+use crate::support::TestNode;
 use crate::support::dusk::TURN_CREDENTIALS;
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, connected, relay_id, with};
-use crate::support::{TestNode, until};
 
 const SECRET: &str = "a secret of two servers";
 
@@ -31,7 +31,7 @@ async fn credentials_name_the_peer_and_are_valid_at_a_server_with_the_same_secre
         assert_eq!(given.password, turn_password(SECRET.as_bytes(), &given.username));
         assert_eq!(given.uris, ["turn:[2001:db8::1]:3479", "turn:[2001:db8::1]:3480?transport=tcp"]);
     }
-    assert_eq!(node.node().metrics.p2p.turn_credentials.get(), 3);
+    counter_is(|| node.node().metrics.p2p.turn_credentials.get(), 3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -56,9 +56,9 @@ async fn malformed_and_excess_requests_get_no_answer() {
     for request in [&b"\xa0"[..], b"\xff"] {
         assert!(peer.request(at, TURN_CREDENTIALS, request).await.is_empty(), "{request:x?}");
     }
-    until("both are counted", || count(&metrics.p2p.streams_refused, "malformed") == 2).await;
+    counter_is(|| count(&metrics.p2p.streams_refused, "malformed"), 2).await;
     assert!(peer.turn_credentials(at, "x").await.is_some());
     assert!(peer.turn_credentials(at, "x").await.is_none());
-    assert_eq!(count(&metrics.p2p.turn_credentials_refused, "peer_rate"), 1);
+    counter_is(|| count(&metrics.p2p.turn_credentials_refused, "peer_rate"), 1).await;
     assert!(connected(&node).await.turn_credentials(at, "x").await.is_some(), "another peer");
 }

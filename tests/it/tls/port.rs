@@ -4,7 +4,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Certified, NAME, listed, shared_certificate, tls_port};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::turn::{TURN_SECRET, TurnPorts, allocate_on, allocate_over_tcp};
 use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, exchange, get, id, in_time, until};
 
@@ -97,7 +97,7 @@ async fn a_balancer_names_the_client_before_the_handshake() {
         certified.client.shake_hands(tcp).await
     };
     assert!(certified.client.connect(tls_port(&node)).await.is_err(), "the header is required");
-    assert_eq!(count(&node.node().metrics.edge.refused, "proxy_policy"), 1);
+    counter_is(|| count(&node.node().metrics.edge.refused, "proxy_policy"), 1).await;
     let _first = connect("198.51.100.7").await.unwrap();
     assert!(connect("198.51.100.7").await.is_err(), "the address has its one connection");
     let mut other = connect("198.51.100.8").await.unwrap();

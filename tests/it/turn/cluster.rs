@@ -4,6 +4,7 @@ use futures::future::join_all;
 use tokio::net::UdpSocket;
 
 use crate::support::cluster::{SECRET, all_meet, others_know};
+use crate::support::metrics::counter_is;
 use crate::support::p2p::{relay, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts, allocate_over_tcp};
@@ -39,7 +40,7 @@ async fn a_client_that_reaches_another_node_keeps_its_allocation() {
     client.turn_to(ports[1].clients).await;
     client.permit(address).await.unwrap();
     assert_eq!(client.reaches(&peer).await, relayed);
-    assert_eq!(other.node().metrics.turn.handed_over.get(), 2);
+    counter_is(|| other.node().metrics.turn.handed_over.get(), 2).await;
     client.turn_to(ports[0].clients).await;
     client.permit(address).await.unwrap();
     assert_eq!(client.reaches(&peer).await, relayed);
@@ -140,7 +141,7 @@ async fn allocations_of_closed_connections_release_their_ports_and_counts() {
         drop(connections);
         until("the allocations end with their connections", || turn.allocations() == 0).await;
     }
-    assert_eq!(node.node().metrics.turn.allocated.get(), ABANDONED as u64);
+    counter_is(|| node.node().metrics.turn.allocated.get(), ABANDONED as u64).await;
     until("the user has left the index", || entries(&node) + entries(&other) == 0).await;
     let is_free = |port: u16| std::net::UdpSocket::bind((ports[0].clients.ip(), port)).is_ok();
     until("all relayed ports are closed", || ports[0].relayed_ports().all(is_free)).await;

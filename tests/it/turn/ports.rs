@@ -11,7 +11,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use crate::support::metrics::{count, metric_is};
+use crate::support::metrics::{count, counter_is, metric_is};
 use crate::support::p2p::{connected, relay_id, with};
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts, allocate_on, allocate_over_tcp};
@@ -180,6 +180,6 @@ async fn a_header_is_believed_only_from_a_trusted_proxy_at_a_listed_port() {
         let settings = [("RELAY_TRUSTED_PROXIES", proxies), ("RELAY_PROXY_PROTOCOL", listed)];
         let node = TestNode::start(&ports.with(&settings)).await;
         is_closed(proxied(ports.clients, 1).await).await;
-        assert_eq!(count(&node.node().metrics.turn.refused, reason), 1, "{reason}");
+        counter_is(|| count(&node.node().metrics.turn.refused, reason), 1).await;
     }
 }

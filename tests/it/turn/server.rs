@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
 use crate::support::cluster::SECRET;
-use crate::support::metrics::{metric, metric_is};
+use crate::support::metrics::{counter_is, metric_is};
 use crate::support::p2p::{relay, relay_id, with};
 use crate::support::peer::TestPeer;
 use crate::support::tls::{Authority, TlsFiles};
@@ -39,8 +39,8 @@ async fn stock_clients_lose_no_data(node: &TestNode, ports: &TurnPorts, server: 
     ];
     join_all(runs.iter().map(|options| coturn_client(server, options))).await;
     // With -y each of the two clients is a pair, so twice as much is sent.
-    let datagrams = metric(node.public, r#"waystation_turn_datagrams_total{direction="to_client"}"#).await;
-    assert_eq!(datagrams, 60.0);
+    metric_is(node.public, r#"waystation_turn_datagrams_total{direction="to_client"}"#, |datagrams| datagrams == 60.0)
+        .await;
 }
 
 async fn allocations_end_with_their_connections(node: &TestNode) {
@@ -95,7 +95,7 @@ async fn credentials_of_one_node_are_valid_at_all_nodes_of_its_cluster() {
     let relayed = client.allocate().await.unwrap();
     client.permit(peer.local_addr().unwrap()).await.unwrap();
     assert_eq!(client.reaches(&peer).await, relayed);
-    assert_eq!(other.node().metrics.turn.allocated.get(), 1);
+    counter_is(|| other.node().metrics.turn.allocated.get(), 1).await;
 
     let mut client = TurnClient::with(third.clients, &given.username, &given.password).await;
     assert_eq!(client.allocate().await, Err(401));
@@ -109,12 +109,12 @@ async fn exchange_data((alice, to_alice): (&TurnClient, SocketAddr), (bob, to_bo
     assert_eq!(alice.receive().await, (to_bob, b"hello yourself".to_vec()));
 }
 
-/// Datagrams on the link that a node has sent and received.
-async fn passed(node: &TestNode) -> [f64; 2] {
-    let count = async |direction: &str| {
-        metric(node.public, &format!(r#"waystation_turn_link_datagrams_total{{direction="{direction}"}}"#)).await
-    };
-    [count("to_node").await, count("from_node").await]
+/// Waits until a node has sent and received this many datagrams on the link.
+async fn has_passed(node: &TestNode, expected: f64) {
+    for direction in ["to_node", "from_node"] {
+        let name = format!(r#"waystation_turn_link_datagrams_total{{direction="{direction}"}}"#);
+        metric_is(node.public, &name, |datagrams| datagrams == expected).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,7 +131,8 @@ async fn clients_of_two_nodes_exchange_data_although_their_relayed_addresses_are
     alice.permit_once_known(to_bob).await;
     bob.permit_once_known(to_alice).await;
     exchange_data((&alice, to_alice), (&bob, to_bob)).await;
-    assert_eq!((passed(&node).await, passed(&other).await), ([1.0, 1.0], [1.0, 1.0]));
+    has_passed(&node, 1.0).await;
+    has_passed(&other, 1.0).await;
     assert_eq!(alice.permit(([192, 0, 2, 3], to_bob.port()).into()).await, Err(403));
 }
 
@@ -159,7 +160,8 @@ async fn clients_of_a_node_without_a_link_are_reached_by_their_public_addresses(
     alice.permit(to_bob).await.unwrap();
     bob.permit(to_alice).await.unwrap();
     exchange_data((&alice, to_alice), (&bob, to_bob)).await;
-    assert_eq!((passed(&node).await, passed(&other).await), ([0.0, 0.0], [0.0, 0.0]));
+    has_passed(&node, 0.0).await;
+    has_passed(&other, 0.0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -313,6 +315,6 @@ async fn relayed_refused_and_dropped_datagrams_are_counted() {
         (r#"datagrams_total{direction="to_client"}"#, 1.0),
         (r#"bytes_total{direction="to_client"}"#, 4.0),
     ] {
-        assert_eq!(metric(node.public, &format!("waystation_turn_{name}")).await, expected, "{name}");
+        metric_is(node.public, &format!("waystation_turn_{name}"), |value| value == expected).await;
     }
 }

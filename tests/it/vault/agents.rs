@@ -7,6 +7,7 @@ use tokio_tungstenite::tungstenite::Message;
 use waystation::runtime::time::now;
 use waystation::wire::dcp::time;
 
+use crate::support::metrics::counter_is;
 use crate::support::socket::frame;
 use crate::support::{ELSEWHERE, SEED, Socket, TestAgent, TestNode, TestVault, VAULT, envelope, one_of_each};
 
@@ -151,7 +152,7 @@ async fn an_invalid_message_does_not_fail_pending_requests() {
     agent.send_frame("nonsense", json!({})).await;
     agent.send_frame("request", json!({"version": "1", "vault_id": VAULT})).await;
     agent.expect_nothing().await;
-    assert_eq!(node.node().metrics.vault.malformed.get(), 3, "all are counted");
+    counter_is(|| node.node().metrics.vault.malformed.get(), 3).await;
     vault.expect_request("req_1").await;
     vault.respond("req_1", "EjRW").await;
     assert_eq!(agent.expect_response("req_1").await, "EjRW");

@@ -7,8 +7,9 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use waystation::observe::metrics::Dropped;
 
+use crate::support::metrics::counter_is;
 use crate::support::tls::Authority;
-use crate::support::{SEED, TestAgent, TestNode, VAULT, in_time, post, registration, until};
+use crate::support::{SEED, TestAgent, TestNode, VAULT, in_time, post, registration};
 
 /// Accepts one connection as the push service. Returns the call, or the error that ended the connection.
 async fn call(service: &TcpListener, tls: TlsAcceptor) -> std::io::Result<String> {
@@ -66,6 +67,6 @@ async fn a_push_service_with_an_untrusted_certificate_gets_no_call() {
         assert!(call.is_err(), "{case}: {call:?}");
         let failed = Dropped { queue: "push", reason: "failed" };
         let failed = node.node().metrics.dropped.get_or_create_owned(&failed);
-        until(&format!("{case}: the call is counted as failed"), || failed.get() == 1).await;
+        counter_is(|| failed.get(), 1).await;
     }
 }
