@@ -42,6 +42,7 @@ use crate::security::noise::Responder;
 use crate::security::proxies::TrustedProxies;
 use crate::security::seal::Seal;
 use crate::security::tls::ClusterTls;
+use crate::store::backup::FirstStart;
 use crate::turn::TurnServer;
 use crate::vault::VaultService;
 
@@ -108,6 +109,9 @@ impl<'a> Start<'a> {
         let noise = noise_key::responder(config, &secret)?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
             self.gossip(me, ports.nodes, &stores, &secret, tls_port.as_ref()).await?;
+        if first_start == FirstStart::Whole || stores.disk.as_ref().is_some_and(|disk| disk.damage().is_some()) {
+            cluster.claims.distrust().await;
+        }
         let certificates = self.start_certificates(&cluster, &membership, &secret).await?;
 
         let admission = http.edge.admission.clone();

@@ -112,8 +112,8 @@ kinds! {
         "Let TCP through to the port of its RELAY_GRPC_ADDR, and check its RELAY_ADVERTISE_HOST.";
     /// The store is new or has lost data, and cannot catch up with the key bindings of the cluster.
     BindingsUnknown = "bindings_unknown", LASTING.with_warning(),
-        "Start the other nodes, and let this one reach them. If it is meant to be the first node of a new cluster, start \
-         it once without RELAY_CLUSTER_SEEDS.";
+        "Start the other nodes, and let this one reach them. If no other node has the cluster's data, start this one \
+         once without RELAY_CLUSTER_SEEDS.";
     /// The clock differs from those of most other nodes.
     ClockWrong = "clock_wrong", AT_ONCE,
         "Check the time synchronization of all nodes. The entry ends with the next sweep after the clocks agree.";
