@@ -77,7 +77,7 @@ async fn an_older_release_that_knows_the_key_is_not_sent_the_purge_of_a_stranger
     tell_time(&nodes[1], 0, true);
     frames(&nodes[1], &nodes[1].node().cluster.services.cluster, |_, body| match body {
         Body::BindingQuery(query) if query.principal.as_ref().is_some_and(|name| name.name == id('b')) => {
-            Verdict::Reply(reply::Body::Binding(BindingFound { key: vec![1; 32].into(), bound_at: 1 }))
+            Verdict::Reply(reply::Body::Binding(BindingFound { key: vec![1; 32].into(), ..BindingFound::default() }))
         }
         _ => Verdict::Pass,
     });
