@@ -242,6 +242,8 @@ async fn a_log_that_was_cut_is_listed_over_restarts_until_it_is_dismissed_at_any
     damaged.end(Process::sigterm).await;
     damaged.start().await;
     damaged.losses_are(&damage).await;
+    // Gossip takes a moment, and a node refuses to dismiss a loss of which it has not heard.
+    other.losses_are(&damage).await;
 
     printed(other.admin, &["dismiss", "node-1"]).await;
     damaged.problems_are(&[]).await;
