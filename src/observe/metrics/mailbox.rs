@@ -28,7 +28,7 @@ metrics! {
     sessions: Gauge = "mailbox_sessions", "Open mailbox sessions";
     rejected_handshakes: Family<Reason, Counter> = "mailbox_rejected_handshakes",
         "Connections rejected because of their handshake, by reason";
-    send_only: Counter = "mailbox_send_only", "Sessions that may send only, because another key owns their mailbox";
+    send_only: Counter = "mailbox_send_only", "Sessions that may send only, because they lack the proof that their mailbox needs";
     access_unknown: Counter = "mailbox_doubted",
         "Sessions whose reads were delayed because the owner of their mailbox's name could not be looked up";
     /// `malformed`, `oversize`, `text`, `sealed`, `identity`, `hash` or `ignored`.

@@ -2,14 +2,17 @@
 //!
 //! All tests are about stores that differ between nodes, which a shared store rules out.
 
+use std::fs;
 use std::net::{SocketAddr, UdpSocket};
 
+use waystation::cluster::claims::ClaimError;
+use waystation::cluster::index::Topic;
 use waystation::domain::principal::Principal;
 
-use crate::support::cluster::{heal, kill, live_nodes_are, split};
+use crate::support::cluster::{heal, kill, split};
 use crate::support::mailbox::{proof, proven_id, with};
-use crate::support::metrics::metrics_sum_to;
-use crate::support::{RestartableNode, TestMailbox, TestNode, TestVault, id, registration, until, until_async};
+use crate::support::metrics::counter_is;
+use crate::support::{TestMailbox, TestNode, TestVault, id, on_disk, registration, until, until_async};
 
 /// So many names that some have both their owners, and the node of their proof, among any two nodes of five.
 const NAMES: u8 = 40;
@@ -27,12 +30,18 @@ async fn bind_names(nodes: &[TestNode]) {
         TestVault::registered(node.public, &vault(seed), seed).await.close().await;
         TestMailbox::proven(node.public, seed).await.close().await;
     }
+    all_have_the_bindings(nodes).await;
+}
+
+async fn all_have_the_bindings(nodes: &[TestNode]) {
     let names = |seed| [Principal::vault(&vault(seed)), Principal::mailbox_client(&proven_id(seed))];
     for node in nodes {
         for name in (1..=NAMES).flat_map(names) {
             let claims = &node.node().cluster.claims;
             until_async("the store has the binding", async || claims.key_here(&name).await.unwrap().is_some()).await;
         }
+        let cluster = &node.node().cluster;
+        until("the node has caught up", || cluster.index.is_settled(Topic::Bindings, &cluster.me)).await;
     }
 }
 
@@ -61,10 +70,8 @@ async fn a_node_that_is_cut_off_gives_no_name_away() {
 async fn a_node_that_has_joined_later_gives_no_name_away_when_all_others_are_down() {
     let mut nodes = TestNode::cluster(2, &[]).await;
     bind_names(&nodes).await;
-    let later = nodes[0].join(&[]).await;
-    let received = &later.node().metrics.cluster.bindings_received;
-    until("it has all bindings", || received.get() >= 2 * u64::from(NAMES)).await;
-    nodes.push(later);
+    nodes.push(nodes[0].join(&[]).await);
+    all_have_the_bindings(&nodes).await;
     kill(&mut nodes, 0).await;
     kill(&mut nodes, 0).await;
     strangers_are_refused(nodes[0].public).await;
@@ -72,22 +79,16 @@ async fn a_node_that_has_joined_later_gives_no_name_away_when_all_others_are_dow
 
 #[tokio::test]
 async fn the_first_node_back_from_a_power_failure_gives_no_name_away() {
-    let nodes = RestartableNode::cluster(&[("RELAY_JOIN_TIMEOUT_SECS", "1"), ("RELAY_RATE_LIMIT", "1000000")]);
-    let mut running = RestartableNode::start_all(&nodes).await;
-    live_nodes_are(running.iter().map(|process| process.public), 3).await;
-    for seed in 1..=NAMES {
-        TestVault::registered(running[0].public, &vault(seed), seed).await.close().await;
-        TestMailbox::proven(running[0].public, seed).await.close().await;
+    let disk = tempfile::tempdir().unwrap();
+    let mut nodes = TestNode::cluster(2, &[]).await;
+    nodes.push(nodes[0].join(&on_disk(disk.path())).await);
+    bind_names(&nodes).await;
+    let seeds = format!("{},{}", nodes[0].gossip(), nodes[1].gossip());
+    for node in nodes {
+        node.stop().await;
     }
-    // A node learns the bindings that it has not made, and stores each once.
-    let addresses: Vec<_> = running.iter().map(|process| process.public).collect();
-    let copies = 2.0 * 2.0 * f64::from(NAMES);
-    metrics_sum_to(&addresses, "waystation_bindings_received_total", copies).await;
-    running.iter_mut().for_each(|process| process.sigkill());
-    for process in &mut running {
-        process.ended().await;
-    }
-    let first = nodes[2].start().await;
+    let settings = [&on_disk(disk.path())[..], &[("RELAY_JOIN_TIMEOUT_SECS", "0")]].concat();
+    let first = TestNode::named("first", "power-failure", &seeds, &settings).await;
     strangers_are_refused(first.public).await;
 }
 
@@ -96,14 +97,33 @@ async fn a_node_without_data_that_misses_its_seeds_gives_no_name_away_and_says_s
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = silent.local_addr().unwrap().to_string();
     let node = TestNode::named("empty", "misses-its-seeds", &seed, &[("RELAY_JOIN_TIMEOUT_SECS", "0")]).await;
-    TestMailbox::quiet(node.public, &id('a')).await.store("m", &proven_id(1), b"x").await;
+    TestMailbox::proven(node.public, 2).await.store("m", &proven_id(1), b"x").await;
     let mut stranger = TestMailbox::plain(node.public, &proven_id(1)).await;
     let metrics = &node.node().metrics;
-    until("the node cannot tell who owns the name", || metrics.mailbox.access_unknown.get() == 1).await;
+    counter_is(|| metrics.mailbox.access_unknown.get(), 1).await;
     stranger.settle().await;
     let is_listed = || metrics.problems.list().iter().any(|problem| problem.kind == "bindings_unknown");
     until("the problem is listed", is_listed).await;
     TestMailbox::proven(node.public, 1).await.expect_blob(b"x").await;
+}
+
+#[tokio::test]
+async fn a_node_whose_log_was_cut_gives_no_name_away_while_the_others_are_down() {
+    let disk = tempfile::tempdir().unwrap();
+    let nodes = [TestNode::start(&on_disk(disk.path())).await];
+    bind_names(&nodes).await;
+    let [node] = nodes;
+    node.stop().await;
+    let files = fs::read_dir(disk.path().join("store")).unwrap().map(|file| file.unwrap().path());
+    for log in files.filter(|path| path.extension().is_some_and(|extension| extension == "log")) {
+        let log = fs::File::options().write(true).open(log).unwrap();
+        log.set_len(log.metadata().unwrap().len() / 2).unwrap();
+    }
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let settings = [&on_disk(disk.path())[..], &[("RELAY_JOIN_TIMEOUT_SECS", "0")]].concat();
+    let node = TestNode::named("cut", "log-was-cut", &silent.local_addr().unwrap().to_string(), &settings).await;
+    let lost = Principal::vault(&vault(NAMES));
+    assert_eq!(node.node().cluster.claims.is_owned(&lost).await, Err(ClaimError::Unavailable));
 }
 
 #[tokio::test]
@@ -119,7 +139,7 @@ async fn sessions_lose_a_name_that_was_first_bound_in_the_other_half_when_the_sp
     }
     heal(&nodes).await;
     let send_only = &nodes[2].node().metrics.mailbox.send_only;
-    until("all strangers have lost access", || send_only.get() == 16).await;
+    counter_is(|| send_only.get(), 16).await;
     let mut sender = TestMailbox::quiet(nodes[2].public, &id('a')).await;
     sender.store("id", &proven_id(1), b"secret").await;
     sender.store("token", &format!("{:064x}", 1), b"secret").await;

@@ -7,9 +7,9 @@ use waystation::cluster::links::pending_requests::busy;
 use waystation::cluster::proto::{OwnersFound, frame::Body, reply};
 
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located};
-use crate::support::metrics::metric_is;
+use crate::support::metrics::{counter_is, metric_is};
 use crate::support::vault::{key, registration};
-use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, id, until};
+use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, envelope, id};
 
 /// A node that is linked to a fake cluster.
 async fn linked() -> (TestNode, FakeCluster, FakeLink) {
@@ -113,6 +113,6 @@ async fn a_cluster_that_was_silent_about_a_name_is_asked_again_although_its_link
     };
     tokio::select! {
         () = answer_all_but_the_first_check => {}
-        () = until("the stranger may only send", || send_only.get() == 1) => {}
+        () = counter_is(|| send_only.get(), 1) => {}
     }
 }

@@ -12,6 +12,7 @@ use waystation::runtime::time::monotonic;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, kill, split};
 use crate::support::mailbox::{deliver_from_second, expect_only_new, proven_id, store_backlog};
+use crate::support::metrics::counter_is;
 use crate::support::{Process, TestMailbox, TestNode, free_address, id, until, until_async};
 
 /// Puts a node into the state of one that starts: it is linked, and has no services yet. Returns its mailbox and vault services.
@@ -106,7 +107,7 @@ async fn a_client_gets_blobs_and_receipts_once_the_owner_of_its_name_is_known() 
     unproven.store("n", &proven_id(1), b"y").await;
     let blob = sender.expect_blob(b"y").await;
     sender.acknowledge(&blob, "ReceivedByRecipient").await;
-    until("its access is undecided", || node.node().metrics.mailbox.access_unknown.get() == 1).await;
+    counter_is(|| node.node().metrics.mailbox.access_unknown.get(), 1).await;
     // Meanwhile it is sent nothing.
     unproven.settle().await;
     let _seed = TestNode::named("seed", "seed-comes-late", "", &[("RELAY_GOSSIP_ADDR", &seed)]).await;

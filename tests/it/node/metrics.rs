@@ -219,6 +219,7 @@ async fn a_token_for_metrics_follows_its_file() {
 async fn clients_cannot_crowd_out_probes_on_the_second_port() {
     let node = TestNode::start(&[SECOND_PORT, ("RELAY_MAX_CONNECTIONS", "1")]).await;
     let _only = TestAgent::connect(node.public).await;
+    node.websockets_are(1).await;
     assert_eq!(get(node.public, "/health").await.expect(200)["connections"], 1);
     assert_eq!(get(node.public, "/ready").await.status, 503);
     let port = second_port(&node);

@@ -1,5 +1,7 @@
 //! A cluster with a database, as federated clusters see it.
 
+use serde_json::json;
+
 use super::database::Database;
 use super::delivery::idle_recipient;
 use crate::support::admin::run;
@@ -88,7 +90,8 @@ async fn a_stranger_in_another_cluster_gets_no_access_while_the_database_with_th
     database.goes_away();
     metric_is(nodes[0].public, "waystation_postgres_up", |up| up == 0.0).await;
     let mut stranger = TestMailbox::plain(caller.public, &proven_id(1)).await;
-    assert_eq!(stranger.purge().await, 0);
+    stranger.send_message("p", &json!({"type": "PurgeRequest"})).await;
+    stranger.expect_status("p", "Failed").await;
     database.comes_back();
     until("the stranger may only send", || caller.node().metrics.mailbox.send_only.get() == 1).await;
     stranger.settle().await;
