@@ -108,6 +108,7 @@ async fn a_node_without_links_stops_neither_claims_nor_the_spread_although_all_p
     for node in healthy {
         has_key(node, 0..40, KEY).await;
         assert_eq!(node.cluster.claims.is_owned(&name(40)).await, Ok(false));
+        settles(node).await;
     }
 }
 

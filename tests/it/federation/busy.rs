@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use bytes::Bytes;
 use waystation::cluster::links::pending_requests::busy;
-use waystation::cluster::proto::{OwnersFound, frame::Body, reply};
+use waystation::cluster::proto::{Done, OwnersFound, frame::Body, reply};
 
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located};
 use crate::support::metrics::{counter_is, metric_is};
@@ -100,6 +100,9 @@ async fn a_query_for_the_owner_of_a_vault_is_repeated_at_a_busy_cluster() {
 #[tokio::test]
 async fn a_cluster_that_was_silent_about_a_name_is_asked_again_although_its_link_did_not_break() {
     let (node, _cluster, mut link) = linked().await;
+    // This ends the exchange on the new link, which would be repeated otherwise, and ask about all sessions.
+    let (ask, Body::MailInterest(_)) = link.next_mail().await else { panic!("the node does not subscribe") };
+    link.reply(ask, reply::Body::Done(Done::default()));
     let _stranger = TestMailbox::plain(node.public, &id('b')).await;
     let send_only = &node.node().metrics.mailbox.send_only;
     let answer_all_but_the_first_check = async {
