@@ -65,6 +65,16 @@ impl Cluster {
         until("a link", || a.cluster.metrics.cluster.links_up.get() == 1).await;
         [a.cluster, b.cluster]
     }
+
+    /// The part of a node that has given up waiting for another one of its view, and that other one.
+    pub async fn with_silent_node() -> (Self, NodeRun) {
+        let a = Node::start("a", Arc::new(memory()), &[]).await;
+        let b = Node::start("b", Arc::new(memory()), &[]).await;
+        a.partition.block(b.member.gossip);
+        a.views.send_replace(a.view(&[&b]));
+        until("the other node is silent", || a.cluster.links.is_silent(&b.member.run)).await;
+        (a.cluster, b.member.run)
+    }
 }
 
 /// A node of a cluster, and the view that the test gives it.
@@ -118,6 +128,17 @@ impl Node {
 
 fn view(mine: &Member, others: &[&Node]) -> Arc<View> {
     Arc::new(View::assemble(mine.clone(), others.iter().map(|other| other.member.clone())).0)
+}
+
+fn show_each_other(nodes: &[&Node]) {
+    for node in nodes {
+        let others: Vec<_> = nodes.iter().copied().filter(|other| other.member != node.member).collect();
+        node.views.send_replace(node.view(&others));
+    }
+}
+
+async fn settles(node: &Node) {
+    until("the node has caught up", || node.cluster.index.is_settled(Topic::Bindings, &node.member.run)).await;
 }
 
 fn memory() -> MemoryRecords {

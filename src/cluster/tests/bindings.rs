@@ -1,6 +1,7 @@
 //! Key bindings reach every store, whichever links fail, and a new store does not say that a name is free.
 
 use std::ops::Range;
+use std::time::Instant;
 
 use super::*;
 use crate::cluster::claims::ClaimError;
@@ -30,17 +31,6 @@ async fn start_ranked<const N: usize>() -> [Node; N] {
     let mut nodes = join_all((0..N).map(async |n| Node::start(&format!("n{n}"), Arc::new(memory()), &[]).await)).await;
     nodes.sort_by_key(|node| node.member.hash);
     nodes.try_into().ok().unwrap()
-}
-
-fn show_each_other(nodes: &[&Node]) {
-    for node in nodes {
-        let others: Vec<_> = nodes.iter().copied().filter(|other| other.member != node.member).collect();
-        node.views.send_replace(node.view(&others));
-    }
-}
-
-async fn settles(node: &Node) {
-    until("the node has caught up", || node.cluster.index.is_settled(Topic::Bindings, &node.member.run)).await;
 }
 
 async fn has_key(node: &Node, numbers: Range<usize>, key: Bytes) {
@@ -121,6 +111,34 @@ async fn bindings_go_around_a_link_that_is_cut() {
     claim_all(&nodes[4], 0..20).await;
     claim_all(&nodes[0], 20..40).await;
     join_all(nodes.iter().map(|node| has_key(node, 0..40, KEY))).await;
+}
+
+#[tokio::test]
+async fn a_node_catches_up_with_another_if_the_disks_of_those_that_it_prefers_hang() {
+    let mut names = ["a", "b", "c"];
+    names.sort_by_key(|name| Member::test(name, 1).hash);
+    let hanging = || Arc::new((memory(), |_: &[u8]| -> Outcome { pending().boxed() }));
+    // The first cannot even say whether its store is new. The second can, but reads no page.
+    let first = Node::start_new(names[0], hanging(), &[]).await;
+    let second = Node::start(names[1], hanging(), &[]).await;
+    let healthy = Node::start(names[2], store_with(0..3, KEY, 1).await, &[]).await;
+    let new = Node::start_new("new", Arc::new(memory()), &[&first, &second, &healthy]).await;
+    for node in [&first, &second, &healthy] {
+        node.views.send_replace(node.view(&[&new]));
+    }
+    has_key(&new, 0..3, KEY).await;
+}
+
+#[tokio::test]
+async fn a_node_that_has_just_bound_a_name_is_asked_about_names_until_the_binding_has_had_time_to_spread() {
+    let nodes = start_ranked::<2>().await;
+    show_each_other(&nodes.each_ref());
+    join_all(nodes.iter().map(settles)).await;
+    let (node, bound_at) = (&nodes[1], Instant::now());
+    claim_all(node, 0..1).await;
+    node.cluster.claims.announce_missed();
+    settles(node).await;
+    assert!(bound_at.elapsed() > Duration::from_secs(1), "the two batches of a binding take 600 ms");
 }
 
 #[tokio::test]

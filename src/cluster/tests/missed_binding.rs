@@ -3,35 +3,37 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use parking_lot::Mutex;
 
-use super::{memory, three, until};
+use super::{Node, memory, settles, show_each_other, until};
 use crate::cluster::claims::bindings::{Binding, Bindings};
 use crate::cluster::claims::{ClaimError, Proof};
-use crate::cluster::index::Topic;
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::principal::Principal;
 
 #[tokio::test]
 async fn a_node_that_missed_the_older_binding_of_a_name_accepts_its_key_and_no_other() {
-    let (ours, theirs) = (Arc::new(memory()), Arc::new(memory()));
-    let [a, b, c] = &three(ours.clone(), theirs.clone()).await;
-    c.views.send_replace(c.view(&[a, b]));
-    until("links from the third node", || c.cluster.metrics.cluster.links_up.get() == 2).await;
+    let stores = [(); 3].map(|()| Arc::new(memory()));
+    let a = &Node::start("a", stores[0].clone(), &[]).await;
+    let b = &Node::start("b", stores[1].clone(), &[]).await;
+    let c = &Node::start("c", stores[2].clone(), &[]).await;
+    show_each_other(&[a, b, c]);
+    until("all links are up", || [a, b, c].iter().all(|node| node.cluster.metrics.cluster.links_up.get() == 2)).await;
     // The bindings below are written behind the nodes' backs, when these have compared their stores.
-    until("all have caught up", || {
-        [a, b, c].iter().all(|node| node.cluster.index.is_settled(Topic::Bindings, &node.member.run))
-    })
-    .await;
+    join_all([a, b, c].map(settles)).await;
     let view = a.view(&[b, c]);
     let is_of_others = |vault: &Principal| view.owners(vault.hash()).all(|owner| owner.run != a.member.run);
     let vault = (0..100).map(|n| Principal::vault(&format!("vault_{n}"))).find(is_of_others).unwrap();
     let [older, newer, stranger] = ["older", "newer", "stranger"].map(Bytes::from);
-    Bindings::new(theirs).merge(&vault, Binding { key: older.clone(), bound_at: Epoch(1) }).await.unwrap();
-    Bindings::new(ours).merge(&vault, Binding { key: newer.clone(), bound_at: Epoch(2) }).await.unwrap();
     let (claims, rebound) = (&a.cluster.claims, Arc::new(Mutex::new(Vec::new())));
     let seen = rebound.clone();
     claims.on_rebound(Arc::new(move |_, key| seen.lock().push(key.clone())));
+    // Both owners have the older binding. One that lacked it could learn the newer one from the first node.
+    for (store, key, bound_at) in [(1, &older, 1), (2, &older, 1), (0, &newer, 2)] {
+        let binding = Binding { key: key.clone(), bound_at: Epoch(bound_at) };
+        Bindings::new(stores[store].clone()).merge(&vault, binding).await.unwrap();
+    }
 
     let refused = Some(ClaimError::KeyMismatch);
     for (key, error) in [(&stranger, refused), (&older, None), (&newer, refused)] {

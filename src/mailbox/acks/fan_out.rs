@@ -27,7 +27,7 @@ impl Unresponsive {
         self.0.lock().insert(run.clone(), Instant::now());
     }
 
-    fn contains(&self, run: &NodeRun) -> bool {
+    pub(super) fn contains(&self, run: &NodeRun) -> bool {
         self.0.lock().get(run).is_some_and(|since| since.elapsed() < UNRESPONSIVE_TTL)
     }
 

@@ -211,3 +211,30 @@ fn author_in(tombstone: SharedRecord) -> Option<MailAuthor> {
 fn record_id(mailbox: MailboxKey, message: MessageKey) -> String {
     format!("{}{}", hex::encode(mailbox.0), hex::encode(message.to_bytes()))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::cluster::Cluster;
+    use crate::config::Config;
+    use crate::mailbox::context::Context;
+    use crate::mailbox::parts::Parts;
+    use crate::observe::metrics::Metrics;
+    use crate::runtime::supervisor::Supervisor;
+    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+
+    #[tokio::test]
+    async fn a_look_up_does_not_spend_its_retries_on_a_silent_node() {
+        let (cluster, silent) = Cluster::with_silent_node().await;
+        let context = Context::new(&Config::from_pairs([]).unwrap(), cluster, Metrics::new(), Supervisor::new());
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let Parts { acks, .. } = Parts::new(context, &blobs, &records);
+        let mailbox = MailboxKey::blobs("r");
+        assert_eq!(acks.stores_that_know(mailbox).await, [StoreId::from(&silent.node)]);
+        acks.look_up(mailbox, vec![MessageKey::of("s", "r", "m")]).await.unwrap();
+        assert!(!acks.unresponsive.contains(&silent), "the look-up has retried until its time was up");
+    }
+}
