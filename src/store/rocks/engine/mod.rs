@@ -8,11 +8,15 @@
 //! Until then, reads use the open files. No reader can keep them open: each holds the database for one read only, and
 //! one that finds it closed waits behind the committing thread.
 
+mod lost_files;
+#[cfg(test)]
+mod tests;
+
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -24,7 +28,7 @@ use super::database::Database;
 use super::options::RocksOptions;
 use super::reserve;
 use super::sync_mark::{Opening, SyncMark};
-use super::wal_list::{self, WalList};
+use super::wal_list::WalList;
 use crate::observe::log_limiter;
 use crate::observe::metrics::StoreMetrics;
 use crate::runtime::backoff::Backoff;
@@ -140,73 +144,6 @@ impl RocksEngine {
         match self.database() {
             Some(database) => work(&database),
             None => Err(self.failing()),
-        }
-    }
-
-    /// Checks whether another program has deleted write-ahead logs, and saves their changes.
-    pub(super) fn check_logs(&self) {
-        if let Some(database) = self.database() {
-            self.save_logs(&database, WalList::update);
-            self.renew_mark(&database);
-        }
-    }
-
-    /// Records how much is synced.
-    pub(super) fn renew_mark(&self, database: &Database) {
-        let list = self.wal_list.lock();
-        self.mark.lock().renew(database, list.synced());
-    }
-
-    /// Whether the mark lacks changes. One that is being written counts as complete: its disk may hang.
-    pub(super) fn is_mark_behind(&self) -> bool {
-        self.database().zip(self.mark.try_lock()).is_some_and(|(database, mark)| mark.is_behind(&database))
-    }
-
-    /// Describes the damage that has not been reported.
-    pub(super) fn damage(&self) -> Option<String> {
-        self.database().iter().for_each(|database| self.keep_damage(database));
-        self.mark.lock().damage().map(str::to_owned)
-    }
-
-    /// Records that the damage was reported.
-    pub(super) fn forget_damage(&self) {
-        self.mark.lock().set_damage(None);
-    }
-
-    fn keep_damage(&self, database: &Database) {
-        if let Some(damage) = database.damage.get()
-            && !self.has_met_damage.swap(true, Ordering::Relaxed)
-        {
-            self.mark.lock().set_damage(Some(damage.clone()));
-        }
-    }
-
-    /// An open store loses nothing when a log is deleted, because its changes are in write buffers too. They are
-    /// flushed at once, or they would be lost when the store is closed.
-    fn save_logs(&self, database: &Database, missing: impl FnOnce(&mut WalList, &Database) -> Vec<u64>) {
-        let mut list = self.wal_list.lock();
-        let missing = missing(&mut list, database);
-        if missing.is_empty() {
-            return;
-        }
-        self.metrics.deleted_logs.inc_by(missing.len() as u64);
-        let logs = missing.iter().map(|log| wal_list::name(*log)).collect::<Vec<_>>();
-        let path = self.path.display();
-        match database.flush() {
-            Ok(()) => {
-                tracing::error!(
-                    ?logs, %path,
-                    "another program has deleted or cut write-ahead logs of the open store. Nothing is lost: their \
-                     changes were flushed to other files. Exclude the data folder from clean-up jobs"
-                );
-                list.remove(&missing);
-                list.update(database);
-            }
-            Err(error) => tracing::error!(
-                ?logs, %path, %error,
-                "another program has deleted or cut write-ahead logs of the open store, and their changes cannot be \
-                 flushed to other files: they are lost if the node stops now. Check the disk"
-            ),
         }
     }
 
@@ -370,99 +307,5 @@ impl Engine for RocksEngine {
             // Otherwise a compaction that makes room would keep the files open, and the process from ending.
             database.rocks().cancel_all_background_work(false);
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tempfile::TempDir;
-
-    use super::*;
-    use crate::domain::clock::Millis;
-    use crate::observe::metrics::StoreMetrics;
-    use crate::store::{Record, Records, RocksStore};
-
-    const NOW: Millis = Millis(1_000);
-    const AT_ONCE: RocksOptions = RocksOptions { retry: Duration::ZERO, ..RocksOptions::DEFAULT };
-
-    async fn store_with_one_record(path: &Path, options: RocksOptions) -> RocksStore {
-        let store = RocksStore::open_with(path, options, StoreMetrics::default()).unwrap();
-        store.put("before".into(), Record::lasting("v"), NOW).await.unwrap();
-        store
-    }
-
-    #[tokio::test]
-    async fn the_files_are_reopened_after_a_failed_write() {
-        let directory = TempDir::new().unwrap();
-        let store = store_with_one_record(directory.path(), AT_ONCE).await;
-        let before = Arc::downgrade(&store.engine.database().unwrap());
-        store.engine.health.lock().fail("input/output error".to_owned());
-        store.put("after".into(), Record::lasting("v"), NOW).await.unwrap();
-        assert!(before.upgrade().is_none(), "the files were not closed");
-        for key in ["before", "after"] {
-            assert!(store.get(key.as_bytes(), NOW).await.unwrap().is_some(), "{key}");
-        }
-    }
-
-    #[tokio::test]
-    async fn writes_are_refused_and_reads_succeed_until_the_next_attempt() {
-        let directory = TempDir::new().unwrap();
-        let long_retry = RocksOptions { retry: Duration::from_secs(3600), ..RocksOptions::DEFAULT };
-        let store = store_with_one_record(directory.path(), long_retry).await;
-        store.engine.health.lock().fail("input/output error".to_owned());
-        let refused = store.put("after".into(), Record::lasting("v"), NOW).await;
-        assert_eq!(refused, Err(StoreError::Failing { detail: "input/output error".to_owned() }));
-        assert!(store.get(b"before", NOW).await.unwrap().is_some());
-    }
-
-    #[tokio::test]
-    async fn a_store_without_writes_recovers_and_one_whose_write_hangs_is_failing() {
-        let directory = TempDir::new().unwrap();
-        let store = store_with_one_record(directory.path(), AT_ONCE).await;
-        store.engine.health.lock().fail("input/output error".to_owned());
-        assert_eq!(store.write_failure().as_deref(), Some("input/output error"));
-        store.recover().await;
-        assert_eq!(store.write_failure(), None);
-        store.engine.health.lock().writing_since = Instant::now().checked_sub(MAX_WRITE);
-        assert!(store.write_failure().is_some());
-    }
-
-    #[tokio::test]
-    async fn compaction_moves_blobs_again_some_time_after_it_has_met_a_damaged_one() {
-        let directory = TempDir::new().unwrap();
-        let store = store_with_one_record(directory.path(), AT_ONCE).await;
-        fs::write(directory.path().join("000001.blob"), "a blob that may be moved").unwrap();
-        let moves_blobs = || {
-            store.engine.limit_moves();
-            *store.engine.database().unwrap().moved_part.lock() > 0.0
-        };
-        assert!(moves_blobs());
-        store.engine.health.lock().fail("Corruption: checksum mismatch".to_owned());
-        assert!(!moves_blobs());
-        store.engine.health.lock().next_moves = Instant::now();
-        assert!(moves_blobs());
-    }
-
-    #[tokio::test]
-    async fn a_read_waits_while_the_files_are_reopened() {
-        let directory = TempDir::new().unwrap();
-        let store = store_with_one_record(directory.path(), AT_ONCE).await;
-        store.engine.health.lock().fail("input/output error".to_owned());
-        drop(store.engine.database.swap(None));
-        assert!(store.get(b"before", NOW).await.unwrap().is_some());
-    }
-
-    #[tokio::test]
-    async fn reads_fail_while_the_files_cannot_be_reopened() {
-        let directory = TempDir::new().unwrap();
-        let path = directory.path().join("store");
-        let store = store_with_one_record(&path, AT_ONCE).await;
-        store.engine.health.lock().fail("input/output error".to_owned());
-        drop(store.engine.database.swap(None));
-        let elsewhere = directory.path().join("elsewhere");
-        fs::rename(&path, &elsewhere).unwrap();
-        assert!(matches!(store.get(b"before", NOW).await, Err(StoreError::Failing { .. })));
-        fs::rename(&elsewhere, &path).unwrap();
-        assert!(store.get(b"before", NOW).await.unwrap().is_some());
     }
 }
