@@ -46,6 +46,7 @@ mod process;
 mod record_sweep;
 mod reload;
 mod replaced_relays;
+mod serving;
 mod settings;
 mod sighup;
 mod start;

@@ -1,0 +1,133 @@
+//! Connects the ports for clients, metrics and operators to the parts that answer on them.
+
+use std::sync::Arc;
+
+use tokio::net::TcpListener;
+
+use super::problems::store::StoreCheck;
+use super::start::Start;
+use super::stores::Stores;
+use super::{Node, database, settings};
+use crate::edge::admin::{self, AdminParts, Dismissals};
+use crate::edge::routes::{self, DeferredRoutes, MetricsAccess, ServiceGate, Services};
+use crate::edge::tls::{Certificates, Tls, TlsServices};
+use crate::edge::{Edge, EdgeSettings, Parts, accept};
+use crate::observe::logs;
+use crate::runtime::readiness::Readiness;
+use crate::security::admission::Admission;
+use crate::security::noise::Responder;
+use crate::security::proxies::TrustedProxies;
+
+/// The ports for clients and metrics. They answer probes at once, and other requests when their routes are set.
+pub(super) struct HttpPorts {
+    pub edge: Edge,
+    pub tls: Tls,
+    public_routes: DeferredRoutes,
+    metrics_routes: DeferredRoutes,
+}
+
+impl Start<'_> {
+    pub(super) fn accept_http(
+        &self,
+        public: TcpListener,
+        for_tls: Option<TcpListener>,
+        for_metrics: Option<TcpListener>,
+    ) -> HttpPorts {
+        let Self { config, supervisor, metrics, closing, .. } = self;
+        let edge = Edge::new(Parts {
+            settings: EdgeSettings {
+                proxy_protocol: config.proxy_protocol.clients,
+                ..EdgeSettings::from(&config.limits)
+            },
+            admission: Arc::new(Admission::new(settings::admission(config))),
+            proxies: TrustedProxies {
+                networks: config.trusted_proxies.clone(),
+                header: config.client_ip_header.clone(),
+            },
+            metrics: metrics.clone(),
+            supervisor: supervisor.clone(),
+        });
+        let public_routes = DeferredRoutes::new(metrics.clone());
+        let metrics_routes = DeferredRoutes::new(metrics.clone());
+        if let Some(listener) = for_metrics {
+            let edge = Edge::new(settings::metrics_port(supervisor));
+            supervisor
+                .spawn("metrics port", accept::run(edge, listener, None, metrics_routes.router(), closing.clone()));
+        }
+        let tls = Tls::default();
+        let serve = |listener, tls| accept::run(edge.clone(), listener, tls, public_routes.router(), closing.clone());
+        if let Some(listener) = for_tls {
+            supervisor.spawn("TLS port", serve(listener, Some(tls.clone())));
+        }
+        supervisor.spawn("public port", serve(public, None));
+        HttpPorts { edge, tls, public_routes, metrics_routes }
+    }
+
+    pub(super) fn set_routes(
+        &self,
+        node: &Node,
+        http: &HttpPorts,
+        noise: &Responder,
+        certificates: Option<&Certificates>,
+    ) {
+        let config = self.config;
+        let services = Services {
+            edge: http.edge.clone(),
+            gate: ServiceGate::new(config.services, self.metrics.clone()),
+            vault: node.vault.clone(),
+            mailbox: node.mailbox.clone(),
+            joined: self.joined.clone(),
+            readiness: Readiness::new(self.joined.clone(), node.drain.clone()),
+            noise_public_key: noise.key().public_text().into(),
+            metrics_access: MetricsAccess { public: config.metrics.public, token: config.metrics.token.clone() },
+        };
+        http.metrics_routes.set(routes::private(services.clone()));
+        let public = routes::public(services, config.cors_origins.clone());
+        http.public_routes.set(match certificates {
+            Some(Certificates::Acme(acme)) => public.merge(routes::challenge_route(acme.challenges.clone())),
+            _ => public,
+        });
+    }
+
+    pub(super) fn set_tls_services(&self, node: &Node, tls: &Tls, certificates: Option<Certificates>) {
+        let Some((certificates, address)) = certificates.zip(node.tls) else { return };
+        let has_plain_turn = node.turn.as_ref().is_some_and(|turn| turn.tcp_port == address.port());
+        let p2p = node.p2p.clone().map(Arc::new);
+        // Only a second call would fail.
+        drop(tls.set(TlsServices { certificates, turn: node.turn.clone(), has_plain_turn, p2p }));
+    }
+
+    pub(super) fn serve_admin(
+        &self,
+        node: &Node,
+        listener: TcpListener,
+        stores: Stores,
+        certificates: Option<Certificates>,
+        dismissals: Arc<dyn Dismissals>,
+    ) {
+        let store_check = StoreCheck { stores: stores.clone(), metrics: self.metrics.clone() };
+        let parts = AdminParts {
+            config: self.config.clone(),
+            listen: node.public,
+            log: logs::installed(),
+            cluster: node.cluster.clone(),
+            membership: node.membership.clone(),
+            vault: node.vault.clone(),
+            mailbox: node.mailbox.clone(),
+            p2p: node.p2p.clone(),
+            turn: node.turn.clone(),
+            certificates,
+            federation: node.federation.clone(),
+            drain: node.drain.clone(),
+            readiness: Readiness::new(self.joined.clone(), node.drain.clone()),
+            metrics: self.metrics.clone(),
+            supervisor: self.supervisor.clone(),
+            store: stores.blobs_on_disk(),
+            check_store: Arc::new(move || _ = store_check.check()),
+            store_status: database::status(stores, &node.cluster, node.move_in.clone()),
+            dismissals,
+            identity_files: settings::identity_files(self.config),
+        };
+        self.supervisor.spawn("operators' port", admin::serve(parts, listener));
+    }
+}
