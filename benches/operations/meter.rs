@@ -9,8 +9,12 @@ use waystation::bench::process::usage;
 
 use super::cluster::Cluster;
 
-/// Time after the start of a cluster in which gossip and links come to rest.
+/// A cluster that has started is at rest once its links have carried no frame for this long. Frames of the start would
+/// otherwise be subtracted from every operation.
 const CALM_DOWN: Duration = Duration::from_secs(3);
+
+/// Most times that this is waited for. A release that sends frames at rest is then measured with them.
+const MAX_WAITS: usize = 10;
 
 /// Pause between two operations. Without it, the last frames of one would share packets with the first of the next.
 const PAUSE: Duration = Duration::from_millis(2);
@@ -48,7 +52,13 @@ pub struct Meter<'a> {
 impl<'a> Meter<'a> {
     /// Measures the cluster at rest for this time.
     pub async fn calibrate(cluster: &'a Cluster, time: Duration) -> anyhow::Result<Self> {
-        sleep(CALM_DOWN).await;
+        for _ in 0..MAX_WAITS {
+            let before = cluster.sum(FRAMES)?;
+            sleep(CALM_DOWN).await;
+            if cluster.sum(FRAMES)? <= before {
+                break;
+            }
+        }
         let meter = Self { cluster, rest: Cost::default() };
         let (cost, seconds) = meter.measure(0, time, async |_| Ok(())).await?;
         Ok(Self { cluster, rest: cost.combine(cost, |cost, _| cost / seconds) })
