@@ -146,6 +146,12 @@ async fn sessions_lose_a_name_that_was_first_bound_in_the_other_half_when_the_sp
     for stranger in &mut strangers[..2] {
         assert_eq!(stranger.purge().await, 0);
     }
+    // The node of the strangers may be the first of its half to hear of the older key.
+    let name = Principal::mailbox_token(&format!("{:064x}", 1));
+    for node in &nodes {
+        let key = async || node.node().cluster.claims.key_here(&name).await.unwrap().map(hex::encode);
+        until_async("the older key has the token", async || key().await == Some(proven_id(1))).await;
+    }
     TestMailbox::with(nodes[3].public, &with(proof(1), token(1))).await.expect_blob(b"secret").await;
 }
 
