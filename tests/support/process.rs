@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
@@ -119,9 +120,11 @@ impl Process {
         self.signal("KILL");
     }
 
-    /// Pauses it.
+    /// Pauses it, and waits until all its threads stand still. Until then they may answer what is sent to them.
     pub fn sigstop(&self) {
         self.signal("STOP");
+        let pid = Pid::from_raw(self.child.id().unwrap().cast_signed()).unwrap();
+        waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
     }
 
     /// Resumes it.
