@@ -6,11 +6,11 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::Claims;
-use super::bindings::Binding;
+use super::bindings::{Binding, bound};
 use crate::cluster::convert;
 use crate::cluster::proto::claim_verdict::Outcome;
 use crate::cluster::proto::{self, ClaimVerdict, frame::Body, reply};
-use crate::cluster::view::View;
+use crate::cluster::view::{Member, View};
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
@@ -69,6 +69,7 @@ impl Claims {
         // An older binding may have won against the one here, and may not have arrived yet. So this node asks the owner
         // nodes all the same, but only once, and they bind nothing.
         let known = self.key_here(principal).await.inspect_err(|error| self.log_store(error));
+        let is_unknown_here = known == Ok(None);
         let has_other_key = known.is_ok_and(|known| known.is_some_and(|key| key != proof.key));
         let claim = proto::Claim {
             principal: Some(convert::principal(principal)),
@@ -88,7 +89,13 @@ impl Claims {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(error) => return Err(error),
-                Ok(verdict) => return self.granted(&view, principal, proof, &verdict).await,
+                Ok(verdict) => {
+                    if is_unknown_here {
+                        let binding = Binding { key: proof.key.clone(), bound_at: Epoch(verdict.bound_at) };
+                        self.store_third_copy(&view, principal, &binding).await;
+                    }
+                    return self.granted(&view, principal, proof, &verdict).await;
+                }
             }
         }
     }
@@ -119,6 +126,18 @@ impl Claims {
         match self.inner.links.ask(owner, Body::Claim(claim.clone()), CLAIM_TIMEOUT).await {
             Ok(reply::Body::Claim(verdict)) => verdict,
             _ => ClaimVerdict::default(),
+        }
+    }
+
+    /// Sends a new binding to one more store if this node is one of its owners. Otherwise only two stores would have it
+    /// until it has spread, and both may be on one machine.
+    async fn store_third_copy(&self, view: &View, principal: &Principal, binding: &Binding) {
+        let is_owner = |run: &NodeRun| view.owners(principal.hash()).any(|owner| owner.run == *run);
+        let answers = |node: &&Member| node.info.has_all_bindings && !self.inner.links.is_silent(&node.run);
+        if is_owner(&view.me)
+            && let Some(third) = view.other_stores().filter(answers).find(|node| !is_owner(&node.run))
+        {
+            self.ask_all(std::iter::once(third), &Body::Bound(bound(principal, binding))).await;
         }
     }
 

@@ -4,8 +4,9 @@
 //! a key. Bindings are never deleted, and of two for one name the older wins, so stores can merge them in any order.
 //!
 //! The first of a name's two owner nodes makes the binding. It is durable there, on the second owner and on the client's
-//! node before the client gets its reply, and reaches all other stores within a second. Nodes that share a store do not
-//! send each other bindings. They still tell each other of new ones, because each has its own sessions.
+//! node before the client gets its reply, or on a third node if the client's is an owner. It reaches all other stores
+//! within a second. Nodes that share a store do not send each other bindings. They still tell each other of new ones,
+//! because each has its own sessions.
 //!
 //! | file | content |
 //! |---|---|

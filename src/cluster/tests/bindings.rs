@@ -72,6 +72,18 @@ async fn new_bindings_reach_all_stores_without_another_comparison() {
 }
 
 #[tokio::test]
+async fn three_stores_have_a_binding_when_its_client_gets_the_reply() {
+    let nodes = start_ranked::<5>().await;
+    show_each_other(&nodes.each_ref());
+    until("all links are up", || nodes.iter().all(|node| node.cluster.metrics.cluster.links_up.get() == 4)).await;
+    for (number, node) in (0..30).zip(nodes.iter().cycle()) {
+        claim_all(node, number..number + 1).await;
+        let keys = join_all(nodes.iter().map(async |node| node.cluster.claims.key_here(&name(number)).await)).await;
+        assert!(keys.iter().filter(|key| **key == Ok(Some(KEY))).count() >= 3, "{number}: {keys:?}");
+    }
+}
+
+#[tokio::test]
 async fn stores_that_meet_exchange_several_pages_and_agree_on_the_older_bindings() {
     let (older, newer) = (Bytes::from("older"), Bytes::from("newer"));
     let a = Node::start("a", store_with(0..2_500, older.clone(), 1).await, &[]).await;
