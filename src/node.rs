@@ -71,6 +71,7 @@ use crate::mailbox::MailboxService;
 use crate::observe::metrics::Metrics;
 use crate::p2p::Host;
 use crate::runtime::drain_state::DrainState;
+use crate::runtime::readiness::Readiness;
 use crate::runtime::supervisor::Supervisor;
 use crate::turn::TurnServer;
 use crate::vault::VaultService;
@@ -117,6 +118,7 @@ pub struct Node {
     /// Blocks traffic to chosen nodes, for tests and drills.
     pub cut: Partition,
     drain: DrainState,
+    readiness: Readiness,
     supervisor: Supervisor,
     closing: CancellationToken,
     /// Cancelled once the node serves clients; until then their requests wait.

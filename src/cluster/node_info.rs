@@ -36,6 +36,8 @@ const DRAINING: &str = "draining";
 /// with later ones on the owners of names.
 const UNWRITABLE: &str = "unwritable";
 pub(super) const PROBLEMS: &str = "problems";
+/// The services for which a node can take the clients of others; empty while it has trouble itself.
+pub(super) const OFFER: &str = "offer";
 pub(super) const STORES: &str = "stores";
 pub(super) const LEFT: &str = "left";
 pub(super) const EXTRA_PREFIX: &str = "x.";

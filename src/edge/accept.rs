@@ -29,8 +29,10 @@ use super::paths::tidy_path;
 use super::refusal::Refused;
 use super::refuse::Rejecter;
 use super::tls::{self, Opened, Tls};
-use crate::observe::metrics::{Reason, count};
+use crate::observe::metrics::count;
+use crate::observe::work::Work;
 use crate::runtime::listener::{Listener, Socket};
+use crate::security::admission::Refusal;
 use crate::security::address::AddressKey;
 use crate::security::proxy_protocol::{self, Policy, Source};
 
@@ -73,8 +75,11 @@ pub async fn run(
     let _token = edge.inner.http.token();
     let warning = "cannot accept connections: if too many files are open, raise their limit (ulimit -n, LimitNOFILE=), \
                    or lower RELAY_MAX_CONNECTIONS";
-    let failures = edge.metrics.edge.refused.get_or_create(&Reason { reason: "accept_error" }).clone();
-    let mut listener = Listener::new(listener, warning).counting(failures);
+    let metrics = edge.metrics.clone();
+    let mut listener = Listener::new(listener, warning).on_failure(move |error| {
+        count(&metrics.edge.refused, "accept_error");
+        metrics.work.failed(Work::Connections, error);
+    });
     let port = Arc::new(Port { rejecter: Rejecter::new(router.clone(), tls.is_some()), edge, router, tls, stop });
     let mut minutes = tokio::time::interval(Duration::from_secs(60));
     loop {
@@ -97,8 +102,14 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     let key = (!proxy).then(|| AddressKey::from(address.ip()));
     let permit = match edge.admission.connection(key) {
         Ok(permit) => permit,
-        Err(refusal) => return port.rejecter.reject(edge, stream, address, refusal),
+        Err(refusal) => {
+            if refusal == Refusal::Full {
+                edge.metrics.work.failed(Work::Connections, "the node has as many as RELAY_MAX_CONNECTIONS allows");
+            }
+            return port.rejecter.reject(edge, stream, address, refusal);
+        }
     };
+    edge.metrics.work.served(Work::Connections);
     // This frees connections whose client is gone or reads nothing, also while they speak HTTP.
     if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(edge.settings.write_timeout)) {
         tracing::debug!(%error, "cannot set socket options");

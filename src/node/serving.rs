@@ -13,7 +13,6 @@ use crate::edge::routes::{self, DeferredRoutes, MetricsAccess, ServiceGate, Serv
 use crate::edge::tls::{Certificates, Tls, TlsServices};
 use crate::edge::{Edge, EdgeSettings, Parts, accept};
 use crate::observe::logs;
-use crate::runtime::readiness::Readiness;
 use crate::security::admission::Admission;
 use crate::security::noise::Responder;
 use crate::security::proxies::TrustedProxies;
@@ -77,7 +76,7 @@ impl Start<'_> {
             vault: node.vault.clone(),
             mailbox: node.mailbox.clone(),
             joined: self.joined.clone(),
-            readiness: Readiness::new(self.joined.clone(), node.drain.clone()),
+            readiness: node.readiness.clone(),
             noise_public_key: noise.key().public_text().into(),
             metrics_access: MetricsAccess { public: config.metrics.public, token: config.metrics.token.clone() },
         };
@@ -119,7 +118,7 @@ impl Start<'_> {
             certificates,
             federation: node.federation.clone(),
             drain: node.drain.clone(),
-            readiness: Readiness::new(self.joined.clone(), node.drain.clone()),
+            readiness: node.readiness.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
             store: stores.blobs_on_disk(),

@@ -12,6 +12,7 @@ use super::ports::Ports;
 use super::problems::ProblemReport;
 use super::problems::losses::{LossParts, LossReport};
 use super::problems::stamp;
+use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
 use super::stores::Stores;
 use super::{
@@ -31,6 +32,7 @@ use crate::observe::metrics::Metrics;
 use crate::p2p::{Host, HostParts, TurnCredentialsSettings};
 use crate::runtime::drain_state::DrainState;
 use crate::runtime::listener::TlsPort;
+use crate::runtime::readiness::Readiness;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::cluster_secret::ClusterSecret;
 use crate::security::noise::Responder;
@@ -111,6 +113,7 @@ impl<'a> Start<'a> {
             |port| federation::start(config, &cluster, &membership, stores.records.clone(), port, metrics, supervisor);
         let federation = ports.federation.map(federate).transpose()?;
 
+        let drain = DrainState::default();
         let node = Node {
             public,
             tls: tls_port.as_ref().map(|port| port.listen),
@@ -126,7 +129,8 @@ impl<'a> Start<'a> {
             federation,
             federated,
             cut,
-            drain: DrainState::default(),
+            readiness: Readiness::new(self.joined.clone(), drain.clone()),
+            drain,
             supervisor: supervisor.clone(),
             closing: self.closing.clone(),
             joined: self.joined.clone(),
@@ -259,7 +263,8 @@ impl<'a> Start<'a> {
         };
         supervisor.spawn_until_stopped("load report", load.run());
         let store_check = StoreCheck { stores: stores.clone(), metrics: metrics.clone() };
-        let report = ProblemReport::new(store_check, node.membership.clone(), node.federation.clone());
+        let stand_in = StandIn::new(config.services, node.readiness.clone());
+        let report = ProblemReport::new(store_check, stand_in, node.membership.clone(), node.federation.clone());
         supervisor.spawn_until_stopped("problem report", report.run());
         supervisor.spawn(reload::TASK, reload::watch(reload::files(config), metrics.clone(), supervisor.clone()));
         if let Ok(store) = stores.blobs_on_disk() {

@@ -1,4 +1,4 @@
-//! Observability: metrics, traces, log lines and the list of problems.
+//! Observability: metrics, traces, log lines, the outcomes of work and the list of problems.
 
 pub mod log_limiter;
 pub mod logs;
@@ -7,3 +7,4 @@ pub mod problems;
 pub mod process;
 pub mod refusals;
 pub mod trace;
+pub mod work;

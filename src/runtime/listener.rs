@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use prometheus_client::metrics::counter::Counter;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -42,20 +41,20 @@ pub struct Listener {
     tcp: TcpListener,
     warning: &'static str,
     warnings: LogLimiter,
-    failures: Counter,
+    on_failure: Box<dyn Fn(&io::Error) + Send + Sync>,
 }
 
 impl Listener {
     /// Wraps `tcp`. While it cannot accept, `warning` is logged once a minute.
     #[must_use]
     pub fn new(tcp: TcpListener, warning: &'static str) -> Self {
-        Self { tcp, warning, warnings: LogLimiter::once_a_minute(), failures: Counter::default() }
+        Self { tcp, warning, warnings: LogLimiter::once_a_minute(), on_failure: Box::new(|_| ()) }
     }
 
-    /// Counts each failure to accept in `failures`.
+    /// Calls `report` with each failure to accept.
     #[must_use]
-    pub fn counting(self, failures: Counter) -> Self {
-        Self { failures, ..self }
+    pub fn on_failure(self, report: impl Fn(&io::Error) + Send + Sync + 'static) -> Self {
+        Self { on_failure: Box::new(report), ..self }
     }
 
     /// Waits for the next connection. A failure is retried with backoff: most likely the process is out of file
@@ -67,7 +66,7 @@ impl Listener {
                 Ok((tcp, address)) => return (without_delay(tcp), address),
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
-                    self.failures.inc();
+                    (self.on_failure)(&error);
                     if let Some(left_out) = self.warnings.pass("accept", Instant::now()) {
                         tracing::warn!(%error, left_out, "{}", self.warning);
                     }
@@ -174,6 +173,8 @@ mod tests {
     use socket2::SockRef;
     use tracing::subscriber::set_default;
 
+    use prometheus_client::metrics::counter::Counter;
+
     use super::*;
 
     async fn listener() -> Listener {
@@ -182,8 +183,9 @@ mod tests {
 
     #[tokio::test]
     async fn repeated_failures_to_accept_are_counted_and_logged_once() {
-        let failures = Counter::default();
-        let mut listener = listener().await.counting(failures.clone());
+        let failures = Counter::<u64>::default();
+        let counted = failures.clone();
+        let mut listener = listener().await.on_failure(move |_| _ = counted.inc());
         // Linux accepts nothing more then.
         SockRef::from(&listener.tcp).shutdown(Shutdown::Both).unwrap();
         let (mut log, writer) = io::pipe().unwrap();

@@ -1,5 +1,6 @@
 //! Whether the node is ready for clients. All health checks, over whichever protocol, use this.
 
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::drain_state::{DrainState, Phase};
@@ -9,20 +10,33 @@ use super::drain_state::{DrainState, Phase};
 pub struct Readiness {
     joined: CancellationToken,
     drain: DrainState,
+    /// Whether the node leaves its clients to others, because it cannot serve them.
+    steps_back: watch::Sender<bool>,
 }
 
 impl Readiness {
     /// The node is ready once `joined` is cancelled, which means that it has joined its cluster, until `drain` says
-    /// that it drains.
+    /// that it drains, unless it [steps back](Self::step_back).
     #[must_use]
     pub fn new(joined: CancellationToken, drain: DrainState) -> Self {
-        Self { joined, drain }
+        Self { joined, drain, steps_back: watch::Sender::default() }
     }
 
-    /// Whether the node has joined its cluster and is in service.
+    /// Whether load balancers should send clients to the node.
     #[must_use]
     pub fn is_ready(&self) -> bool {
+        self.is_in_service() && !*self.steps_back.borrow()
+    }
+
+    /// Whether the node has joined its cluster and does not drain.
+    #[must_use]
+    pub fn is_in_service(&self) -> bool {
         self.joined.is_cancelled() && !self.is_draining()
+    }
+
+    /// Sets whether the node leaves new clients to other nodes. Returns whether that is a change.
+    pub fn step_back(&self, steps_back: bool) -> bool {
+        self.steps_back.send_if_modified(|before| std::mem::replace(before, steps_back) != steps_back)
     }
 
     /// Whether the node is draining or has left service.
@@ -33,7 +47,7 @@ impl Readiness {
 
     /// Waits until the node is ready, or until it is not.
     pub async fn becomes(&self, ready: bool) {
-        let mut progress = self.drain.watch();
+        let (mut progress, mut steps_back) = (self.drain.watch(), self.steps_back.subscribe());
         loop {
             // Read first: the node may join while the rest is read.
             let has_joined = self.joined.is_cancelled();
@@ -41,8 +55,9 @@ impl Readiness {
                 return;
             }
             tokio::select! {
-                // `drain` holds the sender, so this cannot fail.
+                // This holds the senders, so neither can fail.
                 _ = progress.changed() => {}
+                _ = steps_back.changed() => {}
                 () = self.joined.cancelled(), if !has_joined => {}
             }
         }
@@ -75,6 +90,16 @@ mod tests {
             drain.end_undo();
         };
         tokio::join!(readiness.becomes(true), undo, undone);
+    }
+
+    #[tokio::test]
+    async fn a_node_that_steps_back_is_not_ready_and_stays_in_service() {
+        let joined = CancellationToken::new();
+        joined.cancel();
+        let readiness = Readiness::new(joined, DrainState::default());
+        tokio::join!(readiness.becomes(false), async { assert!(readiness.step_back(true)) });
+        assert!(readiness.is_in_service() && !readiness.is_draining() && !readiness.step_back(true));
+        tokio::join!(readiness.becomes(true), async { assert!(readiness.step_back(false)) });
     }
 
     #[tokio::test]

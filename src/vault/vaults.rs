@@ -11,6 +11,7 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
 use crate::cluster::index::Topic;
+use crate::observe::work::Work;
 use crate::cluster::proto::frame::Body;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
@@ -83,6 +84,7 @@ impl Vaults {
     pub fn submit(self: &Arc<Self>, vault: &str, mut new: NewRequest) {
         if !self.has_room_for(vault) {
             self.context.metrics.vault.error(Refusal::Full.code());
+            self.context.metrics.work.failed(Work::Requests, "the node has no room for another vault");
             return new.waiter.refuse(&new.request, Refusal::Full, time::now());
         }
         self.with(vault, |state, context| {

@@ -14,6 +14,7 @@ use crate::cluster::view::{Member, View};
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
+use crate::observe::work::Work;
 
 /// Timeout for an owner node to decide on a claim. It may have to ask all nodes itself.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -61,8 +62,11 @@ impl Claims {
     /// # Errors
     /// [`ClaimError`].
     pub async fn claim(&self, principal: &Principal, proof: &Proof, may_bind: bool) -> Result<Epoch, ClaimError> {
-        let decided = tokio::time::timeout(MAX_CLAIM_TIME, self.decided(principal, proof, may_bind)).await;
-        decided.unwrap_or(Err(ClaimError::Unavailable))
+        let decided = async {
+            let decided = tokio::time::timeout(MAX_CLAIM_TIME, self.decided(principal, proof, may_bind)).await;
+            decided.unwrap_or(Err(ClaimError::Unavailable))
+        };
+        self.for_client(Work::Proofs, decided).await
     }
 
     async fn decided(&self, principal: &Principal, proof: &Proof, may_bind: bool) -> Result<Epoch, ClaimError> {

@@ -19,6 +19,7 @@ use crate::cluster::view::{Member, View};
 use crate::domain::clock::Epoch;
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
+use crate::observe::work::Work;
 use crate::store::StoreError;
 
 /// Timeout for the store when a federated cluster asks who owns a name. A database that is down keeps reads waiting for
@@ -69,8 +70,11 @@ impl Claims {
     /// [`ClaimError::Unavailable`] if the store fails, or if it has never caught up with its cluster and no node answers
     /// that has.
     pub async fn is_owned(&self, principal: &Principal) -> Result<bool, ClaimError> {
-        let known = self.key_here(principal).await.map_err(|error| self.unavailable(&error))?;
-        Ok(known.is_some() || self.find_elsewhere(principal).await?.is_some())
+        let is_owned = async {
+            let known = self.key_here(principal).await.map_err(|error| self.unavailable(&error))?;
+            Ok(known.is_some() || self.find_elsewhere(principal).await?.is_some())
+        };
+        self.for_client(Work::Owners, is_owned).await
     }
 
     /// Looks for the binding of a name that this node's store has lacked, and stores it.

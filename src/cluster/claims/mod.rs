@@ -54,6 +54,7 @@ use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
+use crate::observe::work::Work;
 use crate::store::{Records, StoreError};
 
 use bindings::Bindings;
@@ -112,6 +113,8 @@ struct Inner {
     missed: Notify,
     /// Every client that proves a key meets an error of the store.
     log: Mutex<LogLimiter>,
+    /// The last error of the store, and its time.
+    store_error: Mutex<Option<(Instant, StoreError)>>,
     /// Permits for binding names.
     bind_permits: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -150,6 +153,7 @@ impl Claims {
             is_store_shared: first.is_store_shared(),
             missed: Notify::new(),
             log: Mutex::new(LogLimiter::once_a_minute()),
+            store_error: Mutex::default(),
             bind_permits: Arc::new(Semaphore::new(MAX_BINDS)),
             metrics,
             supervisor,
@@ -184,7 +188,27 @@ impl Claims {
         self.inner.view.borrow().clone()
     }
 
+    /// Does `work` for a client, and reports how it has turned out.
+    async fn for_client<T>(
+        &self,
+        work: Work,
+        done: impl Future<Output = Result<T, ClaimError>>,
+    ) -> Result<T, ClaimError> {
+        let (begun, outcomes) = (Instant::now(), &self.inner.metrics.work);
+        let outcome = done.await;
+        match &outcome {
+            Ok(_) => outcomes.served(work),
+            Err(ClaimError::Unavailable) => match &*self.inner.store_error.lock() {
+                Some((at, error)) if *at >= begun => outcomes.failed(work, error),
+                _ => outcomes.failed(work, "no store that knows the name has answered in time"),
+            },
+            Err(ClaimError::KeyMismatch | ClaimError::NonceReused | ClaimError::Unbound) => {}
+        }
+        outcome
+    }
+
     fn log_store(&self, error: &StoreError) {
+        *self.inner.store_error.lock() = Some((Instant::now(), error.clone()));
         if let Some(left_out) = self.inner.log.lock().pass("store", Instant::now()) {
             tracing::error!(%error, left_out, "cannot read or write name claims in the store");
         }

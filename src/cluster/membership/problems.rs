@@ -1,4 +1,4 @@
-//! The problems of nodes in gossip, what they know of stores, and the runs that are absent.
+//! The problems of nodes in gossip, the services that they can take over, what they know of stores, and the runs that are absent.
 //!
 //! Problems travel by gossip and not by links, so that a node whose links fail can say so. They are no part of the
 //! view, so they wake no task that watches it.
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Membership;
 use super::roster::Absence;
-use crate::cluster::node_info::{Load, NodeInfo, PROBLEMS, STORES};
+use crate::cluster::node_info::{Load, NodeInfo, OFFER, PROBLEMS, STORES};
 use crate::domain::ids::{Generation, NodeId, NodeRun};
 use crate::observe::problems::Problem;
 
@@ -84,6 +84,21 @@ impl Membership {
             (member.run != view.me).then(|| (member.run.node.clone(), problems))
         });
         published.collect()
+    }
+
+    /// Publishes the services for which this node can take the clients of others.
+    pub async fn publish_offer(&self, services: &str) {
+        self.shared.set(OFFER, services).await;
+    }
+
+    /// Whether another node of the view has published an offer that `suffices`.
+    #[must_use]
+    pub fn any_other_offers(&self, suffices: impl Fn(&str) -> bool) -> bool {
+        let view = self.view();
+        self.shared.roster.borrow().live.iter().any(|(id, state)| {
+            let member = view.members.get(&*id.node_id).filter(|member| member.run.generation.0 == id.generation_id);
+            member.is_some_and(|member| member.run != view.me) && state.get(OFFER).is_some_and(&suffices)
+        })
     }
 
     /// Publishes what this node knows of stores.

@@ -13,7 +13,7 @@ mod welcome;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::middleware::from_fn_with_state;
+use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::routing::get;
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +57,8 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
     let readiness = services.readiness.clone();
     let vault_routes = vault::charged_routes()
         .layer(from_fn_with_state(edge.clone(), rate::requests_per_address))
-        .merge(vault::polled_routes().layer(from_fn_with_state(edge, rate::polls_per_address)))
+        .merge(vault::polled_routes().layer(from_fn_with_state(edge.clone(), rate::polls_per_address)))
+        .layer(map_response_with_state(edge, vault::record_pairing))
         .merge(vault::self_charging_routes());
     let mut router = services
         .gate

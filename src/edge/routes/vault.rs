@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 
-use axum::Router;
+use axum::{Extension, Router};
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request, State};
 use axum::response::{IntoResponse, Response};
@@ -12,11 +12,12 @@ use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 
 use super::Services;
-use crate::edge::body;
+use crate::edge::{Edge, body};
 use crate::edge::client::ClientInfo;
 use crate::edge::errors::BodyError;
 use crate::edge::refusal::Refused;
 use crate::edge::upgrade::{BuildProtocol, upgrade};
+use crate::observe::work::Work;
 use crate::runtime::protocol::Protocol;
 use crate::runtime::time;
 use crate::vault::http::HttpResponse;
@@ -208,8 +209,22 @@ impl IntoResponse for HttpResponse {
 
 impl IntoResponse for PairingResponse {
     fn into_response(self) -> Response {
-        json_text(self.status, self.body)
+        let is_served = self.status < 300;
+        let outcome = self.failure.map(Err).or(is_served.then_some(Ok(())));
+        (outcome.map(|outcome| Extension(PairingOutcome(outcome))), json_text(self.status, self.body)).into_response()
     }
+}
+
+/// How a pairing request has turned out, unless it was refused for a fault of its client.
+#[derive(Clone)]
+struct PairingOutcome(Result<(), String>);
+
+/// Middleware: reports the outcomes of pairing requests.
+pub async fn record_pairing(State(edge): State<Edge>, response: Response) -> Response {
+    if let Some(PairingOutcome(outcome)) = response.extensions().get() {
+        edge.metrics.work.record(Work::Pairing, outcome);
+    }
+    response
 }
 
 fn json_text(status: u16, body: impl Into<Body>) -> Response {

@@ -13,6 +13,7 @@ use crate::mailbox::author;
 use crate::mailbox::nodes::AckResult;
 use crate::mailbox::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use crate::runtime::backoff::Backoff;
+use crate::observe::work::Work;
 use crate::store::StoreError;
 
 /// Retry delays, from first to longest, for an acknowledgment that the store failed to write.
@@ -180,7 +181,9 @@ impl Connections {
     ) -> Option<T> {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         loop {
-            match attempt().await {
+            let outcome = attempt().await;
+            self.context.metrics.work.record(Work::Acknowledgments, &outcome);
+            match outcome {
                 Ok(done) => return Some(done),
                 Err(error) => self.context.store_failed("acknowledgment", &error),
             }

@@ -11,6 +11,7 @@ use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::DeviceHeader;
 use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
 use crate::mailbox::session::{MailboxKind, Session};
+use crate::observe::work::Work;
 use crate::store::NewBlob;
 use crate::wire::vauchi::payload::DeviceSyncMessage;
 
@@ -58,7 +59,9 @@ impl Connections {
         if !session.may_read(MailboxKind::Devices).await {
             return Err(BlobRefusal::Unproven);
         }
-        match self.store.add_device(&session.who.client_id, device).await {
+        let added = self.store.add_device(&session.who.client_id, device).await;
+        self.context.metrics.work.record(Work::Records, &added);
+        match added {
             Ok(true) => Ok(()),
             Ok(false) => Err(BlobRefusal::TooManyDevices),
             Err(error) => {

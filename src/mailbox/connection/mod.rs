@@ -32,11 +32,12 @@ use super::refusal::{BlobRefusal, FrameRefusal, HandshakeRefusal};
 use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session, Turn, acknowledgment, random_id};
 use super::span::{self, Timer};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, charge};
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::address::AddressKey;
 use crate::security::noise::Responder;
+use crate::observe::work::Work;
 use crate::store::{NewBlob, Put, StoreError};
 use crate::wire::vauchi::handshake::is_id;
 use crate::wire::vauchi::incoming::Incoming as Message;
@@ -285,6 +286,7 @@ impl Connections {
         if let Some((timer, body)) = traced {
             span::store(timer, &body, &put);
         }
+        self.record_put(&put);
         let metrics = &self.context.metrics.mailbox;
         metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
         match put {
@@ -309,6 +311,18 @@ impl Connections {
                 self.context.store_failed("put", &error);
                 self.failed(id, BlobRefusal::StoreFailed)
             }
+        }
+    }
+
+    /// Reports the outcome of a put. A full mailbox says nothing about the node.
+    fn record_put(&self, put: &Result<Put, StoreError>) {
+        let work = &self.context.metrics.work;
+        match put {
+            Ok(Put::Stored(_)) => work.served(Work::Blobs),
+            Ok(Put::Refused(QuotaExceeded::Store)) => work.failed(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES"),
+            Ok(Put::Refused(QuotaExceeded::Disk)) => work.failed(Work::Blobs, "the disk is full"),
+            Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) => {}
+            Err(error) => work.failed(Work::Blobs, error),
         }
     }
 

@@ -8,6 +8,7 @@ use crate::mailbox::author;
 use crate::mailbox::purges::{PurgeError, Subject};
 use crate::mailbox::refusal::BlobRefusal;
 use crate::mailbox::session::{MailboxKind, Outcome, Session, frame_as};
+use crate::observe::work::Work;
 use crate::store::StoreError;
 use crate::wire::vauchi::outgoing::RelayPayload;
 use crate::wire::vauchi::payload::PurgeRequest;
@@ -36,6 +37,7 @@ impl Connections {
             Some(hash) => self.purge_proof(session, hash).await.map_err(|error| self.purge_failed(&error))?.into(),
             None => 0,
         };
+        self.context.metrics.work.served(Work::Records);
         Ok(RelayPayload::PurgeResponse { blobs_deleted, device_sync_deleted, recovery_proofs_deleted })
     }
 
@@ -55,6 +57,7 @@ impl Connections {
 
     fn purge_failed(&self, error: &StoreError) -> BlobRefusal {
         self.context.store_failed("purge", error);
+        self.context.metrics.work.failed(Work::Records, error);
         BlobRefusal::StoreFailed
     }
 }

@@ -16,6 +16,7 @@ use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
 use crate::mailbox::session::{Outcome, Session, acknowledgment, frame};
 use crate::runtime::time;
 use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
+use crate::observe::work::Work;
 use crate::store::StoreError;
 use crate::wire::vauchi::outgoing::{RecoveryProof, RelayPayload};
 use crate::wire::vauchi::payload::{RecoveryKeyHash, RecoveryProofQuery, RecoveryProofStore, Status};
@@ -61,7 +62,9 @@ impl Connections {
         let session = request.session.clone();
         let id = request.id.to_owned();
         request.run(true, async move {
-            match this.write_proof(&session, hash, Some(store.proof_data)).await {
+            let written = this.write_proof(&session, hash, Some(store.proof_data)).await;
+            this.context.metrics.work.record(Work::Records, &written);
+            match written {
                 Ok(Written::Refused) => this.failed(&id, BlobRefusal::Unproven),
                 Ok(written) => {
                     this.context.metrics.mailbox.recovery_stored.inc();

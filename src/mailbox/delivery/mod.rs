@@ -27,6 +27,7 @@ use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Regis
 use super::span::{self, Timer};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::runtime::backoff::Backoff;
+use crate::observe::work::Work;
 use crate::store::{PageLimit, StoreError, StoredBlob};
 use crate::wire::vauchi::outgoing::RelayPayload;
 
@@ -150,6 +151,7 @@ impl Delivery {
             match self.deliver(session).await {
                 Ok(()) => {
                     backoff.reset();
+                    self.context.metrics.work.served(Work::Deliveries);
                     if let Some(hints) = hints.take().filter(|_| session.may_read_now(MailboxKind::Blobs))
                         && session.send(hints)
                     {
@@ -161,6 +163,7 @@ impl Delivery {
                 Err(Stop::Stale) => session.delivery.lock().repeat_pass(),
                 Err(Stop::Store(error)) => {
                     self.context.store_failed("delivery", &error);
+                    self.context.metrics.work.failed(Work::Deliveries, &error);
                     session.delivery.lock().repeat_pass();
                     let is_stopping = tokio::select! {
                         goes_on = self.context.supervisor.sleep(backoff.next(rand::random())) => !goes_on,

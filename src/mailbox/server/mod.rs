@@ -31,6 +31,7 @@ use crate::cluster::view::View;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::runtime::time;
+use crate::observe::work::Work;
 use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
 use crate::wire::vauchi::payload::Status;
 
@@ -220,7 +221,9 @@ impl Server {
             bytes: (request.bytes as usize).clamp(1, MAX_PAGE_BLOB_BYTES),
         };
         let after = request.after.as_ref().and_then(convert::position_from);
-        self.store.blobs.page(mailbox, after, limit, self.context.moment()).await
+        let page = self.store.blobs.page(mailbox, after, limit, self.context.moment()).await;
+        self.context.metrics.work.record(Work::Deliveries, &page);
+        page
     }
 
     async fn read_positions(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {

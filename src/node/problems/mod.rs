@@ -7,6 +7,7 @@
 //! | file | content |
 //! |---|---|
 //! | `store` | finds stores that are full or fail |
+//! | `stand_in` | makes a node that cannot serve not ready, while another can |
 //! | `losses` | lists lost nodes and lost data, and dismisses them |
 //! | `ledger`, `ledger_file` | the rules by which they are found; their file |
 //! | `stamp` | tells a store from another one under the same node id |
@@ -15,11 +16,13 @@ mod ledger;
 mod ledger_file;
 pub mod losses;
 pub mod stamp;
+pub mod stand_in;
 pub mod store;
 
 use std::sync::Arc;
 use std::time::Instant;
 
+use self::stand_in::StandIn;
 use self::store::{StoreCheck, Writability};
 use super::load::REPORT_INTERVAL;
 use crate::cluster::membership::Membership;
@@ -31,18 +34,19 @@ use crate::runtime::time;
 /// Keeps the list of problems current.
 pub struct ProblemReport {
     store: StoreCheck,
+    stand_in: StandIn,
     membership: Membership,
     federation: Option<Federation>,
     metrics: Arc<Metrics>,
 }
 
 impl ProblemReport {
-    pub fn new(store: StoreCheck, membership: Membership, federation: Option<Federation>) -> Self {
-        Self { metrics: store.metrics.clone(), store, membership, federation }
+    pub fn new(store: StoreCheck, stand_in: StandIn, membership: Membership, federation: Option<Federation>) -> Self {
+        Self { metrics: store.metrics.clone(), store, stand_in, membership, federation }
     }
 
     /// Runs forever.
-    pub async fn run(self) {
+    pub async fn run(mut self) {
         let mut writability = Writability::default();
         let problems = &self.metrics.problems;
         let mut reported = Vec::new();
@@ -55,7 +59,10 @@ impl ProblemReport {
             let alone = "no node answers at the seeds, so this one serves alone";
             problems.set(Kind::NodeAlone, "", self.membership.misses_its_seeds().then_some(alone));
             self.federation.iter().for_each(Federation::report_problems);
+            let fails_all_clients = self.metrics.work.assess(problems, now);
             let listed = problems.list();
+            let is_unfit = fails_all_clients || writability.is_unwritable() || listed.iter().any(turns_clients_away);
+            self.stand_in.update(&self.membership, is_unfit, now).await;
             if listed != reported {
                 log_new(&reported, &listed);
                 self.metrics.node.set_problems(&listed);
@@ -73,6 +80,11 @@ impl ProblemReport {
             false => tracing::info!("this node writes to its store again, and takes its names back"),
         }
     }
+}
+
+/// Whether a node with this problem cannot serve all of its clients, although its store takes writes.
+fn turns_clients_away(problem: &Problem) -> bool {
+    matches!(Kind::named(&problem.kind), Some(Kind::DiskFull | Kind::BindingsUnknown))
 }
 
 /// Logs the problems that are new in the list, unless their causes are logged.

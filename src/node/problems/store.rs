@@ -65,12 +65,16 @@ pub(super) struct Writability {
 }
 
 impl Writability {
+    pub fn is_unwritable(&self) -> bool {
+        self.last_failure.is_some()
+    }
+
     /// Records the state of the store. Returns whether the node is unwritable, if that has changed.
     pub fn observe(&mut self, is_failing: bool, now: Instant) -> Option<bool> {
-        let was_unwritable = self.last_failure.is_some();
+        let was_unwritable = self.is_unwritable();
         let recent = self.last_failure.filter(|failure| now.duration_since(*failure) < RECOVERY_TIME);
         self.last_failure = is_failing.then_some(now).or(recent);
-        Some(self.last_failure.is_some()).filter(|is_unwritable| *is_unwritable != was_unwritable)
+        Some(self.is_unwritable()).filter(|is_unwritable| *is_unwritable != was_unwritable)
     }
 }
 

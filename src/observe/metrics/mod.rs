@@ -58,6 +58,7 @@ use prometheus_client::registry::{Metric, Registry};
 
 use super::problems::Problems;
 use super::refusals::{Refusal, RefusalLog};
+use super::work::Outcomes;
 use crate::security::address::AddressKey;
 
 pub use admin::{AdminMetrics, Call};
@@ -118,6 +119,8 @@ pub struct Metrics {
     pub refusal_log: RefusalLog,
     /// What is wrong with the node now.
     pub problems: Problems,
+    /// Whether the work for clients succeeds.
+    pub work: Outcomes,
     /// `waystation_dropped_total`: items that a queue dropped or did not accept.
     pub dropped: Family<Dropped, Counter>,
     /// Reloads of files that changed while the node ran.
@@ -193,6 +196,7 @@ impl Metrics {
             started: Instant::now(),
             refusal_log: RefusalLog::default(),
             problems: Problems::default(),
+            work: Outcomes::default(),
         };
         for queue in ["link", "federation"] {
             drop(metrics.dropped.get_or_create(&Dropped { queue, reason: "full" }));

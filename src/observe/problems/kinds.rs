@@ -81,6 +81,10 @@ kinds! {
     /// PostgreSQL cannot be used.
     DatabaseAway = "database_away", AT_ONCE,
         "Check that the database runs, has a primary and can be reached. The node reconnects by itself.";
+    /// Work for clients keeps failing, and no other problem says why. The subject is the kind of work.
+    ServiceFailing = "service_failing", AT_ONCE.with_warning(),
+        "Remove the cause that the last error names; the log of that node has the errors before it. The entry ends once \
+         the work succeeds again.";
     /// The blobs are near their quota.
     StorageFull = "storage_full", AT_ONCE,
         "Raise RELAY_MAX_STORAGE_BYTES if the disk has room, or move blobs to another cluster with `waystation admin \

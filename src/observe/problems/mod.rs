@@ -90,6 +90,12 @@ impl Problems {
         }
     }
 
+    /// Whether a cause of this kind exists, even if it has not lasted long enough to be listed.
+    #[must_use]
+    pub fn has(&self, kind: Kind) -> bool {
+        self.entries.lock().keys().any(|(of, _)| *of == kind)
+    }
+
     /// The problems whose causes have lasted long enough, sorted by kind and subject.
     #[must_use]
     pub fn list(&self) -> Vec<Problem> {

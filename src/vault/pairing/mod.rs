@@ -65,6 +65,8 @@ pub struct PairingResponse {
     pub status: u16,
     /// The body as text, not as a parsed value, so that values which clients signed are returned exactly as spelled.
     pub body: Bytes,
+    /// The error behind a response that is no fault of the client. It is for the operator only.
+    pub failure: Option<String>,
 }
 
 impl PairingResponse {
@@ -74,7 +76,7 @@ impl PairingResponse {
 
     fn with(status: u16, body: &impl Serialize) -> Self {
         match serde_json::to_vec(body) {
-            Ok(body) => Self { status, body: body.into() },
+            Ok(body) => Self { status, body: body.into(), failure: None },
             Err(error) => PairingError::from(error).into(),
         }
     }
@@ -98,6 +100,7 @@ impl From<PairingError> for PairingResponse {
         Self {
             status: 503,
             body: Bytes::from_static(br#"{"success":false,"error":"Pairing is unavailable; try again"}"#),
+            failure: Some(error.to_string()),
         }
     }
 }

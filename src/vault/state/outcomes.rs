@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::cluster::proto::{self, frame::Body, refused::Reason};
+use crate::observe::work::Work;
 use crate::cluster::remote::Remote;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
@@ -261,6 +262,9 @@ impl VaultState {
         let Some(mut record) = self.remove(request, id, context) else { return };
         if let Origin::Local(waiter) = &mut record.origin {
             context.metrics.vault.error(refusal.code());
+            if *refusal == Refusal::Unavailable {
+                context.metrics.work.failed(Work::Requests, "the node that has the vault has not answered");
+            }
             waiter.refuse(request, refusal.clone(), context.now);
         }
         send_to_others(&record, context, |to| frames::refused(to, &self.vault, request, id, refusal));
@@ -289,6 +293,7 @@ pub(super) fn accept(vault: &VaultId, record: &mut Record, remaining: Option<u32
         return context.effects.push(Effect::SendFrame(caller.clone(), body));
     }
     context.metrics.vault.accepted.inc();
+    context.metrics.work.served(Work::Requests);
     if let Origin::Local(waiter) = &mut record.origin {
         waiter.accept(&record.request, remaining, context.now);
     }

@@ -1,0 +1,80 @@
+//! Takes a node that cannot serve its clients out of the load balancer, but only while another node can stand in for it.
+//!
+//! A node that is in service and has no trouble gossips which services it offers. Such a node is always ready, so the
+//! nodes of a cluster never all step back for each other. Nodes of earlier releases gossip nothing, and stand in for none.
+
+use std::time::{Duration, Instant};
+
+use crate::cluster::membership::Membership;
+use crate::config::{Service, ServiceSet};
+use crate::runtime::readiness::Readiness;
+
+/// How long another node must have been fit while this one was not. Nodes notice a trouble that they share at slightly
+/// different times, and gossip takes a moment.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// Decides whether this node steps back.
+pub struct StandIn {
+    services: ServiceSet,
+    readiness: Readiness,
+    is_offered: bool,
+    /// Since when another node could take the clients that this one fails.
+    replaceable_since: Option<Instant>,
+}
+
+impl StandIn {
+    pub fn new(services: ServiceSet, readiness: Readiness) -> Self {
+        Self { services, readiness, is_offered: false, replaceable_since: None }
+    }
+
+    /// Tells the other nodes whether this one can take their clients, and sets its readiness.
+    pub(super) async fn update(&mut self, membership: &Membership, is_unfit: bool, now: Instant) {
+        let is_offered = !is_unfit && self.readiness.is_in_service();
+        if std::mem::replace(&mut self.is_offered, is_offered) != is_offered {
+            membership.publish_offer(&if is_offered { self.services.to_string() } else { String::new() }).await;
+        }
+        let is_replaceable = is_unfit && membership.any_other_offers(|offer| covers(offer, self.services));
+        let steps_back = self.observe(is_replaceable, now);
+        if self.readiness.step_back(steps_back) {
+            match (steps_back, is_unfit) {
+                (true, _) => tracing::warn!("this node is not ready, because it fails its clients and another can serve them"),
+                (false, true) => tracing::warn!("this node is ready despite its trouble, because no other can serve"),
+                (false, false) => tracing::info!("this node takes clients again"),
+            }
+        }
+    }
+
+    fn observe(&mut self, is_replaceable: bool, now: Instant) -> bool {
+        self.replaceable_since = is_replaceable.then(|| self.replaceable_since.unwrap_or(now));
+        self.replaceable_since.is_some_and(|since| now.duration_since(since) >= PATIENCE)
+    }
+}
+
+/// Whether the offer of another node has all of these services. It may have more, also those of a later release.
+fn covers(offer: &str, services: ServiceSet) -> bool {
+    let is_offered = |service: Service| offer.split(',').any(|name| name == service.name());
+    Service::ALL.into_iter().filter(|service| services.has(*service)).all(is_offered)
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio_util::sync::CancellationToken;
+
+    use super::*;
+    use crate::runtime::drain_state::DrainState;
+
+    #[test]
+    fn a_node_steps_back_once_it_has_been_replaceable_for_three_seconds_and_returns_at_once() {
+        let readiness = Readiness::new(CancellationToken::new(), DrainState::default());
+        let (mut stand_in, begun) = (StandIn::new(ServiceSet::of(|_| true), readiness), Instant::now());
+        let steps_back = |second: &u64| stand_in.observe(![3, 9].contains(second), begun + Duration::from_secs(*second));
+        assert_eq!((0..12).filter(steps_back).collect::<Vec<_>>(), [7, 8]);
+    }
+
+    #[test]
+    fn only_a_node_with_all_services_of_this_one_stands_in_for_it() {
+        let services = ServiceSet::of(|service| matches!(service, Service::Vault | Service::Turn));
+        assert!(covers("vault,mailbox,turn,later", services));
+        assert!(!covers("vault,mailbox", services) && !covers("", services));
+    }
+}
