@@ -82,6 +82,20 @@ groups:
             `waystation admin status` lists the node. Start it on its former data directory, or restore its backup. To
             accept the loss, type `waystation admin dismiss NODE`.
 
+      # Work that fails for few clients is listed with gaps, and a failed order has a slower alert of its own.
+      - alert: WaystationProblem
+        expr: |
+          max by (namespace, job, kind) (max_over_time(waystation_problems{kind!="certificate_order_failed"}[2m])) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node has listed a problem for 5 minutes
+          description: >-
+            Nodes of job {{ $labels.job }} list the problem `{{ $labels.kind }}`.
+          action: >-
+            `waystation admin status` at any node says which nodes have it, what is wrong, and what to do.
+
       - alert: WaystationLinksMissing
         expr: |
           waystation_links_up

@@ -32,8 +32,8 @@ use super::tls::{self, Opened, Tls};
 use crate::observe::metrics::count;
 use crate::observe::work::Work;
 use crate::runtime::listener::{Listener, Socket};
-use crate::security::admission::Refusal;
 use crate::security::address::AddressKey;
+use crate::security::admission::Refusal;
 use crate::security::proxy_protocol::{self, Policy, Source};
 
 /// Longest head of a request, in bytes.

@@ -27,10 +27,13 @@ const UNTRIED: Duration = Duration::from_secs(20);
 const MEMORY: Duration = Duration::from_secs(600);
 
 /// The problems that make work fail which needs the store of this node.
-const OF_STORE: &[Kind] = &[Kind::DiskFailing, Kind::DatabaseAway, Kind::DataDamaged];
+const OF_STORE: &[Kind] = &[Kind::DiskFailing, Kind::DatabaseAway];
 
-/// The problems that make work fail which needs other nodes.
-const OF_CLUSTER: &[Kind] = &[Kind::LinkDown, Kind::BindingsUnknown, Kind::FederationDown];
+/// The problem that keeps a node from telling who owns a name.
+const OF_NAMES: &[Kind] = &[Kind::BindingsUnknown];
+
+/// The problems that put vaults out of reach.
+const OF_LINKS: &[Kind] = &[Kind::LinkDown, Kind::FederationDown];
 
 /// The problems that make a node refuse new blobs.
 const OF_ROOM: &[Kind] = &[Kind::DiskFull, Kind::StorageFull];
@@ -83,10 +86,10 @@ macro_rules! kinds_of_work {
 
 kinds_of_work! {
     Connections = "connections", "connections of clients are not accepted", Own, [];
-    Proofs = "proofs", "clients cannot prove their keys", Own, [OF_STORE, OF_CLUSTER];
-    Owners = "owners", "the node cannot tell who owns a name", Own, [OF_STORE, OF_CLUSTER];
-    Requests = "requests", "requests do not reach their vaults", Unknown, [OF_CLUSTER];
-    Pairing = "pairing", "pairing requests fail", Own, [OF_STORE, OF_CLUSTER];
+    Proofs = "proofs", "clients cannot prove their keys", Own, [OF_STORE, OF_NAMES];
+    Owners = "owners", "the node cannot tell who owns a name", Own, [OF_STORE, OF_NAMES];
+    Requests = "requests", "requests do not reach their vaults", Unknown, [OF_LINKS];
+    Pairing = "pairing", "pairing requests fail", Own, [OF_STORE];
     Blobs = "blobs", "blobs are not stored", Own, [OF_STORE, OF_ROOM];
     Deliveries = "deliveries", "blobs cannot be read for their recipients", Own, [OF_STORE];
     Acknowledgments = "acknowledgments", "acknowledgments are not stored", Own, [OF_STORE];

@@ -11,11 +11,11 @@ use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
 use crate::cluster::index::Topic;
-use crate::observe::work::Work;
 use crate::cluster::proto::frame::Body;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
 use crate::domain::principal::Principal;
+use crate::observe::work::Work;
 use crate::runtime::time;
 use crate::wire::dcp::envelope::RecordId;
 

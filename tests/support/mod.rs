@@ -25,6 +25,7 @@ pub mod pairing; // agents that pair by an invite
 pub mod pebble; // a certificate authority that speaks ACME
 pub mod peer; // a stock libp2p peer
 pub mod postgres; // real PostgreSQL servers
+pub mod problems;
 pub mod process; // a node in a process of its own
 pub mod restartable_node; // nodes that are restarted as the same
 pub mod shipped_clients; // vaults and agents that behave like the shipped ones

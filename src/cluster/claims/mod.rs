@@ -52,9 +52,9 @@ use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
+use crate::observe::work::Work;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
-use crate::observe::work::Work;
 use crate::store::{Records, StoreError};
 
 use bindings::Bindings;

@@ -253,6 +253,8 @@ async fn a_node_of_another_protocol_is_left_out_and_counted_once() {
     let _c = start(plan("c", &[&a])).await;
     a.sees_just(&["a", "c"]).await;
     assert_eq!(rejected(&a.metrics), 1);
+    let listed: Vec<_> = a.metrics.problems.list().into_iter().map(|problem| (problem.kind, problem.subject)).collect();
+    assert_eq!(listed, [("node_incompatible".to_owned(), "b".to_owned())]);
 }
 
 /// Gossips as a node of a release without heartbeats, which publishes only these metadata.

@@ -2,21 +2,21 @@
 
 use std::convert::Infallible;
 
-use axum::{Extension, Router};
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
 
 use super::Services;
-use crate::edge::{Edge, body};
 use crate::edge::client::ClientInfo;
 use crate::edge::errors::BodyError;
 use crate::edge::refusal::Refused;
 use crate::edge::upgrade::{BuildProtocol, upgrade};
+use crate::edge::{Edge, body};
 use crate::observe::work::Work;
 use crate::runtime::protocol::Protocol;
 use crate::runtime::time;

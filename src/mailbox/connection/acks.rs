@@ -12,8 +12,8 @@ use crate::mailbox::acks::{Requester, Unconfirmed};
 use crate::mailbox::author;
 use crate::mailbox::nodes::AckResult;
 use crate::mailbox::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
-use crate::runtime::backoff::Backoff;
 use crate::observe::work::Work;
+use crate::runtime::backoff::Backoff;
 use crate::store::StoreError;
 
 /// Retry delays, from first to longest, for an acknowledgment that the store failed to write.

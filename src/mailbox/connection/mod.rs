@@ -33,11 +33,11 @@ use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session, Turn, ack
 use super::span::{self, Timer};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
+use crate::observe::work::Work;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::address::AddressKey;
 use crate::security::noise::Responder;
-use crate::observe::work::Work;
 use crate::store::{NewBlob, Put, StoreError};
 use crate::wire::vauchi::handshake::is_id;
 use crate::wire::vauchi::incoming::Incoming as Message;

@@ -26,8 +26,8 @@ use super::purges::Purges;
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session, frame_as};
 use super::span::{self, Timer};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::runtime::backoff::Backoff;
 use crate::observe::work::Work;
+use crate::runtime::backoff::Backoff;
 use crate::store::{PageLimit, StoreError, StoredBlob};
 use crate::wire::vauchi::outgoing::RelayPayload;
 

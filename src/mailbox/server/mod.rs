@@ -30,8 +30,8 @@ use crate::cluster::proto::{
 use crate::cluster::view::View;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::runtime::time;
 use crate::observe::work::Work;
+use crate::runtime::time;
 use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
 use crate::wire::vauchi::payload::Status;
 

@@ -37,7 +37,9 @@ impl StandIn {
         let steps_back = self.observe(is_replaceable, now);
         if self.readiness.step_back(steps_back) {
             match (steps_back, is_unfit) {
-                (true, _) => tracing::warn!("this node is not ready, because it fails its clients and another can serve them"),
+                (true, _) => {
+                    tracing::warn!("this node is not ready, because it fails its clients and another can serve them")
+                }
                 (false, true) => tracing::warn!("this node is ready despite its trouble, because no other can serve"),
                 (false, false) => tracing::info!("this node takes clients again"),
             }
@@ -67,7 +69,8 @@ mod tests {
     fn a_node_steps_back_once_it_has_been_replaceable_for_three_seconds_and_returns_at_once() {
         let readiness = Readiness::new(CancellationToken::new(), DrainState::default());
         let (mut stand_in, begun) = (StandIn::new(ServiceSet::of(|_| true), readiness), Instant::now());
-        let steps_back = |second: &u64| stand_in.observe(![3, 9].contains(second), begun + Duration::from_secs(*second));
+        let steps_back =
+            |second: &u64| stand_in.observe(![3, 9].contains(second), begun + Duration::from_secs(*second));
         assert_eq!((0..12).filter(steps_back).collect::<Vec<_>>(), [7, 8]);
     }
 

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::cluster::proto::{self, frame::Body, refused::Reason};
-use crate::observe::work::Work;
 use crate::cluster::remote::Remote;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
+use crate::observe::work::Work;
 use crate::vault::frames;
 use crate::vault::record::{Location, Origin, Record, Submitter};
 use crate::vault::refusal::Refusal;

@@ -175,3 +175,16 @@ tests:
       - expr: 'sum by (alertname, instance) (ALERTS{alertstate="firing"})'
         eval_time: 34m
         exp_samples: [{ labels: '{alertname="WaystationNodeRestarts", instance="a"}', value: 1 }]
+
+  - name: work fails on and off at two nodes of one cluster, and a link is down for two minutes in another
+    interval: 1m
+    input_series:
+      - { series: 'waystation_problems{job="eu", instance="a", kind="service_failing"}', values: 1 0 1 0 1 0 1 0 1 0x5 }
+      - { series: 'waystation_problems{job="eu", instance="b", kind="service_failing"}', values: 1 0 1 0 1 0 1 0 1 0x5 }
+      - { series: 'waystation_problems{job="us", instance="c", kind="link_down"}', values: 1 1 0x12 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: [] }
+      - expr: 'sum by (alertname, job, kind) (ALERTS{alertstate="firing"})'
+        eval_time: 6m
+        exp_samples: [{ labels: '{alertname="WaystationProblem", job="eu", kind="service_failing"}', value: 1 }]
+      - { expr: ALERTS, eval_time: 12m, exp_samples: [] }

@@ -3,40 +3,21 @@
 use serde_json::Value;
 use tokio::task::block_in_place;
 use waystation::config::PeerUrl;
-use waystation::edge::admin::proto::{ClusterStatusRequest, DrainRequest, ListProblemsRequest, Problem};
+use waystation::edge::admin::proto::{ClusterStatusRequest, DrainRequest, Problem};
 use waystation::observe::problems::Kind;
+use waystation::observe::work::Work;
 
 use crate::support::admin::{admin, printed};
 use crate::support::cluster::{SECRET, kill};
 use crate::support::federation::{FEDERATION_SECRET, NO_PEERS, federation_settings, is_federated, two_clusters};
 use crate::support::metrics::metric_is;
 use crate::support::postgres::Server;
+use crate::support::problems::{becomes_ready, ends, is_ready, keeps_failing, listed, problems};
 use crate::support::small_disk::SmallDisk;
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::{
-    TestMailbox, TestNode, TestVault, as_settings, get, id, on_disk, registration, until, until_async,
+    TestMailbox, TestNode, TestVault, as_settings, free_port, get, id, on_disk, registration, until, until_async,
 };
-
-async fn problems(node: &TestNode) -> Vec<Problem> {
-    admin(node).await.list_problems(ListProblemsRequest {}).await.unwrap().into_inner().problems
-}
-
-/// Waits until a node lists a problem of this kind, and returns it.
-async fn listed(node: &TestNode, kind: Kind) -> Problem {
-    let mut found = None;
-    until_async(&format!("{} is listed", kind.name()), async || {
-        found = problems(node).await.into_iter().find(|problem| problem.kind == kind.name());
-        found.is_some()
-    })
-    .await;
-    found.unwrap()
-}
-
-/// Waits until a node lists no problem of this kind.
-async fn ends(node: &TestNode, kind: Kind) {
-    let is_over = async || problems(node).await.iter().all(|problem| problem.kind != kind.name());
-    until_async(&format!("{} has ended", kind.name()), is_over).await;
-}
 
 fn name(node: &TestNode) -> String {
     node.node().cluster.me.node.to_string()
@@ -63,6 +44,58 @@ async fn the_status_of_any_node_ends_with_the_problems_of_all() {
     assert_eq!(status["problems"]["problems"][0]["kind"], "disk_full");
     metric_is(full.public, r#"waystation_problems{kind="disk_full"}"#, |count| count == 1.0).await;
     assert!(!full.node().membership.view().members[&*name(&full)].info.unwritable, "names fit into the reserve");
+}
+
+#[tokio::test]
+async fn a_node_with_a_full_disk_is_ready_only_while_no_other_can_serve() {
+    let folder = tempfile::tempdir().unwrap();
+    let full =
+        TestNode::start(&[&on_disk(folder.path())[..], &[("RELAY_DISK_RESERVE_BYTES", "1024TiB")]].concat()).await;
+    listed(&full, Kind::DiskFull).await;
+    assert!(is_ready(&full).await);
+    let healthy = full.join(&[]).await;
+    becomes_ready(&full, false).await;
+    assert!(is_ready(&healthy).await);
+    assert_eq!(get(full.public, "/health").await.status, 200);
+    TestVault::registered(full.public, "vault_all_the_same", 1).await;
+    let staying = DrainRequest { timeout_secs: Some(300), evacuate: false, stay: true };
+    admin(&healthy).await.drain(staying).await.unwrap();
+    becomes_ready(&full, true).await;
+}
+
+#[tokio::test]
+async fn a_store_at_its_quota_is_listed_and_leaves_senders_to_a_node_with_room() {
+    let healthy = TestNode::start(&[]).await;
+    let full = healthy.join(&[("RELAY_MAX_STORAGE_BYTES", "1MiB")]).await;
+    let (mut sender, mut number) = (TestMailbox::quiet(full.public, &id('a')).await, 0);
+    until_async("it steps back", async || {
+        number += 1;
+        sender.update(&number.to_string(), &format!("{number:064x}"), &[1; 30_000]).await;
+        sender.expect_type("Acknowledgment").await;
+        !is_ready(&full).await
+    })
+    .await;
+    let kinds: Vec<_> = problems(&full).await.into_iter().map(|problem| problem.kind).collect();
+    assert_eq!(kinds, [Kind::StorageFull.name()]);
+}
+
+#[tokio::test]
+async fn a_node_that_keeps_refusing_connections_names_its_limit() {
+    let node = TestNode::start(&[("RELAY_MAX_CONNECTIONS", "1")]).await;
+    let _only = TestMailbox::plain(node.public, &id('a')).await;
+    let detail = keeps_failing(&node, Work::Connections, async || assert!(!is_ready(&node).await)).await;
+    assert!(detail.contains("RELAY_MAX_CONNECTIONS"), "{detail}");
+}
+
+#[tokio::test]
+async fn a_node_that_announces_a_closed_port_is_listed_by_those_that_call_it() {
+    let node = TestNode::start(&[]).await;
+    let elsewhere = format!("127.0.0.2:{}", free_port());
+    let hidden = node.join(&[("RELAY_GRPC_ADDR", &elsewhere), ("RELAY_ADVERTISE_HOST", "127.0.0.1")]).await;
+    let problem = listed(&node, Kind::LinkDown).await;
+    assert_eq!((problem.subject, problem.node_ids), (name(&hidden), vec![name(&node)]));
+    hidden.kill();
+    ends(&node, Kind::LinkDown).await;
 }
 
 #[tokio::test]
@@ -95,7 +128,7 @@ async fn a_node_that_cannot_write_leaves_its_names_to_the_others_until_it_can() 
     for vault in &names {
         TestVault::registered(healthy.public, vault, 1).await;
     }
-    assert_eq!(get(full.public, "/ready").await.status, 200);
+    becomes_ready(full, false).await;
     assert!(printed(healthy.node().admin, &["status"]).await.contains("0 drain"));
     TestMailbox::quiet(full.public, &id('b')).await.expect_blob(b"waits").await;
 
@@ -103,6 +136,7 @@ async fn a_node_that_cannot_write_leaves_its_names_to_the_others_until_it_can() 
     ends(healthy, Kind::DiskFailing).await;
     counts_as_unwritable(healthy, full, false).await;
     TestVault::registered(full.public, "vault_after", 1).await;
+    becomes_ready(full, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -17,11 +17,13 @@ use waystation::cluster::view::View;
 use waystation::domain::clock::Millis;
 use waystation::domain::ids::NodeRun;
 use waystation::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
+use waystation::observe::problems::Kind;
 use waystation::runtime::time::now;
 use waystation::store::{Mailboxes, Moment, NewBlob, Put, RocksStore};
 
 use crate::support::cluster::all_meet;
 use crate::support::offload::blobs;
+use crate::support::problems::{ends, listed};
 use crate::support::{TestMailbox, TestNode, id, on_disk, until, until_async};
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
@@ -148,6 +150,8 @@ async fn no_expired_blob_is_deleted_while_the_clocks_of_two_nodes_differ() {
     let before = asked();
     until("they are compared again", || asked() >= before + 2).await;
     assert_eq!((expired.get(), blobs(&nodes[0])), (0, 1));
+    listed(&nodes[0], Kind::ClockWrong).await;
     clock.is_right.store(true, Ordering::Relaxed);
     until("it is deleted", || expired.get() == 1).await;
+    ends(&nodes[0], Kind::ClockWrong).await;
 }
