@@ -9,3 +9,4 @@ mod outage;
 mod records;
 mod round_trip;
 mod urls;
+mod work;

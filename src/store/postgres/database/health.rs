@@ -76,6 +76,10 @@ impl Health {
         }
     }
 
+    pub(super) fn epoch(&self) -> u64 {
+        self.state.borrow().epoch
+    }
+
     /// Records that a call or an attempt has failed.
     pub(super) fn note_failure(&self) {
         self.has_failed.store(true, Ordering::Relaxed);

@@ -1,14 +1,14 @@
 //! The connections of a node to its database, and the calls that wait for them.
 //!
-//! Writes go through *lanes*: each has a queue and one connection, with one batch in flight. A mailbox always takes the
-//! same lane, which keeps its puts in order. Reads share one queue and the other connections, so that they do not wait
-//! for commits.
+//! Writes go through *lanes*: each has a queue, and one batch in flight. A mailbox always takes the same lane, which keeps
+//! its puts in order. Reads share one queue and have workers of their own, so that they do not wait for commits.
 //!
 //! | file | holds |
 //! |---|---|
 //! | `call` | a call of a function of the schema, with a deadline |
 //! | `queue` | bounded queues, in which calls join batches |
-//! | `worker` | sends batches on one connection, and repeats them |
+//! | `worker` | sends one batch after the other, and repeats them |
+//! | `pool` | the connections that the workers share |
 //! | `monitor`, `status` | checks the database every second; its findings |
 //! | `health` | whether calls are sent, wait or fail |
 //! | `target` | migrates the schema, and checks that this node can use it |
@@ -18,6 +18,7 @@ mod call;
 mod failure;
 mod health;
 mod monitor;
+mod pool;
 mod queue;
 mod status;
 mod target;
@@ -34,6 +35,7 @@ use tokio_util::task::AbortOnDropHandle;
 use self::failure::Kind;
 use self::health::{Access, Health};
 use self::monitor::Monitor;
+use self::pool::Pool;
 use self::queue::Queue;
 use self::status::Report;
 use self::target::Target;
@@ -116,11 +118,13 @@ impl Database {
     fn start(shared: Arc<Shared>, monitor: Monitor, connections: usize) -> Self {
         let queue = || Arc::new(Queue::new(shared.metrics.queued.clone()));
         let (lanes, reads): (Vec<_>, _) = ((0..(connections / 2).max(1)).map(|_| queue()).collect(), queue());
+        let readers = connections.saturating_sub(lanes.len() + 1).max(1);
+        let pool = Arc::new(Pool::new(lanes.len() + readers));
         for lane in &lanes {
-            tokio::spawn(Worker::new(shared.clone(), Access::Write).run(lane.clone()));
+            tokio::spawn(Worker::new(shared.clone(), pool.clone(), Access::Write).run(lane.clone()));
         }
-        for _ in 0..connections.saturating_sub(lanes.len() + 1).max(1) {
-            tokio::spawn(Worker::new(shared.clone(), Access::Read).run(reads.clone()));
+        for _ in 0..readers {
+            tokio::spawn(Worker::new(shared.clone(), pool.clone(), Access::Read).run(reads.clone()));
         }
         let status = monitor.status();
         Self { shared, lanes, reads, status, _monitor: AbortOnDropHandle::new(tokio::spawn(monitor.run())) }

@@ -1,18 +1,20 @@
-//! The task of one connection: sends one batch at a time, and repeats it after a failure that may pass.
+//! The task of one lane, or one of those for reads: sends one batch at a time, and repeats it after a failure that may pass.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 use tokio_postgres::Row;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::Shared;
 use super::call::Call;
 use super::failure::{Failure, Kind};
 use super::health::Access;
+use super::pool::{Pool, Pooled};
 use super::queue::{Batch, Queue};
 use crate::runtime::backoff::Backoff;
-use crate::store::postgres::connect::Connection;
 
 /// No attempt begins later than this after a call came. Most failovers take less.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -29,9 +31,10 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from
 
 pub(super) struct Worker {
     shared: Arc<Shared>,
+    pool: Arc<Pool>,
     access: Access,
-    /// The connection, and the epoch in which it was opened.
-    connection: Option<(Connection, u64)>,
+    /// The task that adds a connection to the pool, and the epoch in which it began. It outlasts the batch that needed it.
+    opening: Option<(AbortOnDropHandle<Result<(), Failure>>, u64)>,
     backoff: Backoff,
     next_attempt: Instant,
     /// Its row in the table `writers`, and the number of its last batch.
@@ -40,10 +43,10 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, pool: Arc<Pool>, access: Access) -> Self {
         let backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let id = rand::random::<i64>() & i64::MAX;
-        Self { shared, access, connection: None, backoff, next_attempt: Instant::now(), id, batches: 0 }
+        Self { shared, pool, access, opening: None, backoff, next_attempt: Instant::now(), id, batches: 0 }
     }
 
     /// Serves a queue until that is closed and empty.
@@ -71,14 +74,16 @@ impl Worker {
             if self.next_attempt > Instant::now() {
                 sleep_until(self.next_attempt.min(deadline)).await;
             }
-            let epoch = shared.health.wait(self.access, deadline).await?;
+            shared.health.wait(self.access, deadline).await?;
             if Instant::now() >= deadline {
                 return Err(last_failure.unwrap_or_else(|| Failure::silent(MAX_WAIT)));
             }
             if last_failure.is_some() {
                 shared.metrics.retries.inc();
             }
-            let failure = match self.attempt(&call, batch, epoch).await {
+            let connection = self.connection(deadline).await;
+            let is_connected = connection.is_ok();
+            let failure = match async { self.attempt(connection?, &call, batch).await }.await {
                 Ok(rows) => {
                     self.backoff.reset();
                     return Ok(rows);
@@ -86,7 +91,7 @@ impl Worker {
                 Err(failure) => failure,
             };
             tracing::debug!(error = failure.detail, "a statement for PostgreSQL has failed");
-            if self.connection.is_none() || failure.kind.is_transient() {
+            if !is_connected || failure.kind.is_transient() {
                 self.next_attempt = Instant::now() + self.backoff.next(rand::random());
             }
             shared.health.suspect();
@@ -97,16 +102,49 @@ impl Worker {
         }
     }
 
-    /// Sends a batch once. Keeps the connection if the server has answered.
-    async fn attempt(&mut self, call: &Call<'_>, batch: &Batch, epoch: u64) -> Result<Vec<Row>, Failure> {
-        let is_usable = |(connection, of): &(Connection, u64)| *of == epoch && !connection.client().is_closed();
-        let connection = match self.connection.take().filter(is_usable) {
-            Some((connection, _)) => connection,
-            None => {
-                let connected = timeout_at(batch.since + MAX_WAIT, self.shared.connect()).await;
-                connected.map_err(|_| Failure::silent(MAX_WAIT))??
+    /// Takes the first connection that is idle, and has one opened meanwhile.
+    async fn connection(&mut self, deadline: Instant) -> Result<Pooled, Failure> {
+        let (shared, pool) = (self.shared.clone(), self.pool.clone());
+        self.opening.take_if(|(task, epoch)| task.is_finished() || *epoch != shared.health.epoch());
+        let mut refusal = None;
+        loop {
+            let mut taken = pin!(pool.take(&shared));
+            let taken = loop {
+                tokio::select! {
+                    biased;
+                    taken = &mut taken => break taken,
+                    () = sleep_until(deadline) => return Err(refusal.unwrap_or_else(|| Failure::silent(MAX_WAIT))),
+                    opened = self.open(deadline) => match opened? {
+                        Err(failure) if pool.is_empty() => return Err(failure),
+                        opened => refusal = opened.err(),
+                    },
+                }
+            };
+            if let Some(connection) = taken {
+                return Ok(connection);
+            }
+        }
+    }
+
+    /// Adds a connection to the pool, and returns how that has ended. Fails during an outage, in which only the monitor
+    /// connects.
+    async fn open(&mut self, deadline: Instant) -> Result<Result<(), Failure>, Failure> {
+        let (task, _) = match &mut self.opening {
+            Some(opening) => opening,
+            none => {
+                let slot = self.pool.slot().await.ok_or_else(|| Failure::silent(MAX_WAIT))?;
+                let epoch = self.shared.health.wait(self.access, deadline).await?;
+                let adding = self.pool.clone().add(self.shared.clone(), slot, epoch);
+                none.insert((AbortOnDropHandle::new(tokio::spawn(adding)), epoch))
             }
         };
+        let opened = task.await;
+        self.opening = None;
+        opened.map_err(|_| Failure::silent(MAX_WAIT))
+    }
+
+    /// Sends a batch once. Puts the connection back if the server has answered.
+    async fn attempt(&self, connection: Pooled, call: &Call<'_>, batch: &Batch) -> Result<Vec<Row>, Failure> {
         let begun = Instant::now();
         let warnings = connection.warnings();
         let patience = PATIENCE + Duration::from_secs((batch.bytes / BYTES_PER_SECOND) as u64);
@@ -120,7 +158,7 @@ impl Worker {
             }
         }
         if !rows.as_ref().is_err_and(|failure| matches!(failure.kind, Kind::Unavailable | Kind::Timeout)) {
-            self.connection = Some((connection, epoch));
+            self.pool.put(connection);
         }
         rows
     }
