@@ -174,11 +174,11 @@ impl Given {
         }
     }
 
-    /// Returns a number up to `max`; 0 is none, as in libpq.
+    /// Returns a number up to `max`; 0 and negative ones are none, as in libpq.
     pub fn number(&self, name: &str, max: u32) -> Result<Option<u32>, PostgresUrlError> {
-        match self.text(name).map(|text| text.trim().parse()) {
-            None | Some(Ok(0)) => Ok(None),
-            Some(Ok(number)) if number <= max => Ok(Some(number)),
+        match self.text(name).map(|text| text.trim().parse::<i32>()) {
+            None | Some(Ok(..=0)) => Ok(None),
+            Some(Ok(number)) if number.unsigned_abs() <= max => Ok(Some(number.unsigned_abs())),
             Some(_) => Err(PostgresUrlError::value(name, &format!("a whole number from 0 to {max}"))),
         }
     }

@@ -142,7 +142,9 @@ fn nothing_weakens_tls_silently() {
 
 #[test]
 fn connecting_always_has_a_deadline() {
-    for (text, seconds) in [("host=db", 5), ("connect_timeout=0", 5), ("connect_timeout=30", 30)] {
+    for (text, seconds) in
+        [("host=db", 5), ("connect_timeout=0", 5), ("connect_timeout=-1", 5), ("connect_timeout=30", 30)]
+    {
         assert_eq!(parsed(text).connect_timeout, Duration::from_secs(seconds));
     }
 }

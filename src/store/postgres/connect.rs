@@ -5,6 +5,7 @@
 
 mod attempt;
 mod connection;
+mod encrypted;
 mod error;
 mod host_name;
 mod socket;

@@ -1,16 +1,16 @@
 //! Connects to one host: to each of its addresses in turn, with or without TLS as `sslmode` says.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixStream, lookup_host};
 use tokio_postgres::config::{self, SslMode as Encryption, SslNegotiation};
-use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{NoTls, SimpleQueryMessage};
-use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::connection::Connection;
+use super::encrypted::Handshake;
 use super::error::Cause;
 use super::socket;
 use crate::config::postgres_url::{ChannelBinding, Host, Parameters, SslMode};
@@ -26,7 +26,7 @@ pub(super) struct Attempt<'a> {
     parameters: &'a Parameters,
     startup: tokio_postgres::Config,
     /// `None` with `sslmode=disable`.
-    tls: Option<MakeRustlsConnect>,
+    tls: Option<Arc<ClientConfig>>,
 }
 
 impl<'a> Attempt<'a> {
@@ -52,7 +52,7 @@ impl<'a> Attempt<'a> {
         if parameters.tls.is_direct {
             startup.ssl_negotiation(SslNegotiation::Direct);
         }
-        Self { parameters, startup, tls: tls.map(MakeRustlsConnect::new) }
+        Self { parameters, startup, tls: tls.map(Arc::new) }
     }
 
     /// Connects to the host. Its name is looked up each time, since a failover may change the address.
@@ -116,8 +116,8 @@ impl<'a> Attempt<'a> {
     {
         let mut startup = self.startup.clone();
         startup.ssl_mode(encryption);
-        let connection = if let Some(mut tls) = self.tls.clone() {
-            let Ok(handshake) = MakeTlsConnect::<S>::make_tls_connect(&mut tls, name);
+        let connection = if let Some(config) = self.tls.clone() {
+            let handshake = Handshake { config, name: name.to_owned() };
             let (client, socket) = startup.connect_raw(stream, handshake).await?;
             Connection::drive(client, socket)
         } else {

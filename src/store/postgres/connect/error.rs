@@ -94,7 +94,9 @@ pub(super) enum Cause {
     Certificate(String),
     #[error("the server refuses the client's certificate ({0}); check sslcert and sslkey")]
     ClientCertificate(String),
-    #[error("the TLS handshake failed: {0}; the relay needs TLS 1.2 or 1.3")]
+    #[error(
+        "the TLS handshake failed: {0}; the relay needs TLS 1.2 or 1.3, and a server key of ECDSA, Ed25519 or plain RSA, not RSA-PSS"
+    )]
     Handshake(String),
 }
 

@@ -14,6 +14,10 @@ use rustls::{CertificateError, DigitallySignedStruct, Error, OtherError, RootCer
 use rustls_pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer, UnixTime};
 use webpki::RawPublicKeyEntity;
 use x509_parser::certificate::X509Certificate;
+use x509_parser::oid_registry::{
+    OID_NIST_HASH_SHA256, OID_NIST_HASH_SHA384, OID_NIST_HASH_SHA512, OID_PKCS1_RSASSAPSS,
+};
+use x509_parser::signature_algorithm::SignatureAlgorithm;
 use x509_parser::x509::X509Version;
 
 use super::host_name;
@@ -37,6 +41,13 @@ pub(super) struct Verifier {
 #[derive(Debug, thiserror::Error)]
 #[error("it is of X.509 v1, and its issuer is not in sslrootcert; add the issuer, or issue a certificate of v3")]
 struct UnknownIssuerOfV1;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it or its issuer is signed with RSA-PSS, which the relay verifies only with a plain RSA key and a salt as long as the \
+     hash; sign it with `-sigopt rsa_pss_saltlen:digest`, or name the server's own certificate as sslrootcert"
+)]
+struct UnsupportedPss;
 
 impl Verifier {
     pub fn new(trust: Option<Trust>, checks_name: bool, algorithms: WebPkiSupportedAlgorithms) -> Self {
@@ -96,7 +107,13 @@ impl ServerCertVerifier for Verifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(trust) = &self.trust else { return Ok(ServerCertVerified::assertion()) };
-        self.check_issuer(trust, der, intermediates, now)?;
+        self.check_issuer(trust, der, intermediates, now).map_err(|error| {
+            match [der].into_iter().chain(intermediates).any(|issued| has_unsupported_pss(issued, trust, intermediates))
+            {
+                true => CertificateError::Other(OtherError(Arc::new(UnsupportedPss))).into(),
+                false => error,
+            }
+        })?;
         if self.checks_name {
             // Constraints are checked for alternative names only, so a common name would get past them.
             let is_free = |issuer: &CertificateDer<'_>| parse(issuer).is_ok_and(|issuer| !constrains_names(&issuer));
@@ -152,6 +169,19 @@ fn check_validity(certificate: &X509Certificate<'_>, now: UnixTime) -> Result<()
         return Err(CertificateError::NotValidYet.into());
     }
     if now > validity.not_after.timestamp() { Err(CertificateError::Expired.into()) } else { Ok(()) }
+}
+
+/// Whether a certificate has a signature of RSA-PSS that OpenSSL verifies, and the TLS library does not.
+fn has_unsupported_pss(der: &CertificateDer<'_>, trust: &Trust, intermediates: &[CertificateDer<'_>]) -> bool {
+    let Ok(issued) = parse(der) else { return false };
+    let Ok(SignatureAlgorithm::RSASSA_PSS(pss)) = SignatureAlgorithm::try_from(&issued.signature_algorithm) else {
+        return false;
+    };
+    let hashes = [(OID_NIST_HASH_SHA256, 32), (OID_NIST_HASH_SHA384, 48), (OID_NIST_HASH_SHA512, 64)];
+    let mut issuers = trust.own.iter().chain(intermediates).filter_map(|issuer| parse(issuer).ok());
+    !hashes.iter().any(|(hash, bytes)| pss.hash_algorithm_oid() == hash && pss.salt_length() == *bytes)
+        || issuers
+            .any(|it| it.subject() == issued.issuer() && it.public_key().algorithm.algorithm == OID_PKCS1_RSASSAPSS)
 }
 
 fn constrains_names(certificate: &X509Certificate<'_>) -> bool {

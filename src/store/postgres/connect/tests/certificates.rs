@@ -64,6 +64,16 @@ impl Authority {
     }
 }
 
+/// Has `openssl req -x509` make a certificate for `db.test`, with signatures that rcgen does not offer.
+pub fn by_openssl(arguments: &str) -> Certified {
+    let mut openssl = std::process::Command::new("openssl");
+    openssl.args("req -x509 -nodes -keyout - -subj /CN=db.test".split(' ')).args(arguments.split(' '));
+    let output = openssl.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let mut key = String::from_utf8(output.stdout).unwrap();
+    Certified { certificate: key.split_off(key.find("-----BEGIN CERTIFICATE").unwrap()), key }
+}
+
 /// Encodes a value with its tag and length (X.690, section 8.1).
 fn der(tag: u8, value: &[u8]) -> Vec<u8> {
     let head = match u16::try_from(value.len()).unwrap().to_be_bytes() {

@@ -3,7 +3,7 @@
 use rcgen::{GeneralSubtree, NameConstraints, date_time_ymd};
 use tempfile::TempDir;
 
-use super::certificates::{Authority, Certified, params};
+use super::certificates::{Authority, Certified, by_openssl, params};
 use super::{connect, connector, is_refused, value};
 use crate::store::tests::postgres::{PASSWORD, Server};
 
@@ -165,6 +165,36 @@ async fn channel_binding_is_used_when_it_is_required() {
     secured.version("sslmode=require channel_binding=require").await;
     secured.present(&secured.authority.issue_v1(&params("db.test", &[])));
     secured.version("sslmode=require channel_binding=require").await;
+    for key in ["ec -pkeyopt ec_paramgen_curve:P-256", "rsa:2048", "rsa:2048 -sigopt rsa_padding_mode:pss"] {
+        for hash in ["sha224", "sha256", "sha384", "sha512"] {
+            secured.present(&by_openssl(&format!("-newkey {key} -{hash}")));
+            secured.version("sslmode=require channel_binding=require").await;
+        }
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL"]
+async fn a_certificate_with_rsa_pss_is_accepted_or_named_as_the_cause() {
+    const NAMED: &str = "signed with RSA-PSS";
+    let secured = Secured::start();
+    let issued = |authority_key: &str, salt: &str| {
+        let Certified { certificate, key } = by_openssl(&format!("-newkey {authority_key} -subj /CN=root"));
+        let (root, key) = (secured.file("sslrootcert", &certificate), secured.file("-CAkey", &key).replace('=', " "));
+        let signing = format!("{} {key} -sigopt rsa_padding_mode:pss", root.replace("sslrootcert=", "-CA "));
+        let server = "-newkey rsa:2048 -addext basicConstraints=CA:FALSE";
+        let issued = by_openssl(&format!("{server} {signing} -sigopt rsa_pss_saltlen:{salt}"));
+        secured.present(&issued);
+        (format!("sslmode=verify-full {root}"), issued)
+    };
+    secured.version(&issued("rsa:2048", "digest").0).await;
+    secured.is_refused(&format!("sslmode=verify-full {}", secured.root), UNTRUSTED).await;
+    secured.is_refused(&issued("rsa-pss", "digest").0, NAMED).await;
+    let (trusting_root, server) = issued("rsa:2048", "max");
+    secured.is_refused(&trusting_root, NAMED).await;
+    secured.version(&format!("sslmode=verify-full {}", secured.file("sslrootcert", &server.certificate))).await;
+    secured.present(&by_openssl("-newkey rsa-pss"));
+    secured.is_refused("sslmode=require", "not RSA-PSS").await;
 }
 
 #[tokio::test]
