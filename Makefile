@@ -76,7 +76,7 @@ examples: ## type the commands of examples/README.md against two nodes, and chec
 console: ## have Chromium watch a cluster in the console, while nodes die and come back
 	$(PREPARE) --only-paths scripts/console.sh test
 
-screenshot: ## take docs/console.png of the demo
+screenshot: ## take docs/console.png of the demo, and docs/console-problems.png of a sick cluster
 	$(PREPARE) --only-paths scripts/console.sh screenshot docs/console.png
 
 image: ## build the container image waystation:latest; BASE names another base, BINARY a binary to take instead of compiling

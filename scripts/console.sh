@@ -2,8 +2,9 @@
 # Run the console against real nodes on loopback.
 #
 # usage: [BINARY=FILE] console.sh test | screenshot FILE | cost [--nodes N] [--seconds N]
-#   test         has Chromium watch three nodes and a second region; skipped where Chromium cannot be installed
-#   screenshot   takes a picture of `waystation demo`
+#   test         has Chromium watch two regions, and a sick cluster on PostgreSQL; skipped where Chromium cannot be
+#                installed
+#   screenshot   takes a picture of `waystation demo`, and beside it one of a sick cluster, whose name ends in -problems
 #   cost         measures the CPU time that an open console costs its node, and the console's memory
 #   BINARY       the waystation to run [default: the one that was built last]
 set -euo pipefail
@@ -36,5 +37,6 @@ if ! command -v chromium >/dev/null; then
 fi
 # The page takes this font where it is installed, so that the picture is the same on every machine.
 [ "$1" = test ] || deploy/debian/require.sh fonts-inter || say "the font Inter is missing, so the picture has another"
+postgres=$(scripts/tools/postgres-programs.sh)
 modules=$(scripts/tools/python.sh tests/console/requirements.txt)
-PYTHONPATH=$modules:$PYTHONPATH exec python3 "tests/console/$program" "$binary" "${@:2}"
+PYTHONPATH=$modules:$PYTHONPATH exec python3 "tests/console/$program" "$binary" "$postgres" "${@:2}"

@@ -37,6 +37,11 @@ impl LoadReport {
     pub async fn run(self) {
         let mut reported = None;
         self.metrics.mailbox.limit_bytes.set(gauge(self.storage_max));
+        if self.is_store_shared {
+            // A database may be slow to answer, and its counts are not zero meanwhile.
+            self.metrics.mailbox.blobs.expire();
+            self.metrics.mailbox.bytes.expire();
+        }
         loop {
             let is_closing = self.closing.is_cancelled();
             if let Some(disk) = &self.disk {
@@ -58,8 +63,9 @@ impl LoadReport {
     async fn measure(&self) -> Option<Load> {
         let usage = self.mailboxes.usage().await.ok()?;
         self.metrics.mailbox.bytes.set(gauge(usage.bytes));
-        if self.is_store_shared {
-            self.metrics.mailbox.blobs.set(gauge(usage.blobs));
+        match self.is_store_shared {
+            true => self.metrics.mailbox.blobs.set(gauge(usage.blobs)),
+            false => self.metrics.mailbox.blobs.confirm(),
         }
         let is_full = usage.bytes > self.storage_max - self.storage_max / 10;
         let detail = "blobs take more than 90% of RELAY_MAX_STORAGE_BYTES; those that do not fit are refused";

@@ -51,6 +51,8 @@ pub struct Progress {
     pub evacuation_requested: bool,
     /// Blobs that are still on this node, once they have been counted.
     pub blobs: u64,
+    /// Whether they have been counted, and the store has not failed since.
+    pub is_counted: bool,
     /// Records that no other store has confirmed, by the name of their kind. No count is zero.
     pub records: BTreeMap<&'static str, u64>,
     /// Whether others have confirmed all that the node keeps.
@@ -151,7 +153,16 @@ impl DrainState {
 
     /// For the draining task: reports how many blobs are still on this node.
     pub fn set_blobs(&self, blobs: u64) {
-        self.progress.send_if_modified(|progress| std::mem::replace(&mut progress.blobs, blobs) != blobs);
+        self.progress.send_if_modified(|progress| {
+            let before = (progress.blobs, progress.is_counted);
+            (progress.blobs, progress.is_counted) = (blobs, true);
+            before != (blobs, true)
+        });
+    }
+
+    /// For the draining task: the store fails, so it is unknown what is left in it.
+    pub fn set_uncounted(&self) {
+        self.progress.send_if_modified(|progress| std::mem::take(&mut progress.is_counted));
     }
 
     /// For the draining task: reports how many records of a kind no other store has confirmed.

@@ -135,6 +135,8 @@ def a_problem_is_listed_with_advice_until_it_ends(watch: Watch) -> None:
     problem, last = watch.page.locator('.problem[data-kind="node_lost"]'), watch.cluster.nodes[2]
     expect(problem.first).to_contain_text(f"node {last.name}")
     expect(problem.first).to_contain_text("What to do: Start it again")
+    expect(watch.node(last)).to_contain_text("Node lost")
+    expect(watch.node(watch.cluster.nodes[0])).not_to_contain_text("Node lost")
     watch.cluster.start(last)
     watch.all_serve()
     expect(problem).to_have_count(0)
@@ -144,6 +146,9 @@ def a_broken_link_to_the_other_region_is_shown(watch: Watch) -> None:
     watch.cluster.processes[watch.cluster.remote].kill()
     expect(watch.page.locator("#federated .state")).to_have_text("down")
     expect(watch.page.locator("#federated .connector")).to_have_text("0 of 3 up")
+    expect(watch.page.locator(".node .state")).to_have_text(["needs attention"] * 3)
+    watch.cluster.start(watch.cluster.remote)
+    watch.all_serve()
 
 
 def the_page_says_that_its_node_is_away_and_comes_back(watch: Watch) -> None:

@@ -16,7 +16,7 @@ MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 # The only free text that one cluster tells another. Ids and regions have a few characters only.
 REMOTE_URL = f"wss://us.example/#{MARKUP}"
 
-COMMON = HIGH_LIMITS | {"RELAY_FEDERATION_ENABLED": "true", "RELAY_STORAGE_BACKEND": "memory"}
+COMMON = {"RELAY_FEDERATION_ENABLED": "true", "RELAY_STORAGE_BACKEND": "memory"}
 
 
 class Cluster:
@@ -32,17 +32,24 @@ class Cluster:
         self._running = running
         self._secret = secrets.token_hex(32)
 
-    def start(self, node: Node) -> None:
-        """Starts a node, also one that was killed, and waits until it takes clients."""
-        if node is self.remote:
-            own = {"RELAY_PUBLIC_URL": REMOTE_URL}
-        else:
-            seeds = ",".join(seed.addresses["GOSSIP"] for seed in self.nodes[:2] if seed in self.processes)
-            own = {"RELAY_CLUSTER_SECRET": self._secret, "RELAY_CLUSTER_SEEDS": seeds}
+    def membership(self) -> dict[str, str]:
+        """The settings with which a node joins those that have started."""
+        seeds = ",".join(seed.addresses["GOSSIP"] for seed in self.nodes[:2] if seed in self.processes)
+        return {"RELAY_CLUSTER_SECRET": self._secret, "RELAY_CLUSTER_SEEDS": seeds}
+
+    def settings(self, node: Node) -> dict[str, str]:
+        """The settings of a node besides its addresses and limits."""
+        own = {"RELAY_PUBLIC_URL": REMOTE_URL} if node is self.remote else self.membership()
         called = self.nodes[0] if node is self.remote else self.remote
-        own["RELAY_FEDERATION_PEERS"] = f"http://{called.addresses['FEDERATION']}"
-        process = self.processes[node] = self._running.enter_context(node.start(self._binary, COMMON | own))
-        until(f"{node.name} is ready", lambda: process.check_runs() or node.check_ready() is None)
+        return COMMON | own | {"RELAY_FEDERATION_PEERS": f"http://{called.addresses['FEDERATION']}"}
+
+    def start(self, node: Node) -> None:
+        """Starts a node, also one that was killed, and waits until it has joined its cluster."""
+        process = self._running.enter_context(node.start(self._binary, HIGH_LIMITS | self.settings(node)))
+        self.processes[node] = process
+        log = self._folder / f"{node.name}.log"
+        # A node that is sick from its start may never be ready.
+        until(f"{node.name} serves", lambda: process.check_runs() or "Press Ctrl+C" in log.read_text())
 
     def start_console(self) -> Process:
         """Starts the console, and waits until it serves its page."""

@@ -1,4 +1,4 @@
-"""Takes a picture of the console of `waystation demo`: `make screenshot`."""
+"""Takes pictures of the console, of `waystation demo` and of a sick cluster: `make screenshot`."""
 
 import argparse
 import re
@@ -9,6 +9,7 @@ from playwright.sync_api import expect
 
 from browser import tab
 from process import Process
+from sick_cluster import running_sick_cluster
 from until import until
 
 # The plots begin with a minute, and are full when they show more.
@@ -19,19 +20,44 @@ FULL_TIMEOUT_MS = 120_000
 def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("binary", type=Path, help="the waystation to run")
-    parser.add_argument("picture", type=Path, help="the PNG to write")
+    parser.add_argument("postgres", type=Path, help="the folder of PostgreSQL's programs")
+    parser.add_argument("picture", type=Path, help="the PNG of the demo; the other one gets -problems in its name")
     arguments = parser.parse_args()
+    second = arguments.picture.with_stem(f"{arguments.picture.stem}-problems")
     with tempfile.TemporaryDirectory(prefix="waystation-console-") as folder:
-        log = Path(folder, "demo.log")
-        with (
-            Process("the demo", [arguments.binary, "demo"], log) as demo,
-            tab(viewport={"width": 1200, "height": 800}, color_scheme="light") as page,
-        ):
-            printed = until("the demo runs", lambda: demo.check_runs() or re.search(r"http://\S+", log.read_text()))
-            page.goto(printed[0])
-            expect(page.locator(".times").first).to_have_text(FULL, timeout=FULL_TIMEOUT_MS)
-            page.screenshot(path=arguments.picture, full_page=True)
-    print(f"wrote {arguments.picture}, {arguments.picture.stat().st_size // 1024} KiB")
+        _demo(arguments.binary, Path(folder), arguments.picture)
+        _sick_cluster(arguments.binary.resolve(), Path(folder), arguments.postgres, second)
+    for picture in (arguments.picture, second):
+        print(f"wrote {picture}, {picture.stat().st_size // 1024} KiB")
+
+
+def _demo(binary: Path, folder: Path, picture: Path) -> None:
+    log = folder / "demo.log"
+    with (
+        Process("the demo", [binary, "demo"], log) as demo,
+        tab(viewport={"width": 1200, "height": 720}, color_scheme="light") as page,
+    ):
+        printed = until("the demo runs", lambda: demo.check_runs() or re.search(r"http://\S+", log.read_text()))
+        page.goto(printed[0])
+        expect(page.locator(".times").first).to_have_text(FULL, timeout=FULL_TIMEOUT_MS)
+        page.screenshot(path=picture, full_page=True)
+
+
+def _sick_cluster(binary: Path, folder: Path, postgres: Path, picture: Path) -> None:
+    with (
+        running_sick_cluster(binary, folder, postgres) as cluster,
+        tab(viewport={"width": 1200, "height": 720}, color_scheme="light") as page,
+    ):
+        cluster.start(cluster.nodes[3])
+        cluster.start_console()
+        page.goto(f"http://{cluster.console_address}/")
+        expect(page.locator("#problems-title")).to_have_text("2 problems")
+        cluster.shut_out(cluster.nodes[1])
+        cluster.processes[cluster.nodes[2]].kill()
+        expect(page.locator(".node .state")).to_contain_text(["not ready", "down"])
+        expect(page.locator("#problems-title")).to_have_text("4 problems")
+        bottom = page.locator("#plots").bounding_box()["y"]
+        page.screenshot(path=picture, full_page=True, clip={"x": 0, "y": 0, "width": 1200, "height": bottom})
 
 
 if __name__ == "__main__":

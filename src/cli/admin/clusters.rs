@@ -10,7 +10,9 @@ use super::print::{ago, bytes, printable};
 use super::{AdminCli, print_json};
 use crate::cli::url::check_port;
 use crate::edge::admin::names::label;
-use crate::edge::admin::proto::{AddPeerRequest, ListPeersRequest, Peer, RemovePeerRequest, WatchPeersRequest};
+use crate::edge::admin::proto::{
+    AddPeerRequest, ListPeersRequest, Peer, PeerState, RemovePeerRequest, WatchPeersRequest,
+};
 
 const HEADINGS: [&str; 10] =
     ["peer", "state", "since", "relay", "cluster", "region", "version", "round trip", "stored", "last error"];
@@ -62,12 +64,14 @@ impl AdminCli {
 
 fn cells(cluster: &Peer) -> Vec<String> {
     let added = if cluster.added { " (added)" } else { "" };
+    // Without a link, the last measurements say nothing about the present.
+    let is_down = cluster.state() == PeerState::Down;
     let round_trip = match cluster.round_trip_us {
-        0 => String::new(),
+        time if time == 0 || is_down => String::new(),
         time => format!("{:.1?}", Duration::from_micros(time)),
     };
     let stored = match cluster.bytes_max {
-        0 => String::new(),
+        most if most == 0 || is_down => String::new(),
         most => format!("{} of {}", bytes(cluster.bytes), bytes(most)),
     };
     let error = match cluster.last_error_ms {

@@ -3,6 +3,7 @@
 use super::AdminCli;
 use super::args::ServiceName;
 use super::print::{ago, bytes, duration, flag};
+use super::unknown::Counts;
 use crate::edge::admin::proto::{
     GetConfigRequest, ListBackupsRequest, ListMailboxesRequest, ListMembersRequest, ListSessionsRequest,
     ListTasksRequest, Member, Service, Session, Setting,
@@ -57,7 +58,7 @@ impl AdminCli {
     pub(super) async fn mailboxes(&mut self, limit: u32, fresh: bool) -> anyhow::Result<()> {
         let answer = self.client.list_mailboxes(ListMailboxesRequest { limit, fresh }).await?.into_inner();
         if self.json {
-            super::print_json(&answer)?;
+            super::print_json(&answer.json())?;
             return super::undone::check(&answer);
         }
         self.list(&["mailbox", "blobs", "stored", "sessions"], &answer.mailboxes, |mailbox| {

@@ -11,13 +11,14 @@ mod errors;
 mod lists;
 mod print;
 mod problems;
+mod status;
 mod streams;
 mod undone;
+mod unknown;
 mod verification;
 
 use anyhow::Context;
 use serde::Serialize;
-use serde_json::json;
 
 pub use args::{AdminArgs, Target};
 pub use connect::{Client, Connector};
@@ -26,12 +27,12 @@ pub use lists::is_changed;
 pub use verification::VerifyDisplay;
 
 use self::args::{AllocationsChange, Call, PurgeArgs};
-use self::print::{Table, bytes, duration};
-use crate::edge::admin::names::label;
+use self::print::Table;
+use self::unknown::Counts;
 use crate::edge::admin::proto::purge_mailbox_request::Mailbox;
 use crate::edge::admin::proto::{
-    ClusterStatusRequest, DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, MoveIn, NodeStatusRequest,
-    NodeStatusResponse, OffloadNowRequest, PurgeMailboxRequest, SetLogFilterRequest, UndrainRequest,
+    DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest, PurgeMailboxRequest,
+    SetLogFilterRequest, UndrainRequest,
 };
 
 /// Runs the command and prints its result.
@@ -75,7 +76,7 @@ impl AdminCli {
             Call::Offload { dry_run, down_to } => self.offload(OffloadNowRequest { dry_run, down_to }).await,
             Call::Undrain => {
                 let status = self.client.undrain(UndrainRequest {}).await?.into_inner().status.unwrap_or_default();
-                self.print(&status, || streams::describe_drain(&status))
+                self.print(&status.json(), || streams::describe_drain(&status))
             }
             Call::DrainStatus { watch: false } => self.drain_status().await,
             Call::DrainStatus { watch: true } => self.watch_drain().await,
@@ -93,59 +94,6 @@ impl AdminCli {
             Call::Verify { name } => self.verify(name).await,
             Call::Certificates { renew } => self.certificates(renew).await,
         }
-    }
-
-    async fn status(&mut self) -> anyhow::Result<()> {
-        let node = self.client.node_status(NodeStatusRequest {}).await?.into_inner();
-        let cluster = self.client.cluster_status(ClusterStatusRequest {}).await?.into_inner();
-        let problems = self.problems().await?;
-        if self.json {
-            return print_json(&json!({ "node": node, "cluster": cluster, "problems": problems }));
-        }
-        let listed = |counts: &std::collections::HashMap<String, u32>| {
-            let mut counts: Vec<_> = counts.iter().map(|(name, count)| format!("{name} ({count})")).collect();
-            counts.sort();
-            counts.join(", ")
-        };
-        let secured = if cluster.secured { "sealed" } else { "open" };
-        let mut lines = vec![
-            ("node", format!("{} {}, {}", node.node_id, node.version, phase(&node))),
-            ("up for", duration(std::time::Duration::from_secs(node.uptime_secs))),
-            ("clients at", format!("{}, {} WebSockets", node.listen, node.websockets)),
-            ("vaults", format!("{}, {} requests wait for a response", node.vaults, node.pending_requests)),
-            ("mailboxes", format!("{} sessions, {} blobs wait", node.mailbox_sessions, node.blobs)),
-            (
-                "peers",
-                format!(
-                    "{} libp2p connections, {} reservations, {} circuits",
-                    node.p2p_connections, node.reservations, node.circuits
-                ),
-            ),
-            ("turn", format!("{} allocations, {} in use", node.allocations, node.allocations_in_use)),
-            ("stored", format!("{} of {}", bytes(node.blob_bytes), bytes(node.blob_bytes_max))),
-            (
-                "cluster",
-                format!(
-                    "{}: {} in service, {} drain ({secured})",
-                    cluster.cluster_id, cluster.serving, cluster.draining
-                ),
-            ),
-            ("links", format!("{} up", cluster.links_up)),
-            ("regions", listed(&cluster.regions)),
-            ("versions", listed(&cluster.versions)),
-        ];
-        if let Some(store) = &node.store {
-            lines.push(("backend", format!("{} ({}), durability {}", store.backend, store.id, store.durability)));
-            lines.extend(store.moving_in.as_ref().map(|progress| ("moving in", describe_move(progress))));
-        }
-        if !node.store_error.is_empty() {
-            lines.push(("store", node.store_error));
-        }
-        for (name, value) in lines {
-            say!("{name:<11} {}", print::printable(&value));
-        }
-        problems.iter().for_each(problems::print);
-        Ok(())
     }
 
     async fn purge(&mut self, which: PurgeArgs) -> anyhow::Result<()> {
@@ -179,15 +127,6 @@ impl AdminCli {
         table.print();
         Ok(())
     }
-}
-
-fn phase(node: &NodeStatusResponse) -> String {
-    label(node.phase().as_str_name(), "PHASE_")
-}
-
-fn describe_move(MoveIn { records, blobs, blobs_left, error }: &MoveIn) -> String {
-    let waits = if error.is_empty() { String::new() } else { format!("; waits: {error}") };
-    format!("{records} records and {blobs} blobs moved, {blobs_left} blobs left{waits}")
 }
 
 fn print_json<T: Serialize>(value: &T) -> anyhow::Result<()> {

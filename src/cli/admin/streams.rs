@@ -8,6 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use tonic::Streaming;
 
 use super::print::{ago, bytes, printable};
+use super::unknown::Counts;
 use super::{AdminCli, lists, print_json, undone};
 use crate::domain::clock::Millis;
 use crate::edge::admin::names::label;
@@ -37,7 +38,7 @@ impl AdminCli {
 
     pub(super) async fn drain_status(&mut self) -> anyhow::Result<()> {
         let status = self.client.drain_status(DrainStatusRequest {}).await?.into_inner();
-        self.print(&status, || describe_drain(&status))
+        self.print(&status.json(), || describe_drain(&status))
     }
 
     /// Starts a drain. With `watch`, waits until it is over.
@@ -54,7 +55,7 @@ impl AdminCli {
         check_stay(stay, &status)?;
         match statuses {
             Some(statuses) => self.follow_drain(statuses, status.phase()).await,
-            None => self.print(&status, || describe_drain(&status)),
+            None => self.print(&status.json(), || describe_drain(&status)),
         }
     }
 
@@ -79,7 +80,7 @@ impl AdminCli {
             last = status.phase();
             began |= last != Phase::Serving;
             if self.json {
-                print_json(&status)?;
+                print_json(&status.json())?;
             }
             bar.set_message(describe_drain(&status));
             report = status;

@@ -1,7 +1,7 @@
 //! The rule for exit codes: a command that has left work undone says what is left, and exits with 1, whatever the format
 //! of its output. The last report of each command that may end early passes through [`check`].
 
-use super::print::bytes;
+use super::print::{bytes, printable};
 use crate::edge::admin::proto::{DrainStatusResponse, ListMailboxesResponse, OffloadProgress};
 
 /// The last report of a command.
@@ -43,12 +43,18 @@ impl Report for OffloadProgress {
 
 impl Report for ListMailboxesResponse {
     fn undone(&self) -> Option<String> {
+        if !self.error.is_empty() {
+            return Some(format!("the node cannot count its mailboxes: {}", printable(&self.error)));
+        }
         (self.counted_ms == 0).then(|| "the node is still counting its mailboxes".to_owned())
     }
 }
 
 /// Lists what an evacuation has yet to hand over.
 pub(super) fn left(status: &DrainStatusResponse) -> String {
+    if status.uncounted {
+        return "an unknown number of blobs and records".to_owned();
+    }
     let mut kinds: Vec<_> = status.records_left_by_kind.iter().map(|(kind, count)| (kind.as_str(), *count)).collect();
     kinds.sort_unstable();
     if kinds.is_empty() && status.records_left > 0 {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::series::{LINES, Measure, REFUSALS, label_of};
+use super::series::{LINES, Measure, REFUSALS, SUCCESSES, label_of};
 use crate::domain::clock::Millis;
 use crate::edge::admin::proto::NodeMetrics;
 
@@ -89,11 +89,25 @@ fn growth(before: &[NodeMetrics], now: &[NodeMetrics]) -> HashMap<String, f64> {
     for node in now {
         let is_same_run = |old: &&NodeMetrics| old.node_id == node.node_id && old.generation == node.generation;
         let Some(old) = before.iter().find(is_same_run) else { continue };
-        for (series, value) in &node.values {
-            *growth.entry(series.clone()).or_default() += value - old.values.get(series).unwrap_or(&0.0);
+        let grown = |(series, value): (&String, &f64)| (series.clone(), value - old.values.get(series).unwrap_or(&0.0));
+        let mut own = node.values.iter().map(grown).collect();
+        drop_latencies_of_failures(&mut own);
+        for (series, value) in own {
+            *growth.entry(series).or_default() += value;
         }
     }
     growth
+}
+
+/// A histogram may time failures too, and a node that refuses at once would look fast. So a node's latencies count only
+/// for a step in which most of its events have succeeded.
+fn drop_latencies_of_failures(growth: &mut HashMap<String, f64>) {
+    for (histogram, successes) in SUCCESSES {
+        let grown = |series: &str| growth.get(series).copied().unwrap_or(0.0);
+        if 2.0 * grown(successes) <= grown(&format!("{histogram}{{le=\"+Inf\"}}")) {
+            growth.retain(|series, _| label_of(series, histogram).is_none());
+        }
+    }
 }
 
 /// Sums the time series of `metric` for each value of its label.
@@ -148,6 +162,21 @@ mod tests {
         let later = [("a", 1, 16.0), ("b", 2, 1.0), ("c", 1, 9000.0)];
         history.add(Millis(3000), later.map(|(id, run, count)| node(id, run, &[(REQUESTS, count)])).into());
         assert_eq!(history.after(0)[0].lines, [("requests", 3.0)].into());
+    }
+
+    #[test]
+    fn a_node_whose_blobs_mostly_fail_has_no_latency() {
+        let series = |bound| format!("waystation_mailbox_store_seconds_bucket{{le=\"{bound}\"}}");
+        let [fast, slow, all] = ["1.0", "2.0", "+Inf"].map(series);
+        let stored = "waystation_mailbox_stored_total";
+        let failing = node("a", 1, &[(&fast, 90.0), (&slow, 90.0), (&all, 90.0), (stored, 1.0)]);
+        let working = node("b", 1, &[(&fast, 0.0), (&slow, 4.0), (&all, 4.0), (stored, 4.0)]);
+        for (nodes, median) in [(vec![failing.clone()], None), (vec![failing, working], Some(&1.5))] {
+            let mut history = History::default();
+            history.add(Millis(1000), vec![node("a", 1, &[]), node("b", 1, &[])]);
+            history.add(Millis(2000), nodes);
+            assert_eq!(history.after(0)[0].lines.get("store_median"), median);
+        }
     }
 
     #[test]

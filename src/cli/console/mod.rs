@@ -5,9 +5,11 @@
 //! | `server`, `guard` | serves the page and its data; refuses requests of other sites |
 //! | `poller` | calls the node while a page is open, once for all pages |
 //! | `node` | the calls, all of which only read |
-//! | `roster`, `history`, `series` | the nodes of the map; the points of the plots; the metrics behind them |
+//! | `roster`, `databases` | the nodes, federated clusters and databases of the map |
+//! | `history`, `series` | the points of the plots; the metrics that the console reads |
 //! | `page/` | the page: plain modules, which are compiled into the binary as they are |
 
+mod databases;
 mod guard;
 mod history;
 mod node;

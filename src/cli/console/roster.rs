@@ -1,15 +1,16 @@
-//! The nodes and federated clusters of the map. The admin port lists live nodes only, so those that vanish are
+//! The nodes, databases and federated clusters of the map. The admin port lists live nodes only, so those that vanish are
 //! remembered here for a while.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
+use super::databases::{Database, databases};
 use super::history::SPAN;
 use super::node::Reading;
-use super::series::{CLIENTS, FEDERATION_UP, MAX_STORED_BYTES, STORED_BYTES, label_of};
+use super::series::{CLIENTS, FEDERATION_UP, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
 use crate::domain::clock::Millis;
-use crate::edge::admin::proto::{Member, NodeMetrics, Peer};
+use crate::edge::admin::proto::{Member, NodeMetrics, Peer, Vitals};
 use crate::observe::problems::Kind;
 
 /// Most vanished nodes that are shown. Nodes without a volume get a new id at each start.
@@ -19,6 +20,8 @@ const MAX_ABSENT: usize = 100;
 #[serde(rename_all = "lowercase")]
 enum State {
     Serving,
+    /// The node does not drain, and tells load balancers to send no clients.
+    Unready,
     Draining,
     /// The node counts as live, and has not sent its metrics in time.
     Silent,
@@ -38,6 +41,10 @@ struct Node {
     is_self: bool,
     /// `None` unless the node has sent its metrics.
     usage: Option<Usage>,
+    /// `None` unless the node has sent its metrics, and runs a release that has these.
+    vitals: Option<Vitals>,
+    /// The cores that the process has used since the reading before.
+    cores: Option<f64>,
     /// The live nodes to which it has no link.
     unlinked: Vec<String>,
     #[serde(skip)]
@@ -47,9 +54,15 @@ struct Node {
 #[derive(Debug, Serialize)]
 struct Usage {
     clients: f64,
-    store: String,
-    stored_bytes: f64,
-    max_stored_bytes: f64,
+    /// The node's own store; `None` if its blobs are in a database.
+    store: Option<Store>,
+}
+
+/// A value is `None` while the node does not know it.
+#[derive(Debug, Serialize)]
+struct Store {
+    stored_bytes: Option<f64>,
+    max_stored_bytes: Option<f64>,
 }
 
 /// A federated cluster as the called node sees it, and the links of all nodes to it.
@@ -65,6 +78,7 @@ struct Federated {
 #[derive(Debug, Default, Serialize)]
 pub struct Roster {
     nodes: Vec<Node>,
+    databases: Vec<Database>,
     federated: Vec<Federated>,
 }
 
@@ -73,6 +87,11 @@ impl Roster {
     pub fn update(&mut self, now: Millis, reading: &Reading) {
         let live = reading.members.iter().map(|member| (member.node_id.clone(), live_node(member, reading, now)));
         let mut nodes: BTreeMap<_, _> = live.collect();
+        for before in &self.nodes {
+            if let Some(node) = nodes.get_mut(&before.id) {
+                node.cores = before.vitals.as_ref().zip(node.vitals.as_ref()).and_then(cores);
+            }
+        }
         let most = nodes.len() + MAX_ABSENT;
         let problems = reading.problems.iter().flat_map(|list| &list.problems);
         let lost = problems.filter(|problem| problem.kind == Kind::NodeLost.name());
@@ -87,6 +106,7 @@ impl Roster {
             }
         }
         self.nodes = nodes.into_values().collect();
+        self.databases = databases(&reading.metrics.nodes);
         self.federated = reading.federated.iter().map(|cluster| federated(cluster, &reading.metrics.nodes)).collect();
     }
 
@@ -99,9 +119,11 @@ impl Roster {
 
 fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
     let metrics = reading.metrics.nodes.iter().find(|metrics| metrics.node_id == member.node_id);
+    let vitals = metrics.and_then(|metrics| metrics.vitals.clone());
     let state = match (member.draining, reading.metrics.silent_nodes.contains(&member.node_id)) {
         (true, _) => State::Draining,
         (false, true) => State::Silent,
+        (false, false) if vitals.as_ref().is_some_and(|vitals| !vitals.ready) => State::Unready,
         (false, false) => State::Serving,
     };
     // A node that sends no metrics still gossips its broken links, some seconds later.
@@ -115,6 +137,8 @@ fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
         version: member.version.clone(),
         is_self: member.is_self,
         usage: metrics.map(usage),
+        vitals,
+        cores: None,
         unlinked: match metrics.filter(|_| !reading.is_older) {
             Some(metrics) => metrics.unlinked_nodes.clone(),
             None => gossiped.map(|problem| problem.subject.clone()).collect(),
@@ -124,18 +148,20 @@ fn live_node(member: &Member, reading: &Reading, now: Millis) -> Node {
 }
 
 fn absent_node(id: String, state: State, last_live: Millis) -> Node {
-    let (region, version) = Default::default();
-    Node { id, state, region, version, is_self: false, usage: None, unlinked: Vec::new(), last_live }
+    let (region, version, usage, vitals, cores) = Default::default();
+    Node { id, state, region, version, is_self: false, usage, vitals, cores, unlinked: Vec::new(), last_live }
 }
 
 fn usage(metrics: &NodeMetrics) -> Usage {
-    let gauge = |name: &str| metrics.values.get(name).copied().unwrap_or(0.0);
-    Usage {
-        clients: CLIENTS.into_iter().map(gauge).sum(),
-        store: metrics.store_id.clone(),
-        stored_bytes: gauge(STORED_BYTES),
-        max_stored_bytes: gauge(MAX_STORED_BYTES),
-    }
+    let gauge = |name: &str| metrics.values.get(name).copied();
+    let store = Store { stored_bytes: stored_bytes(metrics), max_stored_bytes: gauge(MAX_STORED_BYTES) };
+    Usage { clients: CLIENTS.into_iter().filter_map(gauge).sum(), store: (!is_on_database(metrics)).then_some(store) }
+}
+
+/// Returns `None` if the node has restarted between the two readings.
+fn cores((before, now): (&Vitals, &Vitals)) -> Option<f64> {
+    let (used, passed) = (now.cpu_secs? - before.cpu_secs?, now.uptime_secs - before.uptime_secs);
+    (used >= 0.0 && passed > 0.0).then(|| used / passed)
 }
 
 fn federated(cluster: &Peer, nodes: &[NodeMetrics]) -> Federated {

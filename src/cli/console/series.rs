@@ -14,9 +14,17 @@ const STORE_LATENCY: &str = "waystation_mailbox_store_seconds_bucket";
 
 /// The gauges whose sum is the number of a node's clients.
 pub const CLIENTS: [&str; 3] = [WEBSOCKETS, P2P_CONNECTIONS, ALLOCATIONS];
-pub const STORED_BYTES: &str = "waystation_mailbox_bytes";
+const STORED_BYTES: &str = "waystation_mailbox_bytes";
 pub const MAX_STORED_BYTES: &str = "waystation_mailbox_limit_bytes";
 pub const FEDERATION_UP: &str = "waystation_federation_up";
+pub const DATABASE_UP: &str = "waystation_postgres_up";
+pub const DURABILITY: &str = "waystation_postgres_durability";
+const STORE_INFO: &str = "waystation_store_info";
+const RESPONSES: &str = "waystation_vault_answered_total";
+const BLOBS_STORED: &str = "waystation_mailbox_stored_total";
+
+/// Each histogram of latencies, with the counter of the successes among the events that it times.
+pub const SUCCESSES: [(&str, &str); 2] = [(VAULT_LATENCY, RESPONSES), (STORE_LATENCY, BLOBS_STORED)];
 
 /// How the value of a line comes from a metric, which is summed over all nodes and labels.
 #[derive(Debug, Clone, Copy)]
@@ -25,15 +33,15 @@ pub enum Measure {
     Level,
     /// The growth of a counter in a second.
     Rate,
-    /// This quantile of a histogram's recent observations.
+    /// This quantile of a histogram's recent observations. The histogram must be in [`SUCCESSES`].
     Quantile(f64),
 }
 
 /// The lines of the plots: the name by which `page/plots.js` knows each, its metric, and its measure.
 pub const LINES: [(&str, &str, Measure); 13] = [
     ("requests", "waystation_vault_accepted_total", Measure::Rate),
-    ("responses", "waystation_vault_answered_total", Measure::Rate),
-    ("blobs_stored", "waystation_mailbox_stored_total", Measure::Rate),
+    ("responses", RESPONSES, Measure::Rate),
+    ("blobs_stored", BLOBS_STORED, Measure::Rate),
     ("blobs_delivered", "waystation_mailbox_delivered_total", Measure::Rate),
     ("circuits", CIRCUITS, Measure::Level),
     ("reservations", RESERVATIONS, Measure::Level),
@@ -68,7 +76,8 @@ pub const REFUSALS: [(&str, &str); 15] = [
 /// Returns the names of all metrics that the console reads.
 pub fn metric_names() -> Vec<String> {
     let plotted = LINES.iter().map(|(_, metric, _)| *metric).chain(REFUSALS.iter().map(|(metric, _)| *metric));
-    let names: BTreeSet<_> = plotted.chain(CLIENTS).chain([STORED_BYTES, MAX_STORED_BYTES, FEDERATION_UP]).collect();
+    let mapped = [STORED_BYTES, MAX_STORED_BYTES, FEDERATION_UP, DATABASE_UP, DURABILITY, STORE_INFO];
+    let names: BTreeSet<_> = plotted.chain(CLIENTS).chain(mapped).collect();
     names.into_iter().map(str::to_owned).collect()
 }
 
@@ -80,23 +89,40 @@ pub fn label_of<'a>(series: &'a str, metric: &str) -> Option<&'a str> {
     }
 }
 
+/// Whether the node keeps its blobs in PostgreSQL.
+pub fn is_on_database(node: &NodeMetrics) -> bool {
+    node.values.keys().any(|series| series.starts_with(STORE_INFO) && series.contains(r#"backend="postgres""#))
+}
+
+/// Returns the bytes in the node's store, if it knows them. Earlier releases repeat their last count during an outage.
+pub fn stored_bytes(node: &NodeMetrics) -> Option<f64> {
+    let is_cut_off = is_on_database(node) && node.values.get(DATABASE_UP) == Some(&0.0);
+    node.values.get(STORED_BYTES).copied().filter(|_| !is_cut_off)
+}
+
 /// Returns the gauges that the status of a node has, for releases without `ListMetrics`.
 pub fn gauges_of(status: NodeStatusResponse) -> NodeMetrics {
-    let gauges = [
+    let is_readable = status.store_error.is_empty();
+    let mut gauges = vec![
         (WEBSOCKETS, status.websockets),
         (P2P_CONNECTIONS, status.p2p_connections),
         (ALLOCATIONS, status.allocations),
         (CIRCUITS, status.circuits),
         (RESERVATIONS, status.reservations),
-        (STORED_BYTES, status.blob_bytes),
-        (MAX_STORED_BYTES, status.blob_bytes_max),
+        (DATABASE_UP, is_readable.into()),
     ];
+    if is_readable {
+        gauges.extend([(STORED_BYTES, status.blob_bytes), (MAX_STORED_BYTES, status.blob_bytes_max)]);
+    }
+    let info = status.store.as_ref().map(|store| format!("{STORE_INFO}{{backend=\"{}\"}}", store.backend));
+    gauges.extend(info.as_deref().map(|series| (series, 1)));
     NodeMetrics {
         store_id: status.store.map_or_else(|| status.node_id.clone(), |store| store.id),
         node_id: status.node_id,
         generation: status.generation,
         values: gauges.into_iter().map(|(name, value)| (name.to_owned(), value as f64)).collect(),
         unlinked_nodes: Vec::new(),
+        vitals: None,
     }
 }
 
@@ -112,7 +138,7 @@ mod tests {
         let metrics = Metrics::new();
         let mut registered = String::new();
         // The library leaves out a family without series, so its definition is looked up.
-        for area in ["edge", "vault", "mailbox", "p2p", "federation"] {
+        for area in ["edge", "vault", "mailbox", "p2p", "federation", "node", "postgres"] {
             let path = format!("{}/src/observe/metrics/{area}.rs", env!("CARGO_MANIFEST_DIR"));
             registered += &std::fs::read_to_string(path).unwrap();
         }

@@ -34,15 +34,20 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 
 /// The path, type and content of each file.
-const FILES: [(&str, &str, &str); 11] = [
+const FILES: [(&str, &str, &str); 16] = [
     ("/", "text/html; charset=utf-8", include_str!("page/index.html")),
     ("/style.css", "text/css; charset=utf-8", include_str!("page/style.css")),
     ("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
+    ("/map.css", "text/css; charset=utf-8", include_str!("page/map.css")),
+    ("/database.svg", "image/svg+xml", include_str!("page/database.svg")),
     ("/main.js", SCRIPT, include_str!("page/main.js")),
     ("/api.js", SCRIPT, include_str!("page/api.js")),
+    ("/databases.js", SCRIPT, include_str!("page/databases.js")),
     ("/details.js", SCRIPT, include_str!("page/details.js")),
     ("/dom.js", SCRIPT, include_str!("page/dom.js")),
+    ("/federated.js", SCRIPT, include_str!("page/federated.js")),
     ("/format.js", SCRIPT, include_str!("page/format.js")),
+    ("/health.js", SCRIPT, include_str!("page/health.js")),
     ("/map.js", SCRIPT, include_str!("page/map.js")),
     ("/plots.js", SCRIPT, include_str!("page/plots.js")),
     ("/problems.js", SCRIPT, include_str!("page/problems.js")),

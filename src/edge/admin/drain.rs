@@ -78,6 +78,7 @@ fn message(progress: &Progress) -> DrainStatusResponse {
         records_left: progress.records.values().sum(),
         records_left_by_kind: progress.records.iter().map(|(kind, count)| ((*kind).to_owned(), *count)).collect(),
         unfinished: progress.evacuates && !progress.is_evacuated,
+        uncounted: progress.evacuates && !progress.is_evacuated && !progress.is_counted,
         stays: progress.stays,
         settled: progress.settled,
     }

@@ -6,7 +6,7 @@
 //! | `service` | implements each call in a few lines |
 //! | `status`, `problems`, `dismiss`, `members`, `clusters`, `drain`, `settings`, `backups`, `verify`, `offload`, `certificates` | the work of the calls |
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
-//! | `nodes` | the same of calls that ask other nodes, and this node's answers to theirs |
+//! | `nodes`, `vitals` | the same of calls that ask other nodes, and this node's answers to theirs |
 //! | `watch` | streams the changes of a list |
 //! | `proto`, `names` | the generated messages; their enumerations as words |
 //!
@@ -31,6 +31,7 @@ mod sessions;
 mod settings;
 mod status;
 mod verify;
+mod vitals;
 mod watch;
 
 use std::net::SocketAddr;

@@ -72,6 +72,7 @@ impl Service {
             store_id: cluster.store.to_string(),
             values: self.parts.metrics.values(&request.names),
             unlinked_nodes: cluster.links.unlinked().iter().map(ToString::to_string).collect(),
+            vitals: Some(self.vitals()),
         }
     }
 

@@ -116,6 +116,7 @@ impl Service {
             counted: counts.counted,
             counted_ms: counts.ended.map_or(0, |ended| ended.0),
             counting: counts.under_way,
+            error: counts.error.clone().unwrap_or_default(),
         }
     }
 

@@ -17,12 +17,11 @@ impl Service {
         let parts = &self.parts;
         let metrics = &parts.metrics;
         let gauge = |value: i64| u64::try_from(value).unwrap_or(0);
-        let (usage, store_error) = match tokio::time::timeout(USAGE_TIMEOUT, parts.mailbox.usage()).await {
-            Ok(Ok(usage)) => (usage, String::new()),
+        let (stored, store_error) = match tokio::time::timeout(USAGE_TIMEOUT, parts.mailbox.usage()).await {
+            Ok(Ok((stored, _))) => (stored, String::new()),
             Ok(Err(error)) => (Default::default(), error.to_string()),
             Err(_) => (Default::default(), "the store does not answer: check the disk or the database".to_owned()),
         };
-        let (stored, limit) = usage;
         NodeStatusResponse {
             node_id: parts.cluster.me.node.to_string(),
             generation: parts.cluster.me.generation.0,
@@ -32,13 +31,14 @@ impl Service {
             uptime_secs: metrics.uptime_secs() as u64,
             listen: parts.listen.to_string(),
             phase: phase(parts.drain.now().phase).into(),
+            ready: Some(parts.readiness.is_ready()),
             websockets: gauge(metrics.edge.websockets.get()),
             vaults: gauge(metrics.vault.vaults.get()),
             mailbox_sessions: gauge(metrics.mailbox.sessions.get()),
             pending_requests: gauge(metrics.vault.pending.get()),
             blobs: stored.blobs,
             blob_bytes: stored.bytes,
-            blob_bytes_max: limit,
+            blob_bytes_max: parts.config.mailbox.total_bytes,
             store_error,
             store: Some((parts.store_status)()),
             p2p_connections: gauge(metrics.p2p.connections.get()),

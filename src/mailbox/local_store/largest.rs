@@ -34,6 +34,8 @@ pub struct LargestMailboxes {
     pub ended: Option<Millis>,
     /// Whether a scan is running.
     pub under_way: bool,
+    /// Why the latest scan has failed, if it has. The other fields are then those of an earlier one.
+    pub error: Option<String>,
 }
 
 /// Runs the scans, and keeps the last result.
@@ -74,7 +76,8 @@ impl LargestScan {
             Ok(found) => *last = Arc::new(found),
             Err(error) => {
                 self.context.loop_failed(TASK, "largest mailboxes", &error);
-                *last = Arc::new(LargestMailboxes { under_way: false, ..LargestMailboxes::clone(last) });
+                let error = Some(error.to_string());
+                *last = Arc::new(LargestMailboxes { under_way: false, error, ..LargestMailboxes::clone(last) });
             }
         });
     }
@@ -98,7 +101,7 @@ impl LargestScan {
             tokio::time::sleep(begun.elapsed() * PAUSE_FACTOR).await;
         }
         largest.shrink_to_fit();
-        Ok(LargestMailboxes { largest, counted, ended: Some(time::now()), under_way: false })
+        Ok(LargestMailboxes { largest, counted, ended: Some(time::now()), under_way: false, error: None })
     }
 }
 

@@ -234,7 +234,10 @@ impl Evacuation {
             true => self.mailbox.evacuate(|left| self.drain.set_blobs(left)).await,
             false => self.mailbox.count_for_evacuation().await,
         };
-        let Ok(left) = left.inspect_err(|error| self.log_store("blobs", error)) else { return Stage::Open };
+        let Ok(left) = left.inspect_err(|error| self.log_store("blobs", error)) else {
+            self.drain.set_uncounted();
+            return Stage::Open;
+        };
         self.drain.set_blobs(left);
         if left == 0 { Stage::Placed } else { Stage::Open }
     }

@@ -3,7 +3,7 @@
 
 use prometheus_client::registry::Registry;
 
-use super::{Counter, Family, Gauge, Histogram, Reason, exponential_buckets};
+use super::{Counter, Family, Gauge, Histogram, Reason, Sampled, exponential_buckets};
 
 metrics! {
     /// Metrics of mailbox sessions and of the blobs that they store and receive.
@@ -41,8 +41,8 @@ metrics! {
         Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
     stored: Counter = "mailbox_stored", "Blobs stored, messages between a client's devices included";
     duplicates: Counter = "mailbox_repeats", "Duplicates of messages that were already stored or acknowledged";
-    blobs: Gauge = "mailbox_blobs", "Blobs in the store of this node, expired ones included until they are deleted";
-    bytes: Gauge = "mailbox_bytes", "Bytes charged for the blobs in the store, 512 for each included";
+    blobs: Sampled = "mailbox_blobs", "Blobs in the store of this node, expired ones included until they are deleted";
+    bytes: Sampled = "mailbox_bytes", "Bytes charged for the blobs in the store, 512 for each included";
     limit_bytes: Gauge = "mailbox_limit_bytes", "Limit of the bytes charged for blobs (RELAY_MAX_STORAGE_BYTES)";
     delivered: Counter = "mailbox_delivered", "Blobs written to recipients, redeliveries included";
     acknowledged: Counter = "mailbox_acknowledged", "Blobs deleted by acknowledgments";

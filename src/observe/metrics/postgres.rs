@@ -5,7 +5,7 @@ use std::time::Duration;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::registry::Registry;
 
-use super::{Counter, Family, Gauge, Histogram, Reason, exponential_buckets};
+use super::{Counter, Family, Gauge, Histogram, Reason, Sampled, exponential_buckets};
 
 /// The label `level` of durability.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -32,8 +32,8 @@ metrics! {
     retries: Counter = "postgres_retries", "Statements that were sent to PostgreSQL again after a failure";
     failures: Family<Reason, Counter> = "postgres_failures",
         "Reads and writes that failed, by reason: unavailable, timeout, unconfirmed, queue_full, clock or statement";
-    dead_rows: Gauge = "postgres_dead_rows", "Dead rows in the tables of the store that vacuum has not removed yet";
-    oldest_snapshot_seconds: Gauge = "postgres_oldest_snapshot_seconds",
+    dead_rows: Sampled = "postgres_dead_rows", "Dead rows in the tables of the store that vacuum has not removed yet";
+    oldest_snapshot_seconds: Sampled = "postgres_oldest_snapshot_seconds",
         "Seconds for which one snapshot or transaction has kept vacuum from removing dead rows";
 }
 

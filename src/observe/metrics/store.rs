@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prometheus_client::registry::Registry;
 
-use super::{Counter, Gauge, Histogram, exponential_buckets};
+use super::{Counter, Gauge, Histogram, Sampled, exponential_buckets};
 
 metrics! {
     /// Synced writes of the store, and its disk. Clones share their values.
@@ -16,7 +16,7 @@ metrics! {
     write_seconds: Histogram = "store_write_seconds", "Seconds that each synced write of the store took",
         // 0.1 ms to 13 s.
         Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
-    free_bytes: Gauge = "store_free_bytes", "Free bytes on the disk of the data directory";
+    free_bytes: Sampled = "store_free_bytes", "Free bytes on the disk of the data directory";
     reserve_bytes: Gauge = "store_reserve_bytes", "Bytes that new blobs must leave free on the disk of the data directory";
     deleted_logs: Counter = "store_deleted_logs",
         "Write-ahead logs of the store that another program deleted while it was open";

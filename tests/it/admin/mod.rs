@@ -12,3 +12,4 @@ mod leaving; // records of nodes and regions that leave for good, and work that 
 mod losses; // nodes that lose data, and their dismissal
 mod problems; // the list of what is wrong
 mod restore; // backups that are whole, or refused
+mod status; // counts that are unknown

@@ -1,15 +1,28 @@
-// The data that the console serves: `poller.rs` and `roster.rs` write it, and admin.proto has the rest.
+// The data that the console serves: `poller.rs`, `roster.rs` and `databases.rs` write it, and admin.proto has the rest.
 
 /**
  * @typedef {object} ClusterNode
  * @property {string} id
- * @property {"serving" | "draining" | "silent" | "left" | "down"} state
+ * @property {"serving" | "unready" | "draining" | "silent" | "left" | "down"} state
  * @property {string} region
  * @property {string} version
  * @property {boolean} is_self
- * @property {{clients: number, store: string, stored_bytes: number, max_stored_bytes: number} | null} usage
+ * @property {{clients: number, store: Store | null} | null} usage The store is `null` if it is a database.
+ * @property {Vitals | null} vitals
+ * @property {number | null} cores
  * @property {string[]} unlinked
  */
+
+/**
+ * @typedef {object} Vitals
+ * @property {string[]} services
+ * @property {number} uptime_secs
+ * @property {number | null} memory_bytes
+ * @property {{bytes: number, free_bytes: number} | null} disk
+ */
+
+/** @typedef {{stored_bytes: number | null, max_stored_bytes: number | null}} Store */
+/** @typedef {Store & {id: string, nodes: string[], cut_off: string[], durability: string | null}} Database */
 
 /**
  * @typedef {object} Federated
@@ -37,6 +50,7 @@
  * @property {boolean} is_older
  * @property {{problems: Problem[], losses: Problem[], left_out: number, unreported_nodes: string[]} | null} problems
  * @property {ClusterNode[]} nodes
+ * @property {Database[]} databases
  * @property {Federated[]} federated
  */
 
@@ -62,7 +76,7 @@
  * @typedef {object} Description
  * @property {string} [error]
  * @property {{sessions: Session[], next_page_token: string} | null} [sessions]
- * @property {{mailboxes: Mailbox[], counted: number, counted_ms: number} | null} [mailboxes]
+ * @property {{mailboxes: Mailbox[], counted: number, counted_ms: number, error: string} | null} [mailboxes]
  * @property {{settings: {name: string, value: string, origin: string, meaning: string}[]} | null} [config]
  */
 

@@ -1,12 +1,14 @@
-// Shows one node in a dialog: its sessions, its largest mailboxes, and the settings that were changed. The node is asked
-// only while the dialog is open, because it counts all its mailboxes for this.
+// Shows one node in a dialog: its problems, what it uses, its sessions, its largest mailboxes, and the settings that
+// were changed. The node is asked only while the dialog is open, because it counts all its mailboxes for this.
 
 import { describeNode } from "./api.js";
 import { byId, entry, html, pause, show } from "./dom.js";
 import * as format from "./format.js";
-import { STATES } from "./map.js";
+import { healthOf, troublesAt } from "./health.js";
+import { problemCards } from "./problems.js";
 
 /** @import { Cluster, Description, Session } from "./api.js" */
+/** @import { Trouble } from "./health.js" */
 
 const INTERVAL_MS = 5000;
 
@@ -17,6 +19,8 @@ const dialog = /** @type {HTMLDialogElement} */ (byId("details"));
 let opening;
 /** @type {Cluster | undefined} */
 let cluster;
+/** @type {Trouble[]} */
+let troubles = [];
 
 byId("close").addEventListener("click", () => dialog.close());
 // The dialog's children cover it, so a click on the dialog itself is one on its backdrop.
@@ -38,24 +42,40 @@ export async function openDetails(id) {
   }
 }
 
-/** @param {Cluster} current */
-export function updateDetails(current) {
-  cluster = current;
+/**
+ * @param {Cluster} current
+ * @param {Trouble[]} all
+ */
+export function updateDetails(current, all) {
+  [cluster, troubles] = [current, all];
   if (dialog.open) showFacts();
 }
 
 function showFacts() {
-  const node = cluster?.nodes.find((node) => node.id === opening?.id);
-  const { word, tone } = STATES[node?.state ?? "left"];
-  const usage = node?.usage;
+  const { id = "" } = opening ?? {};
+  const node = cluster?.nodes.find((node) => node.id === id);
+  const own = troublesAt(id, troubles);
+  const { word, tone } = healthOf(node?.state ?? "left", own);
+  const { usage, vitals, cores } = node ?? {};
+  const database = cluster?.databases.find(({ nodes }) => nodes.includes(id));
+  const inDatabase = database && (database.cut_off.includes(id) ? "in PostgreSQL, unavailable" : "in PostgreSQL");
+  const disk = vitals?.disk && `${format.bytes(vitals.disk.free_bytes)} free of ${format.bytes(vitals.disk.bytes)}`;
+  /** @type {(term: string, value: string | false | null | undefined) => HTMLElement} */
+  const fact = (term, value) => entry(term, value || html("span", { class: "unknown" }, format.UNKNOWN));
+  show(byId("details-state"), html("span", { class: "state", "data-tone": tone }, word));
+  show(byId("own-problems"), ...problemCards(own));
   show(
     byId("facts"),
-    entry("State", html("span", { class: "state", "data-tone": tone }, word)),
-    entry("Region", node?.region || "–"),
-    entry("Release", node?.version || "–"),
-    entry("Clients", usage ? usage.clients.toLocaleString("en") : "–"),
-    entry("Stored", usage ? `${format.bytes(usage.stored_bytes)} of ${format.bytes(usage.max_stored_bytes)}` : "–"),
-    entry("Links down", format.some(node?.unlinked ?? []) || (usage ? "none" : "–")),
+    fact("Uptime", vitals && format.duration(vitals.uptime_secs * 1000)),
+    fact("CPU", typeof cores === "number" && `${Math.round(cores * 100)} % of a core`),
+    fact("Memory", typeof vitals?.memory_bytes === "number" && format.bytes(vitals.memory_bytes)),
+    fact("Disk", disk ?? (vitals && "none in use")),
+    fact("Stored", usage?.store ? format.stored(usage.store) : inDatabase),
+    fact("Clients", usage?.clients.toLocaleString("en")),
+    fact("Services", vitals?.services.join(", ")),
+    fact("Region", node?.region),
+    fact("Release", node?.version),
+    fact("Links down", format.some(node?.unlinked ?? []) || (usage && "none")),
   );
 }
 
@@ -75,9 +95,14 @@ function showDescription({ sessions, mailboxes, config }, note) {
   showTable(
     "mailboxes",
     "Largest mailboxes",
-    mailboxes?.counted_ms
-      ? `The node had ${mailboxes.counted.toLocaleString("en")} at ${format.time(mailboxes.counted_ms)}.`
-      : "The node is counting.",
+    [
+      mailboxes?.counted_ms &&
+        `The store had ${mailboxes.counted.toLocaleString("en")} at ${format.time(mailboxes.counted_ms)}.`,
+      mailboxes?.error && `The node cannot count: ${mailboxes.error}`,
+      !mailboxes?.error && !mailboxes?.counted_ms && "The node is counting.",
+    ]
+      .filter(Boolean)
+      .join(" "),
     ["Hash", "Blobs", "Size", "Sessions"],
     mailboxes?.mailboxes.map(({ hash, blobs, bytes, sessions }) => [
       html("code", { class: "hash", title: hash }, hash),
@@ -85,6 +110,7 @@ function showDescription({ sessions, mailboxes, config }, note) {
       format.bytes(bytes),
       `${sessions}`,
     ]),
+    mailboxes?.counted_ms ? "None." : "Unknown.",
   );
   showTable(
     "settings",
@@ -117,14 +143,15 @@ function sessionRow({ id, name, since_ms, queued_bytes, polling, proven, sealed,
  * @param {string} note
  * @param {string[]} headings
  * @param {(Node | string)[][] | undefined} rows Nothing is shown while they are not known.
+ * @param {string} empty The text in place of a table without rows.
  */
-function showTable(id, title, note, headings, rows) {
+function showTable(id, title, note, headings, rows, empty = "None.") {
   if (!rows) return show(byId(id));
   const head = html("thead", {}, html("tr", {}, ...headings.map((heading) => html("th", { scope: "col" }, heading))));
   const body = html("tbody", {}, ...rows.map((cells) => html("tr", {}, ...cells.map((cell) => html("td", {}, cell)))));
   show(
     byId(id),
     html("header", {}, html("h3", {}, title), html("p", {}, note)),
-    rows.length > 0 ? html("table", {}, head, body) : html("p", { class: "note" }, "None."),
+    rows.length > 0 ? html("table", {}, head, body) : html("p", { class: "note" }, empty),
   );
 }

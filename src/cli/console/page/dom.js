@@ -55,6 +55,28 @@ export function show(parent, ...children) {
 }
 
 /**
+ * Gives `parent` a child for each item. A child stays as long as its key does, and so keeps the focus.
+ * @template Item
+ * @param {HTMLElement} parent
+ * @param {Item[]} items
+ * @param {(item: Item) => string} keyOf
+ * @param {(item: Item) => HTMLElement} create
+ * @param {(child: HTMLElement, item: Item) => void} fill
+ */
+export function showKept(parent, items, keyOf, create, fill) {
+  const present = /** @type {HTMLElement[]} */ ([...parent.children]);
+  const kept = new Map(present.map((child) => [child.dataset.id, child]));
+  const wanted = new Set(items.map(keyOf));
+  present.filter((child) => !wanted.has(child.dataset.id ?? "")).forEach((child) => child.remove());
+  items.forEach((item, index) => {
+    const child = kept.get(keyOf(item)) ?? create(item);
+    child.dataset.id = keyOf(item);
+    if (parent.children[index] !== child) parent.insertBefore(child, parent.children[index] ?? null);
+    fill(child, item);
+  });
+}
+
+/**
  * Returns an entry of a description list.
  * @param {string} term
  * @param {Child[]} description

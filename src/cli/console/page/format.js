@@ -3,6 +3,11 @@
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const BYTE_UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 
+export const UNKNOWN = "unknown";
+
+/** Sorts names with numbers as people count, so that node-10 follows node-9. */
+export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
 /** @param {number} value */
 export function number(value) {
   return SHORT.format(Math.round(value * 100) / 100);
@@ -21,6 +26,14 @@ export function bytes(value) {
   let unit = 0;
   while (value >= 999.5 * 1024 ** unit && unit < BYTE_UNITS.length - 1) unit += 1;
   return `${number(unit ? value / 1024 ** unit : Math.round(value))} ${BYTE_UNITS[unit]}`;
+}
+
+/**
+ * Writes the bytes of a store, and its quota.
+ * @param {import("./api.js").Store} store
+ */
+export function stored({ stored_bytes: used, max_stored_bytes: most }) {
+  return used === null ? UNKNOWN : `${bytes(used)}${most === null ? "" : ` of ${bytes(most)}`}`;
 }
 
 /** @param {number} seconds */

@@ -4,35 +4,41 @@ import { isLive, nextReading } from "./api.js";
 import { openDetails, updateDetails } from "./details.js";
 import { byId, entry, html, pause, show } from "./dom.js";
 import * as format from "./format.js";
+import { healthOf, troublesAt, troublesOf } from "./health.js";
 import { showMap } from "./map.js";
 import { SPAN_MS, showPlots } from "./plots.js";
-import { problemsOf, showProblems } from "./problems.js";
+import { rowsOf, showProblems } from "./problems.js";
 
 /** @import { Cluster, Point } from "./api.js" */
+/** @import { Trouble } from "./health.js" */
 
 const RETRY_MS = 1000;
 
-/** @param {Cluster} cluster */
-function showTotals({ nodes, federated }) {
-  const usages = nodes.flatMap((node) => node.usage ?? []);
-  // Nodes of one database all report the same blobs.
-  const stores = [...new Map(usages.map((usage) => [usage.store, usage])).values()];
+/**
+ * @param {Cluster} cluster
+ * @param {Trouble[]} troubles
+ */
+function showTotals({ nodes, databases, federated }, troubles) {
   const sum = (/** @type {number[]} */ values) => values.reduce((total, value) => total + value, 0);
   const note = (/** @type {string} */ text) => html("small", {}, ` ${text}`);
-  const serving = nodes.filter((node) => node.state === "serving").length;
-  const expected = nodes.filter((node) => node.state !== "left").length;
+  const expected = nodes.filter((node) => node.state !== "left");
+  const healthy = expected.filter(({ id, state }) => healthOf(state, troublesAt(id, troubles)).tone === "good");
+  const usages = nodes.flatMap((node) => node.usage ?? []);
   const reporting = usages.length < nodes.filter(isLive).length && `on ${format.counted(usages.length, "node")}`;
+  const stores = [...usages.flatMap((usage) => usage.store ?? []), ...databases];
+  const known = stores.filter((store) => store.stored_bytes !== null);
+  // A node that sends no metrics is taken to use the database if all others do.
+  const hasOwnStores = stores.length > databases.length;
+  const isWhole = known.length === stores.length && !(hasOwnStores && usages.length < expected.length);
+  const quota = `of ${format.bytes(sum(known.map((store) => store.max_stored_bytes ?? 0)))}`;
+  const stored = [format.bytes(sum(known.map((store) => store.stored_bytes ?? 0))), note(isWhole ? quota : "or more")];
   const linked = federated.filter((cluster) => cluster.state !== "down").length;
   show(
     byId("totals"),
-    entry("Nodes", `${serving}`, note(`of ${expected} serving`)),
+    entry("Nodes", `${healthy.length}`, note(`of ${expected.length} healthy`)),
     entry("Clients", sum(usages.map((usage) => usage.clients)).toLocaleString("en"), note(reporting || "connected")),
-    entry(
-      "Stored",
-      format.bytes(sum(stores.map((store) => store.stored_bytes))),
-      note(`of ${format.bytes(sum(stores.map((store) => store.max_stored_bytes)))}`),
-    ),
-    entry("Federated clusters", `${linked}`, federated.length > 0 && note(`of ${federated.length} linked`)),
+    entry("Stored", ...(known.length > 0 ? stored : [format.UNKNOWN])),
+    federated.length > 0 && entry("Federated clusters", `${linked}`, note(`of ${federated.length} linked`)),
   );
 }
 
@@ -42,15 +48,16 @@ function showTotals({ nodes, federated }) {
  */
 function showCluster(cluster, points) {
   const called = cluster.nodes.find((node) => node.is_self);
-  const problems = problemsOf(cluster).length;
+  const troubles = troublesOf(cluster);
+  const problems = rowsOf(troubles).length;
   document.title = `${problems ? `(${problems}) ` : ""}${cluster.cluster_id} · Waystation`;
   show(byId("cluster"), html("b", {}, cluster.cluster_id), called ? ` as ${called.id} sees it` : "");
   document.querySelector("main")?.removeAttribute("hidden");
-  showTotals(cluster);
-  showMap(cluster, openDetails);
-  showProblems(cluster);
-  showPlots(points, cluster.read_ms);
-  updateDetails(cluster);
+  showProblems(cluster, troubles);
+  showTotals(cluster, troubles);
+  showMap(cluster, troubles, openDetails);
+  showPlots(cluster, points);
+  updateDetails(cluster, troubles);
 }
 
 /**
@@ -61,7 +68,7 @@ function showCluster(cluster, points) {
 function showStatus(outage, readMs) {
   document.body.classList.toggle("stale", outage !== null);
   show(byId("status"), outage ? "Reconnecting" : "Live");
-  byId("status").dataset.tone = outage ? "bad" : "good";
+  byId("status").dataset.tone = outage ? "bad" : "none";
   byId("away").hidden = !outage;
   if (!outage) return;
   const shown = readMs > 0 ? ` Until then it shows the state of ${format.time(readMs)}.` : "";

@@ -1,59 +1,62 @@
-// Draws the nodes, their links and the federated clusters. A few nodes stand in a ring, with a line for each link. More
-// stand in a grid, where each says how many of its links are down.
+// Draws the nodes, their links and their databases. Nodes stand in a row, with a line for each link, as long as their
+// names fit. More stand in a grid, where each says how many of its links are down.
 
 import { isLive } from "./api.js";
-import { byId, entry, html, show, svg } from "./dom.js";
+import { databaseBox } from "./databases.js";
+import { byId, html, show, showKept, svg } from "./dom.js";
+import { federatedBox } from "./federated.js";
 import * as format from "./format.js";
+import { healthOf, troublesAt } from "./health.js";
+import { problemTags } from "./problems.js";
 
-/** @import { Cluster, ClusterNode, Federated } from "./api.js" */
+/** @import { Cluster, ClusterNode, Database } from "./api.js" */
+/** @import { Trouble } from "./health.js" */
 /** @typedef {{from: string, to: string, state: "up" | "down" | "absent"}} Link */
-
-/** The word and the colour of each state. */
-export const STATES = {
-  serving: { word: "serving", tone: "good" },
-  draining: { word: "draining", tone: "warn" },
-  silent: { word: "no answer", tone: "warn" },
-  left: { word: "left", tone: "none" },
-  down: { word: "down", tone: "bad" },
-};
 
 /** @type {Record<string, number | undefined>} */
 const ARROWS = { ArrowLeft: -1, ArrowUp: -1, ArrowRight: 1, ArrowDown: 1 };
 
+/** Most nodes in a row. The lines of more could not be told apart. */
+const MAX_ROW = 6;
+
+/** In pixels: the least width of a node in a row, the gap beside it, and the rise of an arc for each step it spans. */
+const MIN_WIDTH = 150;
+const GAP = 28;
+const RISE = 16;
+
 const stage = byId("stage");
 const list = byId("nodes");
-
-/** The buttons stay from one reading to the next, so that one of them can keep the focus.
- * @type {Map<string, HTMLElement>} */
-const buttons = new Map();
+const ruler = /** @type {CanvasRenderingContext2D} */ (document.createElement("canvas").getContext("2d"));
 
 /** @type {ClusterNode[]} */
 let nodes = [];
 /** @type {Link[]} */
 let links = [];
+/** @type {Database[]} */
+let databases = [];
 
 /**
  * @param {Cluster} cluster
+ * @param {Trouble[]} troubles
  * @param {(id: string) => void} select Is called with the node that the reader selects.
  */
-export function showMap(cluster, select) {
-  nodes = [...cluster.nodes].sort((one, other) => one.id.localeCompare(other.id, "en", { numeric: true }));
+export function showMap(cluster, troubles, select) {
+  nodes = [...cluster.nodes].sort((one, other) => format.byName(one.id, other.id));
   links = nodes.flatMap((one, index) => nodes.slice(index + 1).map((other) => link(one, other)));
-  for (const [id, button] of buttons) {
-    if (nodes.some((node) => node.id === id)) continue;
-    button.remove();
-    buttons.delete(id);
-  }
-  nodes.forEach((node, index) => {
-    const button = buttons.get(node.id) ?? newButton(node.id, select);
-    if (list.children[index] !== button) list.insertBefore(button, list.children[index] ?? null);
-    fill(button, node);
-  });
+  databases = cluster.databases;
+  showKept(
+    list,
+    nodes,
+    ({ id }) => id,
+    ({ id }) => newButton(id, select),
+    (button, node) => fill(button, node, troublesAt(node.id, troubles)),
+  );
   if (!list.querySelector("[tabindex='0']")) list.firstElementChild?.setAttribute("tabindex", "0");
   const regions = [...new Set(nodes.filter(isLive).map((node) => node.region))];
   show(byId("regions"), html("span", {}, regions.length > 1 ? "Regions " : "Region "), format.some(regions));
   showLinkSummary();
-  show(byId("federated"), ...cluster.federated.map(federated));
+  show(byId("databases"), ...databases.map((database) => databaseBox(database, troubles)));
+  show(byId("federated"), ...cluster.federated.map(federatedBox));
   arrange();
 }
 
@@ -68,51 +71,52 @@ function link(one, other) {
   return { from: one.id, to: other.id, state: isLive(one) && isLive(other) ? (isDown ? "down" : "up") : "absent" };
 }
 
+function buttons() {
+  return /** @type {HTMLElement[]} */ ([...list.children]);
+}
+
 /**
  * @param {string} id
  * @param {(id: string) => void} select
  */
 function newButton(id, select) {
-  const button = html("button", { type: "button", class: "node", tabindex: "-1", title: id, "data-id": id });
+  const button = html("button", { type: "button", class: "node", tabindex: "-1" });
   button.addEventListener("click", () => select(id));
   // Tab enters and leaves the nodes in one step, however many there are. The arrow keys move among them.
-  button.addEventListener("focus", () => buttons.forEach((other) => (other.tabIndex = other === button ? 0 : -1)));
+  button.addEventListener("focus", () => buttons().forEach((other) => (other.tabIndex = other === button ? 0 : -1)));
   button.addEventListener("keydown", (event) => {
     const step = ARROWS[event.key];
     if (!step) return;
     event.preventDefault();
-    const next = nodes.at((nodes.findIndex((node) => node.id === id) + step) % nodes.length);
-    if (next) buttons.get(next.id)?.focus();
+    const all = buttons();
+    all.at((all.indexOf(button) + step) % all.length)?.focus();
   });
-  buttons.set(id, button);
   return button;
 }
 
 /**
  * @param {HTMLElement} button
  * @param {ClusterNode} node
+ * @param {Trouble[]} own
  */
-function fill(button, { id, state, usage }) {
-  const { word, tone } = STATES[state];
+function fill(button, { id, state, usage }, own) {
+  const { word, tone } = healthOf(state, own);
   Object.assign(button.dataset, { state, tone });
   const broken = links.filter((link) => link.state === "down" && (link.from === id || link.to === id)).length;
-  const noun = html("i", {}, usage?.clients === 1 ? " client" : " clients");
-  const held = usage ? [format.counted(usage.clients, "client"), `${format.bytes(usage.stored_bytes)} stored`] : [];
+  const bytes = usage?.store?.stored_bytes;
+  const held = [
+    ...(usage ? [format.counted(usage.clients, "client")] : []),
+    ...(bytes === undefined ? [] : [bytes === null ? `bytes ${format.UNKNOWN}` : format.bytes(bytes)]),
+  ];
   const down = broken > 0 ? [`${format.counted(broken, "link")} down`] : [];
-  button.ariaLabel = [id, word, ...held, ...down].join(", ");
+  button.ariaLabel = [id, word, ...new Set(own.map(({ title }) => title)), ...held, ...down].join(", ");
   show(
     button,
-    // Ids mostly differ at their ends, so a long one loses its middle.
-    html("b", {}, html("span", {}, id.slice(0, -4)), id.slice(-4)),
+    html("b", {}, id),
     html("span", { class: "state" }, word),
-    usage !== null &&
-      html(
-        "span",
-        { class: "usage" },
-        html("span", {}, format.number(usage.clients), noun),
-        html("span", {}, format.bytes(usage.stored_bytes)),
-      ),
+    problemTags(own),
     ...down.map((text) => html("span", { class: "broken" }, text)),
+    usage !== null && html("span", { class: "usage" }, ...held.map((text) => html("span", {}, text))),
   );
 }
 
@@ -127,76 +131,64 @@ function showLinkSummary() {
   );
 }
 
-/** Places the nodes, and draws the lines between them. */
+/** Makes the nodes as wide as the longest name, chooses between row and grid, and draws the lines of a row. */
 function arrange() {
-  const isRing = nodes.length <= (byId("map").clientWidth < 820 ? 4 : 6);
-  stage.className = isRing ? "ring" : "grid";
-  ring(isRing ? nodes.length : 0).forEach(([x, y], index) => {
-    const style = buttons.get(nodes[index].id)?.style;
-    style?.setProperty("--x", `${x}`);
-    style?.setProperty("--y", `${y}`);
-  });
-  const centre = (/** @type {string} */ id) => {
-    const { offsetLeft, offsetTop, offsetWidth, offsetHeight } = buttons.get(id) ?? stage;
-    return `${offsetLeft + offsetWidth / 2} ${offsetTop + offsetHeight / 2}`;
-  };
-  const line = (/** @type {Link} */ { from, to, state }) =>
-    svg("path", { class: state, d: `M${centre(from)}L${centre(to)}` });
-  show(byId("links"), ...(isRing ? links.map(line) : []));
+  ruler.font = `600 14px ${getComputedStyle(stage).fontFamily}`;
+  const name = Math.ceil(Math.max(0, ...nodes.map(({ id }) => ruler.measureText(id).width)));
+  // The padding and the border of a node take 26 pixels, and tabular digits are a little wider than those measured.
+  const width = Math.max(MIN_WIDTH, name + 32);
+  const room = byId("map").clientWidth - (byId("federated").hasChildNodes() ? 320 : 30);
+  const isRow = nodes.length <= MAX_ROW && nodes.length * (width + GAP) - GAP <= room;
+  stage.className = isRow ? "row" : "grid";
+  stage.style.setProperty("--name", `${name}px`);
+  stage.style.setProperty("--width", `${width}px`);
+  stage.style.setProperty("--arcs", `${Math.max(0, nodes.length - 1) * RISE}px`);
+  show(byId("links"), ...(isRow ? [...links.map(linkLine), ...databases.flatMap(databaseLines)] : []));
 }
 
 /**
- * Returns the corners of a regular polygon that stands on an edge, stretched to fill the square from 0 to 1.
- * @param {number} corners
+ * Returns the middle, the top and the bottom of an element on the stage.
+ * @param {Element} element
  */
-function ring(corners) {
-  const first = corners % 2 ? 0 : -Math.PI / corners;
-  const angles = Array.from({ length: corners }, (_, index) => first + (2 * Math.PI * index) / corners);
-  const stretch = (/** @type {number[]} */ values) => {
-    const [least, most] = [Math.min(...values), Math.max(...values)];
-    return values.map((value) => (most - least < 0.01 ? 0.5 : (value - least) / (most - least)));
-  };
-  const heights = stretch(angles.map((angle) => -Math.cos(angle)));
-  return stretch(angles.map(Math.sin)).map((x, index) => [x, heights[index]]);
+function place(element) {
+  const [own, origin] = [element.getBoundingClientRect(), stage.getBoundingClientRect()];
+  return { x: own.x + own.width / 2 - origin.x, top: own.top - origin.top, bottom: own.bottom - origin.top };
 }
 
-/** @param {Federated} cluster */
-function federated({
-  url,
-  state,
-  region,
-  cluster_id,
-  public_url,
-  round_trip_us,
-  bytes,
-  bytes_max,
-  last_error,
-  links,
-  links_up,
-}) {
-  const isWhole = state === "up" && links_up === links;
-  const tone = isWhole ? "good" : state === "down" && links_up === 0 ? "bad" : "warn";
-  const facts = html(
-    "dl",
-    {},
-    state !== "down" && round_trip_us > 0 && entry("Round trip", format.latency(round_trip_us / 1e6)),
-    state !== "down" && bytes_max > 0 && entry("Stored", format.bytes(bytes)),
-  );
-  return html(
-    "li",
-    { "data-tone": tone, "data-state": state },
-    html("span", { class: "connector" }, links > 0 ? `${links_up} of ${links} up` : state),
-    html(
-      "div",
-      { class: "remote" },
-      html("h3", {}, region !== "" && html("span", {}, "Region "), region || "Not reached yet"),
-      html("p", { class: "state" }, state === "up" ? "linked" : state),
-      cluster_id !== "" && html("p", { class: "note" }, cluster_id),
-      html("p", { class: "note" }, state === "down" ? url : public_url || url),
-      facts,
-      state === "down" && html("p", { class: "note" }, last_error),
-    ),
-  );
+/** @param {string} id */
+function indexOf(id) {
+  return nodes.findIndex((node) => node.id === id);
+}
+
+/**
+ * Neighbours are joined by a straight line, and all others by an arc above the nodes between them.
+ * @param {Link} link
+ */
+function linkLine({ from, to, state }) {
+  const [one, other] = [from, to].map((id) => place(list.children[indexOf(id)]));
+  const passed = indexOf(to) - indexOf(from) - 1;
+  if (passed === 0) return svg("path", { class: state, d: `M${one.x} ${(one.top + one.bottom) / 2}H${other.x}` });
+  // Higher arcs begin further out, so that those of one node do not cross.
+  const inset = 60 - passed * 24;
+  const [left, right] = [one.x + inset, other.x - inset];
+  const d = `M${left} ${one.top}A${(right - left) / 2} ${(passed + 1) * RISE} 0 0 1 ${right} ${one.top}`;
+  return svg("path", { class: state, d });
+}
+
+/**
+ * @param {Database} database
+ * @param {number} index
+ */
+function databaseLines({ nodes: users, cut_off }, index) {
+  const end = place(byId("databases").children[index]);
+  // The nodes of a reading and its metrics come from two calls, between which a node may have joined.
+  const shown = nodes.filter(({ id }) => users.includes(id));
+  return shown.map(({ id }, rank) => {
+    const start = place(list.children[indexOf(id)]);
+    const [x, middle] = [end.x + (rank - (shown.length - 1) / 2) * 36, (start.bottom + end.top) / 2];
+    const d = `M${start.x} ${start.bottom}C${start.x} ${middle + 8} ${x} ${middle - 8} ${x} ${end.top}`;
+    return svg("path", { class: cut_off.includes(id) ? "store down" : "store", d, "data-id": id });
+  });
 }
 
 new ResizeObserver(() => requestAnimationFrame(arrange)).observe(stage);

@@ -3,7 +3,7 @@
 import { byId, html, show, svg } from "./dom.js";
 import * as format from "./format.js";
 
-/** @import { Point } from "./api.js" */
+/** @import { Cluster, Point } from "./api.js" */
 /** @typedef {{name: string, label: string, value: (point: Point) => number | undefined}} Line */
 /** @typedef {{write: (value: number) => string, base: number, least: number}} Scale */
 /** @typedef {{name: string, title: string, unit: string, scale: Scale, lines: () => Line[]}} Plot */
@@ -35,6 +35,17 @@ const PLOTS = [
   { name: "refusals", title: "Refusals", unit: "per second", scale: COUNT, lines: reasons },
 ];
 
+/** The service of each line, by the start of its name in `series.rs`. */
+const SERVICES = {
+  vault: /^(requests|responses|vault_)/,
+  mailbox: /^(blobs_|store_)/,
+  p2p: /^(circuits|circuit_|reservations)/,
+  turn: /^(allocations|turn_)/,
+};
+
+/** Whether a line is left out, because no node offers its service or the called node cannot tell its values.
+ * @type {(line: Line) => boolean} */
+let isOff = () => false;
 /** @type {Point[]} */
 let points = [];
 let endMs = 0;
@@ -47,11 +58,18 @@ const figures = PLOTS.map((plot) => ({ plot, figure: newFigure(plot) }));
 byId("plots").append(...figures.map(({ figure }) => figure));
 
 /**
+ * @param {Cluster} cluster
  * @param {Point[]} all
- * @param {number} nowMs
  */
-export function showPlots(all, nowMs) {
-  [points, endMs] = [all, nowMs];
+export function showPlots({ nodes, is_older, read_ms }, all) {
+  [points, endMs] = [all, read_ms];
+  // Nodes of earlier releases do not tell their services. If there are only such nodes, any service may be on.
+  const offers = nodes.flatMap(({ vitals }) => (vitals ? [vitals.services] : []));
+  const off = Object.entries(SERVICES).filter(([name]) => offers.length > 0 && !offers.flat().includes(name));
+  isOff = (line) => {
+    if (is_older) return !["circuits", "reservations", "allocations"].includes(line.name);
+    return off.some(([, names]) => names.test(line.name)) && !points.some((point) => point.lines[line.name]);
+  };
   spanMs = Math.min(SPAN_MS, Math.max(MIN_SPAN_MS, endMs - (points.at(0)?.at_ms ?? endMs)));
   pick(pickedMs);
 }
@@ -132,7 +150,8 @@ function pick(ms) {
  * @param {Point | undefined} shown The point whose values the legend has.
  */
 function draw(figure, { title, unit, scale, lines: linesOf }, shown) {
-  const lines = linesOf();
+  const lines = linesOf().filter((line) => !isOff(line));
+  figure.hidden = lines.length === 0;
   const top = roundUp(
     Math.max(scale.least, ...lines.flatMap((line) => points.map((point) => line.value(point) ?? 0))),
     scale.base,
@@ -154,12 +173,13 @@ function draw(figure, { title, unit, scale, lines: linesOf }, shown) {
     const text = value === undefined ? "–" : scale.write(value);
     return html("li", { class: `line-${index}`, "data-line": line.name }, html("b", {}, text), ` ${line.label}`);
   });
+  const isEmpty = scale === SECONDS && lines.every((line) => points.every((point) => line.value(point) === undefined));
   const times = [`${format.duration(spanMs)} ago`, isPicked ? format.time(shown.at_ms) : "now"];
   show(
     figure,
     html("figcaption", {}, html("h2", {}, title), html("span", {}, unit)),
     html("ul", { class: "legend" }, ...legend),
-    html("div", { class: "chart" }, html("span", {}, scale.write(top)), chart),
+    html("div", { class: "chart" }, html("span", {}, isEmpty ? "No successes to measure" : scale.write(top)), chart),
     html("div", { class: "times" }, ...times.map((text) => html("span", {}, text))),
   );
 }

@@ -1,0 +1,91 @@
+//! `waystation admin status`: the state of a node and of its cluster.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::print::{bytes, duration, printable};
+use super::unknown::Counts;
+use super::{AdminCli, print_json, problems};
+use crate::edge::admin::names::label;
+use crate::edge::admin::proto::{
+    ClusterStatusRequest, ClusterStatusResponse, MoveIn, NodeStatusRequest, NodeStatusResponse, Phase,
+};
+
+impl AdminCli {
+    pub(super) async fn status(&mut self) -> anyhow::Result<()> {
+        let node = self.client.node_status(NodeStatusRequest {}).await?.into_inner();
+        let cluster = self.client.cluster_status(ClusterStatusRequest {}).await?.into_inner();
+        let problems = self.problems().await?;
+        if self.json {
+            return print_json(&json!({ "node": node.json(), "cluster": cluster, "problems": problems }));
+        }
+        for (name, value) in node_lines(&node).into_iter().chain(cluster_lines(&cluster)).chain(store_lines(&node)) {
+            say!("{name:<11} {}", printable(&value));
+        }
+        problems.iter().for_each(problems::print);
+        Ok(())
+    }
+}
+
+type Lines = Vec<(&'static str, String)>;
+
+fn node_lines(node: &NodeStatusResponse) -> Lines {
+    let state = match (node.phase(), node.ready) {
+        (Phase::Serving, Some(false)) => "not ready".to_owned(),
+        (phase, _) => label(phase.as_str_name(), "PHASE_"),
+    };
+    let known = |field, text: String| (!node.unknown().contains(&field)).then_some(text);
+    let waiting = known("blobs", format!("{} blobs wait", node.blobs));
+    let waiting = waiting.as_deref().unwrap_or("number of waiting blobs unknown");
+    let stored = known("blob_bytes", bytes(node.blob_bytes)).unwrap_or_else(|| "unknown".to_owned());
+    let quota = known("blob_bytes_max", format!(" of {}", bytes(node.blob_bytes_max))).unwrap_or_default();
+    let NodeStatusResponse { p2p_connections, reservations, circuits, .. } = node;
+    vec![
+        ("node", format!("{} {}, {state}", node.node_id, node.version)),
+        ("up for", duration(Duration::from_secs(node.uptime_secs))),
+        ("clients at", format!("{}, {} WebSockets", node.listen, node.websockets)),
+        ("vaults", format!("{}, {} requests wait for a response", node.vaults, node.pending_requests)),
+        ("mailboxes", format!("{} sessions, {waiting}", node.mailbox_sessions)),
+        ("peers", format!("{p2p_connections} libp2p connections, {reservations} reservations, {circuits} circuits")),
+        ("turn", format!("{} allocations, {} in use", node.allocations, node.allocations_in_use)),
+        ("stored", stored + &quota),
+    ]
+}
+
+fn cluster_lines(cluster: &ClusterStatusResponse) -> Lines {
+    let listed = |counts: &HashMap<String, u32>| {
+        let mut counts: Vec<_> = counts.iter().map(|(name, count)| format!("{name} ({count})")).collect();
+        counts.sort();
+        counts.join(", ")
+    };
+    let ClusterStatusResponse { cluster_id, serving, draining, .. } = cluster;
+    let secured = if cluster.secured { "sealed" } else { "open" };
+    vec![
+        ("cluster", format!("{cluster_id}: {serving} in service, {draining} drain ({secured})")),
+        ("links", format!("{} up", cluster.links_up)),
+        ("regions", listed(&cluster.regions)),
+        ("versions", listed(&cluster.versions)),
+    ]
+}
+
+fn store_lines(node: &NodeStatusResponse) -> Lines {
+    let mut lines = Lines::new();
+    let is_readable = node.store_error.is_empty();
+    if let Some(store) = &node.store {
+        // A database may come back as another server, with another durability.
+        let age = if is_readable || store.backend != "postgres" { "" } else { " when it last answered" };
+        lines.push(("backend", format!("{} ({}), durability {}{age}", store.backend, store.id, store.durability)));
+        lines.extend(store.moving_in.as_ref().map(|progress| ("moving in", describe_move(progress))));
+    }
+    if !is_readable {
+        lines.push(("store", node.store_error.clone()));
+    }
+    lines
+}
+
+fn describe_move(MoveIn { records, blobs, blobs_left, error }: &MoveIn) -> String {
+    let waits = if error.is_empty() { String::new() } else { format!("; waits: {error}") };
+    format!("{records} records and {blobs} blobs moved, {blobs_left} blobs left{waits}")
+}

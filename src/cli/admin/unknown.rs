@@ -1,0 +1,43 @@
+//! Counts that a node could not read. Its messages have zero for them, and another field that says so. The JSON of
+//! `waystation admin` has `null` instead, as `/health` has.
+
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use crate::edge::admin::proto::{DrainStatusResponse, ListMailboxesResponse, NodeStatusResponse};
+
+/// A message with counts that may be unknown.
+pub(super) trait Counts: Serialize {
+    /// Returns the names of the fields that are unknown.
+    fn unknown(&self) -> &'static [&'static str];
+
+    /// Returns the message with `null` in those fields.
+    fn json(&self) -> Value {
+        let mut message = json!(self);
+        self.unknown().iter().for_each(|field| message[*field] = Value::Null);
+        message
+    }
+}
+
+impl Counts for NodeStatusResponse {
+    fn unknown(&self) -> &'static [&'static str] {
+        match (self.store_error.is_empty(), self.blob_bytes_max) {
+            (true, _) => &[],
+            // Earlier releases lose the quota together with the counts.
+            (false, 0) => &["blobs", "blob_bytes", "blob_bytes_max"],
+            (false, _) => &["blobs", "blob_bytes"],
+        }
+    }
+}
+
+impl Counts for ListMailboxesResponse {
+    fn unknown(&self) -> &'static [&'static str] {
+        if self.counted_ms == 0 { &["counted"] } else { &[] }
+    }
+}
+
+impl Counts for DrainStatusResponse {
+    fn unknown(&self) -> &'static [&'static str] {
+        if self.uncounted { &["blobs_left", "records_left"] } else { &[] }
+    }
+}

@@ -1,0 +1,40 @@
+//! The PostgreSQL databases of the map, as the metrics of their nodes describe them.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::series::{DATABASE_UP, DURABILITY, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
+use crate::edge::admin::proto::NodeMetrics;
+
+/// A database. A value is `None` unless a node that can use the database reports it.
+#[derive(Debug, Default, Serialize)]
+pub struct Database {
+    /// The id of its store.
+    id: String,
+    /// The nodes that keep their blobs in it, and those of them that cannot use it now.
+    nodes: Vec<String>,
+    cut_off: Vec<String>,
+    stored_bytes: Option<f64>,
+    max_stored_bytes: Option<f64>,
+    durability: Option<String>,
+}
+
+/// Returns each database once, however many nodes use it.
+pub fn databases(nodes: &[NodeMetrics]) -> Vec<Database> {
+    let mut databases = BTreeMap::<_, Database>::new();
+    for node in nodes.iter().filter(|node| is_on_database(node)) {
+        let database = databases.entry(&node.store_id).or_default();
+        database.id.clone_from(&node.store_id);
+        database.nodes.push(node.node_id.clone());
+        database.stored_bytes = database.stored_bytes.or(stored_bytes(node));
+        database.max_stored_bytes = database.max_stored_bytes.or(node.values.get(MAX_STORED_BYTES).copied());
+        if node.values.get(DATABASE_UP) == Some(&0.0) {
+            database.cut_off.push(node.node_id.clone());
+        } else if database.durability.is_none() {
+            let mut in_effect = node.values.iter().filter(|(_, value)| **value > 0.0);
+            database.durability = in_effect.find_map(|(series, _)| label_of(series, DURABILITY)).map(str::to_owned);
+        }
+    }
+    databases.into_values().collect()
+}

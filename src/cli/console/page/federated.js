@@ -1,0 +1,45 @@
+// Draws the box of a federated cluster, with the state of the links to it.
+
+import { entry, html } from "./dom.js";
+import * as format from "./format.js";
+
+/** @import { Federated } from "./api.js" */
+
+/** @param {Federated} cluster */
+export function federatedBox({
+  url,
+  state,
+  region,
+  cluster_id,
+  public_url,
+  round_trip_us,
+  bytes,
+  bytes_max,
+  last_error,
+  links,
+  links_up,
+}) {
+  const isWhole = state === "up" && links_up === links;
+  const tone = isWhole ? "good" : state === "down" && links_up === 0 ? "bad" : "warn";
+  const facts = html(
+    "dl",
+    {},
+    state !== "down" && round_trip_us > 0 && entry("Round trip", format.latency(round_trip_us / 1e6)),
+    state !== "down" && bytes_max > 0 && entry("Stored", format.bytes(bytes)),
+  );
+  return html(
+    "li",
+    { "data-tone": tone, "data-state": state },
+    html("span", { class: "connector" }, links > 0 ? `${links_up} of ${links} up` : state),
+    html(
+      "div",
+      { class: "remote" },
+      html("h3", {}, region !== "" && html("span", {}, "Region "), region || "Not reached yet"),
+      html("p", { class: "state" }, state === "up" ? "linked" : state),
+      cluster_id !== "" && html("p", { class: "note" }, cluster_id),
+      html("p", { class: "note" }, state === "down" ? url : public_url || url),
+      facts,
+      state === "down" && html("p", { class: "note" }, last_error),
+    ),
+  );
+}

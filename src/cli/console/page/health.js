@@ -1,0 +1,116 @@
+// Decides what is wrong with the cluster, and which nodes each problem concerns. The list of problems, the map and the
+// panel of a node all take it from here, so they cannot disagree.
+
+/** @import { Cluster, ClusterNode, Problem } from "./api.js" */
+
+/**
+ * A problem with the nodes that have it. Those are not always the nodes that report it.
+ * @typedef {Problem & {title: string, tone: "warn" | "bad", concerns: string[]}} Trouble
+ */
+
+/** The word and the colour of each state. */
+const STATES = {
+  serving: { word: "serving", tone: "good" },
+  unready: { word: "not ready", tone: "bad" },
+  draining: { word: "draining", tone: "warn" },
+  silent: { word: "no answer", tone: "warn" },
+  left: { word: "left", tone: "none" },
+  down: { word: "down", tone: "bad" },
+};
+
+/** Kinds whose subject is the node that has the problem, whichever nodes report it. */
+const ABOUT_SUBJECT = ["node_lost", "data_lost", "data_damaged", "node_incompatible"];
+
+/** Kinds that leave time to act, or whose cause is outside the cluster. All others are red, also unknown ones. */
+const WARNINGS = [
+  "storage_full",
+  "node_refused",
+  "clock_wrong",
+  "federation_down",
+  "federation_refused",
+  "federation_one_sided",
+  "certificate_expires",
+  "certificate_order_failed",
+  "files_invalid",
+];
+
+/** The entries for a node in a bad state that no problem explains, such as a dead node whose blobs are in a database.
+ * @type {Partial<Record<ClusterNode["state"], Pick<Trouble, "kind" | "tone" | "detail" | "advice">>>} */
+const UNEXPLAINED = {
+  down: {
+    kind: "node_down",
+    tone: "bad",
+    detail: "the node has vanished, and the console has seen no drain",
+    advice: "Read its log, and start it again. If it was stopped on purpose, this entry ends after five minutes.",
+  },
+  unready: {
+    kind: "not_ready",
+    tone: "bad",
+    detail: "the node tells load balancers to send it no clients",
+    advice: "A node that has just started is ready once it has joined the cluster. If this lasts, read its log.",
+  },
+  silent: {
+    kind: "no_answer",
+    tone: "warn",
+    detail: "the node has not sent its metrics within a second",
+    advice: "If this lasts, check whether it is short of CPU time, and whether its RELAY_GRPC_ADDR can be reached.",
+  },
+};
+
+/**
+ * Returns the problems of all nodes and their losses of data, the red ones first.
+ * @param {Cluster} cluster
+ * @returns {Trouble[]}
+ */
+export function troublesOf({ problems: list, nodes }) {
+  const { problems = [], losses = [] } = list ?? {};
+  /** @param {Problem} loss */
+  const isListed = (loss) => problems.some((one) => one.kind === loss.kind && one.subject === loss.subject);
+  const reported = [...problems, ...losses.filter((loss) => !isListed(loss))].map(trouble);
+  const unexplained = nodes.flatMap(({ id, state }) => {
+    const entry = UNEXPLAINED[state];
+    if (!entry || troublesAt(id, reported).some(({ tone }) => tone === "bad")) return [];
+    return { ...entry, title: words(entry.kind), subject: id, since_ms: 0, node_ids: [], concerns: [id] };
+  });
+  const all = [...reported, ...unexplained];
+  return ["bad", "warn"].flatMap((tone) => all.filter((one) => one.tone === tone));
+}
+
+/**
+ * @param {Problem} problem
+ * @returns {Trouble}
+ */
+function trouble(problem) {
+  const { kind, subject, node_ids } = problem;
+  const others = kind === "link_down" ? [subject] : [];
+  return {
+    ...problem,
+    title: kind === "service_failing" && subject ? `Failing: ${subject}` : words(kind),
+    tone: WARNINGS.includes(kind) ? "warn" : "bad",
+    concerns: ABOUT_SUBJECT.includes(kind) ? [subject] : [...node_ids, ...others],
+  };
+}
+
+/** @param {string} kind */
+function words(kind) {
+  return kind.charAt(0).toUpperCase() + kind.slice(1).replaceAll("_", " ");
+}
+
+/**
+ * @param {string} id
+ * @param {Trouble[]} troubles
+ */
+export function troublesAt(id, troubles) {
+  return troubles.filter(({ concerns }) => concerns.includes(id));
+}
+
+/**
+ * Returns the word and the colour of a node. It is green only if it serves and has no problem.
+ * @param {ClusterNode["state"]} state
+ * @param {Trouble[]} own The node's problems, the red ones first.
+ */
+export function healthOf(state, own) {
+  const worst = own.at(0)?.tone;
+  if (state === "serving" && worst) return { word: worst === "bad" ? "degraded" : "needs attention", tone: worst };
+  return worst === "bad" ? { ...STATES[state], tone: worst } : STATES[state];
+}

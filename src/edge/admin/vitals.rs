@@ -1,0 +1,36 @@
+//! Reports whether this node is ready, which services it offers, and what it uses of its machine.
+
+use super::proto::{Disk, Vitals};
+use super::service::Service;
+use crate::config::{self, StorageBackend};
+use crate::observe::process::Usage;
+
+impl Service {
+    pub(super) fn vitals(&self) -> Vitals {
+        let parts = &self.parts;
+        // TURN may be enabled and yet be left to another program.
+        let is_offered = |service: &config::Service| {
+            parts.config.services.has(*service) && (*service != config::Service::Turn || parts.turn.is_some())
+        };
+        let offered = config::Service::ALL.into_iter().filter(is_offered);
+        let usage = Usage::read("/proc/self/stat").ok();
+        Vitals {
+            ready: parts.readiness.is_ready(),
+            services: offered.map(|service| service.name().to_owned()).collect(),
+            uptime_secs: parts.metrics.uptime_secs(),
+            cpu_secs: usage.map(|usage| usage.cpu.as_secs_f64()),
+            memory_bytes: usage.map(|usage| usage.resident_bytes),
+            disk: self.disk(),
+        }
+    }
+
+    fn disk(&self) -> Option<Disk> {
+        let config = &self.parts.config;
+        if config.storage == StorageBackend::Memory {
+            return None;
+        }
+        let stat = rustix::fs::statvfs(&config.data_dir).ok()?;
+        let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
+        Some(Disk { bytes: bytes(stat.f_blocks), free_bytes: bytes(stat.f_bavail) })
+    }
+}
