@@ -99,10 +99,11 @@ impl AutoNat {
     }
 
     /// Handles a request of version 1. The addresses that the peer lists are often those in its own network, so the
-    /// relay dials their ports at the IP address that the peer is connected from. Returns the address at which the peer
-    /// was reached.
+    /// relay dials their ports at the IP address that the peer is connected from. If it lists none that the relay
+    /// dials, as go-libp2p does until it has learnt a public address, the relay dials the port that it is connected from.
+    /// Returns the address at which the peer was reached.
     async fn dial_any(&self, connection: &Connection, request: &Dial) -> Result<Multiaddr, DialError> {
-        if request.peer != connection.peer.to_bytes() {
+        if !request.peer.is_empty() && request.peer != connection.peer.to_bytes() {
             return Err(DialError::BadRequest);
         }
         let ip = public_ip(connection).ok_or(DialError::Refused)?;
@@ -110,7 +111,12 @@ impl AutoNat {
             let address = read_address(address, connection.peer)?;
             address.replace(0, |_| Some(ip.into()))
         });
-        let addresses = addresses.collect::<BTreeSet<_>>().into_iter().take(MAX_ADDRESSES).collect();
+        let mut addresses: Vec<_> = addresses.collect::<BTreeSet<_>>().into_iter().take(MAX_ADDRESSES).collect();
+        if addresses.is_empty() {
+            // The port from which a peer opens a WebSocket does not serve one.
+            let source = connection.remote.iter().take_while(|part| !matches!(part, Protocol::Ws(_) | Protocol::Tls));
+            addresses.extend(read_address(&source.collect::<Multiaddr>().to_vec(), connection.peer));
+        }
         let dialled = self.dial(connection, addresses).await?;
         Ok(without_id(&dialled.remote, connection.peer))
     }
@@ -276,6 +282,22 @@ mod tests {
             assert_eq!(result.map(|address| address.to_string()), told.map(str::to_owned));
             let ports = ["tcp/4001", "tcp/4002", "tcp/4003/ws", "udp/4001/quic-v1"];
             assert_eq!(dialled, ports.map(|port| format!("/ip4/8.8.8.8/{port}")));
+        }
+    }
+
+    #[tokio::test]
+    async fn version_1_dials_the_source_port_of_a_peer_that_lists_no_usable_address() {
+        let (autonat, mut to_dial) = AutoNat::new(&Config::from_pairs([]).unwrap());
+        for (remote, listed, source) in [
+            ("tcp/4001", &[][..], "tcp/4001"),
+            ("tcp/50000/tls/ws", &[], "tcp/50000"),
+            ("udp/4001/quic-v1", &["/ip4/8.8.8.8/udp/1/webrtc-direct"], "udp/4001/quic-v1"),
+        ] {
+            let client = connection(&format!("/ip4/8.8.8.8/{remote}"));
+            let request = Dial { peer: Bytes::new(), addresses: encoded(listed) };
+            let dial = end_dial(&mut to_dial, Err(SwarmDialError::Transport(Vec::new())));
+            let (result, dialled) = tokio::join!(autonat.dial_any(&client, &request), dial);
+            assert_eq!((result, dialled), (Err(DialError::Unreachable), vec![format!("/ip4/8.8.8.8/{source}")]));
         }
     }
 

@@ -9,7 +9,7 @@ pub const MAX_REQUEST_BYTES: usize = 8 << 10;
 /// A request of version 1: whether the peer can be reached at any of its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Dial {
-    /// The peer id in binary form.
+    /// The peer id in binary form; empty if the peer has left it out.
     pub peer: Bytes,
     /// The addresses in binary form.
     pub addresses: Vec<Bytes>,
@@ -62,9 +62,9 @@ pub enum DialStatus {
 /// Reads a request of version 1.
 #[must_use]
 pub fn read_dial(message: &[u8]) -> Option<Dial> {
-    let message = MessageV1::decode(message).ok().filter(|message| message.kind == Some(DIAL))?;
+    let message = MessageV1::decode(message).ok().filter(|message| message.kind.unwrap_or(DIAL) == DIAL)?;
     let peer = message.dial?.peer?;
-    Some(Dial { peer: peer.id?, addresses: peer.addrs })
+    Some(Dial { peer: peer.id.unwrap_or_default(), addresses: peer.addrs })
 }
 
 /// Writes the response to a request of version 1: the address at which the peer was reached, or the error.
@@ -172,7 +172,7 @@ mod tests {
         let addresses = vec![Bytes::from_static(&[1, 2])];
         let dial = Dial { peer: vec![7].into(), addresses: addresses.clone() };
         assert_eq!(read_dial(&bytes("08 00 12 09 0a 07 0a 01 07 12 02 01 02")), Some(dial));
-        for bad in ["", "08 01", "08 00", "08 00 12 00", "08 00 12 02 0a 00", "ff"] {
+        for bad in ["", "08 01", "08 00", "08 00 12 00", "ff"] {
             assert_eq!(read_dial(&bytes(bad)), None, "{bad}");
         }
         let request = DialRequest { addresses, nonce: 5 };

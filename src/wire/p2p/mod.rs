@@ -4,6 +4,9 @@
 //! Messages follow the specifications and are parsed strictly: if a required member is missing or unknown, the error
 //! has the status that the specification gives for it. Peer ids and addresses are plain bytes here; the callers parse
 //! them.
+//!
+//! Encoders of proto3, such as py-libp2p's, leave out a field that has the value 0. So a request without a type has the
+//! first type of its protocol, as it does for go-libp2p.
 
 pub mod autonat;
 pub mod cbor;

@@ -98,8 +98,8 @@ pub struct RequestError(pub Option<Vec<u8>>);
 /// [`RequestError`] if the message is not a valid request.
 pub fn read(message: &[u8]) -> Result<Request, RequestError> {
     let message = RendezvousMessage::decode(message).map_err(|_| RequestError(None))?;
-    match message.kind {
-        Some(REGISTER) => {
+    match message.kind.unwrap_or(REGISTER) {
+        REGISTER => {
             let refused = |status| RequestError(Some(registered(status, 0)));
             let register = message.register.ok_or_else(|| refused(Status::InvalidNamespace))?;
             let namespace =
@@ -108,11 +108,11 @@ pub fn read(message: &[u8]) -> Result<Request, RequestError> {
             let record = record.ok_or_else(|| refused(Status::InvalidSignedPeerRecord))?;
             Ok(Request::Register { namespace, record, ttl: register.ttl })
         }
-        Some(UNREGISTER) => {
+        UNREGISTER => {
             let namespace = message.unregister.and_then(|unregister| unregister.ns).filter(|ns| is_namespace(ns));
             namespace.map(|namespace| Request::Unregister { namespace }).ok_or(RequestError(None))
         }
-        Some(DISCOVER) => {
+        DISCOVER => {
             let discover = message.discover.unwrap_or_default();
             // A missing or empty namespace means all namespaces.
             let namespace = discover.ns.filter(|ns| !ns.is_empty());
@@ -287,7 +287,7 @@ mod tests {
             ..RendezvousMessage::default()
         };
         assert_eq!(read(&long.encode_to_vec()), Err(RequestError(Some(discover_error(Status::InvalidNamespace)))));
-        for unknown in ["", "08 01", "08 07", "08 02 22 00", "ff"] {
+        for unknown in ["08 01", "08 07", "08 02 22 00", "ff"] {
             assert_eq!(read(&bytes(unknown)), Err(RequestError(None)), "{unknown}");
         }
     }

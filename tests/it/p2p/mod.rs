@@ -9,6 +9,7 @@ mod joining; // nodes that still look for their cluster
 mod keys; // peers with RSA, secp256k1 and ECDSA keys
 mod limits; // quotas, rates and time-outs
 mod ports; // opening and sharing ports
+mod proto3; // requests without the fields that are 0
 mod proxies; // ports behind proxies
 mod rendezvous; // registrations and discovery
 mod rendezvous_owners; // the same when a node has only some registrations
