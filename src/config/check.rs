@@ -154,21 +154,22 @@ pub(super) fn cluster(values: &Values, has_secret: bool) -> Vec<ConfigError> {
 
 /// Checks that the TCP ports of this node differ.
 pub(super) fn ports(values: &Values) -> Vec<ConfigError> {
+    let mut known = BTreeMap::new();
+    let same = |(other, address)| Some(ConfigError::SameAddress { one: known.insert(address, other)?, other });
+    tcp_ports(values).into_iter().filter_map(same).collect()
+}
+
+/// The fixed addresses of the TCP ports, each with its setting. Those of libp2p and TURN are not among them.
+pub(super) fn tcp_ports(values: &Values) -> Vec<(&'static str, SocketAddr)> {
     let mut settings =
         vec![&table::LISTEN_ADDR, &table::TLS_LISTEN_ADDR, &table::METRICS_ADDR, &table::GRPC_ADDR, &table::ADMIN_ADDR];
     if values.required(&table::FEDERATION_ENABLED, parse::boolean).unwrap_or_default() {
         settings.push(&table::FEDERATION_ADDR);
     }
-    let mut errors = Vec::new();
-    let mut known = BTreeMap::new();
-    for setting in settings.into_iter().filter(|setting| !values.is_faulty(setting)) {
-        // Port 0 is a free one.
-        let Some(address) = values.optional_address(setting).filter(|address| address.port() != 0) else { continue };
-        if let Some(one) = known.insert(address, setting.name) {
-            errors.push(ConfigError::SameAddress { one, other: setting.name });
-        }
-    }
-    errors
+    let valid = settings.into_iter().filter(|setting| !values.is_faulty(setting));
+    let addresses = valid.filter_map(|setting| Some((setting.name, values.optional_address(setting)?)));
+    // Port 0 is a free one.
+    addresses.filter(|(_, address)| address.port() != 0).collect()
 }
 
 /// Warnings about settings that have no effect because of others.

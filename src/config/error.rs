@@ -106,6 +106,14 @@ pub enum ConfigError {
         /// The second setting.
         other: &'static str,
     },
+    /// libp2p has no transport for an address.
+    #[error("cannot listen on {address} (RELAY_P2P_LISTEN): {reason}")]
+    NoTransport {
+        /// The address.
+        address: String,
+        /// What to write instead.
+        reason: &'static str,
+    },
     /// `RELAY_SERVICES` names a service that its own switch turns off.
     #[error("RELAY_SERVICES names {service}, but {switch} is false ({origin}): remove one of the two")]
     ServiceSwitchedOff {

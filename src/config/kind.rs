@@ -8,6 +8,7 @@ use super::peer_url::PeerUrl;
 use super::service_set::ServiceSet;
 use super::{postgres_url, proxy_protocol};
 use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
+use crate::security::peer_key::PeerKey;
 
 /// The type of a setting's value, with its range.
 #[derive(Debug, Clone, Copy)]
@@ -88,6 +89,8 @@ pub enum Kind {
     PostgresUrl,
     /// The name of a schema in PostgreSQL.
     Schema,
+    /// A private key of libp2p.
+    PeerKey,
 }
 
 /// The unit of a number.
@@ -145,6 +148,7 @@ impl Kind {
             Self::Secret => parse::secret(text.as_bytes()).is_some(),
             Self::Token => parse::token(text).is_some(),
             Self::NoiseKey => parse::noise_key(text).is_some(),
+            Self::PeerKey => PeerKey::parse(text.as_bytes()).is_some(),
             Self::PostgresUrl => postgres_url::check_syntax(text).is_ok(),
             Self::Schema => parse::schema(text).is_some(),
         }
@@ -221,6 +225,7 @@ impl fmt::Display for Kind {
             Self::NoiseKey => {
                 f.write_str("base64url without padding of 64 bytes: an X25519 private key, then its public key")
             }
+            Self::PeerKey => f.write_str(PeerKey::FORMS),
             Self::PostgresUrl => f.write_str("a postgres:// URL, or name=value pairs of libpq"),
             Self::Schema => f.write_str("1 to 63 characters from a-z, 0-9 and '_', not beginning with a digit or pg_"),
         }

@@ -99,6 +99,7 @@ pub use tls::{AcmeChallenge, AcmeConfig, CertificateSource, TlsConfig};
 pub use turn::TurnConfig;
 pub use turn_users::{TurnPassword, TurnUsers};
 
+use crate::security::peer_key::PeerKey;
 use crate::security::proxy_protocol::Policies;
 use secondary::Secondary;
 use telemetry::Telemetry;
@@ -153,6 +154,8 @@ pub struct Config {
     pub mailbox: MailboxConfig,
     /// The service for libp2p peers.
     pub p2p: P2pConfig,
+    /// The libp2p key; `None`: the node keeps its own.
+    pub p2p_key: Option<PeerKey>,
     /// The libp2p peers that may take a reservation.
     pub reservation_peers: ReservationPeers,
     /// GIF search for libp2p peers.
@@ -210,6 +213,7 @@ impl Config {
         let cluster_secret = check::secret(&values, &table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE);
         errors.extend(check::cluster(&values, !matches!(cluster_secret, Ok(None))));
         errors.extend(check::ports(&values));
+        errors.extend(p2p::check_listen(&values));
         errors.extend(sources.unknown_guards());
         match FromFiles::read(&values, sources, cluster_secret, &mut errors) {
             Some(from_files) if errors.is_empty() => Ok(Self::read(&values, from_files, sources)?),
@@ -290,6 +294,7 @@ impl Config {
             push_access_token: from_files.push_access_token,
             mailbox: MailboxConfig::read(values)?,
             p2p: P2pConfig::read(values)?,
+            p2p_key: from_files.p2p_key,
             reservation_peers: from_files.reservation_peers,
             gif: from_files.gif,
             turn: from_files.turn,
@@ -303,6 +308,7 @@ impl Config {
             notes: [
                 values.notes.clone(),
                 check::without_effect(values),
+                p2p::unusable_external(values),
                 postgres_notes,
                 Telemetry::of(&sources.environment).warnings(),
             ]
@@ -320,6 +326,7 @@ struct FromFiles {
     admin: AdminConfig,
     tls: Option<TlsConfig>,
     push_access_token: Option<Secret>,
+    p2p_key: Option<PeerKey>,
     reservation_peers: ReservationPeers,
     gif: GifConfig,
     turn: TurnConfig,
@@ -342,6 +349,7 @@ impl FromFiles {
         let secondary = keep(Secondary::read(values), errors);
         let cluster_secret = keep(cluster_secret, errors);
         let roots = keep(roots::read(values), errors);
+        let p2p_key = keep(p2p::key(values), errors);
         let reservation_peers = keep(ReservationPeers::read(values), errors);
         let gif = keep(GifConfig::read(values), errors);
         let turn = keep(TurnConfig::read(values), errors);
@@ -359,6 +367,7 @@ impl FromFiles {
             admin: admin?,
             tls: tls?,
             push_access_token: push_access_token?,
+            p2p_key: p2p_key?,
             reservation_peers: reservation_peers?,
             gif: gif?,
             turn: turn?,

@@ -1,11 +1,21 @@
-//! The addresses on which a node listens for libp2p peers.
+//! The key of a node for libp2p peers, and the addresses on which it listens and that it announces.
 
-use multiaddr::Multiaddr;
+use std::net::{IpAddr, SocketAddr};
+
+use multiaddr::{Multiaddr, Protocol};
 
 use super::error::ConfigError;
-use super::parse;
-use super::table;
+use super::spelling::unquoted;
 use super::values::Values;
+use super::{check, parse, table};
+use crate::security::peer_key::PeerKey;
+
+/// Reads the key from its setting or from its file.
+pub(super) fn key(values: &Values) -> Result<Option<PeerKey>, ConfigError> {
+    check::direct_or_file(values, &table::P2P_KEY, &table::P2P_KEY_FILE, |bytes| {
+        PeerKey::parse(bytes).or_else(|| PeerKey::parse(unquoted(str::from_utf8(bytes).ok()?).as_bytes()))
+    })
+}
 
 /// Reads `RELAY_P2P_LISTEN`, or makes addresses of `RELAY_P2P_PORT`.
 pub(super) fn listen(values: &Values) -> Result<Vec<Multiaddr>, ConfigError> {
@@ -24,6 +34,92 @@ fn everywhere(port: u16) -> Vec<Multiaddr> {
         [host.clone().with(Tcp(port)), host.with(Udp(port)).with(QuicV1)]
     };
     hosts.iter().flat_map(over).collect()
+}
+
+/// Finds the addresses on which no machine could listen: those without a transport, and those whose port the node uses
+/// for something else.
+pub(super) fn check_listen(values: &Values) -> Vec<ConfigError> {
+    let is_faulty = [&table::P2P_LISTEN, &table::P2P_PORT].into_iter().any(|setting| values.is_faulty(setting));
+    let addresses = listen(values).ok().filter(|_| is_enabled(values) && !is_faulty).unwrap_or_default();
+    let other = if values.is_given(&table::P2P_LISTEN) { table::P2P_LISTEN.name } else { table::P2P_PORT.name };
+    let tcp = check::tcp_ports(values);
+    let mut udp = Vec::from_iter(values.optional_address(&table::GOSSIP_ADDR).map(|at| (table::GOSSIP_ADDR.name, at)));
+    let mut errors = Vec::new();
+    for address in addresses {
+        let (at, is_udp) = match socket_of(&address) {
+            Ok(socket) => socket,
+            Err(reason) => {
+                errors.push(ConfigError::NoTransport { address: address.to_string(), reason });
+                continue;
+            }
+        };
+        let taken = if is_udp { &udp } else { &tcp }.iter().find(|(_, taken)| overlap(at, *taken));
+        let error = taken.map(|&(one, _)| ConfigError::SameAddress { one, other });
+        errors.extend(error.filter(|error| !errors.contains(error)));
+        // Addresses over TCP may share a port.
+        if is_udp {
+            udp.push((other, at));
+        }
+    }
+    errors
+}
+
+/// Returns the socket of an address to listen on, and whether it is UDP; or else what to write instead.
+fn socket_of(address: &Multiaddr) -> Result<(SocketAddr, bool), &'static str> {
+    let parts = without_id(address);
+    match (parts.first().and_then(ip), parts.get(1..).unwrap_or_default()) {
+        (Some(ip), [Protocol::Tcp(port)] | [Protocol::Tcp(port), Protocol::Ws(_)]) => Ok(((ip, *port).into(), false)),
+        (Some(ip), [Protocol::Udp(port), Protocol::QuicV1]) => Ok(((ip, *port).into(), true)),
+        _ if parts.iter().any(|part| matches!(part, Protocol::Tls | Protocol::Wss(_))) => {
+            Err("secure WebSocket is served on the TLS port: set RELAY_TLS_DOMAINS or RELAY_TLS_CERT instead")
+        }
+        _ => Err(
+            "no transport for such an address: write an IP address and /tcp/PORT, /tcp/PORT/ws or /udp/PORT/quic-v1",
+        ),
+    }
+}
+
+/// Whether the system refuses to open both addresses. Port 0 is a free one.
+fn overlap(one: SocketAddr, other: SocketAddr) -> bool {
+    let covers = one.ip() == other.ip() || one.ip().is_unspecified() || other.ip().is_unspecified();
+    one.port() != 0 && one.port() == other.port() && one.is_ipv4() == other.is_ipv4() && covers
+}
+
+/// Warnings about the entries of `RELAY_P2P_EXTERNAL_ADDRS` at which no peer can reach the node.
+pub(super) fn unusable_external(values: &Values) -> Vec<String> {
+    let external = values.optional(&table::P2P_EXTERNAL_ADDRS, parse::multiaddrs).ok().flatten();
+    let has_quic = listen(values).unwrap_or_default().iter().any(|own| matches!(socket_of(own), Ok((_, true))));
+    let warning = |address: Multiaddr| {
+        let parts = without_id(&address);
+        let reason = match parts.as_slice() {
+            [host, ..] if ip(host).is_some_and(|ip| ip.is_unspecified()) => "it is an address to listen on",
+            [_, Protocol::Tcp(0) | Protocol::Udp(0), ..] => "its port is 0",
+            [_, Protocol::Udp(_), Protocol::QuicV1] if !has_quic => "RELAY_P2P_LISTEN has no address for QUIC",
+            [Protocol::Dnsaddr(_)]
+            | [_, Protocol::Udp(_), Protocol::QuicV1]
+            | [_, Protocol::Tcp(_)]
+            | [_, Protocol::Tcp(_), .., Protocol::Ws(_) | Protocol::Wss(_)] => return None,
+            _ => "the node serves only TCP, WebSocket and /quic-v1",
+        };
+        Some(format!("no libp2p peer can dial {address} in RELAY_P2P_EXTERNAL_ADDRS: {reason}"))
+    };
+    external.filter(|_| is_enabled(values)).into_iter().flatten().filter_map(warning).collect()
+}
+
+fn is_enabled(values: &Values) -> bool {
+    values.required(&table::P2P_ENABLED, parse::boolean).unwrap_or_default()
+}
+
+fn without_id(address: &Multiaddr) -> Vec<Protocol<'_>> {
+    address.iter().filter(|part| !matches!(part, Protocol::P2p(_))).collect()
+}
+
+fn ip(host: &Protocol<'_>) -> Option<IpAddr> {
+    match *host {
+        Protocol::Ip4(ip) => Some(ip.into()),
+        Protocol::Ip6(ip) => Some(ip.into()),
+        _ => None,
+    }
 }
 
 #[cfg(test)]

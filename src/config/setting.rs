@@ -82,7 +82,7 @@ impl Setting {
     /// Whether the value must never be printed.
     #[must_use]
     pub const fn is_secret(&self) -> bool {
-        matches!(self.kind, Kind::Secret | Kind::Token | Kind::NoiseKey | Kind::PostgresUrl)
+        matches!(self.kind, Kind::Secret | Kind::Token | Kind::NoiseKey | Kind::PeerKey | Kind::PostgresUrl)
     }
 }
 

@@ -9,6 +9,7 @@ use tokio::sync::watch;
 
 use crate::cluster::node_info::MAX_EXTRA_BYTES;
 use crate::cluster::view::View;
+use crate::domain::ids::NodeId;
 use crate::security::address::is_global;
 
 /// Key under which a node publishes its libp2p addresses to the cluster. They are separated by spaces.
@@ -111,17 +112,42 @@ impl Addresses {
         dialable.iter().find(|address| is_plain_tcp(address)).or(dialable.first()).cloned()
     }
 
+    /// The addresses of this node that mean the same to all nodes. A private address of an interface does not: every
+    /// machine with Docker has 172.17.0.1.
+    pub(super) fn unambiguous(&self) -> Vec<Multiaddr> {
+        let mut own = self.own.read().clone();
+        own.retain(|address| !self.configured.is_empty() || scope(address) == Scope::Global);
+        own.into_iter().chain(self.tls_port.clone()).collect()
+    }
+
+    /// The addresses that the other nodes publish, each with its node.
+    pub(super) fn of_others(&self) -> Vec<(NodeId, Multiaddr)> {
+        let view = self.view.borrow().clone();
+        let published =
+            view.others().filter_map(|member| Some((&member.run.node, member.info.extras.get(NODE_INFO_KEY)?)));
+        published.flat_map(|(node, text)| parse(text).map(|address| (node.clone(), address))).collect()
+    }
+
     /// Whether `peer` is a node of the cluster; this node is one too.
     #[must_use]
     pub fn is_cluster_node(&self, peer: &PeerId) -> bool {
-        let view = self.view.borrow().clone();
-        let published = view.others().filter_map(|member| member.info.extras.get(NODE_INFO_KEY));
-        let mut others = published.flat_map(|published| published.split(' ')).filter_map(|text| text.parse().ok());
-        *peer == self.me || others.any(|address: Multiaddr| address.iter().last() == Some(Protocol::P2p(*peer)))
+        *peer == self.me || self.is_other_node(peer)
+    }
+
+    /// Whether another node has the peer id of this one.
+    #[must_use]
+    pub fn is_id_shared(&self) -> bool {
+        self.is_other_node(&self.me)
+    }
+
+    fn is_other_node(&self, peer: &PeerId) -> bool {
+        let (view, id) = (self.view.borrow().clone(), format!("/p2p/{peer}"));
+        // All addresses of a node end in its id.
+        view.others().any(|member| member.info.extras.get(NODE_INFO_KEY).is_some_and(|text| text.ends_with(&id)))
     }
 
     /// The addresses that a peer gets with its reservation: those of this node, then those of some other nodes that are
-    /// not draining.
+    /// not draining. An address that nodes share is listed once.
     #[must_use]
     pub fn of_cluster(&self) -> Vec<Multiaddr> {
         let mut all = self.own();
@@ -131,11 +157,27 @@ impl Addresses {
             .filter_map(|member| member.info.extras.get(NODE_INFO_KEY))
             .filter(|published| !published.is_empty());
         for published in published.take(MAX_OTHER_NODES) {
-            let published = published.split(' ').filter_map(|text| text.parse().ok()).filter(is_relay);
-            let (addresses, useful) = most_useful_first(published.collect());
-            all.extend(addresses.into_iter().take(useful));
+            let (addresses, useful) = most_useful_first(parse(published).collect());
+            for address in addresses.into_iter().take(useful) {
+                if !all.contains(&address) {
+                    all.push(address);
+                }
+            }
         }
         all
+    }
+}
+
+/// Parses the addresses that a node has published.
+fn parse(published: &str) -> impl Iterator<Item = Multiaddr> {
+    published.split(' ').filter_map(|text| text.parse().ok()).filter(is_relay)
+}
+
+/// The peer id in which `address` ends.
+pub(super) fn peer_of(address: &Multiaddr) -> Option<PeerId> {
+    match address.iter().last()? {
+        Protocol::P2p(peer) => Some(peer),
+        _ => None,
     }
 }
 
@@ -163,8 +205,7 @@ fn with_peer_id(address: &Multiaddr, relay: PeerId) -> Multiaddr {
 
 /// Whether `address` names a relay: it ends in a peer id and leads through no circuit.
 fn is_relay(address: &Multiaddr) -> bool {
-    let ends_in_a_peer = matches!(address.iter().last(), Some(Protocol::P2p(_)));
-    ends_in_a_peer && !address.iter().any(|part| part == Protocol::P2pCircuit)
+    peer_of(address).is_some() && !address.iter().any(|part| part == Protocol::P2pCircuit)
 }
 
 /// Whether `address` is plain TCP, without WebSocket or TLS.
@@ -175,7 +216,7 @@ fn is_plain_tcp(address: &Multiaddr) -> bool {
 
 /// From where an address can be dialled, widest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Scope {
+pub(super) enum Scope {
     /// From the Internet.
     Global,
     /// From a private network.
@@ -186,7 +227,7 @@ enum Scope {
     Loopback,
 }
 
-fn scope(address: &Multiaddr) -> Scope {
+pub(super) fn scope(address: &Multiaddr) -> Scope {
     match address.iter().next() {
         Some(Protocol::Ip4(v4)) if v4.is_loopback() => Scope::Loopback,
         Some(Protocol::Ip6(v6)) if v6.is_loopback() => Scope::Loopback,
@@ -205,14 +246,14 @@ pub(super) mod tests {
     use crate::cluster::view::Member;
     use crate::domain::ids::{Generation, NodeRun};
 
-    fn member(node: &str, published: &str) -> Member {
+    pub fn member(node: &str, published: &str) -> Member {
         let run = NodeRun { node: node.parse().unwrap(), generation: Generation(1) };
         let mut facts = NodeInfo::new("127.0.0.1:1".into(), "here".parse().unwrap());
         facts.extras.insert(NODE_INFO_KEY.to_owned(), published.to_owned());
         Member::new(run, ([127, 0, 0, 1], 1).into(), facts)
     }
 
-    fn addresses(configured: &[&str], others: Vec<Member>) -> Addresses {
+    pub fn addresses(configured: &[&str], others: Vec<Member>) -> Addresses {
         let (view, _) = View::assemble(member("me", ""), others);
         let configured: Vec<_> = configured.iter().map(|text| text.parse().unwrap()).collect();
         Addresses::new(PeerId::random(), &configured, watch::channel(Arc::new(view)).1)

@@ -69,6 +69,12 @@ impl Connections {
         rest.take(page.limit).map(|(_, open)| open.clone()).collect()
     }
 
+    /// All connections, oldest first.
+    #[must_use]
+    pub fn all(&self) -> Vec<OpenConnection> {
+        self.all.lock().by_number.values().cloned().collect()
+    }
+
     /// The connections of a peer, oldest first.
     #[must_use]
     pub fn of_peer(&self, peer: &PeerId) -> Vec<Arc<Connection>> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId};
 use tokio_util::sync::CancellationToken;
 
@@ -16,9 +17,11 @@ use crate::observe::metrics::Metrics;
 use crate::runtime::listener::{Socket, TlsPort};
 use crate::runtime::session_info::{PageQuery, SessionInfo};
 use crate::runtime::supervisor::Supervisor;
+use crate::runtime::time;
 use crate::security::admission::{Admission, AdmissionLimits};
 use crate::store::Records;
 
+use super::address_checks;
 use super::addresses::Addresses;
 use super::autonat::AutoNat;
 use super::circuit::Circuits;
@@ -44,6 +47,10 @@ use super::turn_credentials::{TurnCredentials, TurnCredentialsSettings};
 /// not all reconnect to the other nodes at once.
 const DRAIN_BATCHES: usize = 30;
 const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Time for which a draining node with a shared peer id keeps a new connection, so that the peer can finish the request
+/// for which it has come.
+const DRAIN_GRACE: Duration = Duration::from_secs(5);
 
 /// Everything that the relay needs to start.
 pub struct HostParts {
@@ -139,6 +146,7 @@ impl Host {
         };
         task.update_addresses().await;
         tracing::info!("peer id: {peer}");
+        address_checks::start(config, peer, &listening, addresses.clone(), &context);
         circuits.start();
         context.spawn_named("libp2p", async move {
             joined.cancelled().await;
@@ -153,9 +161,8 @@ impl Host {
         self.handover.send(socket, read, client);
     }
 
-    /// Drains the relay: it grants and renews no reservations, and disconnects peers that have one in batches, so that
-    /// they reserve at another node. Peers with open circuits stay connected until these end. The cluster must have
-    /// been told of the drain.
+    /// Drains the relay: it disconnects peers in batches, so that they go to another node. Peers with open circuits stay
+    /// connected until these end. The cluster must have been told of the drain.
     pub fn drain(&self) {
         if !self.circuits.drain(true) {
             let this = self.clone();
@@ -199,18 +206,29 @@ impl Host {
         self.connections.try_close(number)
     }
 
-    /// Disconnects peers that have a reservation and no circuit, until the relay is no longer draining.
+    /// Disconnects peers that have no circuit, until the relay is no longer draining.
     async fn disconnect_idle(&self) {
         // A node that does not know of the drain yet would give them addresses of this one with their new reservation.
         tokio::time::sleep(GOSSIP_DELAY).await;
         let mut batch = None;
         while self.circuits.is_draining() {
-            let idle = self.circuits.idle_connections();
+            let idle = self.to_disconnect();
             let batch = *batch.get_or_insert(idle.len().div_ceil(DRAIN_BATCHES));
             for connection in idle.into_iter().take(batch.max(1)) {
                 self.connections.close(connection).await;
             }
             tokio::time::sleep(DRAIN_INTERVAL).await;
         }
+    }
+
+    /// The connections that a drain ends now. A peer without a reservation turns to another node when it is refused,
+    /// but not if that has the same peer id: libp2p dials no peer to which it is connected.
+    fn to_disconnect(&self) -> Vec<ConnectionId> {
+        if !self.addresses.is_id_shared() {
+            return self.circuits.idle_connections();
+        }
+        let (mut all, now) = (self.connections.all(), time::now());
+        all.retain(|open| now.since(open.since) >= DRAIN_GRACE && self.circuits.usage(&open.connection).circuits == 0);
+        all.iter().map(|open| open.connection.id).collect()
     }
 }

@@ -1,15 +1,19 @@
-//! The relay's libp2p key. Its peer id is in the settings of every client, so the key is generated once and never
-//! replaced. That of a Dusk relay is taken over.
+//! The relay's libp2p key. Its peer id is in the settings of every client, so the key is generated once, and replaced
+//! only by one that the operator gives. That of a Dusk relay is taken over.
+//!
+//! The key that the nodes of a cluster share is not derived from the cluster secret: a handshake proves one peer id, so
+//! no client would outlast a change of that secret.
 
 use std::collections::HashSet;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-use libp2p::identity::{KeyType, Keypair};
+use libp2p::identity::Keypair;
 
 use crate::config::{Config, StorageBackend};
 use crate::security::file;
-use crate::store::data_dir::P2P_KEY;
+use crate::security::peer_key::PeerKey;
+use crate::store::data_dir::{GIVEN_P2P_KEY, P2P_KEY};
 
 /// Name of the key file in the data directory. It holds libp2p's protobuf message `PrivateKey`: 68 bytes for Ed25519.
 pub const FILE: &str = P2P_KEY;
@@ -17,8 +21,8 @@ pub const FILE: &str = P2P_KEY;
 /// Temporary name while the file is written, so that a crash leaves a complete key file or none.
 const TEMPORARY_FILE: &str = "p2p_keypair.tmp";
 
-/// Length of an encoded Ed25519 key.
-const KEY_BYTES: usize = 68;
+/// Most bytes that are read of a key file. The largest RSA key takes under 5 KiB in hexadecimal digits.
+const MAX_FILE_BYTES: u64 = 16 << 10;
 
 /// Why the key could not be loaded or saved.
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +37,8 @@ pub enum KeyError {
     },
     /// The file holds no valid key. It is not replaced, because clients know the relay by the key that was in it.
     #[error(
-        "{path} holds no Ed25519 key of libp2p; restore it from a copy, or delete it and give clients the new address"
+        "{path} holds no private key of libp2p (Ed25519, secp256k1, ECDSA with P-256, or RSA of 2048 to 4096 bits); \
+         restore it from a copy, or delete it and give clients the new address"
     )]
     Damaged {
         /// The file.
@@ -41,59 +46,92 @@ pub enum KeyError {
     },
 }
 
-/// Loads the relay's key, or generates one. If nothing is stored on disk, every start generates a new key.
+/// Returns the key that the operator has given, or else loads or generates one. If nothing is stored on disk, every
+/// start generates a new key.
 pub(super) fn open(config: &Config) -> Result<Keypair, KeyError> {
-    let of_dusk: Vec<_> = dusk_files(&config.data_dir).into_iter().map(|files| files.key).collect();
-    let key = match config.storage {
-        StorageBackend::RocksDb => load_or_create(&config.data_dir, &of_dusk)?,
-        StorageBackend::Memory => Keypair::generate_ed25519(),
+    let folder = &config.data_dir;
+    let of_dusk: Vec<_> = dusk_files(folder).into_iter().map(|files| files.key).collect();
+    let key = match (config.storage, &config.p2p_key) {
+        (StorageBackend::RocksDb, Some(given)) => keep_given(given, folder).map(|()| given.clone())?,
+        (StorageBackend::RocksDb, None) => match last_given(folder)? {
+            Some(key) => key,
+            None => load_or_create(folder, &of_dusk)?,
+        },
+        (StorageBackend::Memory, given) => given.clone().unwrap_or_else(PeerKey::generate),
     };
     for path in &of_dusk {
         if let Ok(Some(other)) = read(path)
-            && other.public() != key.public()
+            && other.id() != key.id()
         {
             tracing::warn!(
                 path = %path.display(),
-                "the key of a Dusk relay is not used, so its clients refuse this node: to take it over, copy it to \
-                 {FILE} in the data directory, and do not set RELAY_STORAGE_BACKEND=memory"
+                "the key of a Dusk relay is not used, so its clients refuse this node: to take it over, set \
+                 RELAY_P2P_KEY_FILE to this path"
             );
         }
     }
-    Ok(key)
+    Ok(key.pair().clone())
+}
+
+/// Copies the operator's key into the data directory, so that backups have it. The node's own key stays beside it, so
+/// that the operator can go back.
+fn keep_given(given: &PeerKey, folder: &Path) -> Result<(), KeyError> {
+    let [kept, own] = [GIVEN_P2P_KEY, FILE].map(|name| read(&folder.join(name)).ok().flatten().map(|key| key.id()));
+    if kept == Some(given.id()) {
+        return Ok(());
+    }
+    if let Some(former) = kept.or(own).filter(|former| *former != given.id()) {
+        tracing::warn!(
+            %former,
+            "RELAY_P2P_KEY or its file changes the libp2p peer id to {}: peers that know the former one need the new \
+             address",
+            given.id()
+        );
+    }
+    save(given, folder, GIVEN_P2P_KEY)
+}
+
+/// Reads the key that a setting gave at an earlier start. A setting is easily left behind when a node moves.
+fn last_given(folder: &Path) -> Result<Option<PeerKey>, KeyError> {
+    Ok(read(&folder.join(GIVEN_P2P_KEY))?.inspect(|_| {
+        tracing::warn!(
+            "RELAY_P2P_KEY or its file is no longer set, and the node goes on with the libp2p key that it gave: set it \
+             again, or delete {GIVEN_P2P_KEY} in the data directory to return to a key of the node's own"
+        );
+    }))
 }
 
 /// Loads the key from the data directory. If it has none, saves one there, so that backups have it: that in the first of
 /// `fallbacks` that exists, or else a new one.
-fn load_or_create(folder: &Path, fallbacks: &[PathBuf]) -> Result<Keypair, KeyError> {
+fn load_or_create(folder: &Path, fallbacks: &[PathBuf]) -> Result<PeerKey, KeyError> {
     let own = folder.join(FILE);
     for path in std::iter::once(&own).chain(fallbacks) {
         let Some(key) = read(path)? else { continue };
         tracing::info!("loaded existing keypair from {}", path.display());
         if *path != own {
-            save(&key, folder)?;
+            save(&key, folder, FILE)?;
             tracing::info!("copied the keypair to {}", own.display());
         }
         return Ok(key);
     }
-    let key = Keypair::generate_ed25519();
-    save(&key, folder)?;
+    let key = PeerKey::generate();
+    save(&key, folder, FILE)?;
     tracing::info!("saved new keypair to {}", own.display());
     Ok(key)
 }
 
 /// Reads a key file, if it exists.
-fn read(path: &Path) -> Result<Option<Keypair>, KeyError> {
-    match file::read_up_to(path, KEY_BYTES as u64 + 1) {
-        Ok(bytes) => decode(&bytes).map(Some).ok_or_else(|| KeyError::Damaged { path: path.to_owned() }),
+fn read(path: &Path) -> Result<Option<PeerKey>, KeyError> {
+    match file::read_up_to(path, MAX_FILE_BYTES) {
+        Ok(bytes) => PeerKey::parse(&bytes).map(Some).ok_or_else(|| KeyError::Damaged { path: path.to_owned() }),
         Err(source) if matches!(source.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         Err(source) => Err(KeyError::File { path: path.to_owned(), source }),
     }
 }
 
-fn save(key: &Keypair, folder: &Path) -> Result<(), KeyError> {
-    let failed = |source| KeyError::File { path: folder.join(FILE), source };
-    let bytes = key.to_protobuf_encoding().map_err(|error| failed(io::Error::other(error)))?;
-    file::write_private(folder, FILE, TEMPORARY_FILE, &bytes).map_err(failed)
+fn save(key: &PeerKey, folder: &Path, name: &str) -> Result<(), KeyError> {
+    file::write_private(folder, name, TEMPORARY_FILE, key.expose())
+        .map_err(|source| KeyError::File { path: folder.join(name), source })
 }
 
 /// The files that a Dusk relay keeps in one place.
@@ -130,20 +168,14 @@ fn dusk_files_by(data_dir: &Path, variable: impl Fn(&str) -> Option<String>) -> 
     all
 }
 
-/// Decodes an Ed25519 key.
-fn decode(bytes: &[u8]) -> Option<Keypair> {
-    let key = Keypair::from_protobuf_encoding(bytes).ok()?;
-    (bytes.len() == KEY_BYTES && key.key_type() == KeyType::Ed25519).then_some(key)
-}
-
 #[cfg(test)]
 mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
 
-    fn peer(key: Result<Keypair, KeyError>) -> String {
-        key.unwrap().public().to_peer_id().to_base58()
+    fn peer(key: Result<PeerKey, KeyError>) -> String {
+        key.unwrap().id().to_base58()
     }
 
     #[test]
@@ -153,7 +185,7 @@ mod tests {
         let first = peer(load_or_create(&data, &[]));
         assert_eq!(peer(load_or_create(&data, &[])), first);
         let bytes = std::fs::read(data.join(FILE)).unwrap();
-        assert_eq!((bytes.len(), &bytes[..4]), (KEY_BYTES, &[0x08, 0x01, 0x12, 0x40][..]));
+        assert_eq!((bytes.len(), &bytes[..4]), (68, &[0x08, 0x01, 0x12, 0x40][..]));
         assert_eq!(data.join(FILE).metadata().unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(std::fs::read_dir(&data).unwrap().count(), 1);
     }
@@ -165,10 +197,10 @@ mod tests {
         let file = dusk.path().join("keypair");
         std::fs::write(&file, key.to_protobuf_encoding().unwrap()).unwrap();
         let fallbacks = [file.join("below-a-file"), file.clone()];
-        assert_eq!(load_or_create(data.path(), &fallbacks).unwrap().public(), key.public());
+        assert_eq!(load_or_create(data.path(), &fallbacks).unwrap().pair().public(), key.public());
         // The key file in the data directory takes precedence.
         std::fs::write(&file, Keypair::generate_ed25519().to_protobuf_encoding().unwrap()).unwrap();
-        assert_eq!(load_or_create(data.path(), &fallbacks).unwrap().public(), key.public());
+        assert_eq!(load_or_create(data.path(), &fallbacks).unwrap().pair().public(), key.public());
     }
 
     #[test]

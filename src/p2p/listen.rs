@@ -107,11 +107,7 @@ fn check_is_free(address: &Multiaddr) -> Result<(), String> {
 }
 
 fn reason(address: &Multiaddr, error: TransportError<std::io::Error>) -> String {
-    let is_secure = address.iter().any(|part| matches!(part, Protocol::Tls | Protocol::Wss(_)));
     match error {
-        TransportError::MultiaddrNotSupported(_) if is_secure => {
-            "secure WebSocket is served on the TLS port: set RELAY_TLS_DOMAINS or RELAY_TLS_CERT instead".to_owned()
-        }
         TransportError::MultiaddrNotSupported(_) => "no transport for such an address".to_owned(),
         TransportError::Other(error) => match (ip_of(address), address.iter().nth(1)) {
             (Some(ip), Some(Protocol::Udp(port))) => bind_error::explain(SocketAddr::new(ip, port), &error),

@@ -2,6 +2,7 @@
 //!
 //! - `host` starts the relay, `swarm` sets up its transports, `listen` opens its ports, and `swarm_task` runs
 //!   its swarm. `shared_port` takes the peers that connect to the TLS port for clients.
+//! - [`identity`] has its key, [`addresses`] the addresses that it announces, and `address_checks` finds those that fail.
 //! - [`streams`] passes each stream that a peer opens to the service of its protocol; `protocols` lists the services.
 //! - [`circuit`] is circuit relay version 2: reservations for peers that cannot be reached directly, and circuits to
 //!   them. The two ends of a circuit may be connected to different nodes.
@@ -10,6 +11,7 @@
 //! - [`gossip`] is gossipsub, [`gif`] the GIF search, and [`turn_credentials`] issues credentials for a TURN server.
 //! - `autonat` tells peers whether they can be reached.
 
+mod address_checks;
 pub mod addresses;
 mod autonat;
 mod boxed;

@@ -12,6 +12,7 @@ pub mod key_counts;
 pub mod limiter;
 pub mod noise;
 pub mod outbound;
+pub mod peer_key;
 pub mod pem;
 pub mod proxies;
 pub mod proxy_protocol;

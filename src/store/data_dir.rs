@@ -24,5 +24,9 @@ pub const USED_NOISE_KEYS: &str = "used_noise_keys";
 /// The libp2p key.
 pub const P2P_KEY: &str = "p2p_keypair";
 
+/// A copy of the libp2p key that a setting has given.
+pub const GIVEN_P2P_KEY: &str = "given_p2p_keypair";
+
 /// The files beside the store that a backup has, and that a restore replaces.
-pub const IDENTITY_FILES: [&str; 6] = [NODE_ID, LAST_NODE_ID, RELAY_ID, NOISE_KEY, USED_NOISE_KEYS, P2P_KEY];
+pub const IDENTITY_FILES: [&str; 7] =
+    [NODE_ID, LAST_NODE_ID, RELAY_ID, NOISE_KEY, USED_NOISE_KEYS, P2P_KEY, GIVEN_P2P_KEY];

@@ -44,6 +44,13 @@ settings! {
          that peers report",
     )
     .aliases(&[Alias::whole("DUSK_RELAY_EXTERNAL_ADDR")]);
+    P2P_KEY = Setting::new(
+        "RELAY_P2P_KEY",
+        Kind::PeerKey,
+        "The libp2p key; nodes with the same one have one peer id, and may share an address; unset: each node keeps a \
+         key of its own in the data directory",
+    );
+    P2P_KEY_FILE = Setting::new("RELAY_P2P_KEY_FILE", Kind::Path, "File with the libp2p key, such as the p2p_keypair of a node");
     P2P_MAX_CONNECTIONS => max_connections: usize = Setting::new(
         "RELAY_P2P_MAX_CONNECTIONS",
         count(1, 10_000_000),

@@ -121,6 +121,10 @@ kinds! {
     /// The clock differs from those of most other nodes.
     ClockWrong = "clock_wrong", AT_ONCE,
         "Check the time synchronization of all nodes. The entry ends with the next sweep after the clocks agree.";
+    /// Another node announces a libp2p address of this one with another peer id.
+    PeerIdsDiffer = "peer_ids_differ", LASTING.with_warning(),
+        "Give all nodes the same RELAY_P2P_KEY, or each an address of its own in RELAY_P2P_EXTERNAL_ADDRS and \
+         RELAY_TLS_PUBLIC_ADDR. If no libp2p peer uses the cluster, set RELAY_P2P_ENABLED=false.";
     /// There is no link to a federated cluster. The subject is its URL.
     FederationDown = "federation_down", LASTING,
         "Check that the cluster runs, that TCP gets through to its RELAY_FEDERATION_ADDR, and that both sides have the \

@@ -12,6 +12,7 @@ use crate::cluster::presence::Located;
 use crate::cluster::proto::CircuitOpen;
 use crate::domain::principal::Principal;
 use crate::observe::metrics::count;
+use crate::observe::work::Work;
 use crate::p2p::framing;
 use crate::p2p::refusal::StreamRefusal;
 use crate::p2p::streams::{Connection, KeepAlive};
@@ -45,8 +46,14 @@ impl Circuits {
         let message = framing::in_time(framing::read(&mut stream, MAX_MESSAGE_BYTES), REQUEST_TIMEOUT).await?;
         let response = match message.map_or(Err(Status::MalformedMessage), |message| read_hop(&message)) {
             Ok(HopRequest::Reserve) => match self.reserve(&connection) {
-                Ok(reservation) => hop_reservation(&reservation),
+                Ok(reservation) => {
+                    metrics.work.served(Work::Reservations);
+                    hop_reservation(&reservation)
+                }
                 Err(refusal) => {
+                    if let Some(fault) = refusal.fault_of_node() {
+                        metrics.work.failed(Work::Reservations, fault);
+                    }
                     metrics.refuse(&metrics.p2p.reservations_refused, &refusal, connection.address);
                     hop_status(refusal.status(), Limit::default())
                 }
@@ -101,7 +108,7 @@ impl Circuits {
             return Err((Status::ResourceLimitExceeded, CircuitRefusal::AddressRate));
         }
         let limits = self.limits_between(&source, &target);
-        if self.is_draining() {
+        if self.sends_peers_away() {
             return Err((Status::ResourceLimitExceeded, CircuitRefusal::Draining));
         }
         let origin = address.map_or(Origin::Uncharged, Origin::Address);

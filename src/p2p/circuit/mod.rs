@@ -121,16 +121,21 @@ impl Circuits {
         }
     }
 
-    /// Starts or ends draining, and returns whether the node was draining before. While draining, it grants and renews
-    /// no reservations, so that peers reserve at another node.
+    /// Starts or ends draining, and returns whether the node was draining before.
     pub fn drain(&self, on: bool) -> bool {
         self.inner.draining.swap(on, Ordering::Relaxed)
     }
 
-    /// Whether the node is draining, and so grants no reservations.
+    /// Whether the node is draining.
     #[must_use]
     pub fn is_draining(&self) -> bool {
         self.inner.draining.load(Ordering::Relaxed)
+    }
+
+    /// Whether the node refuses reservations and circuits, so that peers turn to another node. If that has the same peer
+    /// id, they would take the refusal for that of all nodes. So they are served, and then disconnected.
+    fn sends_peers_away(&self) -> bool {
+        self.is_draining() && !self.inner.addresses.is_id_shared()
     }
 
     /// Connections that have a reservation and no circuit.

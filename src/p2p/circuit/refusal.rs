@@ -19,6 +19,15 @@ refusals! {
 }
 
 impl ReservationRefusal {
+    /// Describes the cause, if the node would refuse any other peer too and is not meant to.
+    pub fn fault_of_node(self) -> Option<&'static str> {
+        match self {
+            Self::NoAddress => Some("the node knows no address of its own: set RELAY_P2P_EXTERNAL_ADDRS"),
+            Self::Full => Some("the node has as many as RELAY_P2P_MAX_RESERVATIONS allows"),
+            _ => None,
+        }
+    }
+
     /// The status that the peer gets. `RESOURCE_LIMIT_EXCEEDED` is for circuits only (specification, "Reservation").
     pub fn status(self) -> Status {
         if matches!(self, Self::Relayed | Self::NotListed) {

@@ -28,7 +28,7 @@ impl Circuits {
             tracing::debug!("refused a reservation for peer {}, which is not listed", connection.peer);
             return Err(ReservationRefusal::NotListed);
         }
-        if self.is_draining() {
+        if self.sends_peers_away() {
             return Err(ReservationRefusal::Draining);
         }
         let address = self.charged_address(connection);

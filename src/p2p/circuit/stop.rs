@@ -169,7 +169,7 @@ impl Circuits {
         let limits = self.limits_between(if is_federated { &target } else { &source }, &target);
         let idle = limits.idle.into_iter().chain(is_federated.then_some(FEDERATED_IDLE_TIMEOUT)).min();
         let limits = CircuitLimits { idle, ..limits };
-        if self.is_draining() {
+        if self.sends_peers_away() {
             return Err((Status::ConnectionFailed, CircuitRefusal::Draining));
         }
         let permit = self.permit(source, target, origin)?;

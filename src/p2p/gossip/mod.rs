@@ -27,6 +27,7 @@ mod seen_cache;
 mod signature;
 mod subscriber;
 mod subscribers;
+mod unlisted_topics;
 mod write;
 
 use std::sync::Arc;
@@ -50,6 +51,7 @@ use rate_limiter::GossipRateLimiter;
 use seen_cache::SeenCache;
 use subscriber::Subscriber;
 use subscribers::Subscribers;
+use unlisted_topics::UnlistedTopics;
 
 /// The protocol versions, newest first. Later versions only change the mesh.
 pub const PROTOCOLS: [StreamProtocol; 2] =
@@ -66,6 +68,7 @@ pub struct Gossip {
 
 struct Inner {
     topics: Vec<String>,
+    unlisted: UnlistedTopics,
     /// The first message to each peer, which subscribes to all topics.
     hello: Bytes,
     /// Trusted peers, which have no rate limit.
@@ -94,6 +97,7 @@ impl Gossip {
         let inner = Inner {
             hello: pubsub::subscribe_rpc(topics.iter().map(String::as_str)).into(),
             subscribers: Subscribers::new(topics.len(), connections.clone(), metrics.clone()),
+            unlisted: UnlistedTopics::new(&topics),
             topics,
             trusted: config.p2p.trusted.as_slice().into(),
             rates: GossipRateLimiter::new(gossip, config.limits.tracked_addresses),

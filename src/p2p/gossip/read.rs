@@ -118,9 +118,10 @@ impl Gossip {
     fn handle_rpc(&self, connection: &Connection, subscriber: &Arc<Subscriber>, rpc: Rpc) -> Result<(), StreamRefusal> {
         let metrics = &self.inner.context.metrics;
         for subscription in rpc.subscriptions {
-            // Subscriptions to topics that the relay does not have are ignored.
-            if let Some(topic) = self.topic(&subscription.topic) {
-                self.inner.subscribers.set_subscribed(subscriber, topic, subscription.subscribe);
+            match self.topic(&subscription.topic) {
+                Some(topic) => self.inner.subscribers.set_subscribed(subscriber, topic, subscription.subscribe),
+                None if subscription.subscribe => self.inner.unlisted.subscribed(&subscription.topic),
+                None => {}
             }
         }
         for message in rpc.messages {

@@ -270,6 +270,27 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_store_that_keeps_failing_is_a_problem_with_its_error() {
+        let (config, context) = (Config::from_pairs([]).unwrap(), context());
+        let metrics = context.metrics.clone();
+        let rendezvous = Rendezvous::open(&config, Arc::new(MemoryRecords::new(0)), context).await.unwrap();
+        let (key, remote) = (Keypair::generate_ed25519(), "/ip4/192.0.2.1/tcp/1".parse().unwrap());
+        let connection = Connection::inbound(key.public().to_peer_id(), ConnectionId::new_unchecked(1), &remote);
+        let record = PeerRecord::new(&key, Vec::new()).unwrap().into_signed_envelope().into_protobuf_encoding();
+        let attempts = async {
+            let mut interval = tokio::time::interval(Duration::from_millis(250));
+            while !metrics.work.assess(&metrics.problems, std::time::Instant::now()) {
+                interval.tick().await;
+                let registered = rendezvous.register(&connection, "x", record.clone().into(), None).await;
+                assert_eq!(registered, Err(RendezvousRefusal::Failed));
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), attempts).await.unwrap();
+        let problem = &metrics.problems.list()[0];
+        assert!(problem.subject == "registrations" && problem.detail.contains("full"), "{problem:?}");
+    }
+
+    #[tokio::test]
     async fn others_at_the_address_of_a_peer_cannot_keep_it_from_renewing_its_registration() {
         let config = Config::from_pairs([("RELAY_P2P_ADDRESS_RATE_LIMIT", "1")]).unwrap();
         let rendezvous = Rendezvous::open(&config, Arc::new(MemoryRecords::new(1 << 20)), context()).await.unwrap();

@@ -8,6 +8,7 @@ use crate::cluster::proto::frame::Body;
 use crate::cluster::view::View;
 use crate::domain::clock::{Epoch, Millis};
 use crate::domain::ids::NodeRun;
+use crate::observe::work::Work;
 use crate::runtime::time;
 
 use super::ReplicatedTable;
@@ -46,6 +47,7 @@ impl<E: Replicated> ReplicatedTable<E> {
     /// When the store fails. The other nodes get the entry all the same, because this one uses it already.
     pub async fn replicate(&self, entry: &E) -> Result<(), WriteFailed> {
         let written = self.inner.writer.write(entry.key()).await;
+        self.inner.context.metrics.work.record(Work::Registrations, &written);
         let cluster = &self.inner.context.cluster;
         let view = cluster.nodes();
         let mut share = Share { owners: E::owners(&view), ..Share::ALL };

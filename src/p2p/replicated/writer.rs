@@ -19,10 +19,10 @@ use crate::store::{Applied, Records, Write};
 /// Entries per write. A batch of the largest entries takes half of the maximum size of a write.
 const BATCH_LENGTH: usize = 64;
 
-/// An entry was not made durable; the log says why.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("the store failed")]
-pub struct WriteFailed;
+/// Why an entry was not made durable.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct WriteFailed(Arc<str>);
 
 /// Callers that wait until the entry under a key is durable.
 type Waiters = Vec<oneshot::Sender<Result<(), WriteFailed>>>;
@@ -94,7 +94,7 @@ impl<K: Clone + Eq + Hash> Writer<K> {
         let (waiter, written) = oneshot::channel();
         self.queue.lock().urgent.entry(key).or_default().push(waiter);
         self.wake.notify_one();
-        written.await.unwrap_or(Err(WriteFailed))
+        written.await.unwrap_or_else(|_| Err(WriteFailed("the node stops".into())))
     }
 
     /// Has the queue written again if the last write failed.
@@ -127,7 +127,7 @@ impl<K: Clone + Eq + Hash> Writer<K> {
                 if let Some(left_out) = self.failures.lock().pass("failed", Instant::now()) {
                     tracing::warn!(%error, left_out, "could not write entries to the store: {}", self.name);
                 }
-                Err(WriteFailed)
+                Err(WriteFailed(error.to_string().into()))
             }
         };
         let has_more = {
@@ -140,7 +140,7 @@ impl<K: Clone + Eq + Hash> Writer<K> {
         };
         for waiter in waiters {
             // The caller may have stopped waiting.
-            waiter.send(result).unwrap_or_default();
+            waiter.send(result.clone()).unwrap_or_default();
         }
         has_more
     }
@@ -226,6 +226,6 @@ mod tests {
         let (one, same, ()) = tokio::join!(writer.write(7), writer.write(7), writer.run(&stop));
         assert_eq!((one, same, written(&records).await.len()), (Ok(()), Ok(()), 200));
         let (_, writer, stop) = self::writer(&entries, 0);
-        assert_eq!(tokio::join!(writer.write(7), writer.run(&stop)).0, Err(WriteFailed));
+        assert!(tokio::join!(writer.write(7), writer.run(&stop)).0.is_err());
     }
 }

@@ -110,7 +110,7 @@ refusals! {
         Source = "source";
         Number = "number";
         /// It has no topic, several, or one that the relay does not have.
-        Topic = "topic";
+        Topic = "topic", "RELAY_P2P_GOSSIP_TOPICS";
         Unsigned = "unsigned";
         Signature = "signature";
         TooLarge = "too_large";

@@ -46,7 +46,7 @@ const RESTRICTED_CRATES: [(&str, &[&str]); 6] = [
     ("rocksdb", &["store/rocks"]),
     ("tokio_postgres", &["store/postgres"]),
     ("axum", &["edge/", "cli/console/server.rs"]),
-    ("libp2p", &["p2p", "cli/demo/circuits.rs"]),
+    ("libp2p", &["p2p", "security/peer_key.rs", "cli/demo/circuits.rs"]),
 ];
 
 #[test]

@@ -1,5 +1,6 @@
 //! libp2p peers.
 
+mod advice; // what the operator is told of settings that fail peers
 mod circuits; // circuits through one node and through two
 mod directory; // names of peers
 mod federation; // circuits between clusters
@@ -8,6 +9,8 @@ mod gossip; // gossipsub
 mod joining; // nodes that still look for their cluster
 mod keys; // peers with RSA, secp256k1 and ECDSA keys
 mod limits; // quotas, rates and time-outs
+mod one_id; // nodes that share a peer id behind a load balancer
+mod own_key; // where the relay's key comes from
 mod ports; // opening and sharing ports
 mod proto3; // requests without the fields that are 0
 mod proxies; // ports behind proxies

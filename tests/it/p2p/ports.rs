@@ -67,10 +67,28 @@ async fn a_port_that_was_set_up_and_cannot_listen_stops_the_start_with_the_cause
         ("RELAY_P2P_PORT", tcp.to_string(), "in use"),
         ("RELAY_P2P_LISTEN", format!("/ip4/127.0.0.1/tcp/{tcp}/ws"), "in use"),
         ("RELAY_P2P_LISTEN", format!("/ip4/127.0.0.1/udp/{udp}/quic-v1"), "in use"),
-        ("RELAY_P2P_LISTEN", "/ip4/127.0.0.1/tcp/0/wss".to_owned(), "RELAY_TLS_DOMAINS"),
-        ("RELAY_P2P_LISTEN", "/dns4/localhost/tcp/0".to_owned(), "no transport"),
     ] {
         let failure = failure(setting, &value).await;
         assert!(failure.contains(setting) && failure.contains(cause), "{value}: {failure}");
+    }
+}
+
+#[test]
+fn addresses_on_which_no_machine_could_listen_fail_the_check_of_the_configuration() {
+    for (setting, value, cause) in [
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0/tcp/4001/wss", "RELAY_TLS_DOMAINS"),
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0/tcp/4001/tls/ws", "RELAY_TLS_DOMAINS"),
+        ("RELAY_P2P_LISTEN", "/dns4/localhost/tcp/4001", "no transport"),
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0", "no transport"),
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0/udp/4001/quic", "no transport"),
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0/tcp/4001,/ip4/0.0.0.0/udp/4001/quic-v1/webtransport", "no transport"),
+        ("RELAY_P2P_LISTEN", "/ip6/::/udp/4001/webrtc-direct", "no transport"),
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0/udp/4001/quic-v1,/ip4/127.0.0.1/udp/4001/quic-v1", "same address"),
+        ("RELAY_P2P_LISTEN", "/ip4/0.0.0.0/tcp/8080/ws", "RELAY_LISTEN_ADDR"),
+        ("RELAY_P2P_PORT", "7401", "RELAY_GOSSIP_ADDR"),
+    ] {
+        let error = Config::from_pairs([(setting, value)]).unwrap_err().to_string();
+        assert!(error.contains(setting) && error.contains(cause), "{value}: {error}");
+        Config::from_pairs([(setting, value), ("RELAY_SERVICES", "vault")]).expect("nothing listens there");
     }
 }
