@@ -172,10 +172,12 @@ federation:
 p2p:
   # -- Serve libp2p peers
   enabled: true
+  # -- Secret whose key `p2p-key` gives all nodes one peer id; the Service for clients then has `p2p.service.port` too, unless each node has one. Unset: each node has its own id
+  existingSecret: ""
   # -- Where peers outside reach each node, such as `/dns4/$(POD_NAME).relay.example/tcp/4001`
   externalAddresses: []
   service:
-    # -- Create a Service for each node: a peer's reservation is at one node, which has a key of its own
+    # -- Create a Service for each node: nodes with peer ids of their own need that, and so does QUIC
     enabled: false
     # -- Type of these Services
     type: LoadBalancer

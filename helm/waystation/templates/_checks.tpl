@@ -50,6 +50,8 @@ RELAY_NOISE_STATIC_KEY: put it into a Secret, and refer to that in extraEnv
 RELAY_P2P_ENABLED: set p2p.enabled instead
 RELAY_P2P_EXTERNAL_ADDRS: set p2p.externalAddresses instead
 RELAY_P2P_GIF_API_KEY: put it into a Secret, and refer to that in extraEnv
+RELAY_P2P_KEY: put it into a Secret, and name that in p2p.existingSecret
+RELAY_P2P_KEY_FILE: set p2p.existingSecret instead
 RELAY_P2P_PORT: it is always 4001, set p2p.service.port instead
 RELAY_POSTGRES_URL: put it into a Secret, and name that in postgres.existingSecret
 RELAY_POSTGRES_URL_FILE: set postgres.existingSecret instead

@@ -59,6 +59,11 @@ admin.tls.existingSecret:
   folder: admin-tls/
 {{- end }}
 {{- end }}
+{{- with .Values.p2p.existingSecret }}
+p2p.existingSecret:
+  name: {{ quote . }}
+  keys: [p2p-key]
+{{- end }}
 {{- with .Values.turn.existingSecret }}
 turn.existingSecret:
   name: {{ quote . }}

@@ -107,6 +107,9 @@ RELAY_P2P_ENABLED: {{ .Values.p2p.enabled | quote }}
 {{- if .Values.p2p.enabled }}
 RELAY_P2P_PORT: "4001"
 RELAY_P2P_EXTERNAL_ADDRS: {{ include "waystation.text" .Values.p2p.externalAddresses | quote }}
+{{- if .Values.p2p.existingSecret }}
+RELAY_P2P_KEY_FILE: /etc/waystation/p2p-key
+{{- end }}
 {{- end }}
 # Where the nodes do not serve TURN, they still give credentials for another server whose secret they have.
 RELAY_TURN_EXTERNAL: {{ not .Values.turn.enabled | quote }}

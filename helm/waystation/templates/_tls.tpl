@@ -33,7 +33,7 @@ containerPort: {{ $tls.containerPort | default 8443 | int }}
 {{- if and .enabled (eq (int .port) (int $.Values.service.port)) }}
 - tls.port: {{ int .port }} is service.port as well; set one of them to another port
 {{- end }}
-{{- if and .enabled $.Values.p2p.service.enabled (eq (int .port) (int $.Values.p2p.service.port)) }}
+{{- if and .enabled (or $.Values.p2p.service.enabled $.Values.p2p.existingSecret) (eq (int .port) (int $.Values.p2p.service.port)) }}
 - tls.port: {{ int .port }} is p2p.service.port as well; set one of them to another port
 {{- end }}
 {{- if and .enabled (has (int .containerPort) (list 4001 7400 7402 8080 9090 9091)) }}

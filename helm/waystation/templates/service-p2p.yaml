@@ -1,5 +1,5 @@
 {{- /*
-One Service for each pod, because a peer's reservation is at one node. Other ports for which each pod needs an address of
+One Service for each pod, for nodes that each have a peer id of their own. Other ports for which each pod needs an address of
 its own belong here too.
 */ -}}
 {{- $service := .Values.p2p.service -}}

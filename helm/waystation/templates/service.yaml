@@ -25,3 +25,11 @@ spec:
       nodePort: {{ int $tls.nodePort }}
       {{- end }}
     {{- end }}
+    {{- with .Values.p2p }}
+    {{- /* With one peer id, any node serves any peer. */}}
+    {{- if and .enabled .existingSecret (not .service.enabled) }}
+    - name: p2p
+      port: {{ int .service.port }}
+      targetPort: p2p
+    {{- end }}
+    {{- end }}

@@ -87,6 +87,14 @@ def port_443_leads_to_the_tls_port() -> None:
     assert variables["RELAY_TLS_PUBLIC_ADDR"] == "$(POD_NAME).relay.example:443", "clients are told the Service's port"
 
 
+def nodes_with_one_peer_id_share_the_service() -> None:
+    for values, is_shared in {"one-peer-id": True, "default": False}.items():
+        objects = helm.rendered("helm 4", CHART / "ci" / f"{values}-values.yaml")
+        ports = helm.find(objects, "Service", "relay-waystation")["spec"]["ports"]
+        assert ({"name": "p2p", "port": 4001, "targetPort": "p2p"} in ports) == is_shared, values
+        assert ("RELAY_P2P_KEY_FILE" in variables_of(objects)) == is_shared, values
+
+
 def enabled_services_are_listed() -> None:
     for values, expected in {
         "p2p.enabled=false": None,
@@ -128,6 +136,7 @@ CHECKS = [
     Check("compaction fits into a volume without a claim", compaction_fits_into_a_volume_without_a_claim),
     Check("blobs leave the disk reserve, however it is spelled", the_disk_reserve_is_left_in_any_spelling),
     Check("port 443 of the Service leads to the TLS port", port_443_leads_to_the_tls_port),
+    Check("nodes with one peer id share the Service", nodes_with_one_peer_id_share_the_service),
     Check("the enabled services are listed", enabled_services_are_listed),
     Check("the chart names no setting that there is not", settings_exist),
     Check("settings that the chart fixes are refused", fixed_settings_are_refused),
