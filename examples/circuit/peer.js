@@ -1,9 +1,10 @@
 // A stock js-libp2p peer that listens on no port, and is reached through a circuit of the relay.
 //
-// usage: peer.js RELAY           take a reservation, print the peer id, and answer greetings
+// usage: peer.js RELAY[,RELAY]   keep a reservation at one of these nodes, print the peer id, and answer greetings
 //        peer.js RELAY ID TEXT   greet the peer with this id, whose reservation may be at any node
 
 import '../node20.js'
+import { setTimeout as pause } from 'node:timers/promises'
 import { noise } from '@chainsafe/libp2p-noise'
 import { yamux } from '@chainsafe/libp2p-yamux'
 import { circuitRelayTransport } from '@libp2p/circuit-relay-v2'
@@ -15,11 +16,11 @@ import { createLibp2p } from 'libp2p'
 const PROTOCOL = '/example/greeting/1.0.0'
 
 const [relay, target, text] = process.argv.slice(2)
-if (!relay || (target && !text)) throw new Error('usage: peer.js RELAY [ID TEXT]')
+if (!relay || (target && !text)) throw new Error('usage: peer.js RELAY[,RELAY] | RELAY ID TEXT')
 
 const peer = await createLibp2p({
-  // Listening at this address takes the reservation.
-  addresses: { listen: target ? [] : [`${relay}/p2p-circuit`] },
+  // The peer reserves at any relay that it is connected to. With a relay's address here, it would do so only once.
+  addresses: { listen: target ? [] : ['/p2p-circuit'] },
   transports: [tcp(), circuitRelayTransport()],
   // The two peers encrypt the circuit between themselves.
   connectionEncrypters: [noise()],
@@ -38,5 +39,10 @@ if (target) {
     if (greeting) stream.send(Buffer.from(`${Buffer.from(greeting.subarray())} to you too, ${connection.remotePeer}`))
     await stream.close()
   })
+  // js-libp2p gives up on a relay that is down, so dial it again. While it is connected, this does nothing.
+  const connect = () => Promise.allSettled(relay.split(',').map((address) => peer.dial(multiaddr(address))))
+  setInterval(connect, 2000)
+  await connect()
+  while (peer.getMultiaddrs().length === 0) await pause(100)
   console.log(peer.peerId.toString())
 }

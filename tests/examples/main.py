@@ -34,8 +34,11 @@ def main() -> int:
         assert not [file for file in files if len(file.read_bytes().splitlines()) > MAX_LINES]
     with report.check("two nodes start, and stop"), running_shell(work) as shell:
         try:
+            [(_, start)] = shell.untyped["Start two nodes"]
             shell.follow("Start two nodes")
             _use_nodes(report, shell, work)
+            with report.check("the libp2p peer is reached again after its node has restarted"):
+                _restart_first_node(shell, start)
         finally:
             logs = {log.name: log.read_text(errors="replace") for log in sorted(work.glob("tmp.*/*.log"))}
             logs["shell"] = shell.all_output()
@@ -69,6 +72,13 @@ def _use_nodes(report: Report, shell: Shell, work: Path) -> None:
             _write(browser, shell, pages[0])
         with report.check("two windows call each other through the TURN servers of both nodes"):
             _call(browser, pages[1], pages[2])
+
+
+def _restart_first_node(shell: Shell, start: str) -> None:
+    shell.type("kill %1; wait %1")
+    shell.type(start[start.index("for n in 1 2") :].replace("for n in 1 2", "for n in 1"))
+    shell.type('until node circuit/peer.js $(address 2) $(cat $tmp/peer.id) "Welcome back"; do sleep 1; done')
+    shell.expect("Welcome back to you too, …")
 
 
 def _forge(shell: Shell) -> None:
