@@ -60,7 +60,7 @@ upgrade: ## roll three nodes from the last release to this version and back, und
 failovers: ## lose PostgreSQL's primary under load FAILOVER_ROUNDS (30) times and miss no blob; FAILOVER_SEED repeats
 	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) scripts/test.sh --test it postgres::failover -- --nocapture --test-threads 1
 
-interop: tests/interop/node_modules/.package-lock.json ## have js-libp2p dial through a cluster; needs Node 20 or newer, and npm
+interop: tests/interop/node_modules/.package-lock.json ## have js-libp2p and kubo dial through a cluster; needs Node 20 or newer, npm and micromamba
 	$(PREPARE) sh -c 'cargo build && exec node tests/interop/main.js "$$CARGO_TARGET_DIR/debug/waystation"'
 
 # npm writes this file last.

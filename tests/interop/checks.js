@@ -1,8 +1,10 @@
-// The checks, in order. Each is a function of the cluster, whose `target` is the peer that later checks dial.
+// The checks, in order. Each is a function of the cluster, whose `target` is the peer that later checks dial. It may
+// return a text about what it has counted.
 
 import * as dial from './checks/dial.js'
 import { peerMovesWhenItsNodeDrains } from './checks/drain.js'
 import { peersWithOtherKeysAreReached } from './checks/keys.js'
+import * as oneId from './checks/one-id.js'
 import { identifyAndPing } from './checks/protocols.js'
 import { peerWithoutReservationIsNotReached } from './checks/refusals.js'
 import { registeredPeerIsFoundAtOtherNode } from './checks/rendezvous.js'
@@ -22,4 +24,12 @@ export const checks = [
   ['a peer without a reservation is not reached: NO_RESERVATION, promptly', peerWithoutReservationIsNotReached],
   ['a peer that registers at node 1 is discovered at node 2, and reached', registeredPeerIsFoundAtOtherNode],
   ['a peer whose node drains moves to node 2, and is reached', peerMovesWhenItsNodeDrains]
+]
+
+// The checks of three nodes with one peer id, behind a load balancer.
+export const balancedChecks = [
+  ['one id: js-libp2p and kubo reserve through a balancer, and dial each other', oneId.bothReserveAndAreDialled],
+  ['one id: so do peers with secure WebSocket, at the TLS ports', oneId.browsersShareTheTlsPort],
+  ['one id: a node drains, its peers move, and all are dialled', oneId.bothAreDialledWhileANodeDrains],
+  ['one id: the node ends with its last circuit, and all are dialled', oneId.bothAreDialledAfterTheDrain]
 ]

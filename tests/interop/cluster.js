@@ -1,11 +1,13 @@
-// A cluster of two Waystation nodes, on free ports of loopback.
+// A cluster of Waystation nodes, on free ports of loopback.
 
 import { randomBytes } from 'node:crypto'
 import { createSocket } from 'node:dgram'
 import { once } from 'node:events'
 import { mkdtemp, rm } from 'node:fs/promises'
+import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { Balancer } from './balancer.js'
 import { trustedCertificate } from './certificate.js'
 import { Relay } from './relay.js'
 import { until } from './until.js'
@@ -13,13 +15,41 @@ import { until } from './until.js'
 const LISTEN = '/ip4/127.0.0.1/tcp/0,/ip4/127.0.0.1/tcp/0/ws'
 
 export class Cluster {
-  static async start (binary) {
+  // Starts two nodes, each with its own peer id and addresses.
+  static start (binary) {
+    return Cluster.#start(binary, [{}, {}])
+  }
+
+  // Starts three nodes with one peer id, which announce only the addresses of load balancers: one in front of their libp2p
+  // ports, and one in front of their TLS ports.
+  static async startBalanced (binary) {
+    const [plain, secure] = [await Balancer.start(), await Balancer.start()]
+    const ports = await freeTcpPorts(6)
+    const key = randomBytes(32).toString('hex')
+    const cluster = await Cluster.#start(binary, [0, 1, 2].map((index) => ({
+      RELAY_P2P_KEY: key,
+      RELAY_P2P_LISTEN: `/ip4/127.0.0.1/tcp/${ports[index]}`,
+      RELAY_P2P_EXTERNAL_ADDRS: `/ip4/127.0.0.1/tcp/${plain.port}`,
+      RELAY_TLS_LISTEN_ADDR: `127.0.0.1:${ports[3 + index]}`,
+      RELAY_TLS_PUBLIC_ADDR: `localhost:${secure.port}`,
+      RELAY_DRAIN_TIMEOUT_SECS: '300'
+    })))
+    cluster.balanceBetween = (relays) => {
+      plain.targets = relays.map((relay) => ports[cluster.relays.indexOf(relay)])
+      secure.targets = relays.map((relay) => ports[3 + cluster.relays.indexOf(relay)])
+    }
+    cluster.balanceBetween(cluster.relays)
+    return cluster
+  }
+
+  // Starts a node for each entry of `settings`, which replace the common ones.
+  static async #start (binary, settings) {
     const cluster = new Cluster()
     cluster.folder = await mkdtemp(join(tmpdir(), 'waystation-interop-'))
     const secret = randomBytes(32).toString('base64')
     const certificate = await trustedCertificate(cluster.folder)
     const seed = `127.0.0.1:${await freeUdpPort()}`
-    cluster.relays = [1, 2].map((number) => new Relay(`node-${number}`, binary, {
+    cluster.relays = settings.map((_, index) => index + 1).map((number) => new Relay(`node-${number}`, binary, {
       RELAY_NODE_ID: `node-${number}`,
       RELAY_DATA_DIR: join(cluster.folder, `${number}`),
       RELAY_CLUSTER_SECRET: secret,
@@ -32,20 +62,22 @@ export class Cluster {
       ...certificate,
       RELAY_P2P_LISTEN: LISTEN,
       RELAY_DRAIN_TIMEOUT_SECS: '10',
-      RELAY_LOG_LEVEL: 'info,waystation::p2p=debug'
+      RELAY_LOG_LEVEL: 'info,waystation::p2p=debug',
+      ...settings[number - 1]
     }))
     return cluster
   }
 
-  // Waits until both nodes serve and are linked to each other.
+  // Waits until all nodes serve and are linked to each other.
   async ready () {
     for (const relay of this.relays) await relay.ready()
     for (const relay of this.relays) {
-      await until(`${relay.name} is linked to the other`, async () => await relay.metric('waystation_links_up') === 1)
+      await until(`${relay.name} is linked to the others`, async () =>
+        await relay.metric('waystation_links_up') === this.relays.length - 1)
     }
   }
 
-  // The logs of both nodes.
+  // The logs of all nodes.
   logs () {
     return (this.relays ?? []).flatMap(({ name, lines }) => [`--- ${name}`, ...lines]).join('\n')
   }
@@ -71,4 +103,13 @@ async function freeUdpPort () {
   const { port } = socket.address()
   await new Promise((resolve) => socket.close(resolve))
   return port
+}
+
+// A node that announces the address of a balancer does not print its own.
+async function freeTcpPorts (count) {
+  const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'))
+  await Promise.all(servers.map((server) => once(server, 'listening')))
+  const ports = servers.map((server) => server.address().port)
+  await Promise.all(servers.map((server) => once(server.close(), 'close')))
+  return ports
 }

@@ -27,6 +27,8 @@ export async function startPeer ({ listen = [], security = [noise(), tls()], use
     streamMuxers: [yamux()],
     // By default a peer refuses more than five connections a second from one address, and here all come from one.
     connectionManager: { inboundConnectionThreshold: Infinity },
+    // By default it also ends a connection if a ping takes five seconds, as it may on a busy machine.
+    connectionMonitor: { enabled: false },
     services: { identify: identify(), ping: ping() }
   })
   started.push(peer)
