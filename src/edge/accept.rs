@@ -24,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::Edge;
 use super::body;
 use super::client::ClientConnection;
+use super::hangup::HttpSocket;
 use super::libp2p_peers::Handover;
 use super::paths::tidy_path;
 use super::refusal::Refused;
@@ -222,18 +223,21 @@ async fn serve(port: &Port, stream: Socket, client: ClientConnection, libp2p: Op
     let opened = Instant::now();
     let has_request = AtomicBool::new(false);
     let address = client.address().ip();
+    let (stream, hangup) = HttpSocket::new(stream);
     let service = service_fn(|mut request: Request<Incoming>| {
         has_request.store(true, Ordering::Relaxed);
         if let Some(uri) = tidy_path(&request) {
             *request.uri_mut() = uri;
         }
         request.extensions_mut().insert(client.clone());
+        request.extensions_mut().insert(hangup.clone());
         if let Some(libp2p) = &libp2p {
             request.extensions_mut().insert(libp2p.clone());
         }
         body::respond(request, router.clone(), edge.settings.handshake_timeout)
     });
     let connection = http1::Builder::new()
+        .half_close(true)
         .max_buf_size(MAX_HEAD_BYTES)
         .timer(TokioTimer::new())
         .header_read_timeout(keep_alive(edge, address))

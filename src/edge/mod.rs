@@ -13,6 +13,7 @@ pub mod cors;
 mod counted;
 pub mod errors;
 mod frames;
+mod hangup;
 mod libp2p_peers;
 pub mod paths;
 pub mod rate;

@@ -138,7 +138,7 @@ async fn serve_one(path: &'static str, head: Vec<u8>, stream: TcpStream, router:
         *request.uri_mut() = Uri::from_static(path);
         router.clone().call(request.map(Body::new))
     });
-    http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service).await
+    http1::Builder::new().keep_alive(false).half_close(true).serve_connection(TokioIo::new(stream), service).await
 }
 
 /// Whether a proxy has forwarded the request that begins with `head`.

@@ -13,12 +13,13 @@ use http::header::{
     UPGRADE,
 };
 use http::{HeaderValue, Method, StatusCode, Version};
-use hyper::upgrade::{OnUpgrade, Parts as Upgraded};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::Edge;
 use super::client::{ClientConnection, ClientInfo};
+use super::hangup::HttpSocket;
 use super::libp2p_peers::{self, Handover};
 use super::rate;
 use super::refusal::Refused;
@@ -120,13 +121,10 @@ impl PendingUpgrade {
     /// Waits until hyper releases the connection, then starts the WebSocket as a new task, so that the memory of this
     /// one is freed.
     async fn finish(self, upgraded: OnUpgrade, build: BuildProtocol) {
-        let Some(parts) = await_upgrade(upgraded, self.edge.settings.handshake_timeout).await else {
+        let Some((mut stream, mut read)) = await_upgrade(upgraded, self.edge.settings.handshake_timeout).await else {
             count(&self.edge.metrics.edge.refused, "upgrade_failed");
             return;
         };
-        let mut stream = parts.io.into_inner();
-        let mut read = BytesMut::from(&parts.read_buf[..]);
-        drop(parts.read_buf);
         if let Some(Handover { host, peer }) = &self.p2p {
             let is_peer = self.edge.inner.stop.run_until_cancelled(libp2p_peers::is_peer(&mut stream, &mut read)).await;
             if is_peer == Some(true) {
@@ -143,9 +141,10 @@ impl PendingUpgrade {
 }
 
 /// Returns the socket of an upgraded connection, with the bytes that were read beyond the request.
-async fn await_upgrade(upgraded: OnUpgrade, timeout: Duration) -> Option<Upgraded<TokioIo<listener::Socket>>> {
+async fn await_upgrade(upgraded: OnUpgrade, timeout: Duration) -> Option<(listener::Socket, BytesMut)> {
     let upgraded = tokio::time::timeout(timeout, upgraded).await;
-    upgraded.ok()?.ok()?.downcast().ok()
+    let parts = upgraded.ok()?.ok()?.downcast::<TokioIo<HttpSocket>>().ok()?;
+    Some((parts.io.into_inner().into_inner()?, BytesMut::from(&parts.read_buf[..])))
 }
 
 /// Checks the handshake and returns the value of `Sec-WebSocket-Accept` (RFC 6455, section 4.2.1).

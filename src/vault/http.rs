@@ -148,8 +148,9 @@ impl VaultService {
         }
     }
 
-    /// `POST /relay/poll`: a vault fetches its requests.
-    pub async fn post_poll(&self, body: &[u8]) -> HttpResponse {
+    /// `POST /relay/poll`: a vault fetches its requests. The poll stops waiting when its client `has_hung_up`, because
+    /// a request that it fetched then might reach nobody.
+    pub async fn post_poll(&self, body: &[u8], has_hung_up: impl Fn() -> bool) -> HttpResponse {
         let Some(fields) = Fields::parse(body) else { return ProofError::Invalid.into() };
         let wait = fields.number("timeout_ms").unwrap_or(30_000.0);
         // Empty after polls that brought nothing: then the vault has seen no request yet.
@@ -172,6 +173,9 @@ impl VaultService {
                 return ok(poll.no_requests());
             }
             tokio::time::sleep_until(deadline.min(tokio::time::Instant::now() + poll.interval())).await;
+            if has_hung_up() {
+                return ok(poll.no_requests());
+            }
         }
     }
 
@@ -394,7 +398,7 @@ mod tests {
         let of_relay = json!({"error": {"code": "RELAY_UNAUTHORIZED", "message": message}});
         let of_phones = json!({ "error": message });
         for (response, expected) in [
-            (service.post_poll(body.as_bytes()).await, &of_relay),
+            (service.post_poll(body.as_bytes(), || false).await, &of_relay),
             (service.post_respond(&body).await, &of_relay),
             (service.post_online("vault_demo01", body.as_bytes()).await, &of_phones),
             (service.post_push_token(body.as_bytes()).await.unwrap_err(), &of_phones),

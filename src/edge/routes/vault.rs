@@ -14,6 +14,7 @@ use http::{HeaderMap, StatusCode};
 use super::Services;
 use crate::edge::client::ClientInfo;
 use crate::edge::errors::BodyError;
+use crate::edge::hangup::Hangup;
 use crate::edge::refusal::Refused;
 use crate::edge::upgrade::{BuildProtocol, upgrade};
 use crate::edge::{Edge, body};
@@ -104,8 +105,10 @@ async fn response(State(services): State<Services>, Path(id): Path<String>, requ
     services.vault.get_response(&id, submitter(&services, &request)).await
 }
 
-async fn poll(State(services): State<Services>, JsonBody(body): JsonBody) -> HttpResponse {
-    services.vault.post_poll(body.as_bytes()).await
+async fn poll(State(services): State<Services>, request: Request) -> Result<HttpResponse, BodyError> {
+    let hangup = request.extensions().get::<Hangup>().cloned();
+    let JsonBody(body) = JsonBody::from_request(request, &services).await?;
+    Ok(services.vault.post_poll(body.as_bytes(), || hangup.as_ref().is_some_and(Hangup::has_happened)).await)
 }
 
 async fn respond(State(services): State<Services>, JsonBody(body): JsonBody) -> HttpResponse {

@@ -42,7 +42,7 @@ async fn ask(service: &VaultService) {
 async fn a_poll_takes_no_request_from_a_newer_one() {
     let service = online().await;
     let bodies = [body(1, 60_000), body(2, 60_000)];
-    let [mut older, mut newer] = bodies.each_ref().map(|body| Box::pin(service.post_poll(body)));
+    let [mut older, mut newer] = bodies.each_ref().map(|body| Box::pin(service.post_poll(body, || false)));
     assert!(poll!(&mut older).is_pending() && poll!(&mut newer).is_pending());
     ask(&service).await;
     let polled = tokio::select! {
@@ -65,7 +65,7 @@ async fn a_poll_at_another_node_fetches_each_request_once_or_again_if_its_respon
         }
     };
     assert_eq!(fetch(0, ""), None, "nothing was fetched here, so the session may move");
-    service.post_poll(&body(1, 1)).await;
+    service.post_poll(&body(1, 1), || false).await;
     let [older, newer] = [(); 2].map(|()| fetch(0, "").unwrap().0);
     assert_eq!(fetch(newer, ""), Some((newer, false)));
     ask(&service).await;
@@ -79,7 +79,7 @@ async fn a_poll_at_another_node_fetches_each_request_once_or_again_if_its_respon
 #[tokio::test]
 async fn only_a_new_poll_at_another_node_extends_the_session() {
     let service = online().await;
-    service.post_poll(&body(1, 1)).await;
+    service.post_poll(&body(1, 1), || false).await;
     let (polling, vault) = (&service.parts.polling, VaultId::from(VAULT));
     for (poll, is_extended) in [(u64::MAX, false), (0, true)] {
         polling.pollers.lock().get_mut(&vault).unwrap().until = Millis(0);

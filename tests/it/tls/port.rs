@@ -1,12 +1,16 @@
 //! One port serves all clients.
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use serde_json::json;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Certified, NAME, listed, shared_certificate, tls_port};
+use crate::support::mailbox::with;
 use crate::support::metrics::{count, counter_is};
 use crate::support::turn::{TURN_SECRET, TurnPorts, allocate_on, allocate_over_tcp};
-use crate::support::{SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, exchange, get, id, in_time, until};
+use crate::support::{
+    SEED, TestAgent, TestMailbox, TestNode, TestVault, VAULT, exchange, get, id, in_time, post, registration, until,
+};
 
 #[tokio::test]
 async fn requests_and_blobs_cross_two_nodes_over_tls_beside_the_plain_port() {
@@ -118,5 +122,36 @@ async fn turn_believes_a_header_only_where_one_is_required() {
         tcp.write_all(b"PROXY TCP4 198.51.100.7 127.0.0.1 4711 443\r\n").await.unwrap();
         let told = allocate_on(&mut certified.client.shake_hands(tcp).await.unwrap()).await;
         assert_eq!(told.ip().to_string(), believed);
+    }
+}
+
+/// Sends a request, closes the sending side, and reads the response.
+async fn send_and_close(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str) -> String {
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.shutdown().await.unwrap();
+    let mut response = String::new();
+    in_time("a response", stream.read_to_string(&mut response)).await.unwrap();
+    response
+}
+
+#[tokio::test]
+async fn a_client_that_closes_its_sending_side_gets_its_response_and_its_poll_does_not_wait() {
+    let certified = Certified::new();
+    let node = TestNode::start(&certified.with(&[])).await;
+    let online = post(node.public, &format!("/v1/mobile/vaults/{VAULT}/online"), &registration(VAULT, SEED)).await;
+    online.expect(200);
+    let health = || "GET /health HTTP/1.1\r\nHost: x\r\n\r\n".to_owned();
+    // The poll would wait for longer than this test does.
+    let poll = || {
+        let body = with(registration(VAULT, SEED), json!({"timeout_ms": 60_000})).to_string();
+        let headers = format!("Host: x\r\nContent-Type: application/json\r\nContent-Length: {}", body.len());
+        format!("POST /relay/poll HTTP/1.1\r\n{headers}\r\n\r\n{body}")
+    };
+    for _ in 0..10 {
+        for request in [health, poll] {
+            let plain = send_and_close(TcpStream::connect(node.public).await.unwrap(), &request()).await;
+            let tls = send_and_close(certified.client.connect(tls_port(&node)).await.unwrap(), &request()).await;
+            assert!(plain.starts_with("HTTP/1.1 200") && tls.starts_with("HTTP/1.1 200"), "{plain} {tls}");
+        }
     }
 }
