@@ -4,11 +4,14 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::RootCertStore;
+
 use crate::config::{CertificateSource, Config, FederationAuth, Secret};
 use crate::observe::metrics::{Metrics, Reloads};
 use crate::observe::problems::Kind;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
+use crate::security::certificate;
 use crate::security::reload::{Check, Reload};
 
 /// Interval of checks.
@@ -25,11 +28,27 @@ pub struct File {
     reload: Arc<dyn Reload>,
     /// If it is a certificate, the port that presents it.
     certificate_of: Option<&'static str>,
+    /// The authorities that the node trusts, which stand in for those of clients.
+    roots: Arc<RootCertStore>,
     /// The subject of its problem, while its new contents cannot be used.
     invalid: Option<String>,
 }
 
 impl File {
+    /// The other ports have few clients, to which the operator gives the authority.
+    fn check_chain(&self) {
+        if let Some(port @ ("clients" | "turn")) = self.certificate_of
+            && let Some(issuer) = certificate::missing_issuer(&self.reload.chain(), &self.roots)
+        {
+            tracing::warn!(
+                port,
+                issuer,
+                "the certificate's file lacks the intermediate certificate of its issuer, so many clients will refuse \
+                 it: use the full chain, such as fullchain.pem. If the issuer is a private root, add it to the file"
+            );
+        }
+    }
+
     fn report_expiry(&self, metrics: &Metrics) {
         if let (Some(port), Some(expiry)) = (self.certificate_of, self.reload.expiry()) {
             metrics.node.set_certificate_expiry(port, expiry);
@@ -46,8 +65,9 @@ impl File {
 /// Returns the files named in the configuration that are reloaded.
 pub fn files(config: &Config) -> Vec<File> {
     let mut files = Vec::new();
-    let mut watch =
-        |reload: Arc<dyn Reload>, certificate_of| files.push(File { reload, certificate_of, invalid: None });
+    let mut watch = |reload: Arc<dyn Reload>, certificate_of| {
+        files.push(File { reload, certificate_of, roots: config.outbound_roots.clone(), invalid: None })
+    };
     if let Some(token) = &config.admin.token {
         watch(Arc::new(token.clone()), None);
     }
@@ -86,6 +106,7 @@ pub fn files(config: &Config) -> Vec<File> {
 /// Checks the files until the node stops. An invalid file is logged and counted, and changes nothing.
 pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supervisor) -> Result<(), Infallible> {
     files.iter().for_each(|file| file.report_expiry(&metrics));
+    files.iter().for_each(File::check_chain);
     while !files.is_empty() && supervisor.sleep(INTERVAL).await {
         for file in &mut files {
             let name = file.reload.name();
@@ -99,6 +120,7 @@ pub async fn watch(mut files: Vec<File>, metrics: Arc<Metrics>, supervisor: Supe
                 Check::Unchanged => continue,
                 Check::Changed => {
                     tracing::info!(name, "reloaded changed files");
+                    file.check_chain();
                     "taken"
                 }
                 Check::Invalid(fault) => {

@@ -1,6 +1,8 @@
-//! Reads the details of a certificate that operators see: the common name of its subject, and its expiry (RFC 5280,
-//! section 4.1).
+//! Reads the details of a certificate that operators see: the common name of its subject, its expiry, and an issuer
+//! that its chain lacks (RFC 5280, section 4.1).
 
+use rustls::RootCertStore;
+use rustls_pki_types::CertificateDer;
 use x509_parser::parse_x509_certificate;
 
 use crate::domain::clock::Millis;
@@ -23,6 +25,18 @@ pub fn common_name(der: &[u8]) -> Option<String> {
 pub fn expiry(der: &[u8]) -> Option<Millis> {
     let (_, certificate) = parse_x509_certificate(der).ok()?;
     u64::try_from(certificate.validity().not_after.timestamp()).ok().map(|seconds| Millis(seconds * 1000))
+}
+
+/// Returns the issuer of the first certificate if neither the chain nor `roots` has it. Clients that do not fetch
+/// intermediate certificates by themselves refuse such a chain, unless that issuer is a root of theirs.
+#[must_use]
+pub fn missing_issuer(chain: &[CertificateDer<'_>], roots: &RootCertStore) -> Option<String> {
+    let chain: Vec<_> = chain.iter().filter_map(|der| Some(parse_x509_certificate(der).ok()?.1)).collect();
+    let issuer = chain.first()?.issuer();
+    let is_in_chain = chain.iter().any(|certificate| certificate.subject().as_raw() == issuer.as_raw());
+    // A root has its name without the header of the sequence.
+    let is_root = roots.roots.iter().any(|root| issuer.as_raw().ends_with(&root.subject));
+    (!is_in_chain && !is_root).then(|| issuer.to_string())
 }
 
 #[cfg(test)]

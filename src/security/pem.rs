@@ -31,8 +31,7 @@ impl PemFiles {
     pub fn read(contents: &[Vec<u8>]) -> Result<Self, Fault> {
         let file = |index: usize| contents.get(index).map(Vec::as_slice).unwrap_or_default();
         let chain = certificates(file(CERTIFICATE)).map_err(|reason| (CERTIFICATE, reason))?;
-        let key = PrivateKeyDer::from_pem_slice(&with_line_breaks(file(KEY)))
-            .map_err(|error| (KEY, format!("holds no private key in PEM: {}", describe(&error))))?;
+        let key = private_key(file(KEY)).map_err(|reason| (KEY, reason))?;
         let roots = contents.get(AUTHORITIES).map(|pem| roots(pem).map(Arc::new)).transpose();
         Ok(Self { chain, key, roots: roots.map_err(|reason| (AUTHORITIES, reason))? })
     }
@@ -48,6 +47,18 @@ pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> 
     let read = CertificateDer::pem_slice_iter(&pem).enumerate();
     let chain = read.map(|(index, one)| one.map_err(|error| unusable(index, error))).collect::<Result<Vec<_>, _>>()?;
     if chain.is_empty() { Err("holds no certificate in PEM".to_owned()) } else { Ok(chain) }
+}
+
+fn private_key(pem: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+    // PKCS #8 says so in its first line, and the older format of OpenSSL in a header (RFC 1421, section 4.6.1.1).
+    let marks = ["BEGIN ENCRYPTED PRIVATE KEY", "4,ENCRYPTED"];
+    let is_encrypted = marks.iter().any(|mark| memchr::memmem::find(pem, mark.as_bytes()).is_some());
+    PrivateKeyDer::from_pem_slice(&with_line_breaks(pem)).map_err(|error| match is_encrypted {
+        true => "holds a private key that is encrypted with a passphrase: `openssl pkey -in FILE -out NEW_FILE` \
+                 writes it without one"
+            .to_owned(),
+        false => format!("holds no private key in PEM: {}", describe(&error)),
+    })
 }
 
 /// Restores the line breaks of PEM text. Environment variables, JSON and secrets of build servers turn each into a

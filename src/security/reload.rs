@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
 use super::{certificate, file, pem};
@@ -56,6 +57,9 @@ pub trait Reload: Send + Sync {
     /// Returns the expiry of the certificate in force, if the first file contains one.
     fn expiry(&self) -> Option<Millis>;
 
+    /// Returns the certificates in force, if the first file contains any.
+    fn chain(&self) -> Vec<CertificateDer<'static>>;
+
     /// Whether the files were invalid at the last check.
     fn is_invalid(&self) -> bool;
 }
@@ -80,6 +84,7 @@ struct LastCheck {
     /// Digest of the contents in force.
     in_force: Digest,
     expiry: Option<Millis>,
+    chain: Vec<CertificateDer<'static>>,
     /// Digest of the last invalid contents, and whether they have been reported.
     invalid: Option<(Digest, bool)>,
 }
@@ -131,7 +136,7 @@ impl<T> Reloaded<T> {
 impl LastCheck {
     fn in_force(digest: Digest, contents: &[Vec<u8>]) -> Self {
         let chain = contents.first().and_then(|file| pem::certificates(file).ok()).unwrap_or_default();
-        Self { in_force: digest, expiry: chain.first().and_then(|der| certificate::expiry(der)), invalid: None }
+        Self { in_force: digest, expiry: chain.first().and_then(|der| certificate::expiry(der)), chain, invalid: None }
     }
 }
 
@@ -142,6 +147,10 @@ impl<T: Send + Sync> Reload for Reloaded<T> {
 
     fn expiry(&self) -> Option<Millis> {
         self.0.last_check.lock().expiry
+    }
+
+    fn chain(&self) -> Vec<CertificateDer<'static>> {
+        self.0.last_check.lock().chain.clone()
     }
 
     fn is_invalid(&self) -> bool {
