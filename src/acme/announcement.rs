@@ -1,7 +1,7 @@
 //! Each node gossips its names, each with the version of the records that it has. So the others notice new records, and
 //! all agree on the node that orders for a name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::view::{Member, View};
 use crate::domain::digest;
@@ -9,6 +9,9 @@ use crate::domain::placement::{self, KeyHash};
 
 /// The key in a node's metadata. Its value is `TAG:VERSION` for each name, with spaces between.
 pub(super) const KEY: &str = "acme";
+
+/// The key of the fingerprint of a node's settings.
+pub(super) const SETTINGS_KEY: &str = "acme.settings";
 
 /// Returns the short form of the id of a certificate.
 pub(super) fn tag(id: &str) -> String {
@@ -30,12 +33,24 @@ pub(super) fn has_news(view: &View, tag: &str, own: u64) -> bool {
     view.others().any(|member| version(member, tag).is_some_and(|version| version > own))
 }
 
-/// Whether this node is the one to order, of those that serve the name. Nodes that drain or cannot write come last.
+/// Whether this node is the one to order, of those that serve the name.
 pub(super) fn is_elected(view: &View, tag: &str) -> bool {
+    rank(view, tag) == Some(0)
+}
+
+/// Returns how many of the nodes that serve the name come before this one. Nodes that drain or cannot write come last.
+pub(super) fn rank(view: &View, tag: &str) -> Option<usize> {
     let key = KeyHash::of(&[tag.as_bytes()]);
-    let rank = |member: &Member| (!member.info.declines_ownership(), placement::weight(key, member.hash));
-    let mut rivals = view.others().filter(|member| version(member, tag).is_some());
-    view.mine().is_some_and(|mine| rivals.all(|rival| rank(rival) < rank(mine)))
+    let weight = |member: &Member| (!member.info.declines_ownership(), placement::weight(key, member.hash));
+    let mine = weight(view.mine()?);
+    Some(view.others().filter(|member| version(member, tag).is_some() && weight(member) >= mine).count())
+}
+
+/// Returns a fingerprint of the settings that live nodes have. Any node may get the authority's check, so a rolling
+/// restart changes it twice: with its first node, and with its last.
+pub(super) fn settings(view: &View) -> String {
+    let announced = view.members.values().map(|member| member.info.extras.get(SETTINGS_KEY));
+    tag(&format!("{:?}", announced.collect::<BTreeSet<_>>()))
 }
 
 #[cfg(test)]

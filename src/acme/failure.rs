@@ -5,8 +5,8 @@ use std::time::Duration;
 use crate::domain::causes::with_causes;
 use crate::store::StoreError;
 
-/// Longest text of the authority that is kept, in characters, because problems are gossiped.
-const MAX_TEXT_CHARS: usize = 300;
+/// Longest text of the authority that is kept, in bytes. A link with a token takes several hundred.
+const MAX_TEXT_BYTES: usize = 2400;
 
 /// The prefix of the types of ACME's errors (RFC 8555, section 6.7).
 const ERROR_PREFIX: &str = "urn:ietf:params:acme:error:";
@@ -28,6 +28,10 @@ pub(super) enum Cause {
     Limited(Duration),
     /// The authority does not know the account, as after a reset of its database.
     UnknownAccount,
+    /// The authority knows the account and does not serve it, as when it was closed.
+    RefusedAccount,
+    /// The authority has issued a certificate that is of no use. It issues only a few.
+    Unusable,
     /// The authority does not answer, or fails for a reason of its own.
     Unreachable,
     /// The authority has refused the request, its answer makes no sense, or the store fails.
@@ -35,10 +39,15 @@ pub(super) enum Cause {
 }
 
 impl Failure {
-    /// The text may come from the authority, and goes to logs and terminals.
+    /// The text may come from the authority, and goes to logs and terminals. One that is too long loses its middle,
+    /// because the advice and its link come last.
     pub(super) fn new(cause: Cause, text: impl AsRef<str>) -> Self {
-        let printable = |character: char| if character.is_control() { ' ' } else { character };
-        Self { cause, text: text.as_ref().chars().take(MAX_TEXT_CHARS).map(printable).collect() }
+        let mut text = text.as_ref().replace(char::is_control, " ");
+        if text.len() > MAX_TEXT_BYTES {
+            let [start, end] = [MAX_TEXT_BYTES / 3, text.len() - MAX_TEXT_BYTES * 2 / 3];
+            text.replace_range(text.floor_char_boundary(start)..text.ceil_char_boundary(end), " … ");
+        }
+        Self { cause, text }
     }
 }
 
@@ -47,10 +56,14 @@ impl From<instant_acme::Problem> for Failure {
         let kind = problem.r#type.as_deref().map_or("error", |kind| kind.trim_start_matches(ERROR_PREFIX));
         let cause = match kind {
             "accountDoesNotExist" => Cause::UnknownAccount,
+            "unauthorized" | "externalAccountRequired" => Cause::RefusedAccount,
             "serverInternal" | "badNonce" => Cause::Unreachable,
             _ => Cause::Other,
         };
-        Self::new(cause, format!("the authority says {kind}: {}", problem.detail.unwrap_or_default()))
+        // The detail may only refer to the subproblems (RFC 8555, section 6.7.1).
+        let details = problem.subproblems.iter().filter_map(|subproblem| subproblem.detail.as_deref());
+        let details: Vec<_> = problem.detail.as_deref().into_iter().chain(details).collect();
+        Self::new(cause, format!("the authority says {kind}: {}", details.join(": ")))
     }
 }
 

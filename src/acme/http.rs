@@ -1,39 +1,80 @@
-//! Calls the authority with the node's outbound client, and bounds the time and size of each answer.
+//! Calls the authority, directly or through a proxy, and bounds the time and size of each answer.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
-use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient, Problem};
+use instant_acme::{
+    AuthorizationState, AuthorizationStatus, BodyWrapper, BytesResponse, ChallengeStatus, Error, HttpClient, Problem,
+};
+use rustls::RootCertStore;
+use serde_json::Value;
 
 use super::failure::{Cause, Failure};
+use super::proxy::Proxy;
 use crate::domain::causes::with_causes;
 use crate::domain::clock::Millis;
 use crate::runtime::time;
-use crate::security::outbound::OutboundClient;
+use crate::security::outbound::{self, OutboundClient, TunnelClient};
 
 /// Timeout of one call.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Longest answer, in bytes. A chain of certificates has a few thousand.
 const MAX_ANSWER_BYTES: usize = 256 << 10;
 
-/// The client that instant-acme calls.
-pub(super) struct Client(pub OutboundClient);
+/// A validation that the authority asks not to poll for longer than this has failed.
+const MAX_VALIDATION_DELAY: Duration = Duration::from_secs(600);
+
+/// The client that instant-acme calls. Clones share its connections.
+#[derive(Clone)]
+pub(super) struct Client {
+    direct: OutboundClient,
+    proxied: Option<Arc<(Proxy, TunnelClient)>>,
+}
+
+impl Client {
+    pub(super) fn new(roots: &Arc<RootCertStore>, proxy: Option<Proxy>) -> Result<Self, rustls::Error> {
+        let proxied = proxy.map(|proxy| {
+            let client = outbound::tunnel_client(roots, TIMEOUT, proxy.uri.clone(), proxy.authorization.clone());
+            client.map(|client| Arc::new((proxy, client)))
+        });
+        Ok(Self { direct: outbound::client(roots.clone(), TIMEOUT)?, proxied: proxied.transpose()? })
+    }
+
+    async fn call(
+        &self,
+        tunnel: Option<&TunnelClient>,
+        request: Request<BodyWrapper<Bytes>>,
+    ) -> Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
+        let (head, body) = request.into_parts();
+        let request = Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
+        let response = match tunnel {
+            Some(tunnel) => tunnel.request(request),
+            None => self.direct.request(request),
+        };
+        let (head, body) = response.await?.into_parts();
+        Ok(Response::from_parts(head, Limited::new(body, MAX_ANSWER_BYTES).collect().await?.to_bytes()))
+    }
+}
 
 impl HttpClient for Client {
     fn request(
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> Pin<Box<dyn Future<Output = Result<BytesResponse, Error>> + Send>> {
-        let client = self.0.clone();
+        let client = self.clone();
         Box::pin(async move {
-            let host = request.uri().authority().map(|at| at.host().to_owned()).unwrap_or_default();
-            let failed = |cause: String| Failure::new(Cause::Unreachable, format!("cannot call {host}: {cause}"));
-            let answer = match tokio::time::timeout(TIMEOUT, call(&client, request)).await {
+            let proxied = client.proxied.as_deref().filter(|(proxy, _)| proxy.carries(request.uri()));
+            let way = proxied.map(|(proxy, _)| format!(" through {} of HTTPS_PROXY", proxy.uri)).unwrap_or_default();
+            let host = request.uri().host().unwrap_or_default().to_owned();
+            let failed = |cause: String| Failure::new(Cause::Unreachable, format!("cannot call {host}{way}: {cause}"));
+            let calling = client.call(proxied.map(|(_, tunnel)| tunnel), request);
+            let answer = match tokio::time::timeout(TIMEOUT, calling).await {
                 Ok(answer) => answer.map_err(|error| failed(with_causes(&*error))).and_then(check),
                 Err(_) => Err(failed(format!("no answer within {TIMEOUT:?}"))),
             };
@@ -42,32 +83,42 @@ impl HttpClient for Client {
     }
 }
 
-async fn call(
-    client: &OutboundClient,
-    request: Request<BodyWrapper<Bytes>>,
-) -> Result<Response<Bytes>, Box<dyn std::error::Error + Send + Sync>> {
-    let (head, body) = request.into_parts();
-    let request = Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
-    let (head, body) = client.request(request).await?.into_parts();
-    Ok(Response::from_parts(head, Limited::new(body, MAX_ANSWER_BYTES).collect().await?.to_bytes()))
-}
-
-/// Fails for the answers whose meaning instant-acme would lose: it drops `Retry-After`, and reports the error page of a
-/// proxy as malformed JSON.
+/// Fails for the answers whose meaning instant-acme would lose: it drops `Retry-After` and the link of a problem, and
+/// reports the error page of a proxy as malformed JSON.
 fn check(answer: Response<Bytes>) -> Result<Response<Bytes>, Failure> {
     let status = answer.status();
+    let wait = retry_after(answer.headers(), time::now()).unwrap_or_default();
     if status.is_success() {
-        return Ok(answer);
+        return put_off(answer.body(), wait).map_or(Ok(answer), Err);
     }
-    let problem = serde_json::from_slice::<Problem>(answer.body()).ok().filter(|problem| problem.r#type.is_some());
     let is_limit = matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
-    let wait = is_limit.then(|| retry_after(answer.headers(), time::now()).unwrap_or_default());
-    if problem.is_some() && wait.is_none() {
-        return Ok(answer);
-    }
-    let text = problem.map_or_else(|| format!("the authority answers {status}"), |problem| Failure::from(problem).text);
-    let cause = if status.is_server_error() { Cause::Unreachable } else { Cause::Other };
-    Err(Failure::new(wait.map_or(cause, Cause::Limited), text))
+    let problem = serde_json::from_slice::<Problem>(answer.body()).ok().filter(|problem| problem.r#type.is_some());
+    // RFC 8555, section 7.3.3: this is where the operator agrees to new terms.
+    let body = serde_json::from_slice::<Value>(answer.body()).unwrap_or_default();
+    let link = body["instance"].as_str().filter(|link| link.starts_with("http"));
+    let Failure { cause, text } = match (problem.map(Failure::from), link) {
+        (Some(failure), Some(link)) => Failure { text: format!("{failure} See {link}"), ..failure },
+        // The library repeats a request whose nonce was refused.
+        (Some(_), None) if !is_limit => return Ok(answer),
+        (Some(failure), None) => failure,
+        (None, _) => {
+            let cause = if status.is_server_error() { Cause::Unreachable } else { Cause::Other };
+            Failure::new(cause, format!("the authority answers {status}"))
+        }
+    };
+    Err(Failure::new(if is_limit { Cause::Limited(wait) } else { cause }, text))
+}
+
+/// Recognises an authorization whose validation has failed at an authority that reports no failure, and plans to try
+/// again much later.
+fn put_off(body: &[u8], wait: Duration) -> Option<Failure> {
+    let is_late =
+        |state: &AuthorizationState| wait > MAX_VALIDATION_DELAY && state.status == AuthorizationStatus::Pending;
+    let state = serde_json::from_slice(body).ok().filter(is_late)?;
+    let challenge = state.challenges.into_iter().find(|challenge| challenge.status == ChallengeStatus::Processing)?;
+    let why = challenge.error.map(|problem| Failure::from(problem).text);
+    let unexplained = || format!("the authority has not validated the name, and puts that off for {wait:?}");
+    Some(Failure::new(Cause::Validation, why.unwrap_or_else(unexplained)))
 }
 
 /// Reads seconds or a date (RFC 9110, section 10.2.3).

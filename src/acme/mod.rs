@@ -4,22 +4,29 @@
 //! |---|---|
 //! | `records` | the account, certificates, attempts and challenges, as sealed replicated records |
 //! | `announcement` | what nodes gossip about their names, and which of them orders |
-//! | `renewal`, `schedule` | the task that keeps the certificate of one name; when it orders |
-//! | `authority`, `order`, `http` | the account; the steps of an order; the calls to the authority |
+//! | `renewal` | the task that keeps the certificate of one name |
+//! | `schedule`, `backoff`, `setup` | when it renews; when it tries again; the settings whose change may be a repair |
+//! | `authority`, `order`, `validation` | the account; the steps of an order; the authority's check of the name |
+//! | `http`, `proxy` | the calls to the authority; `HTTPS_PROXY` |
 //! | `status`, `failure` | what a name has; why an order has failed |
 //! | `challenge` | the answers to the authority's checks, which any node gives |
 
 mod announcement;
 mod authority;
+mod backoff;
 mod challenge;
 mod failure;
 mod http;
 mod order;
+mod proxy;
 mod records;
 mod renewal;
 mod schedule;
+mod setup;
 mod status;
+mod validation;
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::RootCertStore;
@@ -28,13 +35,17 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
-use crate::config::AcmeConfig;
+use crate::config::{AcmeConfig, Config};
 use crate::observe::metrics::Metrics;
 use crate::runtime::supervisor::Supervisor;
+use crate::security::cluster_secret::ClusterSecret;
 use crate::security::seal::Seal;
+use crate::security::server_certificate::ServerCertificate;
 use authority::Authority;
+use proxy::Proxy;
 use records::Records;
 use renewal::{Renewal, Shared};
+use setup::Setup;
 use status::Forced;
 
 pub use challenge::{ALPN, Challenges};
@@ -78,11 +89,20 @@ impl Acme {
     ///
     /// # Errors
     /// If TLS for calls to the authority cannot be set up.
-    pub async fn start(config: &AcmeConfig, parts: AcmeParts) -> Result<Self, rustls::Error> {
+    pub async fn start(node: &Config, config: &AcmeConfig, parts: AcmeParts) -> Result<Self, rustls::Error> {
         let records = Records::new(parts.cluster.records.clone(), parts.seal, &config.directory);
         let challenges = Challenges::new(records.clone());
+        let unprotected = Seal::new(&ClusterSecret::unprotected(), &node.cluster.cluster_id).ok();
+        let unprotected = unprotected.filter(|_| node.cluster.secret.is_some());
+        let proxy = Proxy::of(&node.sources.environment);
+        let setup = Setup::of(node, config, proxy.as_ref());
+        if let Err(error) = parts.membership.publish(announcement::SETTINGS_KEY, &setup.fingerprint).await {
+            tracing::warn!(%error, "cannot announce the settings for ACME: a change may not be tried at once");
+        }
         let shared = Arc::new(Shared {
-            authority: Authority::new(config.clone(), parts.roots, records.clone())?,
+            authority: Authority::new(config.clone(), http::Client::new(&parts.roots, proxy)?, records.clone()),
+            setup,
+            unprotected: unprotected.map(|seal| Records::new(parts.cluster.records.clone(), seal, &config.directory)),
             records,
             challenges: challenges.clone(),
             membership: parts.membership,
@@ -100,10 +120,34 @@ impl Acme {
         Ok(Self { names: names.into(), challenges })
     }
 
-    /// Returns the status of this name, or of the first if a client has named none; `None` for a name of others.
+    /// Returns the status of this name; `None` for a name of others.
     #[must_use]
-    pub fn status(&self, name: Option<&str>) -> Option<NameStatus> {
+    pub fn status(&self, name: &str) -> Option<NameStatus> {
         self.find(name).map(|found| found.status.borrow().clone())
+    }
+
+    /// Returns the name whose certificate a client gets that has sent none. Clients send none for an IP address (RFC
+    /// 6066, section 3), so that is the address at which it has `arrived`. Behind NAT or a load balancer that address
+    /// is not the one that it has called, so any other address comes next, and then the first name.
+    #[must_use]
+    pub fn name_at(&self, arrived: Option<IpAddr>) -> &str {
+        let rank = |known: &&Name| {
+            let ip = known.name.parse::<IpAddr>().ok().filter(|_| known.status.borrow().certificate.is_some());
+            ip.map_or(3, |ip| match arrived {
+                Some(arrived) if arrived == ip => 0,
+                Some(arrived) if arrived.is_ipv4() == ip.is_ipv4() => 1,
+                _ => 2,
+            })
+        };
+        self.names.iter().min_by_key(rank).map_or("", |found| &found.name)
+    }
+
+    /// Returns the certificate of a name, if there is one yet; `None` for a name of others. A node that has started
+    /// without a certificate first asks the other nodes.
+    pub async fn certificate(&self, name: &str) -> Option<Option<Arc<ServerCertificate>>> {
+        let mut status = self.find(name)?.status.clone();
+        let known = status.wait_for(|status| status.certificate.is_some() || status.has_asked_others).await;
+        Some(known.ok().and_then(|status| status.certificate.clone()))
     }
 
     /// Returns the status of each name, in the order of the setting.
@@ -112,21 +156,30 @@ impl Acme {
         self.names.iter().map(|name| (name.name.clone(), name.status.borrow().clone())).collect()
     }
 
-    /// Orders a certificate at once, whether or not one is due. The order goes on if this future is dropped.
+    /// Orders a certificate at once, whether or not one is due. An order that is under way, as after a restart, is
+    /// awaited, and is enough if it succeeds. The order goes on if this future is dropped.
     ///
     /// # Errors
     /// [`RenewError`].
     pub async fn renew(&self, name: &str) -> Result<(), RenewError> {
-        let name = self.find(Some(name)).ok_or(RenewError::UnknownName)?;
+        let name = self.find(name).ok_or(RenewError::UnknownName)?;
+        let mut status = name.status.clone();
+        if status.borrow().ordering_node.is_some() {
+            let leaf = |status: &NameStatus| status.certificate.as_ref().map(|certificate| certificate.leaf.clone());
+            let before = leaf(&status.borrow());
+            let ended = status.wait_for(|status| status.ordering_node.is_none()).await;
+            if ended.is_ok_and(|status| status.error.is_none() && leaf(&status) != before) {
+                return Ok(());
+            }
+        }
         let (done, result) = oneshot::channel();
-        if name.status.borrow().ordering_node.is_some() || name.force.try_send(done).is_err() {
+        if name.force.try_send(done).is_err() {
             return Err(RenewError::Busy);
         }
         result.await.unwrap_or_else(|_| Err(RenewError::Failed("the node has stopped".to_owned())))
     }
 
-    fn find(&self, name: Option<&str>) -> Option<&Name> {
-        let name = name.map(|name| name.trim_end_matches('.'));
-        self.names.iter().find(|known| name.is_none_or(|name| known.name.eq_ignore_ascii_case(name)))
+    fn find(&self, name: &str) -> Option<&Name> {
+        self.names.iter().find(|known| known.name.eq_ignore_ascii_case(name.trim_end_matches('.')))
     }
 }

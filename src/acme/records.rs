@@ -1,14 +1,17 @@
 //! What the nodes share about ACME: replicated records whose values are JSON, sealed with the cluster secret.
 //!
 //! The members of these types are on disk, so they may be added to, and none renamed. An id names the authority, so a
-//! cluster that changes from a staging authority to the real one finds no certificate, and orders one.
+//! cluster that changes from a staging authority to the real one finds no certificate, and orders one. The few
+//! records that nodes with different authorities must find have `any` in its place.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::backoff::Backoff;
 use super::failure::{Cause, Failure};
 use crate::cluster::proto::SharedRecord;
 use crate::cluster::replicated_records::ReplicatedRecords;
@@ -22,6 +25,12 @@ use crate::security::seal::Seal;
 pub const KIND: &str = "acme";
 
 const DAY: Duration = Duration::from_secs(86_400);
+
+/// Stands for the authority in the ids of the records that are the same for all.
+const ANY_AUTHORITY: &str = "any";
+
+/// Most accounts, and most certificates, among which a node looks for the authorities that the cluster has used.
+const MAX_SCANNED: usize = 2000;
 
 /// The value of a record.
 pub(super) trait Value: Serialize + DeserializeOwned {
@@ -37,6 +46,13 @@ pub(super) struct Account {
     /// The `AccountCredentials` of instant-acme, which keeps their form readable.
     pub credentials: serde_json::Value,
     pub email: Option<String>,
+    /// The id of the external account to which it is bound; empty without one. Older releases do not record it.
+    pub external: Option<String>,
+    /// The ids that the cluster had before. A node that still has one of them must not undo the change.
+    #[serde(default)]
+    pub former_external: Vec<String>,
+    /// When it was made in place of an account that the authority had refused.
+    pub replaced_ms: Option<u64>,
 }
 
 impl Value for Account {
@@ -63,6 +79,17 @@ impl Value for Certificate {
     const LIFETIME: Duration = DAY.saturating_mul(430);
 }
 
+/// The authority whose certificate of a name was put into effect last, as ids have it.
+#[derive(Serialize, Deserialize)]
+pub(super) struct InEffect {
+    pub authority: String,
+}
+
+impl Value for InEffect {
+    const PREFIX: &'static str = "in-effect";
+    const LIFETIME: Duration = Account::LIFETIME;
+}
+
 /// The efforts to replace the certificate of a name. The record is void if that of the certificate is newer.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Attempt {
@@ -75,6 +102,9 @@ pub(super) struct Attempt {
     /// An order that may still be completed, by any node.
     pub order: Option<OpenOrder>,
     pub error: Option<String>,
+    /// Older releases leave it out, also when they write the record again.
+    #[serde(default)]
+    pub backoff: Backoff,
 }
 
 impl Value for Attempt {
@@ -89,6 +119,9 @@ pub(super) struct OpenOrder {
     /// The private key of the certificate, in PEM.
     pub key: String,
     pub challenge: AcmeChallenge,
+    /// How many attempts have failed to complete it.
+    #[serde(default)]
+    pub failures: u32,
 }
 
 /// The answer to a challenge: its key authorization (RFC 8555, section 8.1).
@@ -133,6 +166,31 @@ impl Records {
         Self { replicated, seal: Arc::new(seal), authority }
     }
 
+    /// Returns the authority as ids have it.
+    pub(super) fn authority(&self) -> &str {
+        &self.authority
+    }
+
+    /// Returns the records that are the same for all authorities.
+    pub(super) fn common(&self) -> Self {
+        self.of(ANY_AUTHORITY)
+    }
+
+    /// Returns the records about each other authority of which this node has an account or a certificate, and about
+    /// `also`.
+    pub(super) async fn of_other_authorities(&self, also: Option<&str>) -> Result<Vec<Self>, Failure> {
+        let mut ids = Vec::new();
+        for prefix in [Account::PREFIX, Certificate::PREFIX] {
+            ids.extend(self.replicated.ids_here(KIND, prefix, MAX_SCANNED).await?);
+        }
+        let authorities: BTreeSet<_> = ids.iter().filter_map(|id| id.split('/').nth(1)).chain(also).collect();
+        Ok(authorities.into_iter().filter(|other| *other != self.authority()).map(|other| self.of(other)).collect())
+    }
+
+    fn of(&self, authority: &str) -> Self {
+        Self { authority: authority.into(), ..self.clone() }
+    }
+
     /// Returns the id of the record about `subject`.
     pub(super) fn id<T: Value>(&self, subject: &str) -> String {
         format!("{}/{}/{subject}", T::PREFIX, self.authority)
@@ -171,5 +229,23 @@ impl Records {
             is_stale: opened.as_ref().is_some_and(|opened| opened.is_stale),
             value: opened.and_then(|opened| serde_json::from_slice(&opened.plain).ok()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn the_records_of_older_releases_are_read() {
+        let account: Account = from_value(json!({"credentials": {}, "email": null})).unwrap();
+        assert_eq!((account.external, account.replaced_ms), (None, None));
+        let order = json!({"url": "https://ca.example/1", "key": "", "challenge": "http-01"});
+        let attempt = json!({"count": 7, "not_before_ms": 5, "running": null, "order": order, "error": "no"});
+        let attempt: Attempt = from_value(attempt).unwrap();
+        assert_eq!((attempt.count, attempt.order.unwrap().failures), (7, 0));
+        assert_eq!(attempt.backoff.after_restart("", 2), Millis(0));
     }
 }

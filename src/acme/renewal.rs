@@ -4,6 +4,9 @@
 //! The election is no lock. The halves of a split cluster may order a certificate each, and the later one wins.
 
 mod attempt;
+mod former;
+mod report;
+mod restart;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,18 +17,21 @@ use tokio_util::sync::CancellationToken;
 
 use super::announcement;
 use super::authority::Authority;
+use super::backoff::Prompt;
 use super::challenge::Challenges;
 use super::failure::{Cause, Failure};
 use super::records::{Attempt, Certificate, Records, Stored};
 use super::schedule::Validity;
+use super::setup::Setup;
 use super::status::{Forced, NameStatus, RenewError};
 use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
-use crate::observe::problems::Kind;
 use crate::runtime::time;
 use crate::security::server_certificate::ServerCertificate;
+use former::Scope;
+use restart::Restart;
 
 /// Time for which a node that has started leaves it to the others to find it. One without seeds cannot look for them.
 const SETTLING: Duration = Duration::from_secs(1);
@@ -50,8 +56,11 @@ const QUESTION_RETRY: Duration = Duration::from_secs(6 * 3600);
 /// What the tasks of all names use.
 pub(super) struct Shared {
     pub records: Records,
+    /// The same records as they were sealed before the cluster had a secret; `None` if it has none.
+    pub unprotected: Option<Records>,
     pub authority: Authority,
     pub challenges: Challenges,
+    pub setup: Setup,
     pub membership: Membership,
     pub metrics: Arc<Metrics>,
     /// The versions that this node announces, by the tags of its names.
@@ -64,9 +73,15 @@ pub(super) struct Renewal {
     shared: Arc<Shared>,
     status: watch::Sender<NameStatus>,
     stored: Stored<Certificate>,
-    /// The last certificate that could be used. It stays in effect whatever becomes of the records.
+    /// The last usable certificate of the configured authority. It stays whatever becomes of the records.
     current: Option<Arc<ServerCertificate>>,
+    /// The certificate that was in effect before it, which may be of another authority.
+    former: Option<Arc<ServerCertificate>>,
+    is_authority_noted: bool,
+    /// Whether the other nodes were asked for their certificates since the start.
+    has_asked_others: bool,
     attempt: Stored<Attempt>,
+    restart: Option<Restart>,
     /// Why this node cannot read or write the records.
     store_error: Option<String>,
     /// Since when some live node does not answer.
@@ -84,6 +99,10 @@ impl Renewal {
             attempt: shared.records.here(&name).await.unwrap_or_default(),
             stored: Stored::default(),
             current: None,
+            former: None,
+            is_authority_noted: false,
+            has_asked_others: false,
+            restart: None,
             store_error: None,
             incomplete_since: None,
             next_question: Millis(0),
@@ -92,6 +111,9 @@ impl Renewal {
             status,
         };
         renewal.take(stored);
+        if !renewal.has_valid() {
+            renewal.store_error = renewal.find_former(Scope::ThisNode).await.err().map(|failure| failure.text);
+        }
         renewal.report().await;
         renewal
     }
@@ -99,11 +121,19 @@ impl Renewal {
     /// Runs forever.
     pub(super) async fn run(mut self, joined: CancellationToken, mut forced: mpsc::Receiver<Forced>) {
         joined.cancelled().await;
-        self.store_error = self.fetch().await.err().map(|failure| failure.text);
+        self.has_asked_others = self.catch_up().await;
         self.report().await;
+        let found = self.pending().map(|attempt| attempt.count);
         tokio::time::sleep(SETTLING).await;
+        if !self.has_asked_others {
+            self.catch_up().await;
+            self.has_asked_others = true;
+        }
+        if let Some(count) = found {
+            self.restart_after(count);
+        }
         let mut views = self.shared.membership.watch();
-        let mut request = None;
+        let mut request = forced.try_recv().ok();
         loop {
             let view = views.borrow_and_update().clone();
             let stepped = self.step(&view, request.take()).await;
@@ -111,11 +141,26 @@ impl Renewal {
             self.store_error = stepped.err().map(|failure| failure.text);
             self.report().await;
             tokio::select! {
-                () = tokio::time::sleep(sleep.min(MAX_SLEEP)) => {}
+                () = tokio::time::sleep(sleep.min(self.longest_sleep())) => {}
                 Ok(()) = views.changed() => {}
                 Some(asked) = forced.recv() => request = Some(asked),
             }
         }
+    }
+
+    /// Fetches what the other nodes have. Returns whether all of them have answered.
+    async fn catch_up(&mut self) -> bool {
+        let fetching =
+            async { Ok(self.fetch().await? & (self.has_valid() || self.find_former(Scope::AllNodes).await?)) };
+        let fetched: Result<bool, Failure> = fetching.await;
+        self.store_error = fetched.as_ref().err().map(|failure| failure.text.clone());
+        fetched == Ok(true)
+    }
+
+    /// The task wakes when the certificate becomes valid: the authority's clock may be ahead.
+    fn longest_sleep(&self) -> Duration {
+        let wait = self.current.as_ref().map(|current| current.not_before.since(time::now()));
+        wait.filter(|wait| !wait.is_zero()).unwrap_or(MAX_SLEEP).min(MAX_SLEEP)
     }
 
     /// Does what is due, and returns the time until something else may be.
@@ -129,21 +174,22 @@ impl Renewal {
         if self.store_error.is_some() || has_news || self.has_unread_records().await {
             self.fetch().await?;
         }
-        let is_behind = announcement::has_news(view, &self.tag, self.version());
+        self.note_authority().await?;
+        let is_complete = self.has_valid() || self.find_former(Scope::AllNodes).await? || self.in_effect().is_some();
+        let is_behind = !is_complete || announcement::has_news(view, &self.tag, self.version());
         let idle = if is_behind { RETRY_PAUSE } else { MAX_SLEEP };
-        if !announcement::is_elected(view, &self.tag) {
-            return Ok(idle);
-        }
-        if self.next_order(view) > time::now() {
-            self.look_after().await?;
-            return Ok(self.next_order(view).since(time::now()).min(idle));
+        if self.own_turn(view).is_none_or(|(at, _)| at > time::now()) {
+            if announcement::is_elected(view, &self.tag) {
+                self.look_after().await?;
+            }
+            return Ok(self.own_turn(view).map_or(idle, |(at, _)| at.since(time::now()).min(idle)));
         }
         if !self.fetch().await? {
             return Ok(RETRY_PAUSE);
         }
-        if self.next_order(view) <= time::now() {
+        if let Some((_, prompt)) = self.own_turn(view).filter(|(at, _)| *at <= time::now()) {
             // The record of the attempt has the failure.
-            drop(self.try_once().await?);
+            drop(self.try_once(prompt).await?);
         }
         Ok(Duration::ZERO)
     }
@@ -161,7 +207,7 @@ impl Renewal {
         if self.ordering_node(&self.shared.membership.view()).is_some() {
             return Err(RenewError::Busy);
         }
-        let outcome = self.try_once().await.flatten();
+        let outcome = self.try_once(Prompt::Operator).await.flatten();
         self.report().await;
         outcome.map_err(failed)
     }
@@ -191,7 +237,9 @@ impl Renewal {
             Some(Ok(new)) => {
                 let expires = crate::wire::dcp::time::format(new.not_after);
                 tracing::info!(name, serial = new.serial, issuer = new.issuer, %expires, "serving a certificate");
+                self.former = self.in_effect().cloned();
                 self.current = Some(Arc::new(new));
+                self.restart = None;
                 self.next_question = Millis(0);
             }
             _ if stored.version == 0 => {}
@@ -264,52 +312,38 @@ impl Renewal {
         (is_live && until > time::now()).then_some((node.as_str(), until))
     }
 
-    fn validity(&self) -> Option<Validity> {
-        self.current.as_ref().map(|current| Validity { not_before: current.not_before, not_after: current.not_after })
+    fn validity_in_effect(&self) -> Option<Validity> {
+        self.in_effect().map(|certificate| Validity::of(certificate))
     }
 
-    fn next_order(&self, view: &View) -> Millis {
-        match (self.pending(), self.stored.value.as_ref().zip(self.validity())) {
+    /// Returns when the elected node orders.
+    fn planned_order(&self, view: &View) -> Millis {
+        match (self.pending(), self.stored.value.as_ref().zip(self.current.as_ref())) {
             (Some(attempt), _) => self.ordering_node(view).map_or(Millis(attempt.not_before_ms), |(_, until)| until),
-            (None, Some((record, validity))) => {
-                validity.renewal(Millis(record.obtained_ms), record.renew_ms.map(Millis))
+            (None, Some((record, current))) => {
+                Validity::of(current).renewal(Millis(record.obtained_ms), record.renew_ms.map(Millis))
             }
             (None, None) => Millis(0),
         }
     }
 
-    /// Tells the port, the operator and the other nodes what this node has.
-    async fn report(&self) {
-        let Shared { membership, metrics, announced, .. } = &*self.shared;
-        let view = membership.view();
-        let error = self.store_error.clone().or_else(|| self.pending()?.error.clone());
-        let detail = error.as_ref().map(|error| match &self.current {
-            Some(old) => {
-                let expires = crate::wire::dcp::time::format(old.not_after);
-                format!("cannot renew the certificate of {}, which is valid until {expires}: {error}", self.name)
-            }
-            None => format!("cannot get a certificate for {}: {error}", self.name),
-        });
-        metrics.problems.set(Kind::CertificateOrderFailed, &self.name, detail);
-        metrics.node.set_acme_expiry(&self.name, self.current.as_ref().map_or(Millis(0), |current| current.not_after));
-        self.status.send_replace(NameStatus {
-            certificate: self.current.clone(),
-            next_order: self.next_order(&view),
-            ordering_node: self.ordering_node(&view).map(|(node, _)| node.to_owned()),
-            error,
-        });
-        let mut announced = announced.lock().await;
-        if announced.insert(self.tag.clone(), self.version()) != Some(self.version())
-            && let Err(error) = membership.publish(announcement::KEY, &announcement::write(&announced)).await
-        {
-            tracing::warn!(%error, "cannot tell other nodes of certificates: they may order their own");
-        }
+    fn next_order(&self, view: &View) -> Millis {
+        self.planned_order(view).min(self.after_restart(view).unwrap_or(Millis(u64::MAX)))
+    }
+
+    /// Returns when this node orders, and why.
+    fn own_turn(&self, view: &View) -> Option<(Millis, Prompt)> {
+        let planned = announcement::is_elected(view, &self.tag).then(|| (self.planned_order(view), Prompt::Schedule));
+        let restart = self.after_restart(view).map(|at| (at, Prompt::Restart));
+        let now = time::now();
+        restart.into_iter().chain(planned).min_by_key(|(at, _)| now.max(*at))
     }
 }
 
 /// Checks that a record holds a certificate for `name`, with its key.
 fn usable(record: &Certificate, name: &str) -> Result<ServerCertificate, Failure> {
-    let unusable = |why: &str| Failure::new(Cause::Other, format!("the authority's certificate is of no use: {why}"));
+    let unusable =
+        |why: &str| Failure::new(Cause::Unusable, format!("the authority's certificate is of no use: {why}"));
     let files = [record.chain.clone().into_bytes(), record.key.clone().into_bytes()];
     let certificate = ServerCertificate::from_pem(&files).map_err(|(_, why)| unusable(&why))?;
     if certificate.covers(name) { Ok(certificate) } else { Err(unusable("it is for another name")) }

@@ -1,20 +1,11 @@
-//! When a certificate is renewed, and how long the next attempt waits after a failure.
-//!
-//! The pauses keep to the limits of Let's Encrypt: five failed validations an hour, and five certificates a week.
+//! When a certificate is renewed.
 
 use std::time::Duration;
 
-use super::failure::Cause;
 use crate::domain::clock::Millis;
+use crate::security::server_certificate::ServerCertificate;
 
-const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
-
-/// The pause after the first attempt, unless its validation has failed.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-
-/// Longest pause that the authority can ask for. Its limits are for a week at most.
-const MAX_RETRY_AFTER: Duration = HOUR.saturating_mul(7 * 24);
 
 /// The validity of a certificate.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +15,11 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    fn lifetime(self) -> Duration {
+    pub(super) fn of(certificate: &ServerCertificate) -> Self {
+        Self { not_before: certificate.not_before, not_after: certificate.not_after }
+    }
+
+    pub(super) fn lifetime(self) -> Duration {
         self.not_after.since(self.not_before)
     }
 
@@ -44,23 +39,6 @@ impl Validity {
 pub(super) fn in_window(start: Millis, end: Millis, serial: &str) -> Millis {
     let [chance, ..] = crate::domain::digest(&[serial.as_bytes()]);
     start.plus(end.since(start) / 256 * u32::from(chance))
-}
-
-/// Returns the pause after attempt number `count`. A short-lived `current` certificate shortens it, so that there are
-/// some attempts before it expires.
-pub(super) fn pause(count: u32, cause: Cause, current: Option<Validity>) -> Duration {
-    let doubled = |first: Duration, times: u32| first.saturating_mul(2u32.saturating_pow(times));
-    let pause = match (cause, count) {
-        // An attempt may fail two challenges, and the authority forgives one failure every twelve minutes.
-        (Cause::Validation, ..=1) => 2 * MINUTE,
-        (Cause::Validation, _) => doubled(30 * MINUTE, count - 2).min(6 * HOUR),
-        _ => doubled(FIRST_PAUSE, count.saturating_sub(1)).min(HOUR),
-    };
-    let pause = current.map_or(pause, |current| pause.min((current.lifetime() / 20).max(FIRST_PAUSE)));
-    match cause {
-        Cause::Limited(wait) => pause.max(wait.min(MAX_RETRY_AFTER)),
-        _ => pause,
-    }
 }
 
 #[cfg(test)]
@@ -89,25 +67,5 @@ mod tests {
         assert!(times.iter().all(|time| (day(10)..day(12)).contains(time)));
         assert!(times.iter().any(|time| *time < day(11)) && times.iter().any(|time| *time > day(11)));
         assert_eq!(in_window(day(12), day(10), "1"), day(12));
-    }
-
-    #[test]
-    fn failed_validations_stay_within_the_limit_of_lets_encrypt() {
-        // The limit is a bucket of five that gains one every twelve minutes.
-        let mut left = 5.0_f64;
-        for count in 1..100 {
-            left -= 2.0;
-            assert!(left >= 0.0, "attempt {count}");
-            left = (left + pause(count, Cause::Validation, None).div_duration_f64(12 * MINUTE)).min(5.0);
-        }
-    }
-
-    #[test]
-    fn only_the_authority_can_make_a_short_lived_certificate_wait_long() {
-        let short = Some(Validity { not_before: Millis(0), not_after: Millis(200_000) });
-        assert_eq!(pause(u32::MAX, Cause::Validation, short), Duration::from_secs(10));
-        assert_eq!(pause(1, Cause::Limited(DAY), short), DAY);
-        assert_eq!(pause(1, Cause::Limited(Duration::MAX), None), 7 * DAY);
-        assert_eq!(pause(u32::MAX, Cause::Other, None), HOUR);
     }
 }

@@ -12,6 +12,8 @@ use crate::security::server_certificate::ServerCertificate;
 pub struct NameStatus {
     /// The certificate in effect.
     pub certificate: Option<Arc<ServerCertificate>>,
+    /// Whether the node has asked the others for theirs since it has started.
+    pub has_asked_others: bool,
     /// When the next order is due.
     pub next_order: Millis,
     /// The node that is ordering now.

@@ -188,6 +188,15 @@ impl ReplicatedRecords {
         Ok(self.records.scan(&row(kind, ""), None, most, time::now()).await?.len())
     }
 
+    /// The ids of this node's records of that kind that begin with `prefix`, up to `most`.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn ids_here(&self, kind: &str, prefix: &str, most: usize) -> Result<Vec<String>, StoreError> {
+        let rows = self.records.scan(&row(kind, prefix), None, most, time::now()).await?;
+        Ok(rows.iter().filter_map(|(_, row)| Some(decode(row)?.id)).collect())
+    }
+
     /// Whether this node is the first owner of the record of that kind and id.
     #[must_use]
     pub fn is_first_owner(&self, kind: &str, id: &str) -> bool {

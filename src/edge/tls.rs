@@ -3,7 +3,7 @@
 //! ALPN cannot tell: browsers name no protocol for TURN, and some TURN clients name HTTP.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -116,9 +116,11 @@ async fn handshake(
         }
     }
     let failed = |error: io::Error| Failed(TlsRefused::Handshake, error.to_string());
+    let arrived = tcp.local_addr().ok().map(|address| address.ip().to_canonical());
     let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.map_err(failed)?;
     let Hello { name, is_challenge } = Hello::of(&start.client_hello());
-    let config = match services.certificates.choose(name.as_deref(), is_challenge).await {
+    let called = name.as_deref().or_else(|| services.certificates.name_at(arrived));
+    let config = match services.certificates.choose(called, is_challenge).await {
         Ok(config) => config,
         Err(refusal) => {
             alert(start, refusal).await;
@@ -156,6 +158,14 @@ impl Hello {
 }
 
 impl Certificates {
+    /// Returns the name that a client which has sent none has probably called.
+    fn name_at(&self, arrived: Option<IpAddr>) -> Option<&str> {
+        match self {
+            Self::Files(_) => None,
+            Self::Acme(acme) => Some(acme.name_at(arrived)),
+        }
+    }
+
     async fn choose(&self, name: Option<&str>, is_challenge: bool) -> Result<Arc<ServerConfig>, TlsRefused> {
         match self {
             Self::Files(files) => Ok(files.current().tls.clone()),
@@ -163,7 +173,8 @@ impl Certificates {
                 acme.challenges.tls(name.unwrap_or_default()).await.map(Arc::new).ok_or(TlsRefused::NoChallenge)
             }
             Self::Acme(acme) => {
-                let certificate = acme.status(name).ok_or(TlsRefused::UnknownName)?.certificate;
+                let name = name.unwrap_or_else(|| acme.name_at(None));
+                let certificate = acme.certificate(name).await.ok_or(TlsRefused::UnknownName)?;
                 certificate.map(|certificate| certificate.tls.clone()).ok_or(TlsRefused::NoCertificate)
             }
         }

@@ -48,5 +48,5 @@ pub async fn certificates(config: &Config, tls: &TlsConfig, parts: AcmeParts) ->
             "without RELAY_CLUSTER_SECRET, whoever reads the store or a backup has the keys of certificates"
         );
     }
-    Acme::start(acme, parts).await.map(Certificates::Acme).map_err(|error| StartError::Acme(error.to_string()))
+    Acme::start(config, acme, parts).await.map(Certificates::Acme).map_err(|error| StartError::Acme(error.to_string()))
 }

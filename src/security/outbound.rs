@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::{HeaderValue, Uri};
 use http_body_util::Full;
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::client::legacy::connect::proxy::Tunnel;
 use hyper_util::rt::TokioExecutor;
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
@@ -19,21 +21,48 @@ use crate::domain::causes::with_causes;
 /// An HTTP client. Clones share its connections. It follows no redirects.
 pub type OutboundClient = Client<HttpsConnector<HttpConnector>, Full<Bytes>>;
 
+/// An HTTP client whose connections are tunnels through a proxy (RFC 9110, section 9.3.6).
+pub type TunnelClient = Client<HttpsConnector<Tunnel<HttpsConnector<HttpConnector>>>, Full<Bytes>>;
+
 /// Returns a client. `connecting` is the time-out for a TCP connection, without its TLS handshake.
 ///
 /// # Errors
 /// When the TLS library rejects its configuration, which does not depend on the operator's settings.
 pub fn client(roots: Arc<RootCertStore>, connecting: Duration) -> Result<OutboundClient, rustls::Error> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    Ok(Client::builder(TokioExecutor::new()).build(with_tls(roots, tcp(connecting))?))
+}
+
+/// Returns a client that calls through `proxy`, to which it sends `authorization`.
+///
+/// # Errors
+/// Like [`client`].
+pub fn tunnel_client(
+    roots: &Arc<RootCertStore>,
+    connecting: Duration,
+    proxy: Uri,
+    authorization: Option<HeaderValue>,
+) -> Result<TunnelClient, rustls::Error> {
+    let mut tunnel = Tunnel::new(proxy, with_tls(roots.clone(), tcp(connecting))?);
+    if let Some(authorization) = authorization {
+        tunnel = tunnel.with_auth(authorization);
+    }
+    Ok(Client::builder(TokioExecutor::new()).build(with_tls(roots.clone(), tunnel)?))
+}
+
+fn tcp(connecting: Duration) -> HttpConnector {
     let mut http = HttpConnector::new();
     http.enforce_http(false);
     http.set_nodelay(true);
     http.set_connect_timeout(Some(connecting));
-    let https = HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(http);
-    Ok(Client::builder(TokioExecutor::new()).build(https))
+    http
+}
+
+fn with_tls<C>(roots: Arc<RootCertStore>, connector: C) -> Result<HttpsConnector<C>, rustls::Error> {
+    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    Ok(HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector))
 }
 
 /// Why a call failed or was rejected.

@@ -73,6 +73,12 @@ impl ServerCertificate {
         })
     }
 
+    /// Whether this time lies within its validity.
+    #[must_use]
+    pub fn is_valid_at(&self, time: Millis) -> bool {
+        (self.not_before..=self.not_after).contains(&time)
+    }
+
     /// Whether clients accept it for this host name or IP address.
     #[must_use]
     pub fn covers(&self, name: &str) -> bool {

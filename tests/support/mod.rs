@@ -28,6 +28,7 @@ pub mod postgres; // real PostgreSQL servers
 pub mod problems;
 pub mod process; // a node in a process of its own
 pub mod restartable_node; // nodes that are restarted as the same
+pub mod scripted_authority; // a certificate authority that behaves as a test tells it to
 pub mod shipped_clients; // vaults and agents that behave like the shipped ones
 pub mod small_disk; // a file system that fills up
 pub mod socket; // a WebSocket

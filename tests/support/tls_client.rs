@@ -33,10 +33,10 @@ pub struct Tunnel {
 }
 
 impl TlsClient {
-    /// `authority` is a certificate in PEM.
+    /// `authority` is a certificate in PEM, or several.
     pub fn new(authority: &str, name: &str) -> Self {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(authority.as_bytes()).unwrap()).unwrap();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(authority.as_bytes()).map(Result::unwrap));
         let mut config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()))
             .with_safe_default_protocol_versions()
             .unwrap()

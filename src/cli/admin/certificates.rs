@@ -16,9 +16,12 @@ impl AdminCli {
                 names = self.list_certificates().await?.into_iter().flat_map(|listed| listed.names).collect();
             }
             anyhow::ensure!(!names.is_empty(), "this node has no certificates: RELAY_TLS_DOMAINS is not set");
+            // A name that fails must not keep the others from being renewed.
+            let mut outcome = Ok(());
             for name in names {
-                self.client.renew_certificate(RenewCertificateRequest { name }).await?;
+                outcome = outcome.and(self.client.renew_certificate(RenewCertificateRequest { name }).await.map(drop));
             }
+            outcome?;
         }
         let certificates = self.list_certificates().await?;
         self.list(&HEADINGS, &certificates, cells)?;

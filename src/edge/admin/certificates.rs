@@ -29,7 +29,7 @@ impl Service {
             RenewError::Busy => Status::resource_exhausted(error.to_string()),
             RenewError::Failed(_) => Status::aborted(error.to_string()),
         })?;
-        Ok(ordered((name.to_owned(), acme.status(Some(name)).unwrap_or_default())))
+        Ok(ordered((name.to_owned(), acme.status(name).unwrap_or_default())))
     }
 }
 

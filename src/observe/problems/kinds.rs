@@ -141,8 +141,9 @@ kinds! {
         "Renew it. The node takes new files without a restart.";
     /// The last order of a certificate by ACME has failed. The subject is the name.
     CertificateOrderFailed = "certificate_order_failed", AT_ONCE,
-        "Check that the name leads to this cluster, and that port 443 or 80 is open to the authority. The cluster tries \
-         again by itself; `waystation admin certificates --renew NAME` does so at once.";
+        "Check that the name resolves to this cluster, and that its port 443 reaches the TLS port. Port 80 works \
+         instead only if it reaches RELAY_LISTEN_ADDR, which is port 8080 by default. The cluster tries again by \
+         itself; `waystation admin certificates --renew NAME` does so at once.";
     /// Changed files of a certificate or secret cannot be used. The subject is the path of one.
     FilesInvalid = "files_invalid", AT_ONCE,
         "Correct the files before the node restarts. Until then their old contents stay in effect.";

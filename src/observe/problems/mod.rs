@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use kinds::Kind;
 
 /// Longest detail, in bytes. Some quote what another machine has sent.
-const MAX_DETAIL_BYTES: usize = 600;
+pub const MAX_DETAIL_BYTES: usize = 600;
 
 /// Shortest time between two changes of a listed problem's detail, because each change is gossiped.
 const DETAIL_INTERVAL: Duration = Duration::from_secs(30);

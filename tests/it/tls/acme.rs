@@ -8,11 +8,12 @@ use serde_json::json;
 use tokio_util::sync::CancellationToken;
 use waystation::edge::admin::proto::RenewCertificateRequest;
 
-use super::{NAME, listed, node_at_443, shared_certificate, tls_port};
+use super::{NAME, listed, node_at_443, problem, shared_certificate, tls_port};
 use crate::support::admin::{admin, printed, run};
 use crate::support::backends::with_postgres;
 use crate::support::cluster::{SECRET, all_meet};
 use crate::support::pebble::Pebble;
+use crate::support::scripted_authority::{CHALLENGES, Manner, ScriptedAuthority};
 use crate::support::{
     SEED, TcpProxy, TestAgent, TestNode, TestVault, VAULT, exchange, free_address, get, on_disk, until, until_async,
 };
@@ -55,11 +56,6 @@ async fn stored_version(node: &TestNode, pebble: &Pebble) -> u64 {
     let authority = hex::encode(&waystation::domain::digest(&[pebble.directory.as_bytes()])[..8]);
     let id = format!("certificate/{authority}/{NAME}");
     node.node().cluster.records.fetch_here("acme", &id).await.unwrap().unwrap().version
-}
-
-fn problem(node: &TestNode) -> Option<String> {
-    let mut problems = node.node().metrics.problems.list().into_iter();
-    problems.find(|problem| problem.kind == "certificate_order_failed").map(|problem| problem.detail)
 }
 
 #[tokio::test]
@@ -176,23 +172,15 @@ async fn restarts_and_a_new_cluster_secret_order_nothing_and_the_store_holds_no_
 
 #[tokio::test]
 #[ignore = "needs pebble"]
-async fn a_node_that_keeps_restarting_waits_after_a_failed_order() {
+async fn a_node_without_a_certificate_is_ready_and_lists_why() {
     let pebble = Pebble::start(json!({})).await;
-    let folder = tempfile::tempdir().unwrap();
-    let settings = pebble.settings(NAME, &on_disk(folder.path()));
-    let node = TestNode::named("node", "crash-loop", "", &settings).await;
+    let node = TestNode::start(&pebble.settings(NAME, &[])).await;
     let failed = listed(&node, |listed| !listed.error.is_empty()).await;
     assert!(failed.error.contains("tls-alpn-01: ") && failed.error.contains("http-01: "), "{}", failed.error);
     assert!(problem(&node).unwrap().starts_with("cannot get a certificate for relay.test"));
     assert_eq!(get(node.public, "/ready").await.status, 200, "a balancer must pass the next challenge");
     let refused = pebble.client(NAME).connect(tls_port(&node)).await.unwrap_err();
     assert!(refused.to_string().contains("InternalError"), "{refused}");
-    node.stop().await;
-    for _ in 0..3 {
-        let node = TestNode::named("node", "crash-loop", "", &settings).await;
-        assert_eq!(listed(&node, |_| true).await, failed);
-        node.stop().await;
-    }
     assert_eq!(pebble.orders(), 2, "one for each kind of challenge");
 }
 
@@ -235,7 +223,6 @@ async fn fail_then_renew() {
 async fn each_name_and_address_has_a_certificate_of_its_own_and_other_names_are_refused() {
     let pebble = Pebble::start(json!({})).await;
     let nodes = [node_at_443(&pebble, &pebble.settings("127.0.0.1, Relay.Test.", &[])).await];
-    // A client sends no name for an address, and gets the first certificate.
     let of_address = shared_certificate(&pebble.client("127.0.0.1"), &nodes, None).await;
     shared_certificate(&pebble.client(NAME), &nodes, Some(&of_address)).await;
     assert_eq!((pebble.accounts(), pebble.issued()), (1, 2));
@@ -245,4 +232,17 @@ async fn each_name_and_address_has_a_certificate_of_its_own_and_other_names_are_
         assert!(refused.to_string().contains("UnrecognisedName"), "{refused}");
     }
     assert_eq!(get(nodes[0].public, "/.well-known/acme-challenge/unknown").await.status, 404);
+}
+
+#[tokio::test]
+async fn a_client_of_an_address_gets_its_certificate_wherever_it_is_in_the_list() {
+    let authority = ScriptedAuthority::start(Manner::AtOnce, &CHALLENGES).await;
+    // In the second list the node is behind NAT, and does not have the address that clients call.
+    for (names, called) in
+        [("relay.test,192.0.2.1,127.0.0.1", "127.0.0.1"), ("relay.test,2001:db8::1,192.0.2.1", "192.0.2.1")]
+    {
+        let nodes = [TestNode::start(&authority.settings(names, &[])).await];
+        let of_address = shared_certificate(&authority.client(called), &nodes, None).await;
+        shared_certificate(&authority.client(NAME), &nodes, Some(&of_address)).await;
+    }
 }

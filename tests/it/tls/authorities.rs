@@ -1,4 +1,5 @@
-//! What authorities say besides certificates: limits, times of renewal, and demands for an external account.
+//! What authorities say besides certificates: limits, times of renewal, and demands for an external account. And
+//! the way to them.
 //!
 //! Debian's Pebble has neither of the first two. So a stand-in serves its directory, with some URLs of its own.
 
@@ -8,7 +9,9 @@ use axum::Router;
 use axum::routing::{get, post};
 use http::StatusCode;
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use waystation::runtime::time::now;
 use waystation::wire::dcp::time::format;
 
@@ -80,4 +83,38 @@ async fn an_authority_that_cannot_be_reached_is_named_and_the_node_serves() {
     let table = printed(node.node().admin, &["certificates"]).await;
     assert!(table.contains("none yet") && table.contains("relay.test: cannot call"), "{table}");
     assert_eq!(crate::support::get(node.public, "/ready").await.status, 200);
+}
+
+#[tokio::test]
+#[ignore = "needs pebble"]
+async fn the_authority_is_called_through_https_proxy_unless_no_proxy_lists_it() {
+    let pebble = Pebble::start(json!({})).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let proxy = format!("http://user:p%40ss@{}", listener.local_addr().unwrap());
+    let api = pebble.directory.split('/').nth(2).unwrap().to_owned();
+    let expected = format!("CONNECT {api} HTTP/1.1\r\n");
+    let (seen, mut heads) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut client, mut head) = (BufReader::new(client), String::new());
+            while client.read_line(&mut head).await.unwrap() > 2 {}
+            seen.send(head).unwrap();
+            let mut server = TcpStream::connect(&api).await.unwrap();
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    for exceptions in ["localhost, 127.0.0.0/8", "other.test"] {
+        assert!(heads.is_empty());
+        let node =
+            node_at_443(&pebble, &pebble.settings(NAME, &[("https_proxy", &proxy), ("NO_PROXY", exceptions)])).await;
+        listed(&node, |listed| !listed.serial.is_empty()).await;
+    }
+    let head = heads.try_recv().unwrap();
+    assert!(head.starts_with(&expected) && head.contains("Proxy-Authorization: Basic dXNlcjpwQHNz"), "{head}");
+
+    let closed = free_address();
+    let node = TestNode::start(&pebble.settings(NAME, &[("HTTPS_PROXY", &format!("user:secret@{closed}"))])).await;
+    let error = listed(&node, |listed| !listed.error.is_empty()).await.error;
+    assert!(error.starts_with(&format!("cannot call 127.0.0.1 through http://{closed}/ of HTTPS_PROXY")), "{error}");
 }

@@ -2,8 +2,10 @@
 
 mod acme;
 mod authorities;
+mod changes;
 mod port;
 mod refusals;
+mod repairs;
 
 use std::net::SocketAddr;
 
@@ -14,7 +16,7 @@ use crate::support::admin::admin;
 use crate::support::pebble::Pebble;
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::tls_client::TlsClient;
-use crate::support::{TestNode, until_async};
+use crate::support::{Process, TestNode, until_async};
 
 const NAME: &str = "relay.test";
 
@@ -72,6 +74,22 @@ async fn listed(node: &TestNode, wanted: impl Fn(&Certificate) -> bool) -> Certi
     })
     .await;
     first
+}
+
+/// The detail of the problem that a failed order is.
+fn problem(node: &TestNode) -> Option<String> {
+    let mut problems = node.node().metrics.problems.list().into_iter();
+    problems.find(|problem| problem.kind == "certificate_order_failed").map(|problem| problem.detail)
+}
+
+/// Reads the log up to a line that has all these parts.
+async fn expect_line(node: &mut Process, parts: &[&str]) {
+    while let Some(line) = node.log_line().await {
+        if parts.iter().all(|part| line.contains(part)) {
+            return;
+        }
+    }
+    panic!("no line has {parts:?}");
 }
 
 /// Starts a node to which the authority's port 443 leads.

@@ -1,0 +1,109 @@
+//! The proxy for calls to the authority, from the variables `HTTPS_PROXY` and `NO_PROXY` that most programs read.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderValue, Uri};
+use ipnet::IpNet;
+use percent_encoding::percent_decode_str;
+
+use crate::config::unquoted;
+
+pub(super) struct Proxy {
+    /// Its URL, without the credentials.
+    pub uri: Uri,
+    /// The value of `Proxy-Authorization`.
+    pub authorization: Option<HeaderValue>,
+    /// The value of `NO_PROXY`, in lower case.
+    exceptions: String,
+}
+
+impl Proxy {
+    /// Reads the variables, whose names may be in lower case. They are meant for all programs of the machine, so a
+    /// proxy of a kind that the node cannot use does not stop it.
+    pub(super) fn of(environment: &BTreeMap<String, OsString>) -> Option<Self> {
+        let read = |name: &str| {
+            let value =
+                |name: String| Some(unquoted(environment.get(&name)?.to_str()?)).filter(|text| !text.is_empty());
+            value(name.to_owned()).or_else(|| value(name.to_ascii_lowercase()))
+        };
+        let proxy = Self::parse(read("HTTPS_PROXY")?, read("NO_PROXY").unwrap_or_default());
+        if proxy.is_none() {
+            tracing::warn!(
+                "HTTPS_PROXY is no http:// or https:// URL, so the certificate authority is called directly"
+            );
+        }
+        proxy
+    }
+
+    fn parse(url: &str, exceptions: &str) -> Option<Self> {
+        let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
+        let (user, host) = rest.rsplit_once('@').map_or((None, rest), |(user, host)| (Some(user), host));
+        let uri: Uri = format!("{}://{host}", scheme.to_ascii_lowercase()).parse().ok()?;
+        let authorization = user.and_then(|user| {
+            let pair = if user.contains(':') { user.to_owned() } else { format!("{user}:") };
+            format!("Basic {}", STANDARD.encode(percent_decode_str(&pair).collect::<Vec<_>>())).parse().ok()
+        });
+        let is_usable = matches!(uri.scheme_str(), Some("http" | "https"));
+        is_usable.then(|| Self { uri, authorization, exceptions: exceptions.to_ascii_lowercase() })
+    }
+
+    /// Whether a call of this URL goes through the proxy.
+    pub(super) fn carries(&self, url: &Uri) -> bool {
+        let host = url.host().unwrap_or_default().to_ascii_lowercase();
+        let port = format!(":{}", url.port_u16().unwrap_or(443));
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let is_exception = |entry: &str| {
+            let network = |entry: &str| entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)).ok();
+            let without_port = entry.strip_suffix(&port).unwrap_or(entry);
+            match ip {
+                _ if entry == "*" => true,
+                Some(ip) => network(entry)
+                    .or_else(|| network(without_port.trim_matches(['[', ']'])))
+                    .is_some_and(|network| network.contains(&ip)),
+                None => {
+                    let domain = without_port.trim_start_matches(['*', '.']);
+                    host == domain || host.ends_with(&format!(".{domain}"))
+                }
+            }
+        };
+        let mut entries = self.exceptions.split([',', ' ']).filter(|entry| !entry.is_empty());
+        url.scheme_str() == Some("https") && !entries.any(is_exception)
+    }
+
+    /// Returns all that the operator has set, with the credentials.
+    pub(super) fn values(&self) -> (&Uri, Option<&[u8]>, &str) {
+        (&self.uri, self.authorization.as_ref().map(HeaderValue::as_bytes), &self.exceptions)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_proxy_is_read_as_people_write_it() {
+        let read = |url| Proxy::parse(url, "").map(|proxy| (proxy.uri.to_string(), proxy.authorization));
+        assert_eq!(read("proxy:3128"), Some(("http://proxy:3128/".to_owned(), None)));
+        let basic = format!("Basic {}", STANDARD.encode("me:p@s@s")).parse().ok();
+        assert_eq!(read("HTTPS://me:p%40s@s@proxy/"), Some(("https://proxy/".to_owned(), basic)));
+        assert_eq!(read("socks5://proxy:1080"), None);
+    }
+
+    #[test]
+    fn exceptions_are_domains_addresses_and_networks() {
+        let carries = |exceptions, url: &str| Proxy::parse("proxy", exceptions).unwrap().carries(&url.parse().unwrap());
+        for exceptions in ["*", "other, Corp.example", ".corp.example", "*.corp.example", "ca.corp.example:443"] {
+            assert!(!carries(exceptions, "https://ca.corp.example/dir"), "{exceptions}");
+        }
+        for exceptions in ["", ",", "orp.example", "ca.corp.example:8443", "10.0.0.0/8"] {
+            assert!(carries(exceptions, "https://ca.corp.example/dir"), "{exceptions}");
+        }
+        assert!(!carries("10.0.0.0/8", "https://10.1.2.3:9000/") && !carries("[::1]:9000", "https://[::1]:9000/"));
+        assert!(!carries("::1", "https://[::1]/") && carries("2.3", "https://10.1.2.3/"));
+        assert!(!carries("", "http://ca.corp.example/dir"));
+    }
+}
