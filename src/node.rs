@@ -31,6 +31,7 @@ mod backup_space;
 mod closed_ports;
 mod data_dir;
 mod database;
+mod database_watch;
 mod drain;
 mod error;
 mod evacuation;

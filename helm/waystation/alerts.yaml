@@ -411,8 +411,8 @@ groups:
             The oldest snapshot in the database of store {{ $labels.store }} is {{ $value | humanizeDuration }} old.
             Blobs that were deleted since keep their disk space, and writes get slower.
           action: >-
-            End the transaction with the oldest `backend_xmin` in `pg_stat_activity`, also on standbys. Look for
-            forgotten entries in `pg_replication_slots` and `pg_prepared_xacts`.
+            End the transaction with the oldest `backend_xid` or `backend_xmin` in `pg_stat_activity`, also in other
+            databases and on standbys. Look for forgotten entries in `pg_replication_slots` and `pg_prepared_xacts`.
 
       - alert: WaystationPostgresSlow
         expr: |

@@ -94,6 +94,9 @@ pub(super) enum Command {
         /// Also grant this role the rights that a node needs
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         role: Option<String>,
+        /// Also give the schema to the next cluster that starts on it, whichever database its nodes used before
+        #[arg(long)]
+        reassign: bool,
         /// Read RELAY_POSTGRES_SCHEMA from this TOML file [env: RELAY_CONFIG]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,

@@ -27,7 +27,7 @@ use crate::config::{Config, ConfigErrors, Sources, table};
 use crate::domain::causes::with_causes;
 use crate::node;
 use crate::observe::logs;
-use crate::store::schema_sql;
+use crate::store::{reassign_sql, schema_sql};
 use args::{Arguments, Command};
 use health::Probe;
 
@@ -120,10 +120,14 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
         Command::Console(arguments) => block_on(console::run(arguments))?,
         Command::Verify { backup, json } => backup.verify(json, environment)?,
         Command::Restore(backup) => backup.restore(environment)?,
-        Command::PostgresSchema { schema, role, config } => {
+        Command::PostgresSchema { schema, role, reassign, config } => {
             let mut sources = Sources::new(config, environment, BTreeMap::new());
             sources.environment.extend(schema.map(|name| ("RELAY_POSTGRES_SCHEMA".to_owned(), name.into())));
-            say!("{}", schema_sql(&Config::postgres_schema(&sources)?, role.as_deref()).trim_end());
+            let schema = Config::postgres_schema(&sources)?;
+            say!("{}", schema_sql(&schema, role.as_deref()).trim_end());
+            if reassign {
+                say!("\n{}", reassign_sql(&schema).trim_end());
+            }
         }
         Command::Bench(bench) => block_on(async { bench.run().await.map_err(anyhow::Error::from) })?,
         Command::Settings { grouped: false } => say!("{}", table::markdown().trim_end()),

@@ -16,8 +16,8 @@ use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
 use super::stores::Stores;
 use super::{
-    Node, StartError, backup_space, closed_ports, data_dir, database, drain, federation, identity, noise_key,
-    record_sweep, reload, replaced_relays, settings, tls, turn,
+    Node, StartError, backup_space, closed_ports, data_dir, database, database_watch, drain, federation, identity,
+    noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
 };
 use crate::acme::AcmeParts;
 use crate::cluster::membership::{Membership, MembershipConfig, Resolver};
@@ -168,6 +168,7 @@ impl<'a> Start<'a> {
             resolver: Resolver::default(),
         };
         let membership = Membership::start(joining, secret, cut.clone(), metrics.clone(), supervisor).await?;
+        database_watch::start(self, stores, &membership);
         let (turn, turn_credentials) = turn::start(config, secret, tls_port, metrics, supervisor).await?;
         let settings = ClusterSettings {
             me,

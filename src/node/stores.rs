@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{StartError, open_files};
+use super::{StartError, database_watch, open_files};
 use crate::config::{Config, StorageBackend};
 use crate::domain::ids::StoreId;
 use crate::observe::metrics::{Metrics, StoreMetrics};
@@ -30,15 +30,19 @@ pub struct Stores {
 impl Stores {
     /// Opens the node's own store on a blocking thread: an upgrade, or a long write-ahead log to replay, may take a
     /// while. Then connects to the database, if there is one.
-    pub async fn open(config: &Config, metrics: &Metrics) -> Result<Self, StoreError> {
+    pub async fn open(config: &Config, metrics: &Metrics) -> Result<Self, StartError> {
         let opening = tokio::task::spawn_blocking({
             let config = config.clone();
             let metrics = metrics.store.clone();
             move || Self::open_own(&config, &metrics)
         });
         let own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
-        let Some(postgres) = &config.postgres else { return Ok(own) };
-        let database = Arc::new(PostgresStore::open(postgres, metrics.postgres.clone()).await?);
+        let Some(postgres) = &config.postgres else {
+            database_watch::forget(config);
+            return Ok(own);
+        };
+        let tenant = database_watch::tenant(config)?;
+        let database = Arc::new(PostgresStore::open_for(tenant, postgres, metrics.postgres.clone()).await?);
         Ok(Self { records: database.clone(), mailboxes: database.clone(), database: Some(database), ..own })
     }
 

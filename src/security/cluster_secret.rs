@@ -25,6 +25,7 @@ const TURN: &[u8] = b"turn credentials";
 const TURN_NONCE: &[u8] = b"turn nonces";
 const TURN_LINK: &[u8] = b"turn link";
 const SEAL: &[u8] = b"sealed records";
+const FINGERPRINT: &[u8] = b"fingerprint";
 
 /// Why no keys can be derived from the operator's secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -128,6 +129,14 @@ impl ClusterSecret {
     /// [`SecretError::Derivation`].
     pub fn turn_link_secret(&self, cluster: &ClusterId) -> Result<[u8; 32], SecretError> {
         self.derive(TURN_LINK, cluster)
+    }
+
+    /// Derives a value by which a database tells this cluster from others. It is no key, and may be stored.
+    ///
+    /// # Errors
+    /// [`SecretError::Derivation`].
+    pub fn fingerprint(&self, cluster: &ClusterId) -> Result<String, SecretError> {
+        Ok(hex::encode(&self.derive(FINGERPRINT, cluster)?[..8]))
     }
 
     /// Derives the key of secrets in the store.

@@ -12,6 +12,9 @@ pub const LAST_NODE_ID: &str = "last_node_id";
 /// The ledger of the stores in the cluster. It is in no backup, because an old one would list nodes that have left.
 pub const KNOWN_STORES: &str = "known_stores";
 
+/// The store in PostgreSQL that the node has used, and which copy of it. Nodes of a database make no backups.
+pub const LAST_DATABASE: &str = "last_database";
+
 /// The id by which federated clusters know the node.
 pub const RELAY_ID: &str = "relay_id";
 

@@ -127,7 +127,10 @@ pub use mailboxes::{
     SWEEP_STEP, StoredBlob, Sweep, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 pub use memory::{MemoryMailboxes, MemoryRecords};
-pub use postgres::{ConnectError, Connection, Connector, Durability, PostgresStatus, PostgresStore, schema_sql};
+pub use postgres::{
+    ConnectError, Connection, Connector, CopyInUse, Durability, LastUse, Neighbours, PostgresStatus, PostgresStore,
+    Tenant, reassign_sql, schema_sql,
+};
 pub use records::{
     Applied, MAX_CHANGE_BYTES, MAX_CHANGE_WRITES, MAX_KEY_BYTES, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, MAX_VALUE_BYTES,
     Record, Records, Write,

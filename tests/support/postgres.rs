@@ -21,7 +21,8 @@ use std::sync::{Mutex, OnceLock};
 
 use folder::Folder;
 use rustix::process::Signal;
-use system::{Port, children, output, program, signal, wait_until};
+pub use system::program;
+use system::{Port, children, output, signal, wait_until};
 
 /// The name of the role of [`Server::url`], and of the database that it owns.
 pub const NAME: &str = "relay";
@@ -32,6 +33,8 @@ pub const PASSWORD: &str = "pw-0f-the-test-r0le";
 /// The superuser comes by the Unix socket only. The role has an MD5 password, because SCRAM takes an unoptimised
 /// client a tenth of a second for each connection.
 const ACCESS: &str = "local all postgres trust\nlocal replication postgres trust\nhost all all 127.0.0.1/32 md5\n";
+
+const INITDB: [&str; 10] = ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"];
 
 /// Returns the server that all tests of this process share, each with a [`new_schema`]. It starts at the first call,
 /// and ends with the process.
@@ -73,7 +76,8 @@ impl Server {
         server
     }
 
-    fn without_data() -> Self {
+    /// A server that has only its port, until it [follows](Self::follow) another.
+    pub fn without_data() -> Self {
         Self { postmaster: Mutex::new(None), folder: Folder::new(), port: Port::free() }
     }
 
@@ -218,6 +222,32 @@ impl Server {
         primary.wait_for(&state, "streaming");
     }
 
+    /// Starts a server on a copy of this one's files, as from a snapshot of its disk. Both have one timeline.
+    pub fn snapshot(&self) -> Self {
+        let copy = Self::without_data();
+        output(
+            self.client("pg_basebackup")
+                .args(["--checkpoint=fast", "--no-sync", "--no-manifest", "-D"])
+                .arg(copy.data()),
+        );
+        copy.restart();
+        copy
+    }
+
+    /// Stops this server, and starts `new`, which has no data, on what `pg_upgrade` makes of it. Both have the same version.
+    pub fn upgrade_to(&self, new: &Self) {
+        self.stop();
+        let initdb = program("initdb");
+        output(new.folder.command(&initdb).args(INITDB));
+        let mut upgrade = new.folder.command(program("pg_upgrade"));
+        upgrade.args(["-U", "postgres", "--no-sync", "-b"]).arg(initdb.parent().unwrap());
+        output(upgrade.arg("-d").arg(self.data()).arg("-D").arg(new.data()));
+        for file in ["postgresql.conf", "pg_hba.conf"] {
+            new.write(file, &fs::read_to_string(self.data().join(file)).unwrap());
+        }
+        new.restart();
+    }
+
     /// Kills this server and deletes its data, as if its machine were lost.
     pub fn destroy(&self) {
         self.kill();
@@ -268,8 +298,7 @@ fn template() -> &'static Folder {
     static TEMPLATE: OnceLock<Folder> = OnceLock::new();
     TEMPLATE.get_or_init(|| {
         let folder = Folder::new();
-        let options = ["-D", "data", "-U", "postgres", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"];
-        output(folder.command(program("initdb")).args(options));
+        output(folder.command(program("initdb")).args(INITDB));
         let role = format!("CREATE ROLE {NAME} LOGIN PASSWORD '{PASSWORD}'\nCREATE DATABASE {NAME} OWNER {NAME}\n");
         let role = fs::File::open(folder.write("role.sql", &role)).unwrap();
         let mut single = folder.command(program("postgres"));

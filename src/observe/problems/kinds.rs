@@ -81,6 +81,13 @@ kinds! {
     /// PostgreSQL cannot be used.
     DatabaseAway = "database_away", AT_ONCE,
         "Check that the database runs, has a primary and can be reached. The node reconnects by itself.";
+    /// Another host of the URL accepts writes to a copy of the store.
+    DatabaseSplit = "database_split", AT_ONCE.with_warning(),
+        "Stop that server, and make it a standby of the one in use, or take it out of RELAY_POSTGRES_URL.";
+    /// A node that is not in the cluster uses the store. The subject is its id.
+    DatabaseShared = "database_shared", AT_ONCE.with_warning(),
+        "If that node belongs to this cluster, check RELAY_CLUSTER_SEEDS and the network. If not, stop it before it \
+         deletes blobs, and give it its own RELAY_CLUSTER_ID and database.";
     /// Work for clients keeps failing, and no other problem says why. The subject is the kind of work.
     ServiceFailing = "service_failing", AT_ONCE.with_warning(),
         "Remove the cause that the last error names; the log of that node has the errors before it. The entry ends once \

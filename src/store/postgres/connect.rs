@@ -14,12 +14,26 @@ mod verifier;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
 
 pub use connection::Connection;
 pub use error::ConnectError;
 
+use crate::config::postgres_url::Parameters;
 use crate::config::{PostgresConfig, PostgresUrl};
 use attempt::Attempt;
+use error::Cause;
+
+/// A connection to one host of the URL.
+pub(super) struct Reached {
+    /// The host and port, as messages show them.
+    pub host: String,
+    pub connection: Connection,
+}
 
 /// Opens connections. Each uses the URL and the certificate files as they are at that moment.
 #[derive(Debug, Clone)]
@@ -45,16 +59,22 @@ impl Connector {
     /// # Errors
     /// The cause for each host, if none of them gives a connection.
     pub async fn connect(&self) -> Result<Connection, ConnectError> {
+        self.connect_if(|connection| std::future::ready(Ok(connection))).await
+    }
+
+    /// The same, but passes over the servers for which `check` returns a reason instead of the connection.
+    pub(super) async fn connect_if<F>(&self, check: impl Fn(Connection) -> F) -> Result<Connection, ConnectError>
+    where
+        F: Future<Output = Result<Connection, String>>,
+    {
         let parameters = self.url.current();
-        let files = parameters.tls.clone();
-        let tls = tokio::task::spawn_blocking(move || tls::client_config(&files));
-        let attempt = Attempt::new(&parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??);
+        let attempt = self.attempt(&parameters).await?;
         let count = parameters.hosts.len();
         let first = self.first.load(Ordering::Relaxed);
         let mut failures = Vec::new();
         for (index, host) in parameters.hosts.iter().enumerate().cycle().skip(first).take(count) {
             let mut turn = Turn { first: &self.first, index, next: (index + 1) % count };
-            match attempt.host(host).await {
+            match async { check(attempt.host(host).await?).await.map_err(Cause::Unfit) }.await {
                 Ok(connection) => {
                     turn.next = index;
                     self.first.store(index, Ordering::Relaxed);
@@ -65,6 +85,51 @@ impl Connector {
         }
         failures.sort_by_key(|(index, ..)| *index);
         Err(ConnectError::of_hosts(failures.into_iter().map(|(_, host, cause)| (host, cause))))
+    }
+
+    /// Tries all hosts at once, apart from `except`. Returns the servers that accept writes, in the order of
+    /// the URL. Once it has one, it waits at most `patience` for the others.
+    pub(super) async fn connect_all(
+        &self,
+        patience: Duration,
+        except: Option<&str>,
+    ) -> Result<Vec<Reached>, ConnectError> {
+        let parameters = self.url.current();
+        let (attempt, hosts) = (&self.attempt(&parameters).await?, &parameters.hosts);
+        let indices = (0..hosts.len()).filter(|index| except != Some(hosts[*index].to_string().as_str()));
+        let mut attempts: FuturesUnordered<_> =
+            indices.map(|index| async move { (index, attempt.host(&hosts[index]).await) }).collect();
+        let (mut reached, mut failures, mut deadline) = (Vec::new(), Vec::new(), None);
+        while let Some((index, result)) = match deadline {
+            Some(deadline) => timeout_at(deadline, attempts.next()).await.unwrap_or_default(),
+            None => attempts.next().await,
+        } {
+            match result {
+                Ok(connection) => {
+                    deadline.get_or_insert_with(|| Instant::now() + patience);
+                    reached.push((index, Reached { host: hosts[index].to_string(), connection }));
+                }
+                Err(cause) => failures.push((index, cause)),
+            }
+        }
+        reached.sort_by_key(|(index, _)| *index);
+        let reached: Vec<_> = reached.into_iter().map(|(_, server)| server).collect();
+        failures.sort_by_key(|(index, _)| *index);
+        let failures = failures.into_iter().map(|(index, cause)| (&hosts[index], cause));
+        if reached.is_empty() { Err(ConnectError::of_hosts(failures)) } else { Ok(reached) }
+    }
+
+    /// Has later connections begin with this host, if the URL still has it.
+    pub(super) fn prefer(&self, host: &str) {
+        if let Some(index) = self.url.current().hosts.iter().position(|known| known.to_string() == host) {
+            self.first.store(index, Ordering::Relaxed);
+        }
+    }
+
+    async fn attempt<'a>(&self, parameters: &'a Parameters) -> Result<Attempt<'a>, ConnectError> {
+        let files = parameters.tls.clone();
+        let tls = tokio::task::spawn_blocking(move || tls::client_config(&files));
+        Ok(Attempt::new(parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??))
     }
 }
 

@@ -5,10 +5,10 @@
 //!
 //! | file | holds |
 //! |---|---|
-//! | `sql/` | tables and functions, in numbered migrations |
+//! | `sql/` | tables and functions, in numbered migrations; the statements of the monitor |
 //! | `schema` | joins them into the script that nodes run and a command prints |
 //! | `connect` | opens a connection as the URL says |
-//! | `database` | queues, batches, retries and outages; the monitor |
+//! | `database` | queues, batches, retries and outages; the monitor; which cluster and which copy |
 //! | `requests` | arguments and answers of the calls that are sent in batches |
 //! | `mailboxes`, `records` | implement [`Mailboxes`](super::Mailboxes) and [`Records`](super::Records) |
 //! | `sweeps` | sweeps and purges, in steps |
@@ -35,8 +35,8 @@ use crate::config::PostgresConfig;
 use crate::observe::metrics::PostgresMetrics;
 
 pub use connect::{ConnectError, Connection, Connector};
-pub use database::{Durability, PostgresStatus};
-pub use schema::schema_sql;
+pub use database::{CopyInUse, Durability, LastUse, Neighbours, PostgresStatus, Tenant};
+pub use schema::{reassign_sql, schema_sql};
 
 /// Mailboxes and records in one schema of a database. Any number of processes may have it open.
 ///
@@ -49,13 +49,44 @@ pub struct PostgresStore {
 
 impl PostgresStore {
     /// Connects, creates or upgrades the schema, and checks that this node can use it. Waits up to 30 seconds for a
-    /// database that is away.
+    /// database that is away. It does not ask which cluster the store belongs to: nodes call [`Self::open_for`].
     ///
     /// # Errors
     /// [`StoreError::Postgres`], which names the cause in one line.
     pub async fn open(config: &PostgresConfig, metrics: PostgresMetrics) -> Result<Self, StoreError> {
-        let database = Database::open(config, metrics).await?;
-        Ok(Self { database, progress: Progress::default(), clock_check: ClockCheck::default() })
+        Ok(Self::of(Database::open(config, None, metrics).await?))
+    }
+
+    /// Opens the store for a node, and records the node's cluster in it.
+    ///
+    /// # Errors
+    /// As [`Self::open`], and if the store belongs to another cluster, or is not the one that the node has used.
+    pub async fn open_for(
+        tenant: Tenant,
+        config: &PostgresConfig,
+        metrics: PostgresMetrics,
+    ) -> Result<Self, StoreError> {
+        Ok(Self::of(Database::open(config, Some(tenant), metrics).await?))
+    }
+
+    fn of(database: Database) -> Self {
+        Self { database, progress: Progress::default(), clock_check: ClockCheck::default() }
+    }
+
+    /// What the node must tell the other nodes about its copy of the store, and keep for its next run.
+    #[must_use]
+    pub fn news(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
+        self.database.news()
+    }
+
+    /// Passes on what the other nodes of the store tell. The store refuses a copy that they have left.
+    pub fn hear(&self, neighbours: Neighbours) {
+        self.database.hear(neighbours);
+    }
+
+    /// Asks the other hosts of the URL, and returns one that accepts writes to another copy of the store.
+    pub async fn other_primary(&self) -> Option<String> {
+        self.database.other_primary().await
     }
 
     /// The id that the database keeps for this store: `pg-` and 16 random hexadecimal digits.

@@ -11,6 +11,12 @@ use crate::domain::digest;
 /// The table that holds the version of the schema.
 const META: &str = include_str!("sql/meta.sql");
 
+/// Repairs the functions of a schema that was renamed.
+const SEARCH_PATH: &str = include_str!("sql/search_path.sql");
+
+/// The key of the record that names the store's cluster. Evacuations leave records of this kind where they are.
+pub(super) const OWNER_KEY: &str = "lease/owner";
+
 /// The files of each migration.
 const MIGRATIONS: [&[&str]; 1] = [&[
     include_str!("sql/0001/01_tables.sql"),
@@ -54,7 +60,7 @@ pub fn schema_sql(schema: &str, role: Option<&str>) -> String {
          \x20       SET LOCAL synchronous_commit = on;\n\
          \x20   END IF;\n\
          END $schema$;\n\n\
-         {META}",
+         {META}\n{SEARCH_PATH}",
         literal = schema.replace('\'', "''"),
     );
     // Writing to a string does not fail.
@@ -79,6 +85,19 @@ pub fn schema_sql(schema: &str, role: Option<&str>) -> String {
         .ok();
     }
     sql + "\nCOMMIT;\n"
+}
+
+/// Returns the SQL that frees `schema` for the next cluster that starts on it, and has that cluster's nodes accept it
+/// whichever store or copy they used before. Nodes that are using the schema take it back at once.
+#[must_use]
+pub fn reassign_sql(schema: &str) -> String {
+    format!(
+        "-- Gives the store to the next cluster that starts on it.\n\
+         INSERT INTO {}.records (key, value) VALUES ('{OWNER_KEY}', convert_to(\n\
+         \x20   json_build_object('assigned', (extract(epoch FROM clock_timestamp()) * 1000)::bigint)::text, 'UTF8'\n\
+         )) ON CONFLICT (key) DO UPDATE SET value = excluded.value;\n",
+        quoted(schema)
+    )
 }
 
 /// A name as an identifier of SQL.

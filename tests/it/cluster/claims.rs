@@ -193,7 +193,7 @@ async fn the_owner_of_a_name_can_poll_at_a_node_that_bound_it_to_another_key() {
 async fn a_stopped_node_releases_its_store() {
     let dir = tempfile::tempdir().unwrap();
     for _ in 0..2 {
-        let node = TestNode::start(&on_disk(dir.path())).await;
+        let node = TestNode::named("node", "stopped", "", &on_disk(dir.path())).await;
         TestVault::registered(node.public, VAULT, 7).await.close().await;
         node.stop().await;
     }

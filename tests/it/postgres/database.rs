@@ -62,7 +62,9 @@ impl Database {
 
     /// Starts a cluster whose nodes all use it.
     pub async fn cluster(&self, count: usize, more: &[(&'static str, &str)]) -> Vec<TestNode> {
-        let mut nodes = vec![TestNode::start(&as_settings(&self.of_new_node(more))).await];
+        // The schema would refuse a later cluster with another id.
+        let first = self.of_new_node(&[&[("RELAY_CLUSTER_ID", self.schema.as_str())], more].concat());
+        let mut nodes = vec![TestNode::start(&as_settings(&first)).await];
         while nodes.len() < count {
             self.add_node(&mut nodes, more).await;
         }

@@ -67,8 +67,11 @@ async fn a_database_counts_once_in_the_capacity_of_its_cluster() {
 #[ignore = "needs PostgreSQL"]
 async fn no_blob_is_offloaded_to_a_cluster_with_the_same_store() {
     let database = Database::new().await;
-    let nodes = called(&database, 1).await;
-    let caller = caller_of(&nodes[0], &as_settings(&database.of_new_node(&[]))).await;
+    // The database would refuse a cluster with another id.
+    let same_id = ("RELAY_CLUSTER_ID", "twins");
+    let settings = [&federation_settings("called", ANY_PORT, "")[..], &[STORAGE, same_id]].concat();
+    let nodes = database.cluster(1, &settings).await;
+    let caller = caller_of(&nodes[0], &as_settings(&database.of_new_node(&[same_id]))).await;
     fill(&caller, 0, 2).await;
     let federation = caller.node().cluster.federation.client.get().unwrap();
     until("the capacity is known", || federation.storage_capacities().iter().any(|(_, room)| room.max > 0)).await;

@@ -74,6 +74,9 @@ pub(super) enum Cause {
     /// The server starts, stops or is full.
     #[error("{0}")]
     Unavailable(String),
+    /// The caller has no use for this server.
+    #[error("{0}")]
+    Unfit(String),
     #[error("{0}; check the URL's user and password")]
     Password(String),
     #[error("the server asks for a password; add it to the URL")]
@@ -102,7 +105,15 @@ pub(super) enum Cause {
 
 impl Cause {
     fn is_transient(&self) -> bool {
-        matches!(self, Self::Network(_) | Self::Timeout(_) | Self::Standby | Self::ReadOnly | Self::Unavailable(_))
+        matches!(
+            self,
+            Self::Network(_)
+                | Self::Timeout(_)
+                | Self::Standby
+                | Self::ReadOnly
+                | Self::Unavailable(_)
+                | Self::Unfit(_)
+        )
     }
 
     fn of_server(error: &DbError) -> Self {

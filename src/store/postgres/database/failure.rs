@@ -17,11 +17,16 @@ const CHECK_STANDBY: &str = "check the standbys that synchronous_standby_names r
 /// The advice if the role lacks a right.
 pub(super) const GRANT: &str = "have an administrator run the SQL that `waystation postgres-schema --role ROLE` prints";
 
+/// The advice by which an operator overrules what a schema and its nodes remember.
+pub(super) const REASSIGN: &str = "run the SQL that `waystation postgres-schema --reassign` prints";
+
 /// A kind of failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// The connection has ended, or leads to a server that accepts no writes. A new one may help.
     Unavailable,
+    /// The server has another copy of the store than the cluster uses. The right server may come back.
+    OtherCopy,
     /// No answer came in time.
     Timeout,
     /// The server has rolled the statement back because of others.
@@ -47,7 +52,7 @@ impl Kind {
     /// The label `reason`.
     pub(super) fn reason(self) -> &'static str {
         match self {
-            Self::Unavailable | Self::Refused | Self::NoSchema => "unavailable",
+            Self::Unavailable | Self::OtherCopy | Self::Refused | Self::NoSchema => "unavailable",
             Self::Timeout | Self::Conflict => "timeout",
             Self::Unconfirmed => "unconfirmed",
             Self::Statement => "statement",
@@ -58,7 +63,7 @@ impl Kind {
 
     /// Whether another attempt may succeed soon.
     pub(super) fn is_transient(self) -> bool {
-        matches!(self, Self::Unavailable | Self::Timeout | Self::Conflict | Self::Unconfirmed)
+        matches!(self, Self::Unavailable | Self::OtherCopy | Self::Timeout | Self::Conflict | Self::Unconfirmed)
     }
 }
 
@@ -110,7 +115,7 @@ impl Failure {
         let missing = [SqlState::INVALID_SCHEMA_NAME, SqlState::UNDEFINED_TABLE, SqlState::UNDEFINED_FUNCTION];
         let conflicts = [SqlState::LOCK_NOT_AVAILABLE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::QUERY_CANCELED];
         let (kind, advice) = if missing.contains(code) {
-            (Kind::NoSchema, "restore the schema, or restart the node to begin with an empty store")
+            (Kind::NoSchema, "restore the schema, or correct RELAY_POSTGRES_SCHEMA")
         } else if conflicts.contains(code) {
             (Kind::Conflict, "check the database for long transactions, and for a standby that is late")
         } else if *code == SqlState::INSUFFICIENT_PRIVILEGE {

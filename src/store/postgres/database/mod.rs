@@ -12,14 +12,18 @@
 //! | `monitor`, `status` | checks the database every second; its findings |
 //! | `health` | whether calls are sent, wait or fail |
 //! | `target` | migrates the schema, and checks that this node can use it |
+//! | `copy`, `choice`, `search` | tells copies of the store apart; the rules for choosing one; finds its server |
 //! | `failure` | causes of failures, with advice |
 
 mod call;
+mod choice;
+mod copy;
 mod failure;
 mod health;
 mod monitor;
 mod pool;
 mod queue;
+mod search;
 mod status;
 mod target;
 mod worker;
@@ -28,16 +32,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use self::choice::Choice;
+use self::copy::Instance;
 use self::failure::Kind;
 use self::health::{Access, Health};
 use self::monitor::Monitor;
 use self::pool::Pool;
 use self::queue::Queue;
-use self::status::Report;
+use self::search::{Patience, first_contact};
 use self::target::Target;
 use self::worker::Worker;
 use crate::config::PostgresConfig;
@@ -48,6 +55,7 @@ use crate::store::StoreError;
 use crate::store::postgres::connect::Connection;
 
 pub use call::Call;
+pub use copy::{CopyInUse, LastUse, Neighbours, Tenant};
 pub use failure::Failure;
 pub use queue::{BATCH_BYTES, BATCH_ITEMS, Request};
 #[cfg(test)]
@@ -83,21 +91,30 @@ pub struct Database {
 struct Shared {
     target: Target,
     store_id: String,
+    /// The copy of the store that the monitor has chosen, and its host.
+    copy: Mutex<(Instance, String)>,
+    news: watch::Sender<Option<(CopyInUse, LastUse)>>,
+    neighbours: watch::Sender<Neighbours>,
     health: Health,
     metrics: PostgresMetrics,
 }
 
 impl Database {
     /// Connects, migrates and checks. Repeats that for [`OPEN_TIMEOUT`] after failures that may pass.
-    pub async fn open(config: &PostgresConfig, metrics: PostgresMetrics) -> Result<Self, Failure> {
+    pub async fn open(
+        config: &PostgresConfig,
+        tenant: Option<Tenant>,
+        metrics: PostgresMetrics,
+    ) -> Result<Self, Failure> {
         let target = Target::new(config)?;
+        let (mut choice, mut patience) = (Choice::new(&config.schema, tenant), Patience::AT_START);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         let deadline = Instant::now() + OPEN_TIMEOUT;
         let mut is_logged = false;
-        let (connection, store_id, report) = loop {
-            match first_contact(&target).await {
+        let (server, found, report) = loop {
+            match first_contact(&target, &mut choice, &mut patience).await {
                 Err(failure) if failure.kind.is_transient() && Instant::now() < deadline => {
-                    if !std::mem::replace(&mut is_logged, true) {
+                    if failure.kind != Kind::Conflict && !std::mem::replace(&mut is_logged, true) {
                         let seconds = OPEN_TIMEOUT.as_secs();
                         tracing::warn!("waiting up to {seconds} seconds for PostgreSQL: {}", failure.detail);
                     }
@@ -109,8 +126,12 @@ impl Database {
         for reason in Kind::REASONS {
             drop(metrics.failures.get_or_create(&Reason { reason }));
         }
-        let shared = Arc::new(Shared { target, store_id, health: Health::default(), metrics });
-        let monitor = Monitor::new(shared.clone(), connection, report);
+        target.connector.prefer(&server.host);
+        choice.see(&found);
+        let (store_id, copy) = (found.store_id, Mutex::new((found.instance, server.host.clone())));
+        let (news, neighbours) = Default::default();
+        let shared = Arc::new(Shared { target, store_id, copy, news, neighbours, health: Health::default(), metrics });
+        let monitor = Monitor::new(shared.clone(), choice, server, report);
         Ok(Self::start(shared, monitor, config.connections))
     }
 
@@ -143,6 +164,26 @@ impl Database {
         self.status.clone()
     }
 
+    pub fn news(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
+        self.shared.news.subscribe()
+    }
+
+    pub fn hear(&self, neighbours: Neighbours) {
+        self.shared.neighbours.send_if_modified(|known| std::mem::replace(known, neighbours) != *known);
+    }
+
+    pub async fn other_primary(&self) -> Option<String> {
+        let Shared { target, store_id, copy, .. } = &*self.shared;
+        let (own, host) = copy.lock().clone();
+        for server in target.connector.connect_all(Patience::AT_START.0, Some(&host)).await.ok()? {
+            let found = target.look(&server.connection, Some(&own)).await;
+            if found.is_ok_and(|found| found.store_id == *store_id && !found.instance.is(&copy.lock().0)) {
+                return Some(server.host);
+            }
+        }
+        None
+    }
+
     pub fn read<R: Request>(&self, request: R) -> Answer<R::Answer> {
         self.ask(&self.reads, Access::Read, request)
     }
@@ -172,23 +213,21 @@ impl Drop for Database {
 }
 
 impl Shared {
-    /// Opens a connection to the store that this node began with.
+    /// Opens a connection to the copy of the store that the monitor has chosen.
     async fn connect(&self) -> Result<Connection, Failure> {
-        let connection = self.target.connector.connect().await?;
-        self.target.verify(&connection, &self.store_id).await?;
-        Ok(connection)
+        let check = |connection| async move {
+            let own = self.copy.lock().0.clone();
+            let found = self.target.look(&connection, Some(&own)).await.map_err(|failure| failure.detail)?;
+            match found.store_id == self.store_id && found.instance.is(&own) {
+                true => Ok(connection),
+                false => Err("the server has restarted, or has another copy of the store".to_owned()),
+            }
+        };
+        Ok(self.target.connector.connect_if(check).await?)
     }
 
     fn count_failure(&self, failure: &Failure, calls: usize) {
         self.health.note_failure();
         self.metrics.failures.get_or_create(&Reason { reason: failure.kind.reason() }).inc_by(calls as u64);
     }
-}
-
-/// Returns a connection, the id of the store, and the state of the server.
-async fn first_contact(target: &Target) -> Result<(Connection, String, Report), Failure> {
-    let connection = target.connector.connect().await?;
-    let store_id = target.prepare(&connection).await?;
-    let report = target.report(&connection).await?;
-    if report.is_clock_wrong { Err(Failure::clock()) } else { Ok((connection, store_id, report)) }
 }

@@ -1,5 +1,5 @@
 //! The task that checks the database every second, on a connection of its own. It begins and ends outages, and keeps
-//! the status and the metrics.
+//! the status and the metrics. It alone decides which copy of the store the node uses.
 //!
 //! During an outage no other task connects. A commit that waits for a standby keeps its server process even after its
 //! socket is closed, so writes stay refused until that wait has ended: they would use up `max_connections`.
@@ -11,13 +11,16 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Shared;
-use super::failure::Failure;
+use super::choice::Choice;
+use super::copy::{Found, Neighbours};
+use super::failure::{Failure, Kind};
 use super::health::Outage;
+use super::search::{Patience, best, candidates};
 use super::status::{Durability, PostgresStatus, Report};
 use super::worker::MAX_WAIT;
 use crate::observe::metrics::DurabilityLevel;
 use crate::runtime::backoff::Backoff;
-use crate::store::postgres::connect::Connection;
+use crate::store::postgres::connect::Reached;
 
 /// The time between two checks, unless a statement fails.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +33,10 @@ const MAX_UNCONFIRMED: Duration = Duration::from_secs(3);
 
 pub(super) struct Monitor {
     shared: Arc<Shared>,
-    connection: Option<Connection>,
+    server: Option<Reached>,
+    choice: Choice,
+    patience: Patience,
+    neighbours: watch::Receiver<Neighbours>,
     status: watch::Sender<PostgresStatus>,
     oldest_snapshot: Oldest,
     oldest_unconfirmed: Oldest,
@@ -51,12 +57,15 @@ impl Oldest {
 
 impl Monitor {
     /// Shows the first report, which came on this connection.
-    pub(super) fn new(shared: Arc<Shared>, connection: Connection, report: Report) -> Self {
+    pub(super) fn new(shared: Arc<Shared>, choice: Choice, server: Reached, report: Report) -> Self {
         let status = watch::Sender::new(PostgresStatus { durability: report.durability, recoveries: 0 });
         let (oldest_snapshot, oldest_unconfirmed) = Default::default();
-        let mut monitor = Self { shared, connection: Some(connection), status, oldest_snapshot, oldest_unconfirmed };
+        let (server, patience, neighbours) = (Some(server), Patience::AT_FAILOVER, shared.neighbours.subscribe());
+        let mut monitor =
+            Self { shared, server, choice, patience, neighbours, status, oldest_snapshot, oldest_unconfirmed };
         monitor.show_durability(report.durability);
         monitor.take(report);
+        monitor.tell();
         monitor
     }
 
@@ -67,12 +76,20 @@ impl Monitor {
     pub(super) async fn run(mut self) {
         let mut backoff = Backoff::new(2 * MIN_PAUSE, INTERVAL);
         loop {
-            sleep(MIN_PAUSE).await;
-            if self.connection.is_some() {
-                backoff.reset();
-                timeout(INTERVAL - MIN_PAUSE, self.shared.health.suspected()).await.ok();
-            } else {
-                sleep(backoff.next(rand::random())).await;
+            let (health, is_connected) = (&self.shared.health, self.server.is_some());
+            let pause = async {
+                sleep(MIN_PAUSE).await;
+                if is_connected {
+                    backoff.reset();
+                    timeout(INTERVAL - MIN_PAUSE, health.suspected()).await.ok();
+                } else {
+                    sleep(backoff.next(rand::random())).await;
+                }
+            };
+            tokio::select! {
+                () = pause => {}
+                // `shared` holds the sender, so this is no error.
+                _ = self.neighbours.changed() => {}
             }
             let begun = Instant::now();
             match self.check().await {
@@ -82,20 +99,63 @@ impl Monitor {
                     self.begin_outage(Outage { cause, wait_until });
                 }
             }
+            self.tell();
         }
     }
 
-    /// Keeps the connection only if the check succeeds.
+    /// Keeps the connection only if the check succeeds. So an outage, which ends the workers' connections, lies between
+    /// any two copies.
     async fn check(&mut self) -> Result<Report, Failure> {
-        let Shared { target, store_id, .. } = &*self.shared;
-        let connection = match self.connection.take() {
-            Some(connection) => connection,
-            None => target.connector.connect().await?,
+        let shared = self.shared.clone();
+        let (target, own) = (&shared.target, shared.copy.lock().0.clone());
+        let (server, mut found) = match self.server.take() {
+            Some(server) => {
+                let found = target.look(&server.connection, Some(&own)).await?;
+                self.choice.hear(self.neighbours.borrow_and_update().clone(), &own);
+                self.choice.judge(&found, &server.host)?;
+                if !found.instance.is(&own) {
+                    let cause = "the connection leads to another server or schema than before";
+                    return Err(Failure::new(Kind::Unavailable, cause, "the node reconnects by itself"));
+                }
+                (server, found)
+            }
+            None => {
+                let candidates = candidates(target, &mut self.patience).await?;
+                self.choice.hear(self.neighbours.borrow_and_update().clone(), &own);
+                let (server, found) = best(&self.choice, candidates)?;
+                // A node that has a store accepts no empty schema.
+                (server, found.ok_or_else(|| Failure::malformed("table meta"))?)
+            }
         };
-        target.verify(&connection, store_id).await?;
-        let report = target.report(&connection).await?;
-        self.connection = Some(connection);
+        target.check_schema(&found)?;
+        let report = target.report(&server.connection).await?;
+        self.record(&server, &mut found).await?;
+        if !found.instance.is(&own) {
+            let (host, timeline) = (&server.host, found.instance.timeline);
+            tracing::info!(host, timeline, "following PostgreSQL after a restart, a failover or a move");
+        }
+        target.connector.prefer(&server.host);
+        *shared.copy.lock() = (found.instance, server.host.clone());
+        (self.server, self.patience) = (Some(server), Patience::AT_FAILOVER);
         Ok(report)
+    }
+
+    /// Writes the cluster's choice into the store, and objects to a cluster that applies for it.
+    async fn record(&mut self, server: &Reached, found: &mut Found) -> Result<(), Failure> {
+        self.choice.see(found);
+        let Some(owner) = self.choice.record_for(found) else { return Ok(()) };
+        match self.shared.target.write_owner(&server.connection, found, owner).await {
+            Ok(()) => self.choice.see(found),
+            // Another node was faster, or the disk is full. The next check sees to it.
+            Err(failure) if matches!(failure.kind, Kind::Conflict | Kind::Statement) => {}
+            Err(failure) => return Err(failure),
+        }
+        Ok(())
+    }
+
+    fn tell(&self) {
+        let news = self.choice.news(&self.shared.copy.lock().0, self.shared.health.outage().is_none());
+        self.shared.news.send_if_modified(|told| std::mem::replace(told, news) != *told);
     }
 
     fn take(&mut self, report: Report) {
@@ -118,7 +178,8 @@ impl Monitor {
         let Shared { health, metrics, .. } = &*self.shared;
         let before = health.outage();
         let is_news = |before: &Outage| {
-            before.cause.kind != outage.cause.kind && (outage.allows_reads() || !outage.cause.kind.is_transient())
+            let kind = outage.cause.kind;
+            before.cause.kind != kind && (outage.allows_reads() || !kind.is_transient() || kind == Kind::OtherCopy)
         };
         if before.as_ref().is_none_or(is_news) {
             let calls = if outage.allows_reads() { "writes" } else { "reads and writes" };

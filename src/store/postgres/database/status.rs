@@ -60,7 +60,7 @@ pub struct PostgresStatus {
     pub recoveries: u64,
 }
 
-/// The answer of `status_v1`.
+/// The answers of `sql/checks/server.sql` and `sessions.sql`.
 pub(super) struct Report {
     pub(super) clock: Millis,
     /// Whether that clock and this machine's differ by too much.
@@ -75,7 +75,7 @@ pub(super) struct Report {
 
 impl Report {
     /// Reads it; fails if nothing can be written on this server.
-    pub(super) fn read(row: &Row) -> Result<Self, Failure> {
+    pub(super) fn read(row: &Row, sessions: Option<&Row>) -> Result<Self, Failure> {
         if row.try_get("is_read_only")? {
             let advice = "check that RELAY_POSTGRES_URL leads to the primary";
             return Err(Failure::new(Kind::Unavailable, "the server accepts no writes", advice));
@@ -86,15 +86,23 @@ impl Report {
             return Err(Failure::new(Kind::Refused, format!("transactions of this role are {isolation}"), advice));
         }
         let clock = Millis(u64::try_from(row.try_get::<_, i64>("clock")?).unwrap_or_default());
-        let level: &str = row.try_get("durability")?;
-        let durability = Durability::ALL.into_iter().find(|durability| durability.as_str() == level);
+        let shows = |column| sessions.map_or(Ok(false), |sessions| sessions.try_get::<_, bool>(column));
+        let durability = if !row.try_get::<_, bool>("syncs")? {
+            Durability::None
+        } else if row.try_get("waits")? && !shows("subscriber_confirms")? {
+            Durability::Synchronous
+        } else if shows("has_standby")? {
+            Durability::Asynchronous
+        } else {
+            Durability::Local
+        };
         Ok(Self {
             clock,
             is_clock_wrong: is_doubtful(time::now(), [clock]),
-            durability: durability.ok_or_else(|| Failure::malformed("durability"))?,
+            durability,
             dead_rows: row.try_get("dead_rows")?,
-            oldest_snapshot: row.try_get("oldest_snapshot")?,
-            oldest_unconfirmed: row.try_get("oldest_unconfirmed")?,
+            oldest_snapshot: sessions.unwrap_or(row).try_get("oldest_snapshot")?,
+            oldest_unconfirmed: sessions.map_or(Ok(None), |sessions| sessions.try_get("oldest_unconfirmed"))?,
         })
     }
 }

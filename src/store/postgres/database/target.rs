@@ -1,16 +1,19 @@
 //! The database and schema that the configuration names: migrates them, and checks that this node can use them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tokio_postgres::types::Type;
+use tokio_postgres::Row;
+use tokio_postgres::types::{ToSql, Type};
 
-use super::call::{Call, query};
-use super::failure::{Failure, GRANT, Kind};
+use super::call::query;
+use super::copy::{Found, Instance, Owner};
+use super::failure::{Failure, GRANT, Kind, REASSIGN};
 use super::status::Report;
 use crate::config::PostgresConfig;
 use crate::store::postgres::connect::{Connection, Connector};
-use crate::store::postgres::schema::{TABLES, VERSION, quoted, schema_sql};
+use crate::store::postgres::schema::{OWNER_KEY, TABLES, VERSION, quoted, schema_sql};
 
 /// The oldest PostgreSQL that the SQL is written for, as `server_version_num` has it.
 const MIN_SERVER_VERSION: i32 = 150_000;
@@ -21,11 +24,27 @@ const PATIENCE: Duration = Duration::from_secs(4);
 /// The time for a migration, including the wait for another node that runs it.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The checks are statements and not functions of the schema, so that a role which may not upgrade it has them too.
+const COPY: &str = include_str!("../sql/checks/copy.sql");
+const SERVER: &str = include_str!("../sql/checks/server.sql");
+const SESSIONS: &str = include_str!("../sql/checks/sessions.sql");
+const SYSTEM: &str = "SELECT system_identifier FROM pg_control_system()";
+
+/// The name of a file of the log begins with its timeline. The control file has that only after the next checkpoint.
+const TIMELINE: &str = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint";
+
+/// The commit does not wait for a standby: a server that was just promoted may have none, and must be read all the same.
+const WRITE_OWNER: &str = "INSERT INTO {schema}.records AS r (key, value) \
+    SELECT $1, $2 WHERE set_config('synchronous_commit', 'local', true) IS NOT NULL \
+    ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE r.value = $3 RETURNING 1";
+
 pub(super) struct Target {
     pub(super) connector: Connector,
-    name: String,
+    pub(super) name: String,
     /// The name of the schema in quotes.
     pub(super) schema: String,
+    /// Whether the server has refused to show its sessions. It is asked again after a reconnect.
+    hides_sessions: AtomicBool,
 }
 
 /// The row of the table `meta`.
@@ -36,46 +55,141 @@ struct Meta {
 
 impl Target {
     pub(super) fn new(config: &PostgresConfig) -> Result<Self, Failure> {
-        Ok(Self { connector: Connector::new(config)?, name: config.schema.clone(), schema: quoted(&config.schema) })
+        let (connector, name) = (Connector::new(config)?, config.schema.clone());
+        Ok(Self { connector, schema: quoted(&name), name, hides_sessions: AtomicBool::new(false) })
     }
 
-    /// Brings the schema up to date, and checks the rights of the role. Returns the id of the store.
-    pub(super) async fn prepare(&self, connection: &Connection) -> Result<String, Failure> {
+    /// Makes the schema or brings it up to date, and checks the rights of the role.
+    pub(super) async fn prepare(&self, connection: &Connection, found: Option<Found>) -> Result<Found, Failure> {
         check_server_version(connection).await?;
-        let meta = match self.meta(connection).await {
-            Ok(meta) if meta.version >= VERSION => meta,
-            Err(failure) if failure.kind != Kind::NoSchema => return Err(failure),
-            Ok(_) | Err(_) => {
+        let found = match found.filter(|found| self.check_schema(found).is_ok()) {
+            Some(found) => found,
+            None => {
                 let sql = schema_sql(&self.name, None);
                 let migrated = timeout(MIGRATION_TIMEOUT, connection.client().batch_execute(&sql)).await;
                 migrated.map_err(|_| Failure::silent(MIGRATION_TIMEOUT))??;
                 tracing::info!(schema = self.name, version = VERSION, "the schema in PostgreSQL is up to date");
-                self.meta(connection).await?
+                self.look(connection, None).await?
             }
         };
+        self.check_schema(&found)?;
         self.check_rights(connection).await?;
-        Ok(meta.store_id)
+        Ok(found)
     }
 
-    /// Checks that the connection leads to the store with this id, and that this release can use its schema.
-    pub(super) async fn verify(&self, connection: &Connection, store_id: &str) -> Result<(), Failure> {
-        let (Meta { store_id: found, version }, name) = (self.meta(connection).await?, &self.name);
-        if found != store_id {
-            let cause = format!("the schema {name} holds the store {found}, and this node began with {store_id}");
-            let advice = "connect it to the former database, or restart it to use this one";
-            return Err(Failure::new(Kind::Refused, cause, advice));
+    /// Checks that the schema needs no migration.
+    pub(super) fn check_schema(&self, Found { version, search_path, .. }: &Found) -> Result<(), Failure> {
+        let cause = if *version < VERSION {
+            format!("has gone back to version {version}")
+        } else if *search_path != self.name {
+            format!("was renamed, and its functions still use the tables of {}", search_path.escape_debug())
+        } else {
+            return Ok(());
+        };
+        let advice = format!("restart the node, or {GRANT}");
+        Err(Failure::new(Kind::Refused, format!("the schema {} {cause}", self.name), &advice))
+    }
+
+    /// Describes the store of a server that the node may choose; `None` if the schema is absent or empty.
+    pub(super) async fn find(&self, connection: &Connection) -> Result<Option<Found>, Failure> {
+        self.hides_sessions.store(false, Ordering::Relaxed);
+        match self.meta(connection).await {
+            Err(failure) if failure.kind == Kind::NoSchema => Ok(None),
+            meta => self.describe(connection, meta?, None).await.map(Some),
         }
-        if version < VERSION {
-            let cause = format!("the schema {name} has gone back to version {version}");
-            return Err(Failure::new(Kind::Refused, cause, "restart the node, which upgrades it"));
+    }
+
+    /// Describes the store. That takes two statements less if it is the `expected` copy.
+    pub(super) async fn look(&self, connection: &Connection, expected: Option<&Instance>) -> Result<Found, Failure> {
+        self.describe(connection, self.meta(connection).await?, expected).await
+    }
+
+    async fn describe(
+        &self,
+        connection: &Connection,
+        meta: Meta,
+        expected: Option<&Instance>,
+    ) -> Result<Found, Failure> {
+        let row = self.row(connection, COPY, &[(&OWNER_KEY.as_bytes(), Type::BYTEA)]).await?;
+        let (started, tables) = (row.try_get("started")?, row.try_get("tables")?);
+        let mut instance = Instance { started, tables, system: 0, timeline: 0 };
+        if let Some(expected) = expected.filter(|expected| expected.is(&instance)) {
+            instance = expected.clone();
+        } else {
+            let number = |row: Option<Row>| row.map_or(Ok(0), |row| row.try_get::<_, i64>(0));
+            instance.system = number(self.row_if_allowed(connection, SYSTEM).await?)?;
+            instance.timeline = number(self.row_if_allowed(connection, TIMELINE).await?)?.try_into().unwrap_or(0);
         }
+        let record: Option<Vec<u8>> = row.try_get("owner")?;
+        let owner = record.as_deref().map(serde_json::from_slice).transpose().map_err(|_| {
+            Failure::new(
+                Kind::Refused,
+                format!("the schema {} has an invalid record of its cluster", self.name),
+                REASSIGN,
+            )
+        })?;
+        Ok(Found {
+            store_id: meta.store_id,
+            version: meta.version,
+            search_path: row.try_get::<_, Option<_>>("search_path")?.unwrap_or_default(),
+            instance,
+            last_stamp: row.try_get("last_stamp")?,
+            clock: row.try_get("clock")?,
+            owner: owner.unwrap_or_default(),
+            record,
+        })
+    }
+
+    /// Replaces the record of the owner, in the database and in `found`. Fails if it has changed since it was found.
+    pub(super) async fn write_owner(
+        &self,
+        connection: &Connection,
+        found: &mut Found,
+        owner: Owner,
+    ) -> Result<(), Failure> {
+        let (key, record) =
+            (OWNER_KEY.as_bytes(), serde_json::to_vec(&owner).map_err(|_| Failure::malformed("owner"))?);
+        let arguments = [(&key as _, Type::BYTEA), (&record as _, Type::BYTEA), (&found.record as _, Type::BYTEA)];
+        if query(connection, &WRITE_OWNER.replace("{schema}", &self.schema), &arguments, PATIENCE).await?.is_empty() {
+            return Err(Failure::new(Kind::Conflict, "another node has changed the schema's owner", "try again"));
+        }
+        (found.owner, found.record) = (owner, Some(record));
         Ok(())
     }
 
     /// Asks for the state of the server. Fails if nothing can be written there.
     pub(super) async fn report(&self, connection: &Connection) -> Result<Report, Failure> {
-        let rows = Call::new("status_v1").run(connection, &self.schema, PATIENCE).await?;
-        Report::read(rows.first().ok_or_else(|| Failure::malformed("status"))?)
+        let server = self.row(connection, SERVER, &[(&TABLES.to_vec(), Type::TEXT_ARRAY)]).await?;
+        let mut sessions = None;
+        if !self.hides_sessions.load(Ordering::Relaxed) {
+            sessions = self.row_if_allowed(connection, SESSIONS).await?;
+            if sessions.is_none() && !self.hides_sessions.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    "PostgreSQL hides its sessions, so this node sees neither standbys nor commits that wait for them: \
+                     run GRANT EXECUTE ON FUNCTION pg_stat_get_activity, pg_stat_get_wal_senders, \
+                     pg_get_replication_slots TO the node's role, and restart the node"
+                );
+            }
+        }
+        Report::read(&server, sessions.as_ref())
+    }
+
+    async fn row(
+        &self,
+        connection: &Connection,
+        sql: &str,
+        arguments: &[(&(dyn ToSql + Sync), Type)],
+    ) -> Result<Row, Failure> {
+        let mut rows = query(connection, &sql.replace("{schema}", &self.schema), arguments, PATIENCE).await?;
+        rows.pop().ok_or_else(|| Failure::malformed("status"))
+    }
+
+    /// Returns `None` if the server refuses the statement, as hardened servers and managed services may.
+    async fn row_if_allowed(&self, connection: &Connection, sql: &str) -> Result<Option<Row>, Failure> {
+        match self.row(connection, sql, &[]).await {
+            Err(failure) if failure.kind.is_transient() => Err(failure),
+            row => Ok(row.ok()),
+        }
     }
 
     async fn meta(&self, connection: &Connection) -> Result<Meta, Failure> {

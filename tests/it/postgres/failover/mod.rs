@@ -2,6 +2,7 @@
 //!
 //! In each round replication stalls, the primary is killed and its disk deleted, the standby is promoted and gets a new
 //! standby, and one of three nodes is killed. The stall matters: without it an asynchronous standby is seldom behind.
+//! In every other round the disk survives, and the former primary comes back and accepts writes before the node restarts.
 //!
 //! `make failovers` runs thirty rounds. `FAILOVER_ROUNDS` sets their number, and `FAILOVER_SEED` repeats their choices.
 
@@ -27,38 +28,48 @@ const ROUNDS: u64 = 2;
 /// Range for the number of messages that are stored between two events.
 const STORED: std::ops::Range<usize> = 100..400;
 
-/// Two servers that take turns as the primary, and three nodes whose URL names both.
+/// Three servers that take turns as the primary, and three nodes whose URL names them all.
 struct Site {
     nodes: Victims,
     primary: Server,
     standby: Server,
+    /// The primary of the round before.
+    former: Server,
 }
 
 impl Site {
     async fn start(is_synchronous: bool) -> Self {
+        let former = Server::without_data();
         let (primary, standby) = block_in_place(|| {
             let primary = Server::start(&[("wal_keep_size", "256MB"), ("jit", "off")]);
             let standby = primary.standby();
             if is_synchronous {
                 // A promoted standby confirms no write until it has a standby itself.
-                let names = format!("{},{}", primary.name(), standby.name());
+                let names = [&primary, &standby, &former].map(Server::name).join(",");
                 [&primary, &standby].iter().for_each(|server| server.set("synchronous_standby_names", &names));
                 primary.wait_for("SELECT sync_state FROM pg_stat_replication", "sync");
             }
             (primary, standby)
         });
-        let url = url_of(&[&primary, &standby]);
+        let url = url_of(&[&primary, &standby, &former]);
         let nodes = Victims::start(&[("RELAY_STORAGE_BACKEND", "postgres"), ("RELAY_POSTGRES_URL", &url)]).await;
-        Self { nodes, primary, standby }
+        Self { nodes, primary, standby, former }
     }
 
-    /// Promotes the standby, and makes a new one in the place of the lost primary.
+    /// Promotes the standby, and makes a new one on the third server.
     fn fail_over(&mut self) {
         std::mem::swap(&mut self.primary, &mut self.standby);
+        std::mem::swap(&mut self.standby, &mut self.former);
         block_in_place(|| {
             self.primary.promote();
             self.standby.follow(&self.primary);
         });
+    }
+
+    /// Starts the former primary as it was. It waits for no standby, so it would confirm blobs that are deleted with it.
+    fn bring_former_back(&self) {
+        self.former.write("postgresql.auto.conf", "");
+        block_in_place(|| self.former.restart());
     }
 }
 
@@ -96,18 +107,23 @@ async fn round(site: &mut Site, load: &Load, number: u64, rng: &mut StdRng) -> D
     }
     tokio::time::sleep(Duration::from_millis(rng.random_range(0..500))).await;
 
-    block_in_place(|| site.primary.destroy());
+    let comes_back = number.is_multiple_of(2);
+    block_in_place(|| if comes_back { site.primary.kill() } else { site.primary.destroy() });
     let lost_at = Instant::now();
     kill_at(Kill::WithoutPrimary, site).await;
     site.fail_over();
     clients.store(1).await;
     let pause = lost_at.elapsed();
 
+    if comes_back {
+        site.bring_former_back();
+    }
     clients.store(rng.random_range(STORED)).await;
     kill_at(Kill::AfterFailover, site).await;
     site.nodes.bring_back(victim, rng).await;
     site.nodes.all_meet().await;
     clients.store(rng.random_range(STORED)).await;
+    block_in_place(|| site.former.destroy());
     clients.finish().await;
     pause
 }

@@ -1,0 +1,144 @@
+//! Keeps a database to one cluster, and the cluster to one copy of it. The store has the rules; this file gives it the
+//! node's identity, the memory of the data directory and the gossip of the other nodes, and lists what it cannot prevent.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
+
+use super::start::Start;
+use super::stores::Stores;
+use super::{StartError, settings};
+use crate::cluster::membership::Membership;
+use crate::cluster::view::Member;
+use crate::config::{Config, StorageBackend};
+use crate::domain::ids::NodeId;
+use crate::observe::metrics::Metrics;
+use crate::observe::problems::Kind;
+use crate::runtime::time;
+use crate::security::file;
+use crate::store::data_dir::LAST_DATABASE;
+use crate::store::{LastUse, Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Tenant, Write};
+
+/// The key under which nodes gossip their copy.
+const GOSSIP_KEY: &str = "database";
+
+/// Most bytes that are read of the file.
+const MAX_FILE_BYTES: u64 = 4096;
+
+/// The time between two searches for other primaries and for nodes outside the cluster.
+const INTERVAL: Duration = Duration::from_secs(10);
+
+/// Most nodes whose records are compared.
+const MAX_NODES: usize = 256;
+
+/// Describes the node to its store.
+pub fn tenant(config: &Config) -> Result<Tenant, StartError> {
+    let (secret, cluster) = (settings::cluster_secret(config)?, &config.cluster.cluster_id);
+    let secrets = [Some(&secret), secret.secondary()].into_iter().flatten();
+    let fingerprints = secrets.map(|secret| secret.fingerprint(cluster)).collect::<Result<_, _>>()?;
+    let read = file::read_up_to(&config.data_dir.join(LAST_DATABASE), MAX_FILE_BYTES);
+    let last_use = match read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            tracing::warn!(%error, "cannot read {LAST_DATABASE} in the data directory: starting as a new node would");
+            None
+        }
+        last_use => last_use.ok(),
+    };
+    Ok(Tenant { cluster: cluster.to_string(), fingerprints, last_use })
+}
+
+/// Lets a node that has moved out of a database move into any other.
+pub fn forget(config: &Config) {
+    if config.storage == StorageBackend::RocksDb {
+        // Most nodes have no such file.
+        std::fs::remove_file(config.data_dir.join(LAST_DATABASE)).ok();
+    }
+}
+
+/// Starts the tasks, if the node has a database.
+pub fn start(start: &Start<'_>, stores: &Stores, membership: &Membership) {
+    let Some(database) = stores.database.clone() else { return };
+    let Start { config, supervisor, metrics, joined, .. } = start;
+    supervisor.spawn_until_stopped("database gossip", gossip(database.clone(), membership.clone(), joined.clone()));
+    supervisor.spawn_until_stopped("database memory", remember(database.clone(), config.data_dir.clone()));
+    supervisor.spawn_until_stopped("database rivals", find_rivals(database, membership.clone(), metrics.clone()));
+}
+
+async fn gossip(database: Arc<PostgresStore>, membership: Membership, joined: CancellationToken) {
+    let (mut news, mut view) = (database.news(), membership.watch());
+    loop {
+        // This is read before the view, so that the store never counts as joined without the nodes that it has met.
+        let has_joined = joined.is_cancelled();
+        let of_node = |node: &Member| {
+            let copy = node.info.extras.get(GOSSIP_KEY).filter(|_| node.store.as_str() == database.id())?;
+            Some((node.run.node.to_string(), serde_json::from_str(copy).ok()?))
+        };
+        let nodes = view.borrow_and_update().others().filter_map(of_node).collect();
+        database.hear(Neighbours { has_joined, nodes });
+        let own = news.borrow_and_update().as_ref().and_then(|(copy, _)| serde_json::to_string(copy).ok());
+        if let Some(own) = own
+            && let Err(error) = membership.publish(GOSSIP_KEY, &own).await
+        {
+            tracing::warn!(%error, "cannot tell the other nodes which database this one uses: report this as a bug");
+        }
+        tokio::select! {
+            Ok(()) = news.changed() => {}
+            Ok(()) = view.changed() => {}
+            () = joined.cancelled(), if !has_joined => {}
+            else => return,
+        }
+    }
+}
+
+async fn remember(database: Arc<PostgresStore>, data_dir: PathBuf) {
+    let (mut news, mut kept) = (database.news(), None::<LastUse>);
+    loop {
+        let last_use = news.wait_for(|news| news.as_ref().map(|(_, last_use)| last_use) != kept.as_ref()).await;
+        let Ok(last_use) = last_use.map(|news| news.clone().map(|(_, last_use)| last_use)) else { return };
+        let (data_dir, bytes) = (data_dir.clone(), serde_json::to_vec(&last_use));
+        let write = move || file::write_private(&data_dir, LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+            tracing::warn!(%error, "cannot write {LAST_DATABASE} in the data directory: check the disk");
+        }
+        kept = last_use;
+    }
+}
+
+async fn find_rivals(database: Arc<PostgresStore>, membership: Membership, metrics: Arc<Metrics>) {
+    let mut before = BTreeMap::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let detail = |host| format!("the server at {host} accepts writes to another copy of the store");
+        metrics.problems.set(Kind::DatabaseSplit, "", database.other_primary().await.map(detail));
+
+        // The record of a node that has stopped stays for a while, but it does not change.
+        let Ok(now) = outsiders(&database, &membership).await else { continue };
+        let running = now.iter().filter(|(node, record)| before.get(*node).is_some_and(|old| old != *record));
+        let describe =
+            |node: &String| (node.clone(), format!("the node {node} uses the store, and is not in the cluster"));
+        metrics.problems.replace(Kind::DatabaseShared, running.map(|(node, _)| describe(node)));
+        before = now;
+    }
+}
+
+/// Renews the record of this node, and returns those of the nodes that are not in the view. A cluster with the same id
+/// and secret cannot be refused, because it looks like a part of this one that is cut off.
+async fn outsiders(store: &PostgresStore, membership: &Membership) -> Result<BTreeMap<String, Record>, StoreError> {
+    let (prefix, now) = (format!("{}node/", RecordKind::Lease.prefix()), time::now());
+    let key = format!("{prefix}{}", membership.me().node).into();
+    store
+        .apply(vec![Write::Put { key, record: Record::until(Bytes::new(), now.plus(6 * INTERVAL)) }], now)
+        .await
+        .map(drop)?;
+    let (records, view) = (store.scan(prefix.as_bytes(), None, MAX_NODES, now).await?, membership.view());
+    let outsider = |(key, record): (Bytes, Record)| {
+        let node: NodeId = str::from_utf8(key.get(prefix.len()..)?).ok()?.parse().ok()?;
+        (!view.members.contains_key(&node)).then(|| (node.to_string(), record))
+    };
+    Ok(records.into_iter().filter_map(outsider).collect())
+}
