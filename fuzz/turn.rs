@@ -127,8 +127,8 @@ struct Sockets {
 }
 
 impl Io for Sockets {
-    fn open(&mut self, family: Family, port: u16) -> bool {
-        self.open.insert((family, port))
+    fn open(&mut self, family: Family, port: u16) -> std::io::Result<()> {
+        if self.open.insert((family, port)) { Ok(()) } else { Err(std::io::ErrorKind::AddrInUse.into()) }
     }
 
     fn close(&mut self, family: Family, port: u16) {

@@ -5,6 +5,7 @@ use std::fmt;
 use super::names::{self, MAX_DOMAINS};
 use super::parse::{self, NO_TOPICS};
 use super::peer_url::PeerUrl;
+use super::public_ips::PublicIps;
 use super::service_set::ServiceSet;
 use super::{postgres_url, proxy_protocol};
 use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
@@ -43,7 +44,8 @@ pub enum Kind {
     Host,
     /// An IPv4 address, an IPv6 address, or both.
     Ips,
-    /// The same for addresses that others are told, or a host name that has them.
+    /// The same for addresses that others are told, or a host name that has them. Each may be followed by a slash and
+    /// the address behind NAT.
     PublicIps,
     /// Host names and IP addresses for certificates, comma-separated.
     Domains,
@@ -127,7 +129,7 @@ impl Kind {
             Self::Name => parse::name::<crate::domain::ids::NodeId>(text).is_some(),
             Self::Host => parse::host(text).is_some(),
             Self::Ips => parse::ips(text).is_some(),
-            Self::PublicIps => parse::ips(text).is_some() || parse::host(text).is_some(),
+            Self::PublicIps => PublicIps::parse(text, [None; 2]).is_some(),
             Self::Domains => names::domains(text).is_some(),
             Self::HostAndPort => names::host_and_port(text).is_some(),
             Self::Email => names::email(text).is_some(),
@@ -189,7 +191,7 @@ impl fmt::Display for Kind {
             Self::Host => f.write_str("a host name or an IP address that others can reach"),
             Self::Ips => f.write_str("an IPv4 address, an IPv6 address, or both with a comma between"),
             Self::PublicIps => {
-                f.write_str("an IPv4 address, an IPv6 address, both with a comma between, or a host name")
+                f.write_str("an IPv4 address, an IPv6 address, both with a comma between, or a host name; each also as outside/inside")
             }
             Self::LogFilter => {
                 f.write_str("error, warn, info, debug, trace or directives such as info,waystation=debug")

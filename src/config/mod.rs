@@ -37,6 +37,7 @@ mod peer_url;
 mod postgres;
 pub(crate) mod postgres_url;
 mod proxy_protocol;
+mod public_ips;
 mod redacted;
 mod reservation_peers;
 mod roots;

@@ -75,7 +75,6 @@ pub(super) fn canonical(kind: Kind, text: &str) -> String {
         // The name of a topic may contain spaces, and a part of a multiaddr is one by itself.
         Kind::Topics | Kind::Multiaddrs => json_list(text).map(|items| items.join(",")).filter(|list| !list.is_empty()),
         Kind::Networks if !kind.parses(text) => list(&text.replace(" - ", "-")),
-        Kind::PublicIps if !kind.parses(text) => list(text).map(|list| outside_nat(&list)),
         _ if kind.is_list() && !kind.parses(text) => list(text),
         _ => None,
     };
@@ -191,15 +190,6 @@ fn list(text: &str) -> Option<String> {
         json_list(text).unwrap_or_else(|| text.split(is_separator).map(|item| unquoted(item).to_owned()).collect());
     let items: Vec<_> = items.into_iter().filter(|item| !item.is_empty()).collect();
     (!items.is_empty()).then(|| items.join(","))
-}
-
-/// Keeps the first part of each `public/private` in a list, which is how coturn's `external-ip` describes NAT.
-fn outside_nat(list: &str) -> String {
-    let public = parse::items(list).map(|item| match item.split_once('/') {
-        Some((public, private)) if parse::ip(private).is_some() => public,
-        _ => item,
-    });
-    public.collect::<Vec<_>>().join(",")
 }
 
 fn json_list(text: &str) -> Option<Vec<String>> {

@@ -1,6 +1,7 @@
 //! Settings of TURN. Reads the files with the secrets, the users and the certificate.
 
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -9,14 +10,19 @@ use rustls::ServerConfig;
 
 use super::error::ConfigError;
 use super::origin::LayerKind;
+use super::public_ips::PublicIps;
 use super::secret::Secret;
 use super::setting::Setting;
 use super::turn_users::TurnUsers;
+use super::typed::Typed;
 use super::values::Values;
 use super::{check, networks, parse, secondary, table};
 use crate::security::address_range::AddressRange;
 use crate::security::pem;
 use crate::security::reload::Reloaded;
+
+/// The least value of a node's limit of allocations that is set to 0. It limits connections too, which need no port.
+const MIN_UNLIMITED: usize = 10_000;
 
 /// Settings of TURN: credentials, and the server of this node.
 #[derive(Debug, Clone)]
@@ -50,7 +56,7 @@ impl TurnConfig {
         let is_host_fixed = fixed_host.is_some();
         let host = match fixed_host {
             Some(host) => Some(host),
-            None => values.optional(&table::TURN_PUBLIC_IP, |text| Some(host_of(text)))?.flatten(),
+            None => public_ips(values)?.host(),
         };
         // The error of an invalid host has been reported already.
         let hosts = [&table::TURN_PUBLIC_HOST, &table::TURN_PUBLIC_IP];
@@ -104,10 +110,43 @@ impl TurnConfig {
     }
 }
 
-/// The host in credentials if only the public addresses are set: the first of them, or their name.
-fn host_of(text: &str) -> Option<String> {
-    let first = parse::ips(text).map(|ips| ips.into_iter().flatten().find(|ip| !ip.is_unspecified()));
-    first.map_or_else(|| parse::host(text), |ip| ip.map(|ip| ip.to_string()))
+impl table::TurnServerConfig {
+    /// The value of `allocations` that stands for no limit.
+    pub(crate) fn unlimited_allocations(&self) -> usize {
+        unlimited_allocations(&self.ports)
+    }
+}
+
+/// As many allocations as these ports allow in both families. Open files are held back for them, so it is no more.
+fn unlimited_allocations(ports: &RangeInclusive<u16>) -> usize {
+    (2 * ports.len()).max(MIN_UNLIMITED)
+}
+
+/// Reads a limit for which 0 means that there is none, as in coturn.
+fn limit<T: Typed>(values: &Values, setting: &Setting, unlimited: T) -> Result<T, ConfigError> {
+    Ok(Option::read(values, setting)?.unwrap_or(unlimited))
+}
+
+/// Reads the limit of this node's allocations.
+pub(super) fn allocations(values: &Values) -> Result<usize, ConfigError> {
+    limit(values, &table::TURN_MAX_ALLOCATIONS, unlimited_allocations(&ports(values)?))
+}
+
+/// Reads the limit of allocations of a user or an address.
+pub(super) fn quota(values: &Values, setting: &Setting) -> Result<usize, ConfigError> {
+    limit(values, setting, usize::MAX)
+}
+
+/// Reads the limit of a fixed user. All clients of a site often share one, so the default does not apply to it.
+pub(super) fn fixed_user_quota(values: &Values) -> Result<usize, ConfigError> {
+    let setting = &table::TURN_USER_MAX_ALLOCATIONS;
+    let is_set = values.origin(setting).is_some_and(|origin| origin.layer != LayerKind::Default);
+    if is_set { quota(values, setting) } else { Ok(usize::MAX) }
+}
+
+/// Reads the rate of requests from one address.
+pub(super) fn address_rate(values: &Values) -> Result<NonZeroU32, ConfigError> {
+    limit(values, &table::TURN_ADDRESS_RATE_LIMIT, NonZeroU32::MAX)
 }
 
 /// Reads the ports to which peers send.
@@ -117,17 +156,10 @@ pub(super) fn ports(values: &Values) -> Result<RangeInclusive<u16>, ConfigError>
     if first > last { Err(ConfigError::TurnPortRange) } else { Ok(first..=last) }
 }
 
-/// Reads the addresses at which peers reach the server. The original relay has 0.0.0.0 where nothing is set.
-pub(super) fn public(values: &Values) -> Result<Option<[Option<IpAddr>; 2]>, ConfigError> {
-    let public = values.optional(&table::TURN_PUBLIC_IP, |text| Some(parse::ips(text)))?.flatten();
-    let public = public.map(|ips| ips.map(|ip| ip.filter(|ip| !ip.is_unspecified())));
-    Ok(public.filter(|ips| ips.iter().any(Option::is_some)))
-}
-
-/// Reads the name that stands for the public addresses.
-pub(super) fn public_name(values: &Values) -> Result<Option<String>, ConfigError> {
-    let name = |text: &str| Some(parse::host(text).filter(|_| parse::ips(text).is_none()));
-    Ok(values.optional(&table::TURN_PUBLIC_IP, name)?.flatten())
+/// Reads the addresses at which peers reach the server, or their name, and the addresses behind NAT.
+pub(super) fn public_ips(values: &Values) -> Result<PublicIps, ConfigError> {
+    let listen = values.optional(&table::TURN_LISTEN_IPS, parse::ips)?.unwrap_or_default();
+    Ok(values.optional(&table::TURN_PUBLIC_IP, |text| PublicIps::parse(text, listen))?.unwrap_or_default())
 }
 
 /// Reads the networks of a list of peers, and its other ranges.
@@ -246,6 +278,16 @@ mod tests {
             assert_eq!((server.public, server.public_name), (Some(["192.0.2.1".parse().ok(), None]), None));
         }
         assert!(error(&[("RELAY_TURN_LISTEN_IPS", "192.0.2.1,192.0.2.2")]).contains("RELAY_TURN_LISTEN_IPS"));
+    }
+
+    #[test]
+    fn zero_means_no_limit() {
+        let limits = ["MAX_ALLOCATIONS", "USER_MAX_ALLOCATIONS", "ADDRESS_MAX_ALLOCATIONS", "ADDRESS_RATE_LIMIT"];
+        let names = limits.map(|limit| format!("RELAY_TURN_{limit}"));
+        let server = turn(&names.each_ref().map(|name| (name.as_str(), "0"))).server.unwrap();
+        let quotas = [server.user_allocations, server.fixed_user_allocations, server.address_allocations];
+        assert_eq!((quotas, server.address_rate.get()), ([usize::MAX; 3], u32::MAX));
+        assert_eq!(server.allocations, 2 * server.ports.len());
     }
 
     #[test]

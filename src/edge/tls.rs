@@ -180,6 +180,11 @@ impl Certificates {
         }
     }
 
+    /// The certificate for a client of another port that asks for this name, if there is one.
+    pub async fn for_name(self, name: Option<String>) -> Option<Arc<ServerConfig>> {
+        self.choose(name.as_deref(), false).await.ok()
+    }
+
     fn may_cover(&self, name: &str) -> bool {
         match self {
             Self::Files(files) => files.current().covers(name),

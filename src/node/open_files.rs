@@ -38,9 +38,13 @@ pub fn adjust_limits(config: &mut Config) {
             .is_ok();
     let limit = if raised { maximum } else { current };
     let peers = if config.p2p.enabled { config.p2p.max_connections } else { 0 };
-    let relaying = config.turn.server.as_ref().filter(|turn| can_allocate(turn));
+    let relaying = config.turn.server.as_ref().filter(|_| can_allocate(&config.turn));
     let configured = [config.limits.max_connections, peers, relaying.map_or(0, |turn| turn.allocations)];
-    let is_set = SETTINGS.map(|name| config.origins.get(name).is_some_and(|origin| origin.layer != LayerKind::Default));
+    // Whoever sets 0 asks for no limit, and not for the files of the other services.
+    let is_set = SETTINGS.map(|name| {
+        config.origins.get(name).is_some_and(|origin| origin.layer != LayerKind::Default)
+            && config.shown.get(name).is_some_and(|value| value.text != "0")
+    });
     let left = files_for_connections(limit.unwrap_or(u64::MAX));
     let fitting = fit_limits(left, configured, is_set);
     let [clients, peers, allocations] = fitting;

@@ -101,6 +101,9 @@ impl<'a> Start<'a> {
             cluster.claims.distrust().await;
         }
         let certificates = self.start_certificates(&cluster, &membership, &secret).await?;
+        if let Some((turn, certificates)) = turn.as_ref().zip(certificates.clone()) {
+            turn.use_certificates(Box::new(move |name| Box::pin(certificates.clone().for_name(name))));
+        }
 
         let admission = http.edge.admission.clone();
         let vault =

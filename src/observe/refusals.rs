@@ -191,7 +191,11 @@ pub fn lowered(config: &Config, setting: &str) -> Option<String> {
     let limit = match setting {
         "RELAY_MAX_CONNECTIONS" => config.limits.max_connections,
         "RELAY_P2P_MAX_CONNECTIONS" => config.p2p.max_connections,
-        "RELAY_TURN_MAX_ALLOCATIONS" => config.turn.server.as_ref()?.allocations,
+        "RELAY_TURN_MAX_ALLOCATIONS" => {
+            let server = config.turn.server.as_ref()?;
+            let is_unlimited = server.allocations == server.unlimited_allocations();
+            if is_unlimited && config.shown.get(setting)?.text == "0" { 0 } else { server.allocations }
+        }
         _ => return None,
     };
     let limit = limit.to_string();

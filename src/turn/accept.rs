@@ -1,16 +1,19 @@
-//! Accepts and admits clients over TCP and TLS.
+//! Accepts and admits clients over TCP and TLS. Each port serves both, and the first byte tells them apart: firewalls
+//! and balancers often leave only one port, and clients of coturn are used to that.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls::server::Acceptor;
 use socket2::{Domain, Protocol, Type};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout_at};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::either::Either;
 
-use crate::runtime::listener::{Listener, Socket, TLS_HANDSHAKE, secure};
+use crate::runtime::listener::{Listener, Socket, TLS_HANDSHAKE};
 use crate::runtime::supervisor::Supervisor;
 use crate::security::address::AddressKey;
 use crate::security::admission::{Permit, Refusal};
@@ -18,7 +21,6 @@ use crate::security::proxy_protocol::{self, HeaderError};
 
 use super::client::Transport;
 use super::refusal::TurnRefusal;
-use super::settings::TurnTls;
 use super::shared::Shared;
 use super::stream::serve_stream;
 use super::worker::Workers;
@@ -28,15 +30,6 @@ const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 1024;
-
-/// The clients that a port serves.
-#[derive(Clone)]
-pub enum Serves {
-    Tcp,
-    Tls(TurnTls),
-    /// Strict firewalls leave only one port open, so the first byte tells.
-    Both(TurnTls),
-}
 
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = socket2::Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
@@ -51,7 +44,7 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-pub async fn accept(workers: Arc<Workers>, listener: TcpListener, serves: Serves, supervisor: Supervisor) {
+pub async fn accept(workers: Arc<Workers>, listener: TcpListener, supervisor: Supervisor) {
     let mut listener = Listener::new(listener, "cannot accept a TURN client");
     loop {
         let (mut tcp, address) = listener.accept().await;
@@ -59,7 +52,7 @@ pub async fn accept(workers: Arc<Workers>, listener: TcpListener, serves: Serves
         let is_proxy = workers.shared.settings.proxies.contains(address.ip());
         let key = (!is_proxy).then(|| AddressKey::from(address.ip()));
         let Some(permit) = admit(&workers.shared, key, workers.shared.admission.connection(key)) else { continue };
-        let (workers, serves) = (workers.clone(), serves.clone());
+        let workers = workers.clone();
         supervisor.spawn_quiet_until_stopped(async move {
             let _permit = permit;
             let deadline = Instant::now() + FIRST_MESSAGE_TIMEOUT;
@@ -67,7 +60,7 @@ pub async fn accept(workers: Arc<Workers>, listener: TcpListener, serves: Serves
                 let shared = &workers.shared;
                 let (client, permit) =
                     if is_proxy { proxied(shared, &mut tcp, address).await? } else { (address, None) };
-                Some((open(shared, tcp, serves).await?, client, permit))
+                Some((open(shared, tcp).await?, client, permit))
             };
             if let Ok(Some((socket, client, _permit))) = timeout_at(deadline, opening).await {
                 serve(&workers, socket, client, deadline).await;
@@ -110,19 +103,30 @@ async fn proxied(shared: &Shared, tcp: &mut TcpStream, proxy: SocketAddr) -> Opt
 }
 
 /// Shakes hands if the client uses TLS. A connection that ends before its first byte is a health check, and no refusal.
-async fn open(shared: &Shared, tcp: TcpStream, serves: Serves) -> Option<Socket> {
+async fn open(shared: &Shared, tcp: TcpStream) -> Option<Socket> {
     let mut first = [0];
     tcp.peek(&mut first).await.ok().filter(|bytes| *bytes > 0)?;
-    let tls = match serves {
-        Serves::Both(tls) if first == [TLS_HANDSHAKE] => Some(tls.current()),
-        Serves::Tls(tls) => Some(tls.current()),
-        Serves::Tcp | Serves::Both(_) => None,
-    };
-    let refuse = |error: &io::Error| {
+    if first != [TLS_HANDSHAKE] {
+        return Some(Either::Left(tcp));
+    }
+    // The box keeps the handshake out of the task that lives as long as the connection.
+    Box::pin(shake_hands(shared, tcp)).await.inspect_err(|refusal| shared.refuse(*refusal)).ok()
+}
+
+/// Presents the certificate of TURN, or else that of the node's TLS port.
+async fn shake_hands(shared: &Shared, tcp: TcpStream) -> Result<Socket, TurnRefusal> {
+    let failed = |error: io::Error| {
         tracing::debug!(%error, "the TLS handshake of a TURN client failed");
-        shared.refuse(TurnRefusal::Handshake);
+        TurnRefusal::Handshake
     };
-    secure(tcp, tls, FIRST_MESSAGE_TIMEOUT).await.inspect_err(refuse).ok()
+    let start = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.map_err(failed)?;
+    let name = start.client_hello().server_name().map(str::to_owned);
+    let tls = match (&shared.settings.config.tls, shared.node_certificates.get()) {
+        (Some((_, tls)), _) => tls.current(),
+        (None, Some(certificates)) => certificates(name).await.ok_or(TurnRefusal::Handshake)?,
+        (None, None) => return Err(TurnRefusal::NoCertificate),
+    };
+    Ok(Either::Right(Box::new(start.into_stream(tls).await.map_err(failed)?.into())))
 }
 
 async fn serve(workers: &Workers, socket: Socket, address: SocketAddr, deadline: Instant) {

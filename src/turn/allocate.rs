@@ -1,5 +1,6 @@
 //! The Allocate request: opens relayed addresses.
 
+use std::io::ErrorKind;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
@@ -11,12 +12,15 @@ use turn_types::attribute::{
 };
 
 use crate::domain::clock::Millis;
+use crate::observe::work::Work;
 use crate::security::address::AddressKey;
 use crate::security::proxy_protocol::Policy;
 
+use super::addresses::Addresses;
 use super::allocation::{Allocation, Relay};
 use super::auth::Credentials;
 use super::client::{Client, Transport};
+use super::failure::Failure;
 use super::family::Family;
 use super::integrity::Key;
 use super::ports::Port;
@@ -50,23 +54,44 @@ impl Server {
             }
             return Ok(Some(self.attributes(client, message, allocation, now)));
         }
+        let outcome = self.make_allocation(client, message, credentials, now, io);
+        let work = &self.shared.metrics.work;
+        match &outcome {
+            Ok(Some(_)) => work.served(Work::Allocations),
+            Ok(None) => {}
+            Err(failure) => failure.fault_of_node().into_iter().for_each(|error| work.failed(Work::Allocations, error)),
+        }
+        outcome.map_err(|failure| failure.refusal())
+    }
+
+    fn make_allocation(
+        &mut self,
+        client: Client,
+        message: &Message<'_>,
+        credentials: Credentials,
+        now: Now,
+        io: &mut impl Io,
+    ) -> Result<Option<Attributes>, Failure> {
         let address = AddressKey::from(client.address.ip());
         let user = credentials.user(address, now.wall).ok_or(TurnRefusal::Expired)?;
         let transport = message.attribute::<RequestedTransport>().map_err(|_| TurnRefusal::BadRequest)?;
         if transport.protocol() != RequestedTransport::UDP {
-            return Err(TurnRefusal::Transport);
+            return Err(TurnRefusal::Transport.into());
         }
         let request = AllocateRequest::read(message)?;
         let expires = now.monotonic.plus(lifetime(message)?);
         if self.shared.is_draining() && self.can_follow_redirect(client) {
-            return Err(TurnRefusal::Draining);
+            return Err(TurnRefusal::Draining.into());
         }
-        let Some(counted) = self.counted(user) else {
+        let config = &self.shared.settings.config;
+        let limit = if credentials.is_fixed { config.fixed_user_allocations } else { config.user_allocations };
+        // Other nodes are not asked about a user without a limit.
+        let Some(counted) = (limit == usize::MAX).then_some(0).or_else(|| self.counted(user)) else {
             let is_waiting = self.count(client, user, message.as_bytes(), now);
-            return if is_waiting { Ok(None) } else { Err(TurnRefusal::LookUps) };
+            return if is_waiting { Ok(None) } else { Err(TurnRefusal::LookUps.into()) };
         };
         let at_other_nodes = counted.saturating_add(self.shared.remote_clients.allocations_of(user));
-        let permit = self.shared.quota.take(user, at_other_nodes, address)?;
+        let permit = self.shared.quota.take(user, limit.saturating_sub(at_other_nodes), address)?;
         let (relays, reservation) = self.open_relays(user, &request, expires, now, io)?;
         let owner = Arc::new(client);
         for family in Family::ALL {
@@ -166,63 +191,85 @@ impl Server {
         expires: Millis,
         now: Now,
         io: &mut impl Io,
-    ) -> Result<([Option<Relay>; 2], Option<u64>), TurnRefusal> {
-        let public = &self.shared.public();
+    ) -> Result<([Option<Relay>; 2], Option<u64>), Failure> {
+        let Addresses { public, was_offered, .. } = **self.shared.addresses.load();
         if public.iter().all(Option::is_none) {
-            return Err(TurnRefusal::NoPublicAddress);
+            return Err(TurnRefusal::NoPublicAddress.into());
         }
         let mut relays = [None, None];
         if let Some(token) = request.token {
             let (family, port) = self.shared.reservations.take(token, now.monotonic).ok_or(TurnRefusal::Reservation)?;
-            relays[family] = Some(self.open_relay(family, port, expires, io).ok_or(TurnRefusal::Reservation)?);
+            let ip = public[family].ok_or(Failure::FamilyLost)?;
+            relays[family] = Some(self.open_relay(ip, port, expires, io)?.ok_or(TurnRefusal::Reservation)?);
             return Ok((relays, None));
         }
-        if !request.is_served(public) {
-            return Err(TurnRefusal::Family);
+        let families = request.families(&public);
+        if !request.is_served(&public) {
+            let is_lost = Family::ALL.iter().any(|family| families[*family] && was_offered[*family]);
+            return Err(if is_lost { Failure::FamilyLost } else { TurnRefusal::Family.into() });
         }
-        let mut reservation = None;
-        for family in Family::ALL.into_iter().filter(|family| request.families(public)[*family]) {
-            let Some((relay, next)) = self.open_free_relay(family, request.even, expires, io) else { continue };
+        let (mut reservation, mut failure) = (None, Failure::from(TurnRefusal::NoPort));
+        for family in Family::ALL {
+            let Some(ip) = public[family].filter(|_| families[family]) else { continue };
+            let (relay, next) = match self.open_free_relay(ip, request.even, expires, io) {
+                Ok(Some(opened)) => opened,
+                Ok(None) => continue,
+                Err(error) => {
+                    failure = error;
+                    continue;
+                }
+            };
             if let Some(next) = next {
                 reservation = self.shared.reservations.add(user, family, next, now.monotonic);
                 if reservation.is_none() {
                     io.close(family, relay.port.number);
-                    return Err(TurnRefusal::Reservation);
+                    return Err(TurnRefusal::Reservation.into());
                 }
             }
             relays[family] = Some(relay);
         }
-        if relays.iter().all(Option::is_none) { Err(TurnRefusal::NoPort) } else { Ok((relays, reservation)) }
+        if relays.iter().all(Option::is_none) { Err(failure) } else { Ok((relays, reservation)) }
     }
 
-    /// Opens any free port, or an even one, and takes the port after it if that is to be reserved.
+    /// Opens any free port, or an even one, and takes the port after it if that is to be reserved. Returns `None` if no
+    /// port is free.
     fn open_free_relay(
         &self,
-        family: Family,
+        ip: IpAddr,
         even: Option<bool>,
         expires: Millis,
         io: &mut impl Io,
-    ) -> Option<(Relay, Option<Port>)> {
-        self.shared.public()[family]?;
-        for _ in 0..MAX_PORT_ATTEMPTS {
-            let (port, next) = match even {
-                None => (self.shared.ports[family].take()?, None),
-                Some(with_next) => self.shared.ports[family].take_even(with_next)?,
-            };
-            if let Some(relay) = self.open_relay(family, port, expires, io) {
-                return Some((relay, next));
+    ) -> Result<Option<(Relay, Option<Port>)>, Failure> {
+        let ports = &self.shared.ports[Family::of(ip)];
+        let take = || match even {
+            None => Some((ports.take()?, None)),
+            Some(with_next) => ports.take_even(with_next),
+        };
+        let mut outcome = Ok(None);
+        for (port, next) in std::iter::from_fn(take).take(MAX_PORT_ATTEMPTS) {
+            match self.open_relay(ip, port, expires, io) {
+                Ok(Some(relay)) => return Ok(Some((relay, next))),
+                Ok(None) => {}
+                // A security policy may forbid only some ports.
+                Err(failure) => outcome = Err(failure),
             }
         }
-        None
+        outcome
     }
 
-    fn open_relay(&self, family: Family, port: Port, expires: Millis, io: &mut impl Io) -> Option<Relay> {
-        let address = SocketAddr::new(self.shared.public()[family]?, port.number);
-        if !io.open(family, port.number) {
-            self.shared.refuse(TurnRefusal::PortInUse);
-            return None;
+    /// Opens a port for a relayed address at `ip`. Returns `None` if another program has the port.
+    fn open_relay(&self, ip: IpAddr, port: Port, expires: Millis, io: &mut impl Io) -> Result<Option<Relay>, Failure> {
+        match io.open(Family::of(ip), port.number) {
+            Ok(()) => Ok(Some(Relay { address: SocketAddr::new(ip, port.number), port, expires })),
+            Err(error) if error.kind() == ErrorKind::AddrInUse => {
+                self.shared.refuse(TurnRefusal::PortInUse);
+                Ok(None)
+            }
+            Err(error) => {
+                self.shared.log_unopened_relay(&error);
+                Err(Failure::Socket(error))
+            }
         }
-        Some(Relay { address, port, expires })
     }
 }
 

@@ -35,6 +35,9 @@ const UNCONFIRMED_INGRESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// Most permissions, and most channels, of one allocation.
 const MAX_PEERS: usize = 1000;
 
+/// Most ports behind NAT for which an allocation remembers that its client knows them by the public address.
+const MAX_OUTSIDE_PORTS: usize = 64;
+
 /// Channel numbers. RFC 8656 ends at 0x4FFF, but clients of RFC 5766 use the older range.
 const CHANNELS: std::ops::RangeInclusive<u16> = 0x4000..=0x7fff;
 
@@ -61,6 +64,8 @@ pub struct Allocation {
     permissions: SortedMap<IpAddr, Millis>,
     channels: SortedMap<u16, Channel>,
     numbers: SortedMap<SocketAddr, u16>,
+    /// The ports of this machine to which the client has last sent by the public address, and not by the inside one.
+    outside_ports: Vec<u16>,
 }
 
 /// The ingress of a client whose datagrams come in at another node, or have done so.
@@ -96,7 +101,7 @@ impl Allocation {
         reservation: Option<u64>,
         now: Now,
     ) -> Self {
-        let (permissions, channels, numbers) = Default::default();
+        let (permissions, channels, numbers, outside_ports) = Default::default();
         Self {
             transaction,
             username,
@@ -111,6 +116,7 @@ impl Allocation {
             permissions,
             channels,
             numbers,
+            outside_ports,
         }
     }
 
@@ -151,6 +157,23 @@ impl Allocation {
 
     fn confirmed_ingress(&self) -> &Ingress {
         self.remote_ingress.as_ref().map_or(&Ingress::Here, |remote| &remote.confirmed)
+    }
+
+    /// Records by which of its two addresses the client has sent to a port of this machine behind NAT.
+    pub fn record_name(&mut self, port: u16, is_outside: bool) {
+        self.outside_ports.retain(|known| *known != port);
+        if is_outside {
+            self.outside_ports.truncate(MAX_OUTSIDE_PORTS - 1);
+            self.outside_ports.insert(0, port);
+        }
+    }
+
+    /// The address by which the client knows a `peer` on this machine, which also has the address `outside`. ICE accepts
+    /// an answer only from the address to which the request was sent.
+    pub fn name_of(&self, peer: SocketAddr, outside: IpAddr, now: Millis) -> SocketAddr {
+        let is_outside = self.is_permitted(outside, now)
+            && (self.outside_ports.contains(&peer.port()) || !self.is_permitted(peer.ip(), now));
+        if is_outside { SocketAddr::new(outside, peer.port()) } else { peer }
     }
 
     /// Whether the client has sent data lately. A new allocation counts as in use too.

@@ -54,13 +54,10 @@ fn bind(socket: Socket, address: SocketAddr, is_shared: bool) -> io::Result<StdS
     Ok(socket.into())
 }
 
-/// The address at which the relayed ports of a family are opened: the public one if this machine has it, because data
-/// must leave from the address to which peers send.
+/// The address at which the relayed ports of a family are opened.
 pub fn relay_ip(shared: &Shared, family: Family) -> IpAddr {
     let any = if family == Family::V4 { IpAddr::from([0; 4]) } else { IpAddr::from([0; 16]) };
-    let listen = shared.settings.listen[family].unwrap_or(any);
-    let public = shared.public()[family].filter(|ip| listen.is_unspecified() && StdSocket::bind((*ip, 0)).is_ok());
-    public.unwrap_or(listen)
+    shared.addresses.load().bound[family].or(shared.settings.listen[family]).unwrap_or(any)
 }
 
 /// Opens the socket of a relayed address. It is not shared.

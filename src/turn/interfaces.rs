@@ -3,13 +3,17 @@
 use std::collections::HashSet;
 use std::net::IpAddr;
 
+use foldhash::fast::RandomState;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::SockaddrIn6;
 
+/// Addresses of this machine. Each datagram for a peer is checked against them, so the hash is a fast one.
+pub type OwnIps = HashSet<IpAddr, RandomState>;
+
 /// Reads the addresses of all interfaces. They include the address of each IPv6 network without a host part, because a
 /// machine that forwards packets has that one too (RFC 4291, section 2.6.1).
-pub fn ips() -> nix::Result<HashSet<IpAddr>> {
-    let mut ips = HashSet::new();
+pub fn ips() -> nix::Result<OwnIps> {
+    let mut ips = OwnIps::default();
     for InterfaceAddress { address, netmask, .. } in getifaddrs()? {
         let Some(address) = address else { continue };
         ips.extend(address.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip())));

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 
 use tokio::net::TcpListener;
 
-use super::accept::{self, Serves};
+use super::accept;
 use super::bind::bind_clients;
 use super::family::Family;
 use super::settings::TurnSettings;
@@ -38,7 +38,8 @@ pub struct ClientPorts {
     pub tls_port: Option<u16>,
     /// The sockets of each worker, IPv4 and IPv6.
     pub sockets: Vec<[Option<UdpSocket>; 2]>,
-    pub listeners: Vec<(TcpListener, Serves)>,
+    /// Each serves clients with and without TLS.
+    pub listeners: Vec<TcpListener>,
 }
 
 impl ClientPorts {
@@ -50,25 +51,25 @@ impl ClientPorts {
             Ok(StdSocket::bind(address)?.local_addr()?.port())
         })?;
         let mut listeners = Vec::new();
-        let mut open_tcp_port = |setting, port, serves: Serves| {
+        let mut open_tcp_port = |setting, port| {
             if settings.shared_port.as_ref().is_some_and(|shared| shared.listen.port() == port) {
                 return Ok(port);
             }
             open_port(setting, listen, port, |address| {
                 let listener = accept::listen(address)?;
                 let port = listener.local_addr()?.port();
-                listeners.push((listener, serves.clone()));
+                listeners.push(listener);
                 Ok(port)
             })
         };
-        let (tcp_port, tls_port) = match settings.config.tls.clone() {
-            Some((port, tls)) if port == settings.tcp_port => {
-                let port = open_tcp_port("RELAY_TURN_TLS_PORT", port, Serves::Both(tls))?;
+        let (tcp_port, tls_port) = match settings.config.tls.as_ref().map(|(port, _)| *port) {
+            Some(port) if port == settings.tcp_port => {
+                let port = open_tcp_port("RELAY_TURN_TLS_PORT", port)?;
                 (port, Some(port))
             }
             tls => (
-                open_tcp_port("RELAY_TURN_TCP_PORT", settings.tcp_port, Serves::Tcp)?,
-                tls.map(|(port, tls)| open_tcp_port("RELAY_TURN_TLS_PORT", port, Serves::Tls(tls))).transpose()?,
+                open_tcp_port("RELAY_TURN_TCP_PORT", settings.tcp_port)?,
+                tls.map(|port| open_tcp_port("RELAY_TURN_TLS_PORT", port)).transpose()?,
             ),
         };
         let bind = |family: Family| {

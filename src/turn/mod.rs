@@ -7,7 +7,7 @@
 //! | `family`, `direction` | address families, and the directions of data |
 //! | `requests` | authentication, Binding, and changes of an allocation |
 //! | `classic` | Binding requests of RFC 3489 |
-//! | `allocate` | the Allocate request |
+//! | `allocate`, `failure` | the Allocate request, and whose fault it is if it fails |
 //! | `responses` | successes and errors |
 //! | `refusal` | the reasons for refusals and drops |
 //! | `relay` | data between clients and peers |
@@ -16,6 +16,7 @@
 //! | `auth`, `integrity`, `nonce` | credentials, signatures, and nonces that take no memory |
 //! | `replays` | detection of replayed requests |
 //! | `peer_filter`, `route`, `interfaces` | allowed peers, the way to them, and the addresses of this machine |
+//! | `addresses` | the public addresses, and those behind NAT |
 //! | `ports`, `quota` | relayed ports and limits, shared by all workers |
 //! | `control` | lists and ends allocations for operators |
 //! | `nodes`, `server_info` | the other nodes, their TURN servers, and the link to them |
@@ -32,6 +33,7 @@
 //! datagrams of a client to the same worker (`SO_REUSEPORT`).
 
 mod accept;
+mod addresses;
 mod allocate;
 mod allocation;
 mod announce;
@@ -44,6 +46,7 @@ mod control;
 mod deferred;
 mod direction;
 mod event_loop;
+mod failure;
 mod family;
 mod handover;
 mod integrity;
@@ -103,14 +106,13 @@ pub use control::{AllocationInfo, Selector, Unresponsive};
 pub use family::Family;
 use listen::ClientPorts;
 pub use listen::ServerError;
-pub use nodes::LINK_INFO_KEY;
 use nodes::Windows;
 pub use peer_filter::PeerFilter;
 // For fuzz targets.
 pub use remote_clients::RemoteClients;
 pub use server::Server;
 pub use server_info::ServerInfo;
-pub use settings::{LinkSettings, TurnSettings, TurnTls};
+pub use settings::{LinkSettings, NodeCertificates, TurnSettings};
 use shared::Shared;
 pub use socket_io::{Io, Now};
 use worker::Workers;
@@ -164,12 +166,14 @@ impl TurnServer {
                 "cannot read the addresses of this machine's interfaces: TURN clients may reach its ports at those that are not \
                  public; allow the node netlink sockets"
             );
+            // This finds out without them whether the machine has the public addresses.
+            shared.set_public(shared.public());
         }
         let workers = Arc::new(Workers::new(shared.clone(), sockets.into_iter().zip(senders))?);
         // Nothing can fail after this, so the server starts as a whole or not at all.
         event_loop::start(&workers, receivers)?.into_iter().for_each(|thread| thread.supervise(supervisor));
-        for (listener, serves) in listeners {
-            let accepting = accept::accept(workers.clone(), listener, serves, supervisor.clone());
+        for listener in listeners {
+            let accepting = accept::accept(workers.clone(), listener, supervisor.clone());
             supervisor.spawn_until_stopped("TURN connections", accepting);
         }
         let all = workers.clone();
@@ -196,13 +200,13 @@ impl TurnServer {
     }
 
     /// Joins the TURN servers of the cluster's other nodes. Clients reach this server as `info` says, if it has a
-    /// public address now. Other nodes reach its link at `link`, if they can.
+    /// public address now. Other nodes reach its link at the address that `link` finds in a view, if they can.
     pub fn join(
         &self,
         cluster: &Cluster,
         membership: Membership,
         info: impl Fn(&Self) -> Option<ServerInfo> + Send + Sync + 'static,
-        link: Option<SocketAddr>,
+        link: Option<impl Fn(&View) -> SocketAddr + Send + Sync + 'static>,
         supervisor: &Supervisor,
     ) {
         let shared = &self.shared;
@@ -213,11 +217,12 @@ impl TurnServer {
         shared.questions.get_or_init(|| sender);
         let has_link = link.is_some();
         let server = self.clone();
-        let entries = move || {
-            let published = |link| nodes::published_link(&server.shared.settings, server.public_ips(), link);
-            let link = link.map(|link| (nodes::LINK_INFO_KEY, published(link)));
-            let info = info(&server).map(|info| (nodes::SERVER_INFO_KEY, info.to_text()));
-            link.into_iter().chain(info).collect()
+        let entries = move |view: &View| {
+            let (public, link) = (server.public_ips(), link.as_ref().map(|link| link(view)));
+            [
+                (nodes::LINK_INFO_KEY, link.map(|link| nodes::published_link(&server.shared.settings, public, link))),
+                (nodes::SERVER_INFO_KEY, info(&server).map(|info| info.to_text())),
+            ]
         };
         let updated = shared.clone();
         let mut windows = Windows::default();
@@ -236,6 +241,12 @@ impl TurnServer {
     /// effect.
     pub fn accept_secondary(&self, secret: Secret) {
         self.shared.secondary_secret.set(secret).unwrap_or_default();
+    }
+
+    /// Serves clients with TLS by the certificates of the node, unless this server has one of its own. Only the first
+    /// call has an effect.
+    pub fn use_certificates(&self, certificates: NodeCertificates) {
+        self.shared.node_certificates.get_or_init(|| certificates);
     }
 
     /// The node's TLS port for all clients, if it has one.

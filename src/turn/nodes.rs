@@ -226,28 +226,31 @@ pub fn published_link(settings: &TurnSettings, public: [Option<IpAddr>; 2], link
     LinkInfo { link, ports: settings.config.ports.clone(), ips, last_kind: Kind::ToClient as u8 }.to_text()
 }
 
-/// Publishes the `entries` of this node's TURN server, and again whenever they have `changed`. Calls `update` with each
-/// view of the cluster.
+/// Publishes the `entries` of this node's TURN server, and again whenever they or the view have `changed`. Calls `update`
+/// with each view of the cluster. An entry without a value is not published, or else withdrawn by an empty text, which no
+/// release can parse.
 pub async fn follow(
     membership: Membership,
-    entries: impl Fn() -> Vec<(&'static str, String)>,
+    entries: impl Fn(&View) -> [(&'static str, Option<String>); 2],
     changed: &Notify,
     mut update: impl FnMut(&View),
 ) {
     let mut view = membership.watch();
+    let mut published = [None, None];
     loop {
-        for (key, value) in entries() {
-            if let Err(error) = membership.publish(key, &value).await {
+        let current = view.borrow_and_update().clone();
+        for ((key, value), published) in entries(&current).into_iter().zip(&mut published) {
+            if value != *published
+                && let Err(error) = membership.publish(key, value.as_deref().unwrap_or_default()).await
+            {
                 return tracing::warn!(%error, key, "could not publish this node's TURN server to the cluster: it stays alone");
             }
+            *published = value;
         }
-        loop {
-            let current = view.borrow_and_update().clone();
-            update(&current);
-            tokio::select! {
-                () = changed.notified() => break,
-                next = view.changed() => if next.is_err() { return },
-            }
+        update(&current);
+        tokio::select! {
+            () = changed.notified() => {}
+            next = view.changed() => if next.is_err() { return },
         }
     }
 }

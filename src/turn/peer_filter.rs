@@ -62,6 +62,17 @@ impl PeerFilter {
     pub(super) fn allows_by_itself(&self, ip: IpAddr) -> bool {
         self.allowed.iter().any(|range| range.width() == 0 && range.contains(ip)) && self.allows(ip)
     }
+
+    /// Whether the address is denied by an entry of its own.
+    pub(super) fn denies_by_itself(&self, ip: IpAddr) -> bool {
+        self.denied.iter().any(|range| range.width() == 0 && range.contains(ip))
+    }
+
+    /// The addresses that have an entry of their own among the allowed ones.
+    pub(super) fn single_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let single = self.allowed.iter().filter(|range| range.width() == 0);
+        single.flat_map(AddressRange::networks).map(|network| network.addr())
+    }
 }
 
 /// The IPv4 address to which an IPv6 address leads, if it leads to one.

@@ -88,11 +88,11 @@ impl AllocationQuota {
         self.allocations.used(&Key::User(user))
     }
 
-    /// Returns a permit for one more allocation. `at_other_nodes` is the number of the user's allocations there.
-    pub fn take(&self, user: UserDigest, at_other_nodes: usize, address: AddressKey) -> Result<Permit, TurnRefusal> {
+    /// Returns a permit for one more allocation. `user_limit` is the part of the user's limit that other nodes leave.
+    pub fn take(&self, user: UserDigest, user_limit: usize, address: AddressKey) -> Result<Permit, TurnRefusal> {
         let limits = [
             (Key::All, self.config.allocations, TurnRefusal::Full),
-            (Key::User(user), self.config.user_allocations.saturating_sub(at_other_nodes), TurnRefusal::UserFull),
+            (Key::User(user), user_limit, TurnRefusal::UserFull),
             (Key::Address(address), self.config.address_allocations, TurnRefusal::AddressFull),
         ];
         let counted = self.allocations.take(1, limits)?;

@@ -16,6 +16,8 @@ refusals! {
         ProxyProtocol = "proxy_protocol";
         Handshake = "handshake";
         Malformed = "malformed";
+        /// A client begins with TLS, and the node has no certificate for it.
+        NoCertificate = "malformed", "RELAY_TURN_TLS_CERT";
         BadRequest = "bad_request";
         UnknownAttribute = "unknown_attribute";
         Rate = "rate", "RELAY_TURN_ADDRESS_RATE_LIMIT";
@@ -35,6 +37,8 @@ refusals! {
         AddressFull = "address_full", "RELAY_TURN_ADDRESS_MAX_ALLOCATIONS";
         NoPublicAddress = "capacity", "RELAY_TURN_PUBLIC_IP";
         NoPort = "capacity", "RELAY_TURN_PORT_RANGE_START", "RELAY_TURN_PORT_RANGE_END";
+        /// A relayed port cannot be opened, and the error has been logged.
+        Socket = "capacity";
         Reservation = "capacity";
         LookUps = "capacity";
         Draining = "capacity";
@@ -71,9 +75,7 @@ impl TurnRefusal {
         Some(match self {
             Self::ProxyProtocol => "a trusted proxy has sent a malformed header of the PROXY protocol",
             Self::Handshake => "the TLS handshake failed: check that clients trust the certificate and use its name",
-            Self::Malformed => {
-                "a message is neither STUN nor TURN, as from a scanner, or from TLS at a port without it"
-            }
+            Self::Malformed => "a message is neither STUN nor TURN, as from a scanner, or from a client with DTLS",
             Self::BadRequest => "a request is invalid, or its method is not supported, such as those of RFC 6062",
             Self::UnknownAttribute => {
                 "a request needs an attribute that is not supported, such as CHANGE-REQUEST of RFC 3489 and RFC 5780"
@@ -90,7 +92,7 @@ impl TurnRefusal {
             Self::LookUps => "too many requests wait for other nodes to count the allocations of their users",
             Self::Draining => "this node drains, and no other one can take the client",
             Self::Redirected => "this node drains, and sends the client to another one",
-            Self::PortInUse => "a port of the range for allocations cannot be opened, so another one is tried",
+            Self::PortInUse => "another program has a port of the range for allocations, so another one is tried",
             Self::Peers => "an allocation has as many permissions or channels as it may have",
             _ => return None,
         })

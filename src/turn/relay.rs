@@ -43,6 +43,10 @@ impl Exit {
         let relay = allocation.relay_for(peer.ip(), now).ok_or(DropReason::NoAllocation)?.address;
         allocation.record_data(ingress, now);
         let route = shared.route(peer)?;
+        let is_outside = matches!(route, Route::Inside(_));
+        if is_outside || shared.addresses.load().outside_of(peer.ip()).is_some() {
+            allocation.record_name(peer.port(), is_outside);
+        }
         // A stream can bring more than fits into a datagram.
         if bytes > MAX_DATAGRAM_BYTES {
             return Err(DropReason::TooLarge);
@@ -121,6 +125,7 @@ impl Server {
             Route::Worker(worker) => self.pass_to_worker(worker, relay, peer, data, now, io),
             Route::Node => self.pass_to_node(relay, peer, data, io),
             Route::Peer => io.to_peer(Family::of(relay.ip()), relay.port(), peer, data),
+            Route::Inside(inside) => io.to_peer(Family::of(relay.ip()), relay.port(), inside, data),
         }
     }
 
@@ -146,6 +151,8 @@ impl Server {
         let Some(client) = self.clients[Family::of(relay.ip())].get(&relay.port()) else { return };
         let Some(allocation) = self.allocations.get(client) else { return };
         let client = **client;
+        let outside = self.shared.addresses.load().outside_of(peer.ip());
+        let peer = outside.map_or(peer, |outside| allocation.name_of(peer, outside, now.monotonic));
         if !allocation.is_permitted(peer.ip(), now.monotonic) {
             return self.shared.drop_datagram(DropReason::NoPermission);
         }

@@ -17,6 +17,8 @@ pub enum Route {
     /// The link to another node of the cluster, which has the peer's relayed address.
     Node,
     Peer,
+    /// The address of this machine at which a peer is reached that the client knows by the public one.
+    Inside(SocketAddr),
 }
 
 impl Shared {
@@ -41,11 +43,16 @@ impl Shared {
             return Ok(Route::Worker(worker));
         }
         let (nodes, peers, ip) = (self.nodes.load(), &self.settings.peers, peer.ip());
+        // The machine may have got the address after the client got its permission.
+        let is_of_node = || self.is_own(ip) || nodes.relays_ip(ip) || self.own_ips.load().contains(&canonical(ip));
         if nodes.relaying(peer).next().is_some() {
             Ok(Route::Node)
         } else if nodes.is_internal(peer) || self.is_port_of_node(&nodes, peer) {
             Err(DropReason::NodePort)
-        } else if (self.is_own(ip) || nodes.relays_ip(ip)) && !peers.allows_by_itself(ip) {
+        } else if let Some(inside) = self.addresses.load().inside_of(ip) {
+            let inside = SocketAddr::new(inside, peer.port());
+            if nodes.is_internal(inside) { Err(DropReason::NodePort) } else { Ok(Route::Inside(inside)) }
+        } else if is_of_node() && !peers.allows_by_itself(ip) {
             // Clients go on sending to an allocation that has ended, and no setting is behind that.
             let was_relayed = self.settings.config.ports.contains(&peer.port());
             Err(if was_relayed { DropReason::NodePort } else { DropReason::OwnAddress })

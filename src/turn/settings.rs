@@ -3,17 +3,20 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroUsize;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
 
 use crate::config::{Secret, TurnServerConfig};
 use crate::runtime::listener::TlsPort;
 use crate::security::proxies::TrustedProxies;
 use crate::security::proxy_protocol::Policy;
-use crate::security::reload::Reloaded;
 
 use super::PeerFilter;
 
-/// The certificate of the port for TLS.
-pub type TurnTls = Reloaded<rustls::ServerConfig>;
+/// Finds the node's certificate for the name that a client asks for, if it asks for one.
+pub type NodeCertificates =
+    Box<dyn Fn(Option<String>) -> BoxFuture<'static, Option<Arc<rustls::ServerConfig>>> + Send + Sync>;
 
 /// The settings of one node's TURN server.
 #[derive(Debug, Clone)]

@@ -1,9 +1,8 @@
 //! The state that all workers of a node share.
 
-use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -23,8 +22,9 @@ use crate::security::address::AddressKey;
 use crate::security::admission::{Admission, AdmissionLimits};
 use crate::security::limiter::{DigestKey, KeyedLimiter};
 
+use super::addresses::Addresses;
 use super::family::Family;
-use super::interfaces;
+use super::interfaces::{self, OwnIps};
 use super::look_ups::Question;
 use super::nodes::{Nodes, Windows};
 use super::nonce::Nonces;
@@ -33,7 +33,7 @@ use super::ports::{Ports, Reservations};
 use super::quota::AllocationQuota;
 use super::refusal::{DropReason, TurnRefusal};
 use super::remote_clients::RemoteClients;
-use super::settings::TurnSettings;
+use super::settings::{NodeCertificates, TurnSettings};
 
 /// Time after a change of the cluster in which other nodes may have clients that this one does not know: a new node has
 /// yet to announce them, and one that has gone may only be paused.
@@ -43,6 +43,8 @@ pub struct Shared {
     pub settings: TurnSettings,
     /// Signs the credentials of nodes that have not replaced their secret yet, or have done so before this one.
     pub secondary_secret: OnceLock<Secret>,
+    /// The certificates of the node's TLS port for all clients, once it has loaded them.
+    pub node_certificates: OnceLock<NodeCertificates>,
     pub quota: AllocationQuota,
     /// The ports of IPv4 and IPv6.
     pub ports: [Ports; 2],
@@ -65,14 +67,13 @@ pub struct Shared {
     /// Allocations of each worker that are in use.
     in_use: Vec<AtomicUsize>,
     draining: AtomicBool,
-    /// The IP addresses of relayed addresses now. They differ from those of the settings once their name has others.
-    public: ArcSwap<[Option<IpAddr>; 2]>,
+    pub addresses: ArcSwap<Addresses>,
     /// Tells the task that publishes the public addresses of a change.
     pub public_changed: Notify,
     /// The ports of this node's services, once all are open.
     pub own_ports: OnceLock<Vec<u16>>,
     /// The addresses of this machine's interfaces.
-    pub own_ips: ArcSwap<HashSet<IpAddr>>,
+    pub own_ips: ArcSwap<OwnIps>,
     pub nodes: ArcSwap<Nodes>,
     pub own_clients: OwnClients,
     pub remote_clients: RemoteClients,
@@ -96,6 +97,7 @@ impl Shared {
             ports: [(); 2].map(|()| Ports::new(&config.ports)),
             reservations: Reservations::default(),
             secondary_secret: OnceLock::new(),
+            node_certificates: OnceLock::new(),
             nonces: Nonces::new(&settings.nonce_key),
             admission: Admission::new(AdmissionLimits {
                 connections: config.allocations,
@@ -112,7 +114,7 @@ impl Shared {
             workers: [(); 2].map(|()| config.ports.clone().map(|_| AtomicU16::new(0)).collect()),
             in_use: (0..workers).map(|_| AtomicUsize::new(0)).collect(),
             draining: AtomicBool::new(false),
-            public: ArcSwap::from_pointee(settings.public),
+            addresses: ArcSwap::from_pointee(Addresses::default().next(settings.public, &settings, |_| false)),
             public_changed: Notify::new(),
             own_ports: OnceLock::new(),
             own_ips: ArcSwap::default(),
@@ -127,12 +129,17 @@ impl Shared {
     }
 
     pub fn public(&self) -> [Option<IpAddr>; 2] {
-        **self.public.load()
+        self.addresses.load().public
     }
 
     pub fn set_public(&self, ips: [Option<IpAddr>; 2]) {
-        self.public.store(Arc::new(ips));
+        self.addresses.rcu(|old| old.next(ips, &self.settings, |ip| self.has_ip(ip)));
         self.public_changed.notify_one();
+    }
+
+    /// Whether this machine has an address. Those that are only routed to it are on no interface.
+    fn has_ip(&self, ip: IpAddr) -> bool {
+        self.own_ips.load().contains(&ip) || UdpSocket::bind((ip, 0)).is_ok()
     }
 
     pub fn drain(&self, draining: bool) {
@@ -234,18 +241,14 @@ impl Shared {
     /// Reads the addresses of this machine's interfaces, which may change at any time.
     pub fn read_own_ips(&self) -> nix::Result<()> {
         self.own_ips.store(Arc::new(interfaces::ips()?));
+        self.addresses.rcu(|old| old.next(old.public, &self.settings, |ip| self.has_ip(ip)));
         Ok(())
     }
 
-    /// Logs why a relayed port cannot be opened at `ip`, unless another program has it: then the next port is tried.
-    pub fn log_unopened_relay(&self, ip: IpAddr, error: &io::Error) {
-        let is_taken = error.kind() == io::ErrorKind::AddrInUse;
-        if !is_taken && self.warnings.lock().pass("relay", Instant::now()).is_some() {
-            tracing::warn!(
-                %ip,
-                %error,
-                "cannot open ports for TURN allocations: if this machine has another address now, restart the node"
-            );
+    /// Logs once a minute why a relayed port cannot be opened.
+    pub fn log_unopened_relay(&self, error: &io::Error) {
+        if let Some(left_out) = self.warnings.lock().pass("relay", Instant::now()) {
+            tracing::warn!(%error, left_out, "cannot open ports for TURN allocations");
         }
     }
 

@@ -1,5 +1,6 @@
 //! The interface of the protocol to sockets and clocks.
 
+use std::io;
 use std::net::SocketAddr;
 
 use crate::domain::clock::Millis;
@@ -31,8 +32,11 @@ pub struct Now {
 
 /// The sockets of a worker.
 pub trait Io {
-    /// Opens the socket of a relayed port. Returns false if another program uses the port.
-    fn open(&mut self, family: Family, port: u16) -> bool;
+    /// Opens the socket of a relayed port.
+    ///
+    /// # Errors
+    /// That of the system, which is [`io::ErrorKind::AddrInUse`] if another program uses the port.
+    fn open(&mut self, family: Family, port: u16) -> io::Result<()>;
     /// Closes the socket of a relayed port.
     fn close(&mut self, family: Family, port: u16);
     /// Sends a STUN message to a client.

@@ -1,5 +1,5 @@
 //! Tests of the protocol without sockets: credentials and allocations ([`credentials`], [`users`], [`allocations`], [`refusals`]), relaying
-//! ([`peers`], [`relaying`], [`local`], [`link`]), operators ([`control`]), nodes of a cluster ([`handover`],
+//! ([`peers`], [`relaying`], [`local`], [`nat`], [`link`]), operators ([`control`]), nodes of a cluster ([`handover`],
 //! [`cluster`], [`look_ups`]), and random runs ([`model`], [`cluster_model`]). [`datagrams`] tests sockets, and
 //! [`stream`] connections.
 
@@ -15,6 +15,7 @@ mod local;
 mod look_ups;
 mod messages;
 mod model;
+mod nat;
 mod nodes;
 mod peers;
 mod refusals;

@@ -55,8 +55,6 @@ pub struct Worker {
 
 struct State {
     server: Server,
-    /// The addresses at which relayed ports are opened.
-    relay_ips: [IpAddr; 2],
     relays: Relays,
     streams: HashMap<u64, Outbox>,
     last_stream: u64,
@@ -85,7 +83,6 @@ struct Forwarded {
 pub struct Sockets<'a> {
     shared: &'a Shared,
     worker: &'a Worker,
-    relay_ips: &'a [IpAddr; 2],
     relays: &'a mut Relays,
     streams: &'a mut HashMap<u64, Outbox>,
     outgoing: &'a mut Outgoing,
@@ -108,7 +105,6 @@ impl Workers {
         shared: Arc<Shared>,
         sockets: impl IntoIterator<Item = ([Option<UdpSocket>; 2], Option<UdpSocket>)>,
     ) -> io::Result<Self> {
-        let relay_ips = Family::ALL.map(|family| relay_ip(&shared, family));
         let workers = sockets.into_iter().enumerate().map(|(index, (clients, link))| {
             let server = Server::new(index, shared.clone());
             let (relays, streams, last_stream) = Default::default();
@@ -116,7 +112,7 @@ impl Workers {
                 epoll: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
                 clients: clients.map(|socket| socket.map(Arc::new)),
                 link: link.map(Arc::new),
-                state: Mutex::new(State { server, relay_ips, relays, streams, last_stream }),
+                state: Mutex::new(State { server, relays, streams, last_stream }),
             })
         });
         let all = workers.collect::<io::Result<_>>()?;
@@ -138,8 +134,8 @@ impl Workers {
         outgoing: &mut Outgoing,
         work: impl FnOnce(&mut Server, &mut Sockets<'_>) -> T,
     ) -> T {
-        let State { server, relay_ips, relays, streams, .. } = &mut *worker.state.lock();
-        let result = work(server, &mut Sockets { shared: &self.shared, worker, relay_ips, relays, streams, outgoing });
+        let State { server, relays, streams, .. } = &mut *worker.state.lock();
+        let result = work(server, &mut Sockets { shared: &self.shared, worker, relays, streams, outgoing });
         server.count_relayed();
         result
     }
@@ -178,9 +174,7 @@ impl Workers {
     /// Makes allocations at other public addresses from now on, and ends those at the former ones.
     pub fn move_to(&self, public: [Option<IpAddr>; 2]) {
         self.shared.set_public(public);
-        let relay_ips = Family::ALL.map(|family| relay_ip(&self.shared, family));
         for worker in &self.all {
-            worker.state.lock().relay_ips = relay_ips;
             self.run(worker, |server, sockets| server.end_moved(public, sockets));
         }
     }
@@ -243,22 +237,23 @@ impl Sockets<'_> {
 }
 
 impl Io for Sockets<'_> {
-    fn open(&mut self, family: Family, port: u16) -> bool {
-        let ip = self.relay_ips[family];
+    fn open(&mut self, family: Family, port: u16) -> io::Result<()> {
+        let ip = relay_ip(self.shared, family);
         let opened = bind_relay(ip, port).map(Arc::new).and_then(|socket| {
             self.worker.epoll.add(&socket, Readable::Relay(family, port).event())?;
             Ok(socket)
         });
-        match opened {
-            Ok(socket) => {
-                self.relays[family].insert(port, socket);
-                true
-            }
-            Err(error) => {
-                self.shared.log_unopened_relay(ip, &error);
-                false
-            }
-        }
+        let explain = |error: io::Error| {
+            let hint = match error.kind() {
+                io::ErrorKind::AddrNotAvailable => {
+                    "; this machine no longer has that address, so check RELAY_TURN_PUBLIC_IP and RELAY_TURN_LISTEN_IPS"
+                }
+                _ => "",
+            };
+            io::Error::new(error.kind(), format!("cannot open a UDP socket at {ip}: {error}{hint}"))
+        };
+        self.relays[family].insert(port, opened.map_err(explain)?);
+        Ok(())
     }
 
     fn close(&mut self, family: Family, port: u16) {

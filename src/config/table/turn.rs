@@ -7,11 +7,13 @@ use std::ops::RangeInclusive;
 use ipnet::IpNet;
 use rustls::ServerConfig;
 
-use super::kinds::{count, per_minute, seconds};
+use super::kinds::{count, seconds};
 use crate::config::kind::{Kind, Unit};
 use crate::config::parse;
 use crate::config::setting::{Alias, Setting};
-use crate::config::turn::{peers, ports, public, public_name, secondary_secret, tls, users};
+use crate::config::turn::{
+    address_rate, allocations, fixed_user_quota, peers, ports, public_ips, quota, secondary_secret, tls, users,
+};
 use crate::config::{Secret, TurnUsers};
 use crate::security::address_range::AddressRange;
 use crate::security::reload::Reloaded;
@@ -27,9 +29,21 @@ settings! {
         /// The addresses at which it listens, IPv4 and IPv6; `None`: all.
         listen: Option<[Option<IpAddr>; 2]> = values.optional(&TURN_LISTEN_IPS, parse::ips)?,
         /// The addresses at which peers reach it, IPv4 and IPv6; `None`: the node finds them.
-        public: Option<[Option<IpAddr>; 2]> = public(values)?,
+        public: Option<[Option<IpAddr>; 2]> = Some(public_ips(values)?.outside).filter(|ips| *ips != [None; 2]),
         /// A host name that has these addresses, if they are not given themselves.
-        public_name: Option<String> = public_name(values)?,
+        public_name: Option<String> = public_ips(values)?.name,
+        /// The addresses of this machine to which NAT forwards the public ones, as far as they are given.
+        inside: [Option<IpAddr>; 2] = public_ips(values)?.inside,
+        /// Most allocations of this node, and as many connections.
+        allocations: usize = allocations(values)?,
+        /// Most allocations in the cluster of one user with credentials of a secret; `usize::MAX`: any number.
+        user_allocations: usize = quota(values, &TURN_USER_MAX_ALLOCATIONS)?,
+        /// The same for one fixed user.
+        fixed_user_allocations: usize = fixed_user_quota(values)?,
+        /// Most allocations from one address at this node, and as many connections; `usize::MAX`: any number.
+        address_allocations: usize = quota(values, &TURN_ADDRESS_MAX_ALLOCATIONS)?,
+        /// Requests without proven credentials that one address gets answers to in a minute.
+        address_rate: NonZeroU32 = address_rate(values)?,
         /// A secret whose credentials are accepted too. It is empty while its file is.
         secondary_secret: Option<Secret> = secondary_secret(values)?,
         /// The fixed users.
@@ -99,7 +113,7 @@ settings! {
     TURN_PUBLIC_IP = Setting::new(
         "RELAY_TURN_PUBLIC_IP",
         Kind::PublicIps,
-        "The public addresses of the TURN server, to which peers send, or a name that is looked up and followed; unset: this machine's, if it has a public one",
+        "The public addresses of the TURN server, to which peers send, or a name that is looked up and followed; unset: this machine's, whenever it has a public one",
     )
     .aliases(&[Alias::whole("DUSK_TURN_PUBLIC_IP")]);
     TURN_UDP_PORT = Setting::new(
@@ -135,7 +149,7 @@ settings! {
     TURN_TLS_CERT = Setting::new(
         "RELAY_TURN_TLS_CERT",
         Kind::Path,
-        "The certificate chain of the TURN server, in PEM: with it, the port for TLS is open",
+        "The certificate chain of the TURN server, in PEM: with it, the port for TLS is open, and the port for TCP takes TLS too",
     );
     TURN_TLS_KEY = Setting::new("RELAY_TURN_TLS_KEY", Kind::Path, "Private key of the TURN server's certificate, in PEM");
     TURN_PORT_RANGE_START =
@@ -146,27 +160,27 @@ settings! {
         Setting::new("RELAY_TURN_PORT_RANGE_END", count(1024, 65_535), "The last port to which peers send")
             .or("65535")
             .aliases(&[Alias::whole("DUSK_TURN_PORT_RANGE_END")]);
-    TURN_MAX_ALLOCATIONS => allocations: usize =
-        Setting::new("RELAY_TURN_MAX_ALLOCATIONS", count(1, 1_000_000), "Most TURN allocations of this node")
+    TURN_MAX_ALLOCATIONS =
+        Setting::new("RELAY_TURN_MAX_ALLOCATIONS", count(0, 1_000_000), "Most TURN allocations of this node; 0: as many as ports and open files allow")
             .or("10000")
             .aliases(&[Alias::whole("DUSK_TURN_MAX_ALLOCATIONS")]);
-    TURN_USER_MAX_ALLOCATIONS => user_allocations: usize = Setting::new(
+    TURN_USER_MAX_ALLOCATIONS = Setting::new(
         "RELAY_TURN_USER_MAX_ALLOCATIONS",
-        count(1, 100_000),
-        "Most TURN allocations of one user in the cluster",
+        count(0, 100_000),
+        "Most TURN allocations of one user in the cluster; 0: any number; the default does not apply to the users of RELAY_TURN_USERS_FILE",
     )
     .or("64")
     .aliases(&[Alias::whole("DUSK_TURN_MAX_PER_USER")]);
-    TURN_ADDRESS_MAX_ALLOCATIONS => address_allocations: usize = Setting::new(
+    TURN_ADDRESS_MAX_ALLOCATIONS = Setting::new(
         "RELAY_TURN_ADDRESS_MAX_ALLOCATIONS",
-        count(1, 1_000_000),
-        "Most TURN allocations from one address at this node, and as many connections",
+        count(0, 1_000_000),
+        "Most TURN allocations from one address at this node, and as many connections; 0: any number",
     )
     .or("1000");
-    TURN_ADDRESS_RATE_LIMIT => address_rate: NonZeroU32 = Setting::new(
+    TURN_ADDRESS_RATE_LIMIT = Setting::new(
         "RELAY_TURN_ADDRESS_RATE_LIMIT",
-        per_minute(100_000_000),
-        "STUN and TURN requests without proven credentials that one address gets answers to",
+        Kind::integer(0, 100_000_000, Unit::PerMinute),
+        "STUN and TURN requests without proven credentials that one address gets answers to; 0: any number",
     )
     .or("6000");
     TURN_USER_RATE => user_rate: Option<NonZeroU32> = Setting::new(

@@ -3,12 +3,13 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::credentials::Advertised;
+use super::public::can_allocate;
 use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
-use crate::cluster::node_info::NodeInfo;
+use crate::cluster::view::View;
 use crate::config::Config;
 use crate::runtime::supervisor::Supervisor;
-use crate::turn::{LINK_INFO_KEY, TurnServer};
+use crate::turn::TurnServer;
 
 /// Joins the TURN servers of the cluster's other nodes.
 pub fn join(config: &Config, server: &TurnServer, cluster: &Cluster, membership: &Membership, supervisor: &Supervisor) {
@@ -16,7 +17,7 @@ pub fn join(config: &Config, server: &TurnServer, cluster: &Cluster, membership:
     let is_advertised = config.cluster.advertise_host.is_some();
     let link = server.link.and_then(|link| {
         let reached = reached_at(link, gossip, is_advertised);
-        if reached.is_none() {
+        if reached.is_none() && can_allocate(&config.turn) {
             tracing::info!(
                 %link,
                 "other nodes cannot reach RELAY_TURN_LINK_ADDR: data between TURN clients of this node and of others uses \
@@ -26,9 +27,8 @@ pub fn join(config: &Config, server: &TurnServer, cluster: &Cluster, membership:
         reached
     });
     // Otherwise the address is the one that the operator has set.
-    if let Some(listening) = server.link.filter(|_| !is_advertised && config.cluster.grpc.ip().is_unspecified()) {
-        supervisor.spawn_quiet_until_stopped(follow_address(membership.clone(), listening));
-    }
+    let listening = server.link.filter(|_| !is_advertised && config.cluster.grpc.ip().is_unspecified());
+    let link = link.map(|first| move |view: &View| listening.and_then(|link| moved_link(view, link)).unwrap_or(first));
     let advertised = Advertised::new(config);
     let info = move |server: &TurnServer| advertised.of(server).filter(|info| info.ips.iter().any(Option::is_some));
     server.join(cluster, membership.clone(), info, link, supervisor);
@@ -43,28 +43,11 @@ fn reached_at(link: SocketAddr, gossip: IpAddr, is_advertised: bool) -> Option<S
     (has_family && is_open).then_some(SocketAddr::new(ip, link.port()))
 }
 
-/// Publishes the link again whenever this machine has another address. Membership finds that, and publishes it for the
-/// links of other services.
-async fn follow_address(membership: Membership, listening: SocketAddr) {
-    let mut view = membership.watch();
-    loop {
-        let own = view.borrow_and_update().members.get(&membership.me().node).map(|own| own.info.clone());
-        if let Some(link) = own.and_then(|info| moved_link(&info, listening)) {
-            // The key is there already, and the value fits as before, so this does not fail.
-            membership.publish(LINK_INFO_KEY, &link).await.unwrap_or_default();
-        }
-        if view.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// The published link with this machine's address, if it has another one.
-fn moved_link(info: &NodeInfo, listening: SocketAddr) -> Option<String> {
-    let (published, rest) = info.extras.get(LINK_INFO_KEY)?.split_once(' ')?;
-    let machine = info.grpc.parse::<SocketAddr>().ok()?.ip();
-    let link = reached_at(listening, machine, false)?.to_string();
-    (link != published).then(|| format!("{link} {rest}"))
+/// The link at the address that this machine has now. Membership finds that, and publishes it for the links of other
+/// services.
+fn moved_link(view: &View, listening: SocketAddr) -> Option<SocketAddr> {
+    let machine = view.members.get(&view.me.node)?.info.grpc.parse::<SocketAddr>().ok()?.ip();
+    reached_at(listening, machine, false)
 }
 
 #[cfg(test)]
@@ -100,22 +83,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_nodes_learn_the_links_address_when_the_machine_gets_another() {
+    async fn the_link_follows_when_the_machine_gets_another_address() {
         let address = Arc::new(Mutex::new(IpAddr::from([127, 0, 0, 1])));
         let source = address.clone();
         let resolver = Resolver::default().with_sources(move |_| Ok(*source.lock()));
         let other = member("other", [127, 0, 0, 1], Vec::new(), Resolver::default()).await;
         let node = member("node", [0, 0, 0, 0], vec![other.gossip_address().to_string()], resolver).await;
-        node.publish(LINK_INFO_KEY, "127.0.0.1:7403 50000-50010 192.0.2.1").await.unwrap();
-        tokio::spawn(follow_address(node, ([0, 0, 0, 0], 7403).into()));
         *address.lock() = [10, 0, 0, 1].into();
-        let mut view = other.watch();
-        let learned = view.wait_for(|view| {
-            let link = view.members.get("node").and_then(|node| node.info.extras.get(LINK_INFO_KEY));
-            link.is_some_and(|link| link == "10.0.0.1:7403 50000-50010 192.0.2.1")
-        });
+        let mut view = node.watch();
+        let learned =
+            view.wait_for(|view| moved_link(view, ([0, 0, 0, 0], 7403).into()) == Some(([10, 0, 0, 1], 7403).into()));
         let is_learned = tokio::time::timeout(TIMEOUT, learned).await.is_ok_and(|learned| learned.is_ok());
-        assert!(is_learned, "{:#?}", other.view());
+        assert!(is_learned, "{:#?}", node.view());
     }
 
     #[test]

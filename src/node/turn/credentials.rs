@@ -36,13 +36,10 @@ impl Advertised {
 }
 
 /// Credentials for this node's server. They name another node's while this one drains or has no public address, unless a
-/// host is configured.
+/// host is configured. They are offered although there may be no server to name yet, because an address can come later.
 pub fn of_own_server(config: &Config, secret: Secret, server: &TurnServer) -> Option<TurnCredentialsSettings> {
     let (advertised, server) = (Advertised::new(config), server.clone());
     let are_valid_elsewhere = config.turn.secret.is_some() || config.cluster.secret.is_some();
-    if advertised.of(&server).is_none() && !are_valid_elsewhere {
-        return None;
-    }
     let may_name_others = !config.turn.is_host_fixed && are_valid_elsewhere;
     settings(config, secret, move || {
         let own = advertised.of(&server);

@@ -13,7 +13,7 @@ use std::thread::available_parallelism;
 pub use self::cluster::join;
 use self::credentials::Advertised;
 pub use self::public::can_allocate;
-use self::public::{Ips, PublicName};
+use self::public::{Ips, PublicAddresses};
 use super::error::StartError;
 use crate::cluster::membership::Resolver;
 use crate::config::{Config, Secret, TurnServerConfig};
@@ -41,11 +41,8 @@ pub async fn start(
     let Some(server) = &turn.server else {
         return Ok((None, credentials::of_other_server(config, turn.host.clone().filter(|_| turn.enabled))));
     };
-    let mut name = PublicName::new(server, Resolver::default());
-    let public = match &mut name {
-        Some(name) => name.addresses([None; 2]).await,
-        None => public::without_name(server),
-    };
+    let mut addresses = PublicAddresses::new(server, Resolver::default());
+    let public = addresses.find().await;
     let settings = settings(config, server, cluster_secret, tls, public)?;
     let secret = settings.secret.clone();
     let started = match TurnServer::start(settings, metrics.clone(), supervisor) {
@@ -63,9 +60,7 @@ pub async fn start(
         let [derived, _] = secondary.turn_keys(&config.cluster.cluster_id)?;
         started.accept_secondary(Secret::new(hex::encode(derived).as_bytes()));
     }
-    if let Some(name) = name {
-        supervisor.spawn_until_stopped("TURN public address", name.follow(started.clone()));
-    }
+    supervisor.spawn_until_stopped("TURN public address", addresses.follow(started.clone()));
     log_start(config, server, &started);
     let credentials = credentials::of_own_server(config, secret, &started);
     Ok((Some(started), credentials))
@@ -78,8 +73,10 @@ fn log_start(config: &Config, server: &TurnServerConfig, started: &TurnServer) {
         tracing::info!(udp, tcp, tls, ?public, "TURN server started");
     } else if let Some(name) = &server.public_name {
         tracing::warn!(name, "TURN allocations are refused until the name in RELAY_TURN_PUBLIC_IP has an address");
-    } else if config.turn.secret.is_some() || config.turn.host.is_some() || server.users.is_some() {
-        tracing::warn!("this machine has no public address, so TURN allocations are refused: set RELAY_TURN_PUBLIC_IP");
+    } else if public::is_set_up(&config.turn) {
+        tracing::warn!(
+            "this machine has no public address, so TURN allocations are refused until it gets one: behind NAT, set RELAY_TURN_PUBLIC_IP"
+        );
     } else {
         tracing::info!("this machine has no public address, so only STUN is served: set RELAY_TURN_PUBLIC_IP for TURN");
     }
@@ -107,8 +104,6 @@ fn settings(
         // Anybody could derive keys without a cluster secret.
         [rand::random(), rand::random()]
     };
-    // Without a public address there are no relayed ones, and so nothing for the link to carry.
-    let has_link = server.public_name.is_some() || public.iter().any(Option::is_some);
     Ok(TurnSettings {
         config: server.clone(),
         listen: public::listen_ips(server),
@@ -121,7 +116,8 @@ fn settings(
         secret: config.turn.secret.clone().unwrap_or_else(|| Secret::new(hex::encode(derived).as_bytes())),
         nonce_key,
         peers: PeerFilter::new(server),
-        link: has_link.then(|| link_settings(config, server, cluster_secret)).transpose()?,
+        // The link is opened without a public address too, because one may come later.
+        link: Some(link_settings(config, server, cluster_secret)?),
         tracked_addresses: config.limits.tracked_addresses,
         workers: available_parallelism().unwrap_or(NonZeroUsize::MIN),
     })

@@ -1,18 +1,27 @@
-//! The public addresses of the TURN server: as they are set, as this machine has them, or as a name has them.
+//! The public addresses of the TURN server: as they are set, as this machine has them, or as a name has them. They
+//! are followed while the node runs, because DHCP may be late, and leases and dynamic DNS change.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use crate::cluster::membership::Resolver;
-use crate::config::TurnServerConfig;
+use crate::config::{TurnConfig, TurnServerConfig};
+use crate::security::address::AddressKey;
 use crate::turn::{Family, PeerFilter, TurnServer};
 
 /// An address of each family, IPv4 first.
 pub type Ips = [Option<IpAddr>; 2];
 
-/// Interval at which a name is looked up. Records of dynamic DNS commonly live for a minute.
-const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval at which the addresses of this machine are read.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A name is looked up at one of so many checks. Records of dynamic DNS commonly live for a minute.
+const CHECKS_PER_LOOKUP: u64 = 5;
+
+/// Checks for which an address that the machine has lost is kept, unless another comes. Calls outlive a short restart of
+/// the network.
+const CHECKS_UNTIL_GONE: u32 = 4;
 
 /// Destinations that show which address the machine uses towards the internet. They are reserved for documentation (RFC
 /// 5737 and RFC 3849), and nothing is sent to them.
@@ -29,89 +38,141 @@ pub fn listen_ips(server: &TurnServerConfig) -> Ips {
     })
 }
 
-/// Whether the server can make allocations, now or once its name resolves: it needs a public address for them.
-pub fn can_allocate(server: &TurnServerConfig) -> bool {
-    server.public_name.is_some() || without_name(server).iter().any(Option::is_some)
+/// Whether the operator has set anything that only TURN needs, and not STUN.
+pub fn is_set_up(turn: &TurnConfig) -> bool {
+    turn.secret.is_some() || turn.host.is_some() || turn.server.as_ref().is_some_and(|server| server.users.is_some())
 }
 
-/// The public addresses that are set, or else those of this machine, as far as it knows them.
-pub fn without_name(server: &TurnServerConfig) -> Ips {
-    server.public.unwrap_or_else(|| {
-        let listen = listen_ips(server);
-        Family::ALL.map(|family| {
-            let ip = listen[family]?;
-            let ip = if ip.is_unspecified() { outgoing_ip(ip, INTERNET[family])? } else { ip };
-            PeerFilter::default().allows(ip).then_some(ip)
-        })
-    })
+/// Whether the server has the public address that allocations need, or is expected to get one: by its name, or because
+/// it was set up on a machine whose network is not up yet.
+pub fn can_allocate(turn: &TurnConfig) -> bool {
+    let Some(server) = &turn.server else { return false };
+    if server.public.is_some() || server.public_name.is_some() {
+        return true;
+    }
+    let own: Vec<_> = listen_ips(server).into_iter().flatten().filter_map(source_ip).collect();
+    own.iter().any(is_public) || (own.is_empty() && is_set_up(turn))
 }
 
-fn outgoing_ip(any: IpAddr, outside: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((any, 0)).ok()?;
+fn is_public(ip: &IpAddr) -> bool {
+    PeerFilter::default().allows(*ip)
+}
+
+/// Whether the machine is known to lack an address. Another error, such as too many open files, says nothing.
+fn is_gone(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
+}
+
+/// The address from which a socket at `listen` sends to the internet, if it has a route there.
+fn source_ip(listen: IpAddr) -> Option<IpAddr> {
+    if !listen.is_unspecified() {
+        return Some(listen);
+    }
+    let socket = UdpSocket::bind((listen, 0)).ok()?;
     // This only selects a route, and sends nothing.
-    socket.connect(outside).ok()?;
+    socket.connect(INTERNET[Family::of(listen)]).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }
 
-/// A name in `RELAY_TURN_PUBLIC_IP`. It gives the address of each family of which the machine has no public one itself:
-/// the name of a machine that has one may be that of a load balancer, or of several nodes.
-pub struct PublicName {
-    name: String,
-    server: TurnServerConfig,
+/// Finds the public addresses. A name in `RELAY_TURN_PUBLIC_IP` gives the address of each family of which the machine has
+/// no public one itself: the name of a machine that has one may be that of a load balancer, or of several nodes.
+pub struct PublicAddresses {
+    set: Option<Ips>,
+    name: Option<String>,
+    listen: Ips,
     resolver: Resolver,
+    /// The public addresses of the machine, and the number of checks for which each has been missing.
+    own: Ips,
+    missed: [u32; 2],
+    /// The addresses of the name.
+    named: Ips,
     has_failed: bool,
 }
 
-impl PublicName {
-    pub fn new(server: &TurnServerConfig, resolver: Resolver) -> Option<Self> {
-        Some(Self { name: server.public_name.clone()?, server: server.clone(), resolver, has_failed: false })
+impl PublicAddresses {
+    pub fn new(server: &TurnServerConfig, resolver: Resolver) -> Self {
+        let (own, missed, named, has_failed) = Default::default();
+        let (set, name, listen) = (server.public, server.public_name.clone(), listen_ips(server));
+        Self { set, name, listen, resolver, own, missed, named, has_failed }
     }
 
-    /// Moves the server whenever the name has other addresses.
+    /// The public addresses now.
+    pub async fn find(&mut self) -> Ips {
+        self.follow_name().await;
+        self.check()
+    }
+
+    /// Moves the server whenever there are other addresses than those that were found last.
     pub async fn follow(mut self, server: TurnServer) {
-        loop {
-            tokio::time::sleep(LOOKUP_INTERVAL).await;
-            let old = server.public_ips();
-            let new = self.addresses(old).await;
-            if new != old {
-                let public: Vec<_> = new.iter().flatten().collect();
+        let mut old = self.current();
+        for number in 1_u64.. {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let new = if number.is_multiple_of(CHECKS_PER_LOOKUP) { self.find().await } else { self.check() };
+            if new == old {
+                continue;
+            }
+            let public: Vec<_> = new.iter().flatten().collect();
+            if public.is_empty() {
+                tracing::warn!("this machine has lost its public address: TURN allocations end until it has one again");
+            } else {
                 tracing::info!(
                     name = self.name,
                     ?public,
                     "the TURN server has another public address: allocations at the former one end"
                 );
-                server.move_to(new);
             }
+            server.move_to(new);
+            old = new;
         }
     }
 
-    /// The public addresses now. The `current` ones stay while the name has them among others, or does not resolve.
-    pub async fn addresses(&mut self, current: Ips) -> Ips {
-        let (own, listen) = (without_name(&self.server), listen_ips(&self.server));
-        let found = self.look_up(listen).await;
+    fn current(&self) -> Ips {
+        self.set.unwrap_or_else(|| Family::ALL.map(|family| self.own[family].or(self.named[family])))
+    }
+
+    /// Reads the addresses of this machine, and returns the public ones.
+    fn check(&mut self) -> Ips {
+        for family in Family::ALL.into_iter().filter(|_| self.set.is_none()) {
+            let found = self.listen[family].and_then(source_ip).filter(is_public);
+            let is_missing = self.own[family].is_some_and(is_gone);
+            self.missed[family] = if is_missing { self.missed[family].saturating_add(1) } else { 0 };
+            let stays = |own: &IpAddr| match found {
+                // Privacy extensions add an IPv6 address to the same network every day, and that need not end calls.
+                Some(found) => !is_missing && AddressKey::from(found) == AddressKey::from(*own),
+                None => self.missed[family] <= CHECKS_UNTIL_GONE,
+            };
+            self.own[family] = self.own[family].filter(stays).or(found);
+        }
+        self.current()
+    }
+
+    /// Looks the name up. Its addresses stay while it has them among others, or does not resolve.
+    async fn follow_name(&mut self) {
+        let Some(name) = &self.name else { return };
+        let found = self.look_up(name).await;
         if let Err(error) = &found
             && !self.has_failed
         {
             tracing::warn!(
-                name = self.name,
+                name,
                 %error,
                 "cannot look up the name in RELAY_TURN_PUBLIC_IP: the node keeps its addresses, and tries again"
             );
         }
         self.has_failed = found.is_err();
-        Family::ALL.map(|family| {
-            let Ok(found) = &found else { return own[family].or(current[family]) };
-            let kept = current[family].filter(|ip| found.contains(ip));
-            own[family].or(kept).or_else(|| found.iter().copied().find(|ip| Family::of(*ip) == family))
-        })
+        let Ok(found) = found else { return };
+        self.named = Family::ALL.map(|family| {
+            let kept = self.named[family].filter(|ip| found.contains(ip));
+            kept.or_else(|| found.iter().copied().find(|ip| Family::of(*ip) == family))
+        });
     }
 
     /// The addresses of the name in the families at which the server listens.
-    async fn look_up(&self, listen: Ips) -> io::Result<Vec<IpAddr>> {
+    async fn look_up(&self, name: &str) -> io::Result<Vec<IpAddr>> {
         let both_families = (Ipv6Addr::UNSPECIFIED, 0).into();
-        let found = self.resolver.lookup(&format!("{}:0", self.name), both_families).await?;
+        let found = self.resolver.lookup(&format!("{name}:0"), both_families).await?;
         let ips = found.iter().map(|address| address.ip().to_canonical());
-        let usable: Vec<_> = ips.filter(|ip| !ip.is_unspecified() && listen[Family::of(*ip)].is_some()).collect();
+        let usable: Vec<_> = ips.filter(|ip| !ip.is_unspecified() && self.listen[Family::of(*ip)].is_some()).collect();
         if usable.is_empty() {
             Err(io::Error::other("it has no address of a family at which TURN listens"))
         } else {
@@ -132,12 +193,12 @@ mod tests {
     #[tokio::test]
     async fn the_address_follows_the_name_and_outlasts_a_failed_look_up() {
         let pairs = [("RELAY_TURN_PUBLIC_IP", "home.example"), ("RELAY_TURN_LISTEN_IPS", "127.0.0.1")];
-        let server = Config::from_pairs(pairs).unwrap().turn.server.unwrap();
-        assert!(can_allocate(&server));
+        let turn = Config::from_pairs(pairs).unwrap().turn;
+        assert!(can_allocate(&turn));
+        let server = turn.server.unwrap();
         let records = Arc::new(Mutex::new(Vec::new()));
         let served = records.clone();
-        let mut name = PublicName::new(&server, Resolver::by(move |_| Ok(served.lock().clone()))).unwrap();
-        let mut current = [None; 2];
+        let mut name = PublicAddresses::new(&server, Resolver::by(move |_| Ok(served.lock().clone())));
         for (answer, expected) in [
             (&[][..], None),
             (&["192.0.2.7", "2001:db8::7"], Some("192.0.2.7")),
@@ -147,8 +208,7 @@ mod tests {
             (&["192.0.2.9"], Some("192.0.2.9")),
         ] {
             *records.lock() = answer.iter().map(|ip| SocketAddr::new(ip.parse().unwrap(), 0)).collect();
-            current = name.addresses(current).await;
-            assert_eq!(current, [expected.map(|ip| ip.parse().unwrap()), None], "{answer:?}");
+            assert_eq!(name.find().await, [expected.map(|ip| ip.parse().unwrap()), None], "{answer:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of sockets on loopback, and of the threads that read them.
 
-use std::io::{self, IoSlice, Read as _};
+use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as StdSocket};
 use std::sync::Arc;
 use std::thread;
@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent};
 use socket2::{Domain, Socket, Type};
-use tracing::subscriber::with_default;
 
 use super::support::{Node, PUBLIC};
 use crate::domain::clock::Millis;
@@ -146,14 +145,10 @@ fn all_workers_end_if_the_thread_of_one_cannot_start() {
 }
 
 #[test]
-fn the_log_says_why_ports_cannot_be_opened_after_the_machine_has_lost_an_address() {
+fn the_error_says_why_ports_cannot_be_opened_after_the_machine_has_lost_an_address() {
     let shared = Node::with(|settings| settings.listen[0] = Some(PUBLIC[0])).shared;
     let workers = Workers::new(shared, [([None, None], None)]).unwrap();
-    let (mut log, writer) = io::pipe().unwrap();
-    let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(writer)).finish();
-    let is_open =
-        with_default(subscriber, || workers.run(&workers.all[0], |_, sockets| sockets.open(Family::V4, 50_000)));
-    let mut lines = String::new();
-    log.read_to_string(&mut lines).unwrap();
-    assert!(!is_open && lines.contains(&io::Error::from(Errno::EADDRNOTAVAIL).to_string()), "{lines}");
+    let error = workers.run(&workers.all[0], |_, sockets| sockets.open(Family::V4, 50_000)).unwrap_err().to_string();
+    let cause = io::Error::from(Errno::EADDRNOTAVAIL).to_string();
+    assert!(error.contains(&cause) && error.contains(&PUBLIC[0].to_string()), "{error}");
 }

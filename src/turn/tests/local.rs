@@ -67,7 +67,7 @@ fn other_addresses_of_the_machine_are_denied() {
     let (mut node, alice) = (Node::new(), User::new("alice", 1));
     node.ask(&alice, ALLOCATE, &[UDP, With::BothFamilies]);
     let second = peer(1).ip();
-    node.shared.own_ips.store(Arc::new([PUBLIC[0], second].into()));
+    node.shared.own_ips.store(Arc::new([PUBLIC[0], second].into_iter().collect()));
     for spelled in [second.to_string(), format!("::ffff:{second}"), format!("64:ff9b::{second}")] {
         let attributes = [With::Channel(0x4000), With::Peer(SocketAddr::new(spelled.parse().unwrap(), 7401))];
         assert_eq!(node.ask(&alice, CREATE_PERMISSION, &attributes[1..]).error(), Some(403), "{spelled}");
@@ -76,6 +76,17 @@ fn other_addresses_of_the_machine_are_denied() {
     // Relayed addresses of other clients are allowed there.
     node.permit(&alice, SocketAddr::new(PUBLIC[0], 50_001));
     node.permit(&alice, peer(2));
+}
+
+#[test]
+fn an_address_that_the_machine_gets_is_closed_to_a_permission_from_before() {
+    let (mut node, alice) = (Node::new(), User::new("alice", 1));
+    node.shared.own_ports.set(vec![3478]).unwrap();
+    node.allocate(&alice);
+    node.bind(&alice, 0x4000, peer(1));
+    assert_eq!(node.receive(&alice, &on_channel(0x4000, b"out")).len(), 1);
+    node.shared.own_ips.store(Arc::new([peer(1).ip()].into_iter().collect()));
+    assert_eq!(node.receive(&alice, &on_channel(0x4000, b"out")), []);
 }
 
 #[test]
@@ -98,7 +109,7 @@ fn an_address_of_the_machine_that_is_allowed_by_itself_is_open_except_the_ports_
     let mut node = Node::with(|settings| {
         settings.peers.allowed.extend([PUBLIC[0], second].map(|ip| AddressRange::from(IpNet::from(ip))));
     });
-    node.shared.own_ips.store(Arc::new([PUBLIC[0], second].into()));
+    node.shared.own_ips.store(Arc::new([PUBLIC[0], second].into_iter().collect()));
     let alice = User::new("alice", 1);
     let relay = node.ask(&alice, ALLOCATE, &[UDP, With::BothFamilies]).relayed()[0];
     let is_reached = |node: &mut Node, to: SocketAddr| {

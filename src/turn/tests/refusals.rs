@@ -47,6 +47,19 @@ fn a_refused_allocation_is_logged_once_with_its_setting() {
 }
 
 #[test]
+fn a_socket_that_cannot_be_opened_is_logged_with_its_error_and_not_as_a_lack_of_ports() {
+    let lines = logged(
+        |_| {},
+        |node| {
+            node.sockets.error = Some(rustix::io::Errno::MFILE);
+            assert_eq!(node.ask(&User::new("alice", 1), ALLOCATE, &[UDP]).error(), Some(508));
+        },
+    );
+    assert_one_line(&lines, "Too many open files");
+    assert_eq!(lines.lines().count(), 1, "{lines}");
+}
+
+#[test]
 fn a_refused_peer_is_logged_once_with_its_list() {
     let deny = |settings: &mut TurnSettings| settings.peers.denied.push(peer(1).ip().to_string().parse().unwrap());
     let lines = logged(deny, |node| {

@@ -1,6 +1,7 @@
 //! A node without sockets. Tests read the datagrams that it sends, and set its clock.
 
 use std::collections::HashSet;
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::{NonZeroU32, NonZeroUsize};
 use std::sync::{Arc, LazyLock};
@@ -51,16 +52,19 @@ pub struct Sockets {
     pub open: HashSet<(Family, u16)>,
     /// Ports that another program uses.
     pub busy: HashSet<(Family, u16)>,
+    /// The error of the system for all other ports, if it has one.
+    pub error: Option<rustix::io::Errno>,
     pub sent: Vec<Sent>,
 }
 
 impl Io for Sockets {
-    fn open(&mut self, family: Family, port: u16) -> bool {
+    fn open(&mut self, family: Family, port: u16) -> io::Result<()> {
         if self.busy.contains(&(family, port)) {
-            return false;
+            return Err(io::ErrorKind::AddrInUse.into());
         }
+        self.error.map_or(Ok(()), Err)?;
         assert!(self.open.insert((family, port)), "port {port} is open already");
-        true
+        Ok(())
     }
 
     fn close(&mut self, family: Family, port: u16) {

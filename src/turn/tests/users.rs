@@ -19,7 +19,7 @@ fn node_with(setting: &str, text: &str) -> (Node, NamedTempFile) {
     let node = Node::with(|settings| {
         settings.config.users = config.users;
         settings.config.secondary_secret = config.secondary_secret;
-        settings.config.user_allocations = 2;
+        settings.config.fixed_user_allocations = 2;
     });
     (node, file)
 }

@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::support::metrics::{count, counter_is, metric_is};
 use crate::support::p2p::{connected, relay_id, with};
-use crate::support::tls::{Authority, TlsFiles};
+use crate::support::tls::{Authority, TlsFiles, choose_provider};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts, allocate_on, allocate_over_tcp};
 use crate::support::{Process, TestNode, in_time};
 
@@ -97,6 +97,51 @@ async fn one_port_serves_udp_tcp_and_tls() {
     TurnClient::new(ports.clients).await.allocate().await.unwrap();
     allocate_over_tcp(ports.clients).await;
     allocate_over_tls(ports.clients, &authority).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn both_ports_serve_clients_with_and_without_tls() {
+    let (ports, authority) = (TurnPorts::new(), Authority::new());
+    let files = TlsFiles::new(&authority, &[NAME]);
+    let (certificate, key) = (files.path("cert.pem"), files.path("key.pem"));
+    let tls = [("RELAY_TURN_TLS_CERT", &*certificate), ("RELAY_TURN_TLS_KEY", &key), TURN_SECRET];
+    let _node = TestNode::start(&ports.with(&tls)).await;
+    for port in [ports.clients, ports.tls] {
+        allocate_over_tcp(port).await;
+        allocate_over_tls(port, &authority).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_port_for_tcp_takes_tls_with_the_certificate_of_the_node() {
+    let (ports, authority) = (TurnPorts::new(), Authority::new());
+    let files = TlsFiles::new(&authority, &[NAME]);
+    let (certificate, key) = (files.path("cert.pem"), files.path("key.pem"));
+    let tls = [("RELAY_TLS_LISTEN_ADDR", "127.0.0.1:0"), ("RELAY_TLS_CERT", &certificate), ("RELAY_TLS_KEY", &key)];
+    let _node = TestNode::start(&ports.with(&[&tls[..], &[TURN_SECRET]].concat())).await;
+    allocate_over_tls(ports.clients, &authority).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tls_at_a_node_without_a_certificate_is_logged_with_the_setting() {
+    let ports = TurnPorts::new();
+    let mut node = Process::start_with_log(&ports.with(&[("RELAY_LOG_LEVEL", "warn")])).await;
+    choose_provider();
+    let config = ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+    let tcp = TcpStream::connect(ports.clients).await.unwrap();
+    let handshake = TlsConnector::from(Arc::new(config)).connect(ServerName::try_from(NAME).unwrap(), tcp);
+    assert!(in_time("the handshake ends", handshake).await.is_err());
+    while !node.log_line().await.unwrap().contains("RELAY_TURN_TLS_CERT") {}
+}
+
+/// The manual converts coturn's `listening-port=443` with `no-tcp` in this way.
+#[tokio::test(flavor = "multi_thread")]
+async fn udp_shares_its_number_with_the_port_of_a_web_server() {
+    let ports = TurnPorts::new();
+    let _web_server = TcpListener::bind(ports.clients).unwrap();
+    let tcp_port = ports.tls.port().to_string();
+    let _node = TestNode::start(&ports.with(&[TURN_SECRET, ("RELAY_TURN_TCP_PORT", &tcp_port)])).await;
+    TurnClient::new(ports.clients).await.allocate().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

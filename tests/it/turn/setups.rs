@@ -3,13 +3,15 @@
 use std::net::{Ipv4Addr, SocketAddr};
 
 use libp2p::multiaddr::Protocol;
+use serde_json::Value;
 use tokio::net::UdpSocket;
 
+use crate::support::admin::printed;
 use crate::support::dusk::TURN_CREDENTIALS;
 use crate::support::metrics::metric_is;
 use crate::support::p2p::{connected, relay_id, with};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
-use crate::support::{Process, TestNode, until};
+use crate::support::{Process, TestNode, free_address, in_time, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_media_server_on_the_machine_is_reached_and_no_port_of_the_node() {
@@ -36,6 +38,75 @@ async fn a_media_server_on_the_machine_is_reached_and_no_port_of_the_node() {
     }
     let dropped = r#"waystation_turn_dropped_total{reason="own_address"}"#;
     metric_is(node.public, dropped, |count| count == closed.len() as f64).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn behind_nat_a_media_server_on_the_machine_is_reached_by_the_public_address() {
+    let ports = TurnPorts::new();
+    let nat = [TURN_SECRET, ("RELAY_TURN_PUBLIC_IP", "192.0.2.1/127.0.0.1"), ("RELAY_TURN_ALLOWED_PEERS", "127.0.0.1")];
+    let _node = TestNode::start(&ports.with(&nat)).await;
+    let media_server = UdpSocket::bind((Ipv4Addr::LOCALHOST, ports.peer.port())).await.unwrap();
+    let outside = SocketAddr::from(([192, 0, 2, 1], ports.peer.port()));
+    let mut client = TurnClient::new(ports.clients).await;
+    client.allocate().await.unwrap();
+    client.permit(outside).await.unwrap();
+    client.send(outside, b"there").await;
+    let (_, relay) = in_time("data reaches the media server", media_server.recv_from(&mut [0; 8])).await.unwrap();
+    media_server.send_to(b"back", relay).await.unwrap();
+    assert_eq!(client.receive().await, (outside, b"back".to_vec()));
+}
+
+/// The number of allocations that 70 clients of one user get, with a fixed user or with credentials of the secret.
+async fn allocations_of_a_crowd(is_fixed: bool, limits: &[(&str, &str)]) -> usize {
+    let (ports, file) = (TurnPorts::new(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "user=all:rabbit\n").unwrap();
+    let users = [TURN_SECRET, ("RELAY_TURN_USERS_FILE", file.path().to_str().unwrap())];
+    let _node = TestNode::start(&ports.with(&[&users, limits].concat())).await;
+    let mut served = Vec::new();
+    for _ in 0..70 {
+        let mut client = match is_fixed {
+            true => TurnClient::with(ports.clients, "all", "rabbit").await,
+            false => TurnClient::new(ports.clients).await,
+        };
+        match client.allocate().await {
+            Ok(_) => served.push(client),
+            Err(code) => assert_eq!(code, 486),
+        }
+    }
+    served.len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fixed_user_has_a_quota_only_if_one_is_set() {
+    assert_eq!(allocations_of_a_crowd(true, &[]).await, 70);
+    assert_eq!(allocations_of_a_crowd(true, &[("RELAY_TURN_USER_MAX_ALLOCATIONS", "64")]).await, 64);
+    assert_eq!(allocations_of_a_crowd(false, &[]).await, 64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_limit_of_zero_refuses_nobody() {
+    let limits = [
+        "RELAY_TURN_MAX_ALLOCATIONS",
+        "RELAY_TURN_USER_MAX_ALLOCATIONS",
+        "RELAY_TURN_ADDRESS_MAX_ALLOCATIONS",
+        "RELAY_TURN_ADDRESS_RATE_LIMIT",
+        "RELAY_TURN_USER_RATE",
+    ];
+    assert_eq!(allocations_of_a_crowd(false, &limits.map(|name| (name, "0"))).await, 70);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_limit_of_allocations_leaves_other_limits_their_files() {
+    let (ports, admin) = (TurnPorts::new(), free_address());
+    let address = admin.to_string();
+    let limits =
+        [("RELAY_TURN_MAX_ALLOCATIONS", "0"), ("RELAY_MAX_CONNECTIONS", "212"), ("RELAY_ADMIN_ADDR", &address)];
+    let _node = Process::start_with_files(1024, &ports.with(&limits)).await;
+    let settings = printed(admin, &["config", "--json"]).await;
+    let settings: Vec<Value> = settings.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    for (name, value) in [("RELAY_MAX_CONNECTIONS", "212"), ("RELAY_TURN_MAX_ALLOCATIONS", "100")] {
+        assert_eq!(settings.iter().find(|setting| setting["name"] == name).unwrap()["value"], value);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,0 +1,46 @@
+//! Why an Allocate request has failed, and whether the node is to blame.
+
+use std::io;
+
+use super::refusal::TurnRefusal;
+
+/// The reason for which a client gets no allocation.
+pub enum Failure {
+    Refused(TurnRefusal),
+    /// The server has had a public address of the requested family, and has none now.
+    FamilyLost,
+    /// No relayed port could be opened, for another reason than that it is taken.
+    Socket(io::Error),
+}
+
+impl From<TurnRefusal> for Failure {
+    fn from(refusal: TurnRefusal) -> Self {
+        Self::Refused(refusal)
+    }
+}
+
+impl Failure {
+    pub fn refusal(&self) -> TurnRefusal {
+        match self {
+            Self::Refused(refusal) => *refusal,
+            Self::FamilyLost => TurnRefusal::Family,
+            Self::Socket(_) => TurnRefusal::Socket,
+        }
+    }
+
+    /// The error for the operator; `None`: the cause is the client's request, a quota or a drain. Those are the ones
+    /// that are listed, so that a new kind of refusal is not overlooked.
+    pub fn fault_of_node(&self) -> Option<String> {
+        use TurnRefusal::*;
+        let text = match self {
+            Self::Socket(error) => return Some(error.to_string()),
+            Self::FamilyLost => "this machine has lost its public address of the family that clients ask for",
+            Self::Refused(BadRequest | Expired | Transport | Family | Reservation) => return None,
+            Self::Refused(Full | UserFull | AddressFull | Draining) => return None,
+            Self::Refused(NoPublicAddress) => "this machine has no public address, and RELAY_TURN_PUBLIC_IP gives none",
+            Self::Refused(NoPort) => "no port from RELAY_TURN_PORT_RANGE_START to RELAY_TURN_PORT_RANGE_END is free",
+            Self::Refused(other) => return Some(other.cause().map_or_else(|| format!("{other:?}"), str::to_owned)),
+        };
+        Some(text.to_owned())
+    }
+}

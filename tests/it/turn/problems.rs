@@ -1,0 +1,46 @@
+//! Allocations that keep failing are a problem of the node, unless the client is the cause.
+
+use waystation::observe::problems::Kind;
+use waystation::observe::work::Work;
+
+use crate::support::TestNode;
+use crate::support::problems::{ends, keeps_failing};
+use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lack_of_ports_is_a_problem_until_one_is_free_and_refused_clients_are_none() {
+    let (ports, file) = (TurnPorts::new(), tempfile::NamedTempFile::new().unwrap());
+    std::fs::write(&file, "alice:rabbit").unwrap();
+    let node = TestNode::start(&ports.with(&[
+        TURN_SECRET,
+        ("RELAY_TURN_USERS_FILE", file.path().to_str().unwrap()),
+        ("RELAY_TURN_PORT_RANGE_END", &ports.relayed.to_string()),
+        ("RELAY_TURN_USER_MAX_ALLOCATIONS", "1"),
+        ("RELAY_TURN_ADDRESS_RATE_LIMIT", "0"),
+    ]))
+    .await;
+    let (mut holder, mut greedy) = (TurnClient::new(ports.clients).await, TurnClient::new(ports.clients).await);
+    let mut alice = TurnClient::with(ports.clients, "alice", "rabbit").await;
+    let mut stranger = TurnClient::with(ports.clients, "alice", "guess").await;
+    holder.allocate().await.unwrap();
+    // If the refusals after the first one counted, one of them would be the last error.
+    let detail = keeps_failing(&node, Work::Allocations, async || {
+        for (client, code) in [(&mut alice, 508), (&mut greedy, 486), (&mut stranger, 401), (&mut holder, 437)] {
+            assert_eq!(client.allocate().await, Err(code));
+        }
+    })
+    .await;
+    assert!(detail.contains("RELAY_TURN_PORT_RANGE_START"), "{detail}");
+    holder.end().await.unwrap();
+    alice.allocate().await.unwrap();
+    ends(&node, Kind::ServiceFailing).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_a_public_address_has_a_problem_once_clients_ask_for_allocations() {
+    let ports = TurnPorts::new();
+    let node = TestNode::start(&ports.with(&[TURN_SECRET, ("RELAY_TURN_PUBLIC_IP", "")])).await;
+    let mut client = TurnClient::new(ports.clients).await;
+    let detail = keeps_failing(&node, Work::Allocations, async || assert_eq!(client.allocate().await, Err(508))).await;
+    assert!(detail.contains("no public address"), "{detail}");
+}
