@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +52,10 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
 /// Time for which a draining node with a shared peer id keeps a new connection, so that the peer can finish the request
 /// for which it has come.
 const DRAIN_GRACE: Duration = Duration::from_secs(5);
+
+/// Time after a new reservation in which go-libp2p 0.47, and so kubo 0.40, takes no other at the same peer id. It would
+/// be out of reach until then, so a draining node with a shared peer id keeps it.
+const GO_BACKOFF: Duration = Duration::from_secs(3600);
 
 /// Everything that the relay needs to start.
 pub struct HostParts {
@@ -227,8 +232,12 @@ impl Host {
         if !self.addresses.is_id_shared() {
             return self.circuits.idle_connections();
         }
-        let (mut all, now) = (self.connections.all(), time::now());
-        all.retain(|open| now.since(open.since) >= DRAIN_GRACE && self.circuits.usage(&open.connection).circuits == 0);
-        all.iter().map(|open| open.connection.id).collect()
+        let now = time::now();
+        let may_go = |open: &OpenConnection| {
+            let usage = self.circuits.usage(&open.connection);
+            let backs_off = usage.reserved && open.connection.is_named_go_libp2p.load(Ordering::Relaxed);
+            usage.circuits == 0 && now.since(open.since) >= if backs_off { GO_BACKOFF } else { DRAIN_GRACE }
+        };
+        self.connections.all().into_iter().filter(may_go).map(|open| open.connection.id).collect()
     }
 }

@@ -109,6 +109,9 @@ impl SwarmTask {
                 };
                 let is_named_rust_libp2p = info.agent_version.starts_with("rust-libp2p");
                 connection.is_named_rust_libp2p.store(is_named_rust_libp2p, Ordering::Relaxed);
+                let is_named_go_libp2p =
+                    ["kubo", "go-ipfs", "go-libp2p"].iter().any(|name| info.agent_version.contains(name));
+                connection.is_named_go_libp2p.store(is_named_go_libp2p, Ordering::Relaxed);
                 if let Some(gossip) = &self.gossip {
                     gossip.identified(&connection, &info.protocols);
                 }

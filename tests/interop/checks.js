@@ -30,6 +30,6 @@ export const checks = [
 export const balancedChecks = [
   ['one id: js-libp2p and kubo reserve through a balancer, and dial each other', oneId.bothReserveAndAreDialled],
   ['one id: so do peers with secure WebSocket, at the TLS ports', oneId.browsersShareTheTlsPort],
-  ['one id: a node drains, its peers move, and all are dialled', oneId.bothAreDialledWhileANodeDrains],
-  ['one id: the node ends with its last circuit, and all are dialled', oneId.bothAreDialledAfterTheDrain]
+  ['one id: a node drains, js-libp2p moves, kubo stays, and all are dialled', oneId.bothAreDialledWhileANodeDrains],
+  ['one id: the node ends with its last circuit, and all but its kubo are dialled', oneId.bothAreDialledAfterTheDrain]
 ]

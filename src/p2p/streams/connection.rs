@@ -71,6 +71,8 @@ pub struct Connection {
     pub gossip_streams: AtomicU8,
     /// Whether the peer reports the default agent version of rust-libp2p.
     pub is_named_rust_libp2p: AtomicBool,
+    /// Whether the peer reports that of kubo or of go-libp2p.
+    pub is_named_go_libp2p: AtomicBool,
     /// When the peer last answered a ping, or connected, on the monotonic clock.
     answered: AtomicU64,
     /// When the peer last used it, on the monotonic clock.
@@ -112,6 +114,7 @@ impl Connection {
             registering: tokio::sync::Mutex::default(),
             gossip_streams: AtomicU8::new(0),
             is_named_rust_libp2p: AtomicBool::new(false),
+            is_named_go_libp2p: AtomicBool::new(false),
             answered: AtomicU64::new(now),
             used: AtomicU64::new(now),
             registered_until: AtomicU64::new(0),

@@ -6,8 +6,8 @@ import { isReachedThrough, startPeer, through } from '../peer.js'
 import { answerTransfers, transfer } from '../transfer.js'
 import { inTime, until, within } from '../until.js'
 
-// kubo looks for a relay at most every 30 seconds.
-const MOVE_MS = 90_000
+// Time-out for peers to find a relay by themselves.
+const MOVE_MS = 60_000
 
 const reservations = (relays) => Promise.all(relays.map((relay) => relay.metric('waystation_p2p_reservations')))
 const sum = (numbers) => numbers.reduce((total, number) => total + number, 0)
@@ -68,7 +68,7 @@ export async function browsersShareTheTlsPort ({ relays: [{ secureWebsocket }] }
 }
 
 export async function bothAreDialledWhileANodeDrains (state) {
-  const { relays, leaving, busy, targets } = state
+  const { relays, leaving, busy, targets, program, folder } = state
   const [{ tcp }] = relays
   const staying = relays.filter((relay) => relay !== leaving)
   // This circuit keeps the node from ending.
@@ -84,13 +84,12 @@ export async function bothAreDialledWhileANodeDrains (state) {
   await until('the draining node has granted a reservation', async () => await granted() > before, MOVE_MS)
 
   state.balanceBetween(staying)
-  const began = performance.now()
-  await until('all peers without a circuit have a reservation at another node', async () =>
-    sum(await reservations(staying)) === targets.length - 1, MOVE_MS)
-  const moved = `${targets.length} peers have a reservation ${Math.round(performance.now() - began)} ms later`
+  targets.push(await Kubo.start(program, folder, tcp))
+  await until('only the peer with a circuit and the first kubo stay, and all others reserve elsewhere', async () =>
+    sum(await reservations(staying)) === targets.length - 2 && sum(await reservations([leaving])) === 2, MOVE_MS)
   const circuits = await reachFromBoth(state, targets)
   await transfer(state.held)
-  return `${moved}; ${circuits}`
+  return circuits
 }
 
 export async function bothAreDialledAfterTheDrain (state) {
@@ -98,6 +97,8 @@ export async function bothAreDialledAfterTheDrain (state) {
   await state.held.close()
   assert.equal(await within('the node ends', leaving.ended), 0)
   const staying = relays.filter((relay) => relay !== leaving)
-  await until('all peers have a reservation', async () => sum(await reservations(staying)) === targets.length, MOVE_MS)
+  // The kubo of that node takes no other reservation at this peer id within an hour of its first.
+  targets.shift()
+  await until('all other peers have a reservation', async () => sum(await reservations(staying)) === targets.length, MOVE_MS)
   return reachFromBoth(state, targets)
 }
