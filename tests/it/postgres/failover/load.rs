@@ -1,6 +1,7 @@
 //! Senders that repeat each message until it is stored, and recipients that stay connected while their node lives.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -156,6 +157,26 @@ impl Clients {
     pub async fn store(&mut self, count: usize) {
         let enough = self.load.ledger.lock().stored_count() + count;
         self.until("more messages are stored", |ledger| ledger.stored_count() >= enough).await;
+    }
+
+    /// Stores a message for each recipient at this node. The senders have left a node that was killed, and stay away.
+    pub async fn store_at(&self, node: SocketAddr) {
+        let mut client = MailboxClient::connect(node, &plain(&id('e'), false)).await.unwrap();
+        let storing = async {
+            for recipient in 0..RECIPIENTS {
+                let label = format!("e-{}-{recipient}", self.round);
+                self.load.ledger.lock().sends(&label, recipient);
+                loop {
+                    client.update(&label, &mailbox(recipient), &body(&label)).await.unwrap();
+                    if is_stored(&mut client, &label).await.unwrap() {
+                        break;
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
+                self.load.ledger.lock().stored(&label);
+            }
+        };
+        within(LONG_TIMEOUT, "a restarted node stores blobs", storing).await;
     }
 
     /// Waits until the senders have been told `Failed` for more messages than they have in flight.

@@ -122,6 +122,7 @@ async fn round(site: &mut Site, load: &Load, number: u64, rng: &mut StdRng) -> D
     kill_at(Kill::AfterFailover, site).await;
     site.nodes.bring_back(victim, rng).await;
     site.nodes.all_meet().await;
+    clients.store_at(site.nodes.addresses()[victim]).await;
     clients.store(rng.random_range(STORED)).await;
     block_in_place(|| site.former.destroy());
     clients.finish().await;
