@@ -19,7 +19,7 @@ use super::ip::ip_of;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Logs what is wrong with the settings, and lists a problem as long as another node announces one of this node's
-/// addresses with another peer id.
+/// addresses with another peer id. libp2p is on by default, so that is only a warning until a peer has come.
 pub fn start(config: &Config, me: PeerId, listening: &[Multiaddr], addresses: Arc<Addresses>, context: &Context) {
     if let Some(suggested) = behind_nat(config, listening) {
         tracing::warn!(
@@ -35,8 +35,15 @@ pub fn start(config: &Config, me: PeerId, listening: &[Multiaddr], addresses: Ar
         );
     }
     let metrics = context.metrics.clone();
+    let (mut is_used, mut has_warned) = (false, false);
     context.spawn_every(INTERVAL, "libp2p addresses", move || {
-        metrics.problems.set(Kind::PeerIdsDiffer, "", conflict(me, &addresses));
+        is_used |= metrics.p2p.connections.get() > 0 || metrics.p2p.reservations_granted.get() > 0;
+        let conflict = conflict(me, &addresses);
+        if let Some(conflict) = conflict.as_ref().filter(|_| !is_used && !has_warned) {
+            tracing::warn!("{conflict}. {}", Kind::PeerIdsDiffer.advice());
+            has_warned = true;
+        }
+        metrics.problems.set(Kind::PeerIdsDiffer, "", conflict.filter(|_| is_used));
     });
 }
 

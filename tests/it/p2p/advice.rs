@@ -12,7 +12,7 @@ use crate::support::gossiper::{MESHSUB, subscribing};
 use crate::support::p2p::{relay, relay_id, reserved, with};
 use crate::support::peer::TestPeer;
 use crate::support::problems::{ends, keeps_failing, listed};
-use crate::support::{Process, TestNode};
+use crate::support::{Process, TestNode, free_port};
 
 const WARNINGS: (&str, &str) = ("RELAY_LOG_LEVEL", "warn");
 
@@ -26,11 +26,16 @@ async fn warning_about(process: &mut Process, setting: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_address_with_two_peer_ids_is_a_problem_while_both_nodes_run() {
-    let at = |address| with(&[("RELAY_P2P_EXTERNAL_ADDRS", address)]);
-    let first = TestNode::start(&at("/dns4/relay.example/tcp/443/wss")).await;
-    let second = first.join(&at("/dns/relay.example/tcp/443/tls/ws")).await;
-    listed(&first, Kind::PeerIdsDiffer).await;
+async fn one_address_with_two_peer_ids_is_a_problem_while_both_nodes_run_once_a_peer_has_come() {
+    const EXTERNAL: &str = "RELAY_P2P_EXTERNAL_ADDRS";
+    let own = format!("/ip4/127.0.0.1/tcp/{}", free_port());
+    let both = format!("{own},/dns4/relay.example/tcp/443/wss");
+    let first = TestNode::start(&with(&[("RELAY_P2P_LISTEN", &own), (EXTERNAL, &both)])).await;
+    let second = first.join(&with(&[(EXTERNAL, "/dns/relay.example/tcp/443/tls/ws")])).await;
+    let _peer = reserved(&first).await;
+    let problem = listed(&first, Kind::PeerIdsDiffer).await;
+    assert_eq!(problem.node_ids, [first.node().cluster.me.node.to_string()], "no peer has used the other node");
+    assert!(!second.node().metrics.problems.has(Kind::PeerIdsDiffer));
     let status = printed(first.node().admin, &["status"]).await;
     let parts = ["/dns/relay.example/tcp/443", &relay_id(&second).to_base58(), "RELAY_P2P_KEY"];
     assert!(parts.iter().all(|part| status.contains(part)), "{status}");
