@@ -44,3 +44,13 @@ async fn a_node_without_a_public_address_has_a_problem_once_clients_ask_for_allo
     let detail = keeps_failing(&node, Work::Allocations, async || assert_eq!(client.allocate().await, Err(508))).await;
     assert!(detail.contains("no public address"), "{detail}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_no_allocation_left_for_anybody_names_its_limit() {
+    let ports = TurnPorts::new();
+    let node = TestNode::start(&ports.with(&[TURN_SECRET, ("RELAY_TURN_MAX_ALLOCATIONS", "1")])).await;
+    let (mut holder, mut late) = (TurnClient::new(ports.clients).await, TurnClient::new(ports.clients).await);
+    holder.allocate().await.unwrap();
+    let detail = keeps_failing(&node, Work::Allocations, async || assert_eq!(late.allocate().await, Err(486))).await;
+    assert!(detail.contains("RELAY_TURN_MAX_ALLOCATIONS"), "{detail}");
+}
