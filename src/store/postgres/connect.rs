@@ -1,7 +1,7 @@
 //! Connections to the server of a URL that accepts writes.
 //!
 //! `attempt` connects to one address as `sslmode` says, `tls` reads the certificates, `verifier` checks the server's,
-//! `connection` drives the socket, and `error` names the cause of a failure.
+//! `encrypted` shakes hands, `connection` drives the socket, and `error` names the cause of a failure.
 
 mod attempt;
 mod connection;
@@ -25,7 +25,7 @@ pub use error::ConnectError;
 
 use crate::config::postgres_url::Parameters;
 use crate::config::{PostgresConfig, PostgresUrl};
-use attempt::Attempt;
+use attempt::{Answered, Attempt};
 use error::Cause;
 
 /// A connection to one host of the URL.
@@ -41,6 +41,7 @@ pub struct Connector {
     url: PostgresUrl,
     /// The index of the host to try first, so that a frozen former primary does not delay every connection.
     first: Arc<AtomicUsize>,
+    answered: Arc<Answered>,
 }
 
 impl Connector {
@@ -50,7 +51,7 @@ impl Connector {
     /// If one of the files cannot be used.
     pub fn new(config: &PostgresConfig) -> Result<Self, ConnectError> {
         tls::client_config(&config.url.current().tls)?;
-        Ok(Self { url: config.url.clone(), first: Arc::default() })
+        Ok(Self { url: config.url.clone(), first: Arc::default(), answered: Arc::default() })
     }
 
     /// Tries each host with a deadline of its own, and returns a connection to the first server that accepts writes.
@@ -126,10 +127,10 @@ impl Connector {
         }
     }
 
-    async fn attempt<'a>(&self, parameters: &'a Parameters) -> Result<Attempt<'a>, ConnectError> {
+    async fn attempt<'a>(&'a self, parameters: &'a Parameters) -> Result<Attempt<'a>, ConnectError> {
         let files = parameters.tls.clone();
         let tls = tokio::task::spawn_blocking(move || tls::client_config(&files));
-        Ok(Attempt::new(parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??))
+        Ok(Attempt::new(parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??, &self.answered))
     }
 }
 

@@ -1,8 +1,10 @@
 //! Connects to one host: to each of its addresses in turn, with or without TLS as `sslmode` says.
 
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixStream, lookup_host};
@@ -21,16 +23,21 @@ const MAX_ADDRESSES: usize = 8;
 /// A pooler answers the start of a connection by itself, so only a statement shows which server is behind it.
 const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only')";
 
+/// The address at which each name has last given a connection. It is tried first, so that a silent address does not
+/// delay every connection. The names are those of the URL.
+pub(super) type Answered = Mutex<HashMap<String, SocketAddr>>;
+
 /// What all hosts of one call share.
 pub(super) struct Attempt<'a> {
     parameters: &'a Parameters,
     startup: tokio_postgres::Config,
     /// `None` with `sslmode=disable`.
     tls: Option<Arc<ClientConfig>>,
+    answered: &'a Answered,
 }
 
 impl<'a> Attempt<'a> {
-    pub fn new(parameters: &'a Parameters, tls: Option<ClientConfig>) -> Self {
+    pub fn new(parameters: &'a Parameters, tls: Option<ClientConfig>, answered: &'a Answered) -> Self {
         let mut startup = tokio_postgres::Config::new();
         startup.application_name(&parameters.application_name).channel_binding(match parameters.channel_binding {
             ChannelBinding::Disable => config::ChannelBinding::Disable,
@@ -52,7 +59,7 @@ impl<'a> Attempt<'a> {
         if parameters.tls.is_direct {
             startup.ssl_negotiation(SslNegotiation::Direct);
         }
-        Self { parameters, startup, tls: tls.map(Arc::new) }
+        Self { parameters, startup, tls: tls.map(Arc::new), answered }
     }
 
     /// Connects to the host. Its name is looked up each time, since a failover may change the address.
@@ -69,10 +76,20 @@ impl<'a> Attempt<'a> {
                 (name, self.in_time(found).await?)
             }
         };
+        self.any_address(name, addresses).await
+    }
+
+    /// Connects to the first of the addresses of a name that gives a connection.
+    pub async fn any_address(&self, name: &str, mut addresses: Vec<SocketAddr>) -> Result<Connection, Cause> {
+        let last = self.answered.lock().get(name).copied();
+        addresses.sort_by_key(|address| Some(*address) != last);
         let mut failure = Cause::Network("the name has no address".to_owned());
         for address in addresses {
             match self.in_time(self.address(name, address)).await {
-                Ok(connection) => return Ok(connection),
+                Ok(connection) => {
+                    self.answered.lock().insert(name.to_owned(), address);
+                    return Ok(connection);
+                }
                 // The answer of a server says more than an address at which none listens.
                 Err(cause) if matches!(failure, Cause::Network(_) | Cause::Timeout(_)) => failure = cause,
                 Err(_) => {}
