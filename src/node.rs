@@ -37,6 +37,7 @@ mod error;
 mod evacuation;
 mod federation;
 mod identity;
+mod last_database;
 mod load;
 mod move_in;
 mod noise_key;

@@ -1,64 +1,32 @@
 //! Keeps a database to one cluster, and the cluster to one copy of it. The store has the rules; this file gives it the
-//! node's identity, the memory of the data directory and the gossip of the other nodes, and lists what it cannot prevent.
+//! gossip of the other nodes, and lists what it cannot prevent.
 
 use std::collections::BTreeMap;
-use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
+use super::last_database::remember;
 use super::start::Start;
 use super::stores::Stores;
-use super::{StartError, settings};
 use crate::cluster::membership::Membership;
 use crate::cluster::view::Member;
-use crate::config::{Config, StorageBackend};
 use crate::domain::ids::NodeId;
 use crate::observe::metrics::Metrics;
 use crate::observe::problems::Kind;
 use crate::runtime::time;
-use crate::security::file;
-use crate::store::data_dir::LAST_DATABASE;
-use crate::store::{LastUse, Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Tenant, Write};
+use crate::store::{Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Write};
 
 /// The key under which nodes gossip their copy.
 const GOSSIP_KEY: &str = "database";
-
-/// Most bytes that are read of the file.
-const MAX_FILE_BYTES: u64 = 4096;
 
 /// The time between two searches for other primaries and for nodes outside the cluster.
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// Most nodes whose records are compared.
 const MAX_NODES: usize = 256;
-
-/// Describes the node to its store.
-pub fn tenant(config: &Config) -> Result<Tenant, StartError> {
-    let (secret, cluster) = (settings::cluster_secret(config)?, &config.cluster.cluster_id);
-    let secrets = [Some(&secret), secret.secondary()].into_iter().flatten();
-    let fingerprints = secrets.map(|secret| secret.fingerprint(cluster)).collect::<Result<_, _>>()?;
-    let read = file::read_up_to(&config.data_dir.join(LAST_DATABASE), MAX_FILE_BYTES);
-    let last_use = match read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(%error, "cannot read {LAST_DATABASE} in the data directory: starting as a new node would");
-            None
-        }
-        last_use => last_use.ok(),
-    };
-    Ok(Tenant { cluster: cluster.to_string(), fingerprints, last_use })
-}
-
-/// Lets a node that has moved out of a database move into any other.
-pub fn forget(config: &Config) {
-    if config.storage == StorageBackend::RocksDb {
-        // Most nodes have no such file.
-        std::fs::remove_file(config.data_dir.join(LAST_DATABASE)).ok();
-    }
-}
 
 /// Starts the tasks, if the node has a database.
 pub fn start(start: &Start<'_>, stores: &Stores, membership: &Membership) {
@@ -92,20 +60,6 @@ async fn gossip(database: Arc<PostgresStore>, membership: Membership, joined: Ca
             () = joined.cancelled(), if !has_joined => {}
             else => return,
         }
-    }
-}
-
-async fn remember(database: Arc<PostgresStore>, data_dir: PathBuf) {
-    let (mut news, mut kept) = (database.news(), None::<LastUse>);
-    loop {
-        let last_use = news.wait_for(|news| news.as_ref().map(|(_, last_use)| last_use) != kept.as_ref()).await;
-        let Ok(last_use) = last_use.map(|news| news.clone().map(|(_, last_use)| last_use)) else { return };
-        let (data_dir, bytes) = (data_dir.clone(), serde_json::to_vec(&last_use));
-        let write = move || file::write_private(&data_dir, LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(%error, "cannot write {LAST_DATABASE} in the data directory: check the disk");
-        }
-        kept = last_use;
     }
 }
 

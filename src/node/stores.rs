@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{StartError, database_watch, open_files};
+use super::{StartError, last_database, open_files};
 use crate::config::{Config, StorageBackend};
 use crate::domain::ids::StoreId;
 use crate::observe::metrics::{Metrics, StoreMetrics};
@@ -38,10 +38,10 @@ impl Stores {
         });
         let own = opening.await.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))?;
         let Some(postgres) = &config.postgres else {
-            database_watch::forget(config);
+            last_database::forget(config);
             return Ok(own);
         };
-        let tenant = database_watch::tenant(config)?;
+        let tenant = last_database::tenant(config)?;
         let database = Arc::new(PostgresStore::open_for(tenant, postgres, metrics.postgres.clone()).await?);
         Ok(Self { records: database.clone(), mailboxes: database.clone(), database: Some(database), ..own })
     }
