@@ -59,11 +59,12 @@ impl Database {
     }
 
     /// Has every statement of these roles fail that uses `table`. The planner calls an immutable function, also if
-    /// there is no row.
+    /// there is no row. The node's check is spared: it runs outside the functions, which set the search path.
     fn forbid(&self, table: &str, roles: &str) {
         self.sql(&format!(
             "CREATE OR REPLACE FUNCTION waystation.audit() RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN \
-               IF session_user::text = ANY('{{{roles}}}') THEN RAISE '{VETO}'; END IF; RETURN true; END $$; \
+               IF session_user::text = ANY('{{{roles}}}') AND current_setting('search_path') LIKE 'waystation%' \
+               THEN RAISE '{VETO}'; END IF; RETURN true; END $$; \
              DROP POLICY IF EXISTS audit ON waystation.{table}; \
              CREATE POLICY audit ON waystation.{table} USING (waystation.audit()); \
              ALTER TABLE waystation.{table} ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY"
