@@ -155,7 +155,8 @@ impl Cause {
 fn certificate_fault(fault: &CertificateError) -> String {
     use CertificateError as Fault;
     match fault {
-        Fault::UnknownIssuer | Fault::BadSignature => {
+        // An authority of the same name with another kind of key gives the third.
+        Fault::UnknownIssuer | Fault::BadSignature | Fault::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
             "is not from a trusted authority; name the file with its authority as sslrootcert".to_owned()
         }
         Fault::NotValidForName | Fault::NotValidForNameContext { .. } => {
