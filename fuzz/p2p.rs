@@ -1,6 +1,7 @@
 //! Messages of libp2p peers.
 
 use bolero::check;
+use prost::Message;
 use waystation::wire::p2p::autonat::{read_dial, read_dial_request};
 use waystation::wire::p2p::circuit::{HopRequest, MAX_PEER_BYTES, Status, accepts_circuit, read_hop};
 use waystation::wire::p2p::delimited::Length;
@@ -13,12 +14,20 @@ use waystation::wire::p2p::yamux::{HEADER_BYTES, Header};
 
 use super::ITERATIONS;
 
+/// The type of a request, as a decoder of proto3 reads it: 0 if the field is left out.
+#[derive(Message)]
+struct Typed {
+    #[prost(int32, tag = "1")]
+    kind: i32,
+}
+
 #[test]
 fn hop_request() {
     check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| match read_hop(input) {
-        // A request has a type, which is field 1.
-        Ok(HopRequest::Reserve) => assert!(input.contains(&0x08)),
+        // An unknown type must not pass for the first one.
+        Ok(HopRequest::Reserve) => assert_eq!(Typed::decode(input).unwrap().kind, 0),
         Ok(HopRequest::Connect { target }) => {
+            assert_eq!(Typed::decode(input).unwrap().kind, 1);
             assert!(!target.is_empty() && target.len() <= MAX_PEER_BYTES && target.len() < input.len());
         }
         Err(status) => assert!(matches!(status, Status::MalformedMessage | Status::UnexpectedMessage)),
