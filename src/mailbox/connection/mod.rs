@@ -11,6 +11,7 @@ mod recovery;
 #[cfg(test)]
 mod tests;
 
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
@@ -286,7 +287,9 @@ impl Connections {
         if let Some((timer, body)) = traced {
             span::store(timer, &body, &put);
         }
-        self.record_put(&put);
+        if let Some(outcome) = outcome_for_node(&put) {
+            self.context.metrics.work.record(Work::Blobs, &outcome);
+        }
         let metrics = &self.context.metrics.mailbox;
         metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
         match put {
@@ -311,18 +314,6 @@ impl Connections {
                 self.context.store_failed("put", &error);
                 self.failed(id, BlobRefusal::StoreFailed)
             }
-        }
-    }
-
-    /// Reports the outcome of a put. A full mailbox says nothing about the node.
-    fn record_put(&self, put: &Result<Put, StoreError>) {
-        let work = &self.context.metrics.work;
-        match put {
-            Ok(Put::Stored(_)) => work.served(Work::Blobs),
-            Ok(Put::Refused(QuotaExceeded::Store)) => work.failed(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES"),
-            Ok(Put::Refused(QuotaExceeded::Disk)) => work.failed(Work::Blobs, "the disk is full"),
-            Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) => {}
-            Err(error) => work.failed(Work::Blobs, error),
         }
     }
 
@@ -381,6 +372,18 @@ impl Connections {
         }
         let stored = outcome.stored.into_iter();
         stored.for_each(|(mailbox, position)| self.delivery.blob_stored(mailbox, position, false));
+    }
+}
+
+/// What a put says about the health of the node: nothing if a client can bring that result about by itself.
+fn outcome_for_node(put: &Result<Put, StoreError>) -> Option<Result<(), &dyn Display>> {
+    match put {
+        Ok(Put::Stored(_)) => Some(Ok(())),
+        Ok(Put::Refused(QuotaExceeded::Store)) => Some(Err(&"they exceed RELAY_MAX_STORAGE_BYTES")),
+        Ok(Put::Refused(QuotaExceeded::Disk)) => Some(Err(&"the disk is full")),
+        Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) => None,
+        Err(StoreError::BlobTooLarge { .. }) => None,
+        Err(error) => Some(Err(error)),
     }
 }
 

@@ -18,7 +18,7 @@ use crate::mailbox::context::tests::context;
 use crate::mailbox::session::Identity;
 use crate::runtime::outbox::{Next, Outgoing};
 use crate::security::noise::StaticKey;
-use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, PageLimit, Records, RocksStore};
+use crate::store::{MAX_BODY_BYTES, Mailboxes, MemoryMailboxes, MemoryRecords, Moment, PageLimit, Records, RocksStore};
 use crate::wire::vauchi::handshake::Handshake;
 use crate::wire::vauchi::payload::DeviceSyncMessage;
 
@@ -65,6 +65,15 @@ fn blob(mailbox: MailboxKey, id: &str) -> NewBlob {
 /// An empty store in memory.
 fn memory() -> (Arc<dyn Mailboxes>, Arc<dyn Records>) {
     (Arc::new(MemoryMailboxes::new()), Arc::new(MemoryRecords::new(1 << 20)))
+}
+
+#[tokio::test]
+async fn a_blob_that_no_store_would_take_is_no_failure_of_the_node() {
+    let (blobs, records) = memory();
+    let huge = NewBlob { body: vec![0; MAX_BODY_BYTES + 1].into(), ..blob(MailboxKey::blobs("r"), "huge") };
+    let put = blobs.put(huge, Quota::UNLIMITED, context(records).moment()).await;
+    assert!(put.is_err() && outcome_for_node(&put).is_none());
+    assert!(matches!(outcome_for_node(&Err(StoreError::Stopped)), Some(Err(_))));
 }
 
 #[tokio::test]
