@@ -54,7 +54,8 @@ moves: ## move data directories of the last release into PostgreSQL under load, 
 	$(POSTGRES)
 	$(PREPARE) --only-paths scripts/with-release.sh postgres::round_trip
 
-upgrade: ## roll three nodes from the last release to this version and back, under load; builds that release once
+upgrade: ## roll three nodes from the last release to this version and back, under load, on both stores; builds that release once
+	$(POSTGRES)
 	$(PREPARE) --only-paths scripts/with-release.sh cluster::upgrade
 
 failovers: ## lose PostgreSQL's primary under load FAILOVER_ROUNDS (30) times and miss no blob; FAILOVER_SEED repeats

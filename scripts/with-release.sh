@@ -34,4 +34,7 @@ if [ "$tests" = --print ]; then
     exit
 fi
 export WAYSTATION_RELEASED
-scripts/prepare.sh cargo test --test it "$tests" -- --include-ignored --nocapture
+# The first releases have no PostgreSQL.
+left_out=()
+"$WAYSTATION_RELEASED" help postgres-schema >/dev/null 2>&1 || left_out=(--skip ::on_postgres)
+scripts/prepare.sh cargo test --test it "$tests" -- --include-ignored --nocapture "${left_out[@]}"

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
 use crate::support::everything::{RELEASED, SETTINGS, everything_is_at, write_through};
 use crate::support::mailbox_load::Load;
@@ -16,6 +17,7 @@ use crate::support::{LONG_TIMEOUT, Process, RestartableNode, until, within};
 /// The first vault of the load. Lower numbers belong to the names that are stored before.
 const FIRST: usize = 100;
 
+#[apply(on_both_backends)]
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_are_rolled_to_this_version_and_back_under_load_and_lose_nothing() {
     let (nodes, this) = (RestartableNode::cluster(SETTINGS), env!("CARGO_BIN_EXE_waystation"));
