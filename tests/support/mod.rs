@@ -25,7 +25,7 @@ pub mod pairing; // agents that pair by an invite
 pub mod pebble; // a certificate authority that speaks ACME
 pub mod peer; // a stock libp2p peer
 pub mod postgres; // real PostgreSQL servers
-pub mod problems;
+pub mod problems; // the problems that a node lists, and its readiness
 pub mod process; // a node in a process of its own
 pub mod restartable_node; // nodes that are restarted as the same
 pub mod scripted_authority; // a certificate authority that behaves as a test tells it to

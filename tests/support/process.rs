@@ -1,6 +1,7 @@
 //! A node in a process of its own, as operators run it.
 
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -59,6 +60,16 @@ impl Process {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", "ulimit -n \"$0\" && exec \"$1\"", &files.to_string(), BINARY]);
         Self::launch(shell, settings, Stdio::piped()).await
+    }
+
+    /// The same as [`Process::start`], but the process has this file for `/etc/hosts`. That needs root.
+    pub async fn start_with_hosts(hosts: &Path, settings: &[(&str, &str)]) -> Self {
+        let mut shell = Command::new("unshare");
+        shell
+            .args(["--mount", "/bin/sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$1\""])
+            .arg(hosts)
+            .arg(BINARY);
+        Self::launch(shell, settings, Stdio::inherit()).await
     }
 
     /// Starts the binary, and kills it after this time, whether it is ready or not.

@@ -39,7 +39,12 @@ pub struct Connections {
 impl TcpProxy {
     /// Starts a proxy. It forwards connections to the targets in turn, and to the next one if one refuses.
     pub async fn start(targets: &[SocketAddr]) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        Self::start_at(([127, 0, 0, 1], 0).into(), targets).await
+    }
+
+    /// The same at this address.
+    pub async fn start_at(address: SocketAddr, targets: &[SocketAddr]) -> Self {
+        let listener = TcpListener::bind(address).await.unwrap();
         let address = listener.local_addr().unwrap();
         let (state, watched) = watch::channel(State { targets: targets.to_vec(), ..State::default() });
         let connections = Arc::default();

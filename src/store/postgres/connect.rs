@@ -1,11 +1,12 @@
 //! Connections to the server of a URL that accepts writes.
 //!
-//! `attempt` connects to one address as `sslmode` says, `tls` reads the certificates, `verifier` checks the server's,
+//! `attempt` connects to one `endpoint` as `sslmode` says, `tls` reads the certificates, `verifier` checks the server's,
 //! `encrypted` shakes hands, `connection` drives the socket, and `error` names the cause of a failure.
 
 mod attempt;
 mod connection;
 mod encrypted;
+mod endpoint;
 mod error;
 mod host_name;
 mod socket;
@@ -17,21 +18,24 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
+use futures::future::OptionFuture;
 use futures::stream::FuturesUnordered;
-use tokio::time::{Instant, timeout_at};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep_until};
 
 pub use connection::Connection;
+pub(super) use endpoint::Endpoint;
 pub use error::ConnectError;
 
-use crate::config::postgres_url::Parameters;
+use crate::config::postgres_url::{Host, Parameters};
 use crate::config::{PostgresConfig, PostgresUrl};
-use attempt::{Answered, Attempt};
+use attempt::Attempt;
 use error::Cause;
 
-/// A connection to one host of the URL.
+/// A connection to one server of the URL.
 pub(super) struct Reached {
-    /// The host and port, as messages show them.
-    pub host: String,
+    host: Host,
+    pub endpoint: Endpoint,
     pub connection: Connection,
 }
 
@@ -41,7 +45,8 @@ pub struct Connector {
     url: PostgresUrl,
     /// The index of the host to try first, so that a frozen former primary does not delay every connection.
     first: Arc<AtomicUsize>,
-    answered: Arc<Answered>,
+    /// The address to try first among those of its host, so that a silent one does not delay every connection either.
+    preferred: Arc<Mutex<Option<Endpoint>>>,
 }
 
 impl Connector {
@@ -51,10 +56,10 @@ impl Connector {
     /// If one of the files cannot be used.
     pub fn new(config: &PostgresConfig) -> Result<Self, ConnectError> {
         tls::client_config(&config.url.current().tls)?;
-        Ok(Self { url: config.url.clone(), first: Arc::default(), answered: Arc::default() })
+        Ok(Self { url: config.url.clone(), first: Arc::default(), preferred: Arc::default() })
     }
 
-    /// Tries each host with a deadline of its own, and returns a connection to the first server that accepts writes.
+    /// Tries each address with a deadline of its own, and returns a connection to the first server that accepts writes.
     /// Nothing is set or prepared in the session, so a pooler may give each transaction another one.
     ///
     /// # Errors
@@ -69,68 +74,82 @@ impl Connector {
         F: Future<Output = Result<Connection, String>>,
     {
         let parameters = self.url.current();
-        let attempt = self.attempt(&parameters).await?;
+        let attempt = Self::attempt(&parameters).await?;
         let count = parameters.hosts.len();
         let first = self.first.load(Ordering::Relaxed);
         let mut failures = Vec::new();
         for (index, host) in parameters.hosts.iter().enumerate().cycle().skip(first).take(count) {
             let mut turn = Turn { first: &self.first, index, next: (index + 1) % count };
-            match async { check(attempt.host(host).await?).await.map_err(Cause::Unfit) }.await {
-                Ok(connection) => {
-                    turn.next = index;
-                    self.first.store(index, Ordering::Relaxed);
-                    return Ok(connection);
+            let mut endpoints = attempt.resolve(host).await.unwrap_or_else(|cause| {
+                failures.push((index, cause));
+                Vec::new()
+            });
+            let preferred = self.preferred.lock().clone();
+            endpoints.sort_by_key(|endpoint| Some(endpoint) != preferred.as_ref());
+            for endpoint in endpoints {
+                match async { check(attempt.connect(&endpoint).await?).await.map_err(Cause::Unfit) }.await {
+                    Ok(connection) => {
+                        let server = Reached { host: host.clone(), endpoint, connection };
+                        turn.next = index;
+                        self.prefer(&server);
+                        return Ok(server.connection);
+                    }
+                    Err(cause) => failures.push((index, cause)),
                 }
-                Err(cause) => failures.push((index, host, cause)),
             }
         }
-        failures.sort_by_key(|(index, ..)| *index);
-        Err(ConnectError::of_hosts(failures.into_iter().map(|(_, host, cause)| (host, cause))))
+        Err(ConnectError::of_hosts(&parameters.hosts, failures))
     }
 
-    /// Tries all hosts at once, apart from `except`. Returns the servers that accept writes, in the order of
-    /// the URL. Once it has one, it waits at most `patience` for the others.
+    /// Tries all addresses of all hosts at once, apart from `except`. Returns the servers that accept writes, in the
+    /// order of the URL. Once it has one, it waits at most `patience` for the others.
     pub(super) async fn connect_all(
         &self,
         patience: Duration,
-        except: Option<&str>,
+        except: &[Endpoint],
     ) -> Result<Vec<Reached>, ConnectError> {
         let parameters = self.url.current();
-        let (attempt, hosts) = (&self.attempt(&parameters).await?, &parameters.hosts);
-        let indices = (0..hosts.len()).filter(|index| except != Some(hosts[*index].to_string().as_str()));
-        let mut attempts: FuturesUnordered<_> =
-            indices.map(|index| async move { (index, attempt.host(&hosts[index]).await) }).collect();
+        let (attempt, hosts) = (&Self::attempt(&parameters).await?, &parameters.hosts);
+        let resolve = |index: usize| async move { (index, attempt.resolve(&hosts[index]).await) };
+        let connect = |index, endpoint| async move { (index, attempt.connect(&endpoint).await, endpoint) };
+        let mut resolving: FuturesUnordered<_> = (0..hosts.len()).map(resolve).collect();
+        let mut connecting = FuturesUnordered::new();
         let (mut reached, mut failures, mut deadline) = (Vec::new(), Vec::new(), None);
-        while let Some((index, result)) = match deadline {
-            Some(deadline) => timeout_at(deadline, attempts.next()).await.unwrap_or_default(),
-            None => attempts.next().await,
-        } {
-            match result {
-                Ok(connection) => {
-                    deadline.get_or_insert_with(|| Instant::now() + patience);
-                    reached.push((index, Reached { host: hosts[index].to_string(), connection }));
-                }
-                Err(cause) => failures.push((index, cause)),
+        while !(resolving.is_empty() && connecting.is_empty()) {
+            tokio::select! {
+                Some((index, endpoints)) = resolving.next() => match endpoints {
+                    Ok(endpoints) => {
+                        let wanted = endpoints.into_iter().filter(|endpoint| !except.contains(endpoint));
+                        connecting.extend(wanted.map(|endpoint| connect(index, endpoint)));
+                    }
+                    Err(cause) => failures.push((index, cause)),
+                },
+                Some((index, connection, endpoint)) = connecting.next() => match connection {
+                    Ok(connection) => {
+                        deadline.get_or_insert_with(|| Instant::now() + patience);
+                        reached.push(Reached { host: hosts[index].clone(), endpoint, connection });
+                    }
+                    Err(cause) => failures.push((index, cause)),
+                },
+                Some(()) = OptionFuture::from(deadline.map(sleep_until)) => break,
             }
         }
-        reached.sort_by_key(|(index, _)| *index);
-        let reached: Vec<_> = reached.into_iter().map(|(_, server)| server).collect();
-        failures.sort_by_key(|(index, _)| *index);
-        let failures = failures.into_iter().map(|(index, cause)| (&hosts[index], cause));
-        if reached.is_empty() { Err(ConnectError::of_hosts(failures)) } else { Ok(reached) }
+        reached.sort_by_key(|server| hosts.iter().position(|host| *host == server.host));
+        if reached.is_empty() { Err(ConnectError::of_hosts(hosts, failures)) } else { Ok(reached) }
     }
 
-    /// Has later connections begin with this host, if the URL still has it.
-    pub(super) fn prefer(&self, host: &str) {
-        if let Some(index) = self.url.current().hosts.iter().position(|known| known.to_string() == host) {
+    /// Has later connections begin with this server, if the URL still has it.
+    pub(super) fn prefer(&self, server: &Reached) {
+        if let Some(index) = self.url.current().hosts.iter().position(|host| *host == server.host) {
             self.first.store(index, Ordering::Relaxed);
+            *self.preferred.lock() = Some(server.endpoint.clone());
         }
     }
 
-    async fn attempt<'a>(&'a self, parameters: &'a Parameters) -> Result<Attempt<'a>, ConnectError> {
+    async fn attempt(parameters: &Parameters) -> Result<Attempt<'_>, ConnectError> {
         let files = parameters.tls.clone();
         let tls = tokio::task::spawn_blocking(move || tls::client_config(&files));
-        Ok(Attempt::new(parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??, &self.answered))
+        Ok(Attempt::new(parameters, tls.await.map_err(|error| ConnectError::interrupted(&error))??))
     }
 }
 

@@ -30,7 +30,7 @@ impl Machine {
         clone
     }
 
-    fn settings<'a>(&'a self, url: &'a str, more: Settings<'a>) -> Vec<(&'a str, &'a str)> {
+    pub fn settings<'a>(&'a self, url: &'a str, more: Settings<'a>) -> Vec<(&'a str, &'a str)> {
         let own = [
             ("RELAY_STORAGE_BACKEND", "postgres"),
             ("RELAY_POSTGRES_URL", url),

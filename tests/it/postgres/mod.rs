@@ -1,5 +1,6 @@
 //! Nodes that keep blobs and records in PostgreSQL.
 
+mod addresses;
 mod copies;
 pub mod database;
 mod delivery;

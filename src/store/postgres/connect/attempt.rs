@@ -1,10 +1,8 @@
-//! Connects to one host: to each of its addresses in turn, with or without TLS as `sslmode` says.
+//! Looks up the addresses of a host, and connects to one of them, with or without TLS as `sslmode` says.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{UnixStream, lookup_host};
@@ -13,6 +11,7 @@ use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use super::connection::Connection;
 use super::encrypted::Handshake;
+use super::endpoint::Endpoint;
 use super::error::Cause;
 use super::socket;
 use crate::config::postgres_url::{ChannelBinding, Host, Parameters, SslMode};
@@ -23,21 +22,16 @@ const MAX_ADDRESSES: usize = 8;
 /// A pooler answers the start of a connection by itself, so only a statement shows which server is behind it.
 const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only')";
 
-/// The address at which each name has last given a connection. It is tried first, so that a silent address does not
-/// delay every connection. The names are those of the URL.
-pub(super) type Answered = Mutex<HashMap<String, SocketAddr>>;
-
 /// What all hosts of one call share.
 pub(super) struct Attempt<'a> {
     parameters: &'a Parameters,
     startup: tokio_postgres::Config,
     /// `None` with `sslmode=disable`.
     tls: Option<Arc<ClientConfig>>,
-    answered: &'a Answered,
 }
 
 impl<'a> Attempt<'a> {
-    pub fn new(parameters: &'a Parameters, tls: Option<ClientConfig>, answered: &'a Answered) -> Self {
+    pub fn new(parameters: &'a Parameters, tls: Option<ClientConfig>) -> Self {
         let mut startup = tokio_postgres::Config::new();
         startup.application_name(&parameters.application_name).channel_binding(match parameters.channel_binding {
             ChannelBinding::Disable => config::ChannelBinding::Disable,
@@ -59,43 +53,35 @@ impl<'a> Attempt<'a> {
         if parameters.tls.is_direct {
             startup.ssl_negotiation(SslNegotiation::Direct);
         }
-        Self { parameters, startup, tls: tls.map(Arc::new), answered }
+        Self { parameters, startup, tls: tls.map(Arc::new) }
     }
 
-    /// Connects to the host. Its name is looked up each time, since a failover may change the address.
-    pub async fn host(&self, host: &Host) -> Result<Connection, Cause> {
+    /// Returns the addresses of the host: at least one. Its name is looked up each time, since a failover may change them.
+    pub async fn resolve(&self, host: &Host) -> Result<Vec<Endpoint>, Cause> {
         let (name, addresses): (_, Vec<_>) = match host {
-            // libpq uses no TLS on a Unix socket either, whatever the mode.
-            Host::Unix(path) => {
-                let open = async { self.start(UnixStream::connect(path).await?, "", Encryption::Disable).await };
-                return self.in_time(open).await;
-            }
+            Host::Unix(path) => return Ok(vec![Endpoint::Unix(path.clone())]),
             Host::Tcp { name, address: Some(address), port } => (name, vec![(*address, *port).into()]),
             Host::Tcp { name, address: None, port } => {
                 let found = async { Ok(lookup_host((name.as_str(), *port)).await?.take(MAX_ADDRESSES).collect()) };
                 (name, self.in_time(found).await?)
             }
         };
-        self.any_address(name, addresses).await
+        if addresses.is_empty() {
+            return Err(Cause::Network("the name has no address".to_owned()));
+        }
+        Ok(addresses.into_iter().map(|address| Endpoint::Tcp { name: name.clone(), address }).collect())
     }
 
-    /// Connects to the first of the addresses of a name that gives a connection.
-    pub async fn any_address(&self, name: &str, mut addresses: Vec<SocketAddr>) -> Result<Connection, Cause> {
-        let last = self.answered.lock().get(name).copied();
-        addresses.sort_by_key(|address| Some(*address) != last);
-        let mut failure = Cause::Network("the name has no address".to_owned());
-        for address in addresses {
-            match self.in_time(self.address(name, address)).await {
-                Ok(connection) => {
-                    self.answered.lock().insert(name.to_owned(), address);
-                    return Ok(connection);
-                }
-                // The answer of a server says more than an address at which none listens.
-                Err(cause) if matches!(failure, Cause::Network(_) | Cause::Timeout(_)) => failure = cause,
-                Err(_) => {}
+    /// Connects within `connect_timeout`.
+    pub async fn connect(&self, endpoint: &Endpoint) -> Result<Connection, Cause> {
+        match endpoint {
+            Endpoint::Tcp { name, address } => self.in_time(self.address(name, *address)).await,
+            // libpq uses no TLS on a Unix socket either, whatever the mode.
+            Endpoint::Unix(path) => {
+                self.in_time(async { self.start(UnixStream::connect(path).await?, "", Encryption::Disable).await })
+                    .await
             }
         }
-        Err(failure)
     }
 
     async fn in_time<T>(&self, work: impl Future<Output = Result<T, Cause>>) -> Result<T, Cause> {

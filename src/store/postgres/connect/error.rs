@@ -31,10 +31,14 @@ impl ConnectError {
         self.is_transient
     }
 
-    /// Joins the failures of all hosts; those with the same cause share it.
-    pub(super) fn of_hosts<'a>(failures: impl Iterator<Item = (&'a Host, Cause)>) -> Self {
+    /// Joins the failures, each of which has the index of its host. Hosts with the same cause share it.
+    pub(super) fn of_hosts(hosts: &[Host], mut failures: Vec<(usize, Cause)>) -> Self {
+        // Each host gets one cause. The answer of a server says more than an address at which none listens.
+        failures.sort_by_key(|(index, cause)| (*index, matches!(cause, Cause::Network(_) | Cause::Timeout(_))));
+        failures.dedup_by_key(|(index, _)| *index);
         let mut causes: Vec<(String, Cause)> = Vec::new();
-        for (host, cause) in failures {
+        for (index, cause) in failures {
+            let host = &hosts[index];
             match causes.iter_mut().find(|(_, known)| *known == cause) {
                 Some((hosts, _)) => *hosts = format!("{hosts} and {host}"),
                 None => causes.push((host.to_string(), cause)),

@@ -158,22 +158,6 @@ async fn a_caller_that_gives_up_on_a_silent_host_begins_with_the_next() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL"]
-async fn the_address_that_has_answered_is_tried_before_a_silent_one() {
-    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let addresses = vec![silent.local_addr().unwrap(), ([127, 0, 0, 1], shared().port()).into()];
-    let parameters = format!("{}?sslmode=disable", shared().url()).parse::<PostgresUrl>().unwrap().current();
-    let answered = Answered::default();
-    let attempt = Attempt::new(&parameters, None, &answered);
-    attempt.any_address("db.test", addresses.clone()).await.unwrap();
-    silent.accept().await.unwrap();
-    tokio::select! {
-        connected = attempt.any_address("db.test", addresses) => drop(connected.unwrap()),
-        _ = silent.accept() => panic!("the silent address is asked again"),
-    }
-}
-
-#[tokio::test]
-#[ignore = "needs PostgreSQL"]
 async fn a_rotated_password_is_used_for_the_next_connection() {
     let (name, file) = (role("PASSWORD 'old'"), tempfile::NamedTempFile::new().unwrap());
     let write = |password: &str| {

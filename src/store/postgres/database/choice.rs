@@ -6,6 +6,7 @@
 
 use super::copy::{CopyInUse, Found, Instance, LastUse, Neighbours, Owner, Tenant, Term};
 use super::failure::{Failure, Kind, REASSIGN};
+use crate::store::postgres::connect::Endpoint;
 
 /// What a node knows about its store.
 pub(super) struct Choice {
@@ -122,8 +123,8 @@ impl Choice {
         Failure::new(Kind::Refused, cause, &advice)
     }
 
-    /// Checks that the node may use this copy, which it has found at `host`.
-    pub fn judge(&self, found: &Found, host: &str) -> Result<(), Failure> {
+    /// Checks that the node may use this copy, which it has found at `endpoint`.
+    pub fn judge(&self, found: &Found, endpoint: &Endpoint) -> Result<(), Failure> {
         let Found { owner, instance, .. } = found;
         if self.as_stranger(found).is_some() && !self.may_take_over(found) {
             return Err(self.foreign(found));
@@ -160,7 +161,7 @@ impl Choice {
             "let RELAY_POSTGRES_URL lead to the cluster's primary. To use this copy instead, and lose what it lacks, \
              stop all nodes, and {REASSIGN} there"
         );
-        Err(Failure::new(Kind::OtherCopy, format!("the server at {host} has {cause}"), &advice))
+        Err(Failure::new(Kind::OtherCopy, format!("the server at {endpoint} has {cause}"), &advice))
     }
 
     /// Of several copies that it may use, the node takes the one with the highest rank.

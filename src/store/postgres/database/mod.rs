@@ -13,6 +13,7 @@
 //! | `health` | whether calls are sent, wait or fail |
 //! | `target` | migrates the schema, and checks that this node can use it |
 //! | `copy`, `choice`, `search` | tells copies of the store apart; the rules for choosing one; finds its server |
+//! | `rivals` | finds a second server that accepts writes |
 //! | `failure` | causes of failures, with advice |
 
 mod call;
@@ -23,6 +24,7 @@ mod health;
 mod monitor;
 mod pool;
 mod queue;
+mod rivals;
 mod search;
 mod status;
 mod target;
@@ -44,6 +46,7 @@ use self::health::{Access, Health};
 use self::monitor::Monitor;
 use self::pool::Pool;
 use self::queue::Queue;
+use self::rivals::Rivals;
 use self::search::{Patience, first_contact};
 use self::target::Target;
 use self::worker::Worker;
@@ -52,7 +55,7 @@ use crate::domain::mailbox::MailboxKey;
 use crate::observe::metrics::{PostgresMetrics, Reason};
 use crate::runtime::backoff::Backoff;
 use crate::store::StoreError;
-use crate::store::postgres::connect::Connection;
+use crate::store::postgres::connect::{Connection, Endpoint};
 
 pub use call::Call;
 pub use copy::{CopyInUse, LastUse, Neighbours, Tenant};
@@ -84,6 +87,7 @@ pub struct Database {
     lanes: Vec<Arc<Queue>>,
     reads: Arc<Queue>,
     status: watch::Receiver<PostgresStatus>,
+    rivals: tokio::sync::Mutex<Rivals>,
     _monitor: AbortOnDropHandle<()>,
 }
 
@@ -91,8 +95,8 @@ pub struct Database {
 struct Shared {
     target: Target,
     store_id: String,
-    /// The copy of the store that the monitor has chosen, and its host.
-    copy: Mutex<(Instance, String)>,
+    /// The copy of the store that the monitor has chosen, and its address.
+    copy: Mutex<(Instance, Endpoint)>,
     news: watch::Sender<Option<(CopyInUse, LastUse)>>,
     neighbours: watch::Sender<Neighbours>,
     health: Health,
@@ -126,9 +130,9 @@ impl Database {
         for reason in Kind::REASONS {
             drop(metrics.failures.get_or_create(&Reason { reason }));
         }
-        target.connector.prefer(&server.host);
+        target.connector.prefer(&server);
         choice.see(&found);
-        let (store_id, copy) = (found.store_id, Mutex::new((found.instance, server.host.clone())));
+        let (store_id, copy) = (found.store_id, Mutex::new((found.instance, server.endpoint.clone())));
         let (news, neighbours) = Default::default();
         let shared = Arc::new(Shared { target, store_id, copy, news, neighbours, health: Health::default(), metrics });
         let monitor = Monitor::new(shared.clone(), choice, server, report);
@@ -148,7 +152,8 @@ impl Database {
             tokio::spawn(Worker::new(shared.clone(), pool.clone(), Access::Read).run(reads.clone()));
         }
         let status = monitor.status();
-        Self { shared, lanes, reads, status, _monitor: AbortOnDropHandle::new(tokio::spawn(monitor.run())) }
+        let _monitor = AbortOnDropHandle::new(tokio::spawn(monitor.run()));
+        Self { shared, lanes, reads, status, rivals: Default::default(), _monitor }
     }
 
     pub fn store_id(&self) -> &str {
@@ -173,15 +178,7 @@ impl Database {
     }
 
     pub async fn other_primary(&self) -> Option<String> {
-        let Shared { target, store_id, copy, .. } = &*self.shared;
-        let (own, host) = copy.lock().clone();
-        for server in target.connector.connect_all(Patience::AT_START.0, Some(&host)).await.ok()? {
-            let found = target.look(&server.connection, Some(&own)).await;
-            if found.is_ok_and(|found| found.store_id == *store_id && !found.instance.is(&copy.lock().0)) {
-                return Some(server.host);
-            }
-        }
-        None
+        self.rivals.lock().await.find(&self.shared).await.map(|endpoint| endpoint.to_string())
     }
 
     pub fn read<R: Request>(&self, request: R) -> Answer<R::Answer> {

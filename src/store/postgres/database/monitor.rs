@@ -112,7 +112,7 @@ impl Monitor {
             Some(server) => {
                 let found = target.look(&server.connection, Some(&own)).await?;
                 self.choice.hear(self.neighbours.borrow_and_update().clone(), &own);
-                self.choice.judge(&found, &server.host)?;
+                self.choice.judge(&found, &server.endpoint)?;
                 if !found.instance.is(&own) {
                     let cause = "the connection leads to another server or schema than before";
                     return Err(Failure::new(Kind::Unavailable, cause, "the node reconnects by itself"));
@@ -131,11 +131,11 @@ impl Monitor {
         let report = target.report(&server.connection).await?;
         self.record(&server, &mut found).await?;
         if !found.instance.is(&own) {
-            let (host, timeline) = (&server.host, found.instance.timeline);
-            tracing::info!(host, timeline, "following PostgreSQL after a restart, a failover or a move");
+            let (host, timeline) = (&server.endpoint, found.instance.timeline);
+            tracing::info!(%host, timeline, "following PostgreSQL after a restart, a failover or a move");
         }
-        target.connector.prefer(&server.host);
-        *shared.copy.lock() = (found.instance, server.host.clone());
+        target.connector.prefer(&server);
+        *shared.copy.lock() = (found.instance, server.endpoint.clone());
         (self.server, self.patience) = (Some(server), Patience::AT_FAILOVER);
         Ok(report)
     }

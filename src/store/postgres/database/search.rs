@@ -47,7 +47,7 @@ pub(super) async fn first_contact(
     let connection = &server.connection;
     let mut found = target.prepare(connection, found).await?;
     // Another node may have made the store at the same moment.
-    choice.judge(&found, &server.host)?;
+    choice.judge(&found, &server.endpoint)?;
     let report = target.report(connection).await?;
     if report.is_clock_wrong {
         return Err(Failure::clock());
@@ -94,7 +94,7 @@ async fn await_objection(
 
 /// Returns the servers that accept writes: at least one.
 pub(super) async fn candidates(target: &Target, patience: &mut Patience) -> Result<Vec<Candidate>, Failure> {
-    let servers = target.connector.connect_all(patience.0, None).await?;
+    let servers = target.connector.connect_all(patience.0, &[]).await?;
     patience.0 = Patience::MOST.min(2 * patience.0);
     let stores = join_all(servers.iter().map(|server| target.find(&server.connection))).await;
     // No answer does not mean that a server has no store, so it forbids making one elsewhere.
@@ -109,7 +109,7 @@ pub(super) async fn candidates(target: &Target, patience: &mut Patience) -> Resu
 /// Returns the best server that the node may use, or else the refusal of the best one.
 pub(super) fn best(choice: &Choice, mut candidates: Vec<Candidate>) -> Result<Candidate, Failure> {
     let judge = |(server, found): &Candidate| match found {
-        Some(found) => choice.judge(found, &server.host),
+        Some(found) => choice.judge(found, &server.endpoint),
         None => choice.judge_empty(),
     };
     let rank = |candidate: &Candidate| candidate.1.as_ref().map(|found| (judge(candidate).is_ok(), choice.rank(found)));
@@ -122,8 +122,10 @@ pub(super) fn best(choice: &Choice, mut candidates: Vec<Candidate>) -> Result<Ca
         rank(other) == rank(&best) && best.1.as_ref().zip(other.1.as_ref()).is_some_and(are_copies)
     };
     if let Some((rival, _)) = candidates.find(is_rival) {
-        let cause =
-            format!("the servers at {} and {} both accept writes to a copy of the store", best.0.host, rival.host);
+        let cause = format!(
+            "the servers at {} and {} both accept writes to a copy of the store",
+            best.0.endpoint, rival.endpoint
+        );
         return Err(Failure::new(Kind::OtherCopy, cause, "stop the one that is not meant to be the primary"));
     }
     Ok(best)
