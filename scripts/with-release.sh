@@ -19,7 +19,8 @@ build_release() (
     trap 'rm -rf "$source"; [ ! -e "$built.own" ] || mv "$built.own" "$built"' EXIT
     git archive "$commit" | tar -x -C "$source"
     [ ! -e "$built" ] || mv "$built" "$built.own"
-    # Each prepare.sh has cargo forget what the other tree has built of this crate.
+    # Each prepare.sh has cargo forget what the other tree has built of this crate. That of the first release does not.
+    cp scripts/prepare.sh "$source/scripts/"
     (cd "$source" && scripts/prepare.sh cargo build --locked)
     cp "$built" "$WAYSTATION_RELEASED"
     rm "$built"
