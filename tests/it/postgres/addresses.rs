@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use tempfile::NamedTempFile;
 
+use super::copies::fail_over_without_fencing;
 use super::machine::{Machine, answer, blobs, has, kill, store};
 use crate::support::postgres::{NAME, PASSWORD, Server};
 use crate::support::tcp_proxy::TcpProxy;
@@ -53,12 +54,7 @@ async fn a_former_primary_at_the_first_address_of_a_name_is_passed_over_and_list
     let name = Name::of(&old, &new).await;
     let node = name.start(&machine).await;
     store(&node, "before").await;
-    new.wait_for("SELECT to_regclass('waystation.blobs') IS NOT NULL", "t");
-    new.wait_for("SELECT count(*) FROM waystation.blobs", "1");
-    old.kill();
-    new.promote();
-    machine.has_chosen(&new).await;
-    old.restart();
+    fail_over_without_fencing(&old, &new, &machine).await;
     kill(node).await;
 
     // This node knows nothing of the failover, and no other tells it.

@@ -7,6 +7,16 @@ use crate::support::postgres::{Server, url_of};
 const LEFT: &str = "a copy of the store that the cluster has left";
 const ELSEWHERE: &str = "another copy of the store than the one to which the node";
 
+/// Promotes `new` once it has the one blob of `old`, and brings `old` back when the node has followed.
+pub async fn fail_over_without_fencing(old: &Server, new: &Server, machine: &Machine) {
+    new.wait_for("SELECT to_regclass('waystation.blobs') IS NOT NULL", "t");
+    new.wait_for("SELECT count(*) FROM waystation.blobs", "1");
+    old.kill();
+    new.promote();
+    machine.has_chosen(new).await;
+    old.restart();
+}
+
 /// Returns a promoted standby with all that `primary` has now.
 fn promoted_standby(primary: &Server) -> Server {
     let standby = primary.standby();
@@ -23,12 +33,7 @@ async fn no_node_goes_back_to_a_former_primary() {
     let node = machine.start(&both, &[]).await;
     store(&node, "before").await;
     machine.has_chosen(&old).await;
-    new.wait_for("SELECT to_regclass('waystation.blobs') IS NOT NULL", "t");
-    new.wait_for("SELECT count(*) FROM waystation.blobs", "1");
-    old.kill();
-    new.promote();
-    machine.has_chosen(&new).await;
-    old.restart();
+    fail_over_without_fencing(&old, &new, &machine).await;
     machine.lists("database_split", &format!(":{}", old.port())).await;
 
     // A running node that finds only the former primary waits for the right one.
