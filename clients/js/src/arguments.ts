@@ -1,0 +1,43 @@
+/** Accepts arguments as people type them, or says what is wrong with them. */
+
+import { isBytes } from "@noble/ciphers/utils.js";
+import { WaystationError } from "./errors.js";
+
+export function invalid(detail: string): WaystationError {
+  return new WaystationError("invalid_argument", detail);
+}
+
+/** Returns 64 hex digits in lower case. The error does not quote the input, which may be a secret. */
+export function parseKey(input: unknown, name: string): string {
+  if (typeof input !== "string") throw invalid(`${name} must be a string of 64 hex digits, but is ${typeof input}`);
+  const digits = input.replace(/\s/g, "").toLowerCase();
+  if (digits.length !== 64) throw invalid(`${name} must have 64 hex digits, but has ${digits.length} characters`);
+  if (/[^0-9a-f]/.test(digits)) throw invalid(`${name} has characters that are not hex digits`);
+  return digits;
+}
+
+/** Returns a WebSocket URL. A missing scheme is an error, because a guess could go without TLS. */
+export function parseUrl(input: unknown): string {
+  const text = String(input).trim();
+  if (!/^(ws|http)s?:\/\//i.test(text)) throw invalid(`"${text}" must begin with ws://, wss://, http:// or https://`);
+  try {
+    const url = new URL(text.replace(/^http/i, "ws"));
+    url.hash = "";
+    return url.href === `${url.origin}/` ? url.origin : url.href;
+  } catch {
+    throw invalid(`"${text}" has no valid host and port`);
+  }
+}
+
+/** Returns a copy, so that the caller may reuse its buffer. */
+export function parseContents(input: unknown): Uint8Array<ArrayBuffer> {
+  if (typeof input === "string") return new TextEncoder().encode(input);
+  if (isBytes(input)) return new Uint8Array(input);
+  if (input instanceof ArrayBuffer) return new Uint8Array(input.slice(0));
+  throw invalid("contents must be a string, a Uint8Array or an ArrayBuffer; for a File, await its arrayBuffer()");
+}
+
+export function parsePositive(input: unknown, name: string): number {
+  if (typeof input === "number" && input > 0) return input;
+  throw invalid(`${name} must be a number above 0`);
+}

@@ -1,0 +1,158 @@
+/** Wires the connection, the outbox and the inbox together, and keeps the state that the application sees. */
+
+import { invalid, parsePositive, parseUrl } from "./arguments.js";
+import { notify, type Report, WaystationError } from "./errors.js";
+import { parseIdentity } from "./identity.js";
+import { Inbox } from "./inbox/inbox.js";
+import { Outbox } from "./outbox/outbox.js";
+import { Scheduler } from "./outbox/scheduler.js";
+import type { Connection } from "./relay/connection.js";
+import { Dialer } from "./relay/dialer.js";
+import type { Limits } from "./relay/protocol.js";
+import { loadSockets } from "./relay/socket.js";
+import { Watchdog } from "./relay/watchdog.js";
+import { Records } from "./stores/records.js";
+import { DAY_MS, deferred, type Deferred, within } from "./time.js";
+import type { CaughtUp, Contents, Options, PendingSend, SendOptions, Sent, State } from "./types.js";
+
+const ANSWER_TIMEOUT_MS = 15_000;
+const MAX_BYTES = 256_000_000;
+/** `close` waits this long for handlers and the store, and as long again for the node. */
+const CLOSE_STEP_MS = 3000;
+
+/** Returns a client at once, which connects in the background. Throws `invalid_argument` if an option is wrong. */
+export function connect(options: Options): Client {
+  return new Client({ ...options });
+}
+
+export class Client {
+  readonly #options: Options;
+  readonly #dialer: Dialer;
+  readonly #scheduler: Scheduler;
+  readonly #outbox: Outbox;
+  readonly #inbox?: Inbox;
+  /** The calls of `caughtUp` that have no result yet. */
+  readonly #waiters = new Set<Deferred<CaughtUp>>();
+  #backlog?: CaughtUp;
+  #connection?: Connection;
+  #state: State = { status: "connecting" };
+  #closing?: Promise<void>;
+
+  /** @internal */
+  constructor(options: Options) {
+    const urls = [options.urls ?? []].flat().map(parseUrl);
+    if (urls.length === 0) throw invalid("urls must list at least one node");
+    const identity = parseIdentity(options.identity);
+    const timeoutMs = parsePositive(options.answerTimeoutMs ?? ANSWER_TIMEOUT_MS, "answerTimeoutMs");
+    const maxOutboxBytes = parsePositive(options.maxOutboxBytes ?? MAX_BYTES, "maxOutboxBytes");
+    const maxInboxBytes = parsePositive(options.maxInboxBytes ?? MAX_BYTES, "maxInboxBytes");
+    const records = new Records(options.store, identity, this.#report);
+
+    this.#options = options;
+    this.#scheduler = new Scheduler(identity);
+    this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report);
+    if (options.onMessage) this.#inbox = new Inbox({ ...options, maxInboxBytes }, records, this.#report);
+    this.#dialer = new Dialer(urls, identity, new Watchdog(Math.min(timeoutMs, DAY_MS)), {
+      connected: (connection, limits) => this.#connected(connection, limits),
+      delivered: (delivery) => this.#inbox?.receive(delivery),
+      caughtUp: (backlog) => void this.#backlogEnded(backlog),
+      disconnected: (error, nextUrl) => this.#disconnected(error, nextUrl),
+      gaveUp: (error) => {
+        this.#report(error);
+        this.#closing ??= this.#shutDown(error);
+      },
+    });
+    this.#setState({ status: "connecting", url: this.#dialer.url });
+    void Promise.all([loadSockets(), this.#outbox.restore(), this.#inbox?.restore()]).then(() => this.#dialer.dial());
+  }
+
+  get state(): State {
+    return this.#state;
+  }
+
+  /** The messages that the relay has not stored yet, each with the reason why it waits. */
+  get outbox(): PendingSend[] {
+    return this.#outbox.pending;
+  }
+
+  /** Resolves when the whole message is durable at the relay, or rejects with a `WaystationError`. */
+  async send(to: string, contents: Contents, options: SendOptions = {}): Promise<Sent> {
+    this.#checkOpen();
+    return this.#outbox.send(to, contents, options);
+  }
+
+  /** Resolves when the client is connected, and `onMessage` has had the messages that waited in the mailbox. */
+  async caughtUp(): Promise<CaughtUp> {
+    this.#checkOpen();
+    const waiter = deferred<CaughtUp>();
+    this.#waiters.add(waiter);
+    if (this.#backlog) void this.#answer(waiter, this.#backlog);
+    return waiter.promise;
+  }
+
+  /**
+   * Lets running handlers finish, flushes their acknowledgments, and disconnects. Pending sends reject with `closed`,
+   * and stay in the store. A handler may call this, but should not await it.
+   */
+  close(): Promise<void> {
+    this.#closing ??= this.#shutDown(new WaystationError("closed"));
+    return this.#closing;
+  }
+
+  readonly #report: Report = (error) => notify(this.#options.onError ?? warn, error, warn);
+
+  #checkOpen(): void {
+    if (this.#closing) throw this.#state.error ?? new WaystationError("closed");
+  }
+
+  #setState(state: State): void {
+    if (this.#state.status === "closed") return;
+    this.#state = state;
+    notify(this.#options.onState, state, this.#report);
+  }
+
+  #connected(connection: Connection, limits: Limits): void {
+    this.#connection = connection;
+    this.#setState({ status: "connected", url: connection.url });
+    this.#inbox?.resume(connection, limits);
+    this.#scheduler.resume(connection, limits);
+  }
+
+  #disconnected(error: WaystationError, nextUrl: string): void {
+    this.#connection = this.#backlog = undefined;
+    this.#inbox?.pause();
+    this.#scheduler.pause();
+    if (!this.#options.onState && !this.#closing && error.reason !== this.#state.reason) this.#report(error);
+    this.#setState({ status: "connecting", url: nextUrl, reason: error.reason, error });
+  }
+
+  async #backlogEnded(backlog: CaughtUp): Promise<void> {
+    const connection = this.#connection;
+    if (backlog.reason && this.#inbox) this.#report(new WaystationError(backlog.reason, "the backlog is incomplete"));
+    await this.#inbox?.backlogEnded(backlog);
+    if (connection !== this.#connection) return;
+    this.#backlog = backlog;
+    for (const waiter of this.#waiters) void this.#answer(waiter, backlog);
+  }
+
+  async #answer(waiter: Deferred<CaughtUp>, backlog: CaughtUp): Promise<void> {
+    const reason = await this.#inbox?.drained();
+    this.#waiters.delete(waiter);
+    waiter.resolve(reason ? { complete: false, reason } : backlog);
+  }
+
+  async #shutDown(error: WaystationError): Promise<void> {
+    this.#setState({ status: "closed", reason: error.reason, error });
+    await within(CLOSE_STEP_MS, Promise.all([this.#inbox?.stop(), this.#outbox.saved()]));
+    if (this.#connection) await within(CLOSE_STEP_MS, this.#connection.ping());
+    this.#scheduler.pause();
+    this.#dialer.stop(error);
+    this.#outbox.close(error);
+    for (const waiter of this.#waiters) waiter.reject(error);
+  }
+}
+
+function warn(error: WaystationError): void {
+  const trace = error.reason === "handler_failed" ? [error.cause] : [];
+  console.warn("waystation-client:", error.message, ...trace);
+}

@@ -1,0 +1,63 @@
+const EXPLANATIONS = {
+  invalid_argument: "An argument is invalid",
+  too_large: "The message is too large",
+  outbox_full: "The outbox is full; wait for earlier sends, or raise maxOutboxBytes",
+  timeout: "The message was not stored in time",
+  aborted: "The send was aborted",
+  closed: "The client is closed",
+  store_failed: "The client's store has failed",
+  cipher_failed: "The application's cipher has failed",
+  handler_failed: "A handler of the application has thrown",
+  unreadable: "A blob could not be opened and is dropped; set onUnreadable to receive such blobs",
+  incomplete: "The rest of a file has not arrived, so its chunks are dropped",
+  inbox_full: "The inbox is full, so messages wait at the relay; handle them faster, or raise maxInboxBytes",
+  disconnected: "There is no connection to the relay",
+  unresponsive: "The node does not answer",
+  draining: "The node is leaving service",
+  outdated_node: "The node lacks the extensions 'answers' and 'raw'; upgrade it",
+  protocol_error: "The server does not speak the mailbox protocol",
+  refused: "The relay has refused the request",
+  rate_limited: "The relay's rate limit is reached",
+  unavailable: "The node cannot reach a store",
+  node_full: "The node's store is full",
+  mailbox_full: "The recipient's mailbox is full",
+  sender_share: "This sender's share of the recipient's mailbox is full",
+  clock_skew: "This device's clock differs from the relay's",
+  invalid_proof: "The relay does not accept the proof of the key",
+  not_owner: "Another key owns this mailbox",
+  noise_required: "The relay requires Noise, which this library does not speak",
+} as const;
+
+/** The cause of an error, or of a wait. The README says where each one occurs. */
+export type Reason = keyof typeof EXPLANATIONS;
+
+/** The only kind of error that the library throws or reports. Programs read `reason`, people read `message`. */
+export class WaystationError extends Error {
+  override readonly name = "WaystationError";
+
+  constructor(readonly reason: Reason, detail?: string, cause?: unknown) {
+    detail ??= cause instanceof Error ? cause.message : undefined;
+    super(EXPLANATIONS[reason] + (detail ? ` (${detail}).` : "."), cause === undefined ? {} : { cause });
+  }
+}
+
+export type Report = (error: WaystationError) => void;
+
+/** Converts a reason that the relay gave. Newer relays may have reasons that this library does not know. */
+export function relayError(reason: string): WaystationError {
+  const isKnown = Object.hasOwn(EXPLANATIONS, reason);
+  return isKnown ? new WaystationError(reason as Reason) : new WaystationError("refused", reason);
+}
+
+/** Keeps a `WaystationError`, and wraps anything else in one. */
+export function asError(cause: unknown, reason: Reason): WaystationError {
+  return cause instanceof WaystationError ? cause : new WaystationError(reason, undefined, cause);
+}
+
+/** Calls a listener of the application outside the library's own call stack, so that it may throw or call back. */
+export function notify<T>(listener: ((value: T) => unknown) | undefined, value: T, report: Report): void {
+  if (!listener) return;
+  Promise.resolve(value)
+    .then(listener)
+    .catch((cause: unknown) => report(new WaystationError("handler_failed", undefined, cause)));
+}

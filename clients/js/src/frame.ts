@@ -1,0 +1,20 @@
+/** A frame is the length of a JSON text in four bytes, that text, and then plain bytes. */
+
+import { concatBytes, createView } from "@noble/ciphers/utils.js";
+
+const LENGTH_BYTES = 4;
+
+export function encodeFrame(header: object, data: Uint8Array = new Uint8Array()): Uint8Array {
+  const json = new TextEncoder().encode(JSON.stringify(header));
+  const frame = concatBytes(new Uint8Array(LENGTH_BYTES), json, data);
+  createView(frame).setUint32(0, json.length);
+  return frame;
+}
+
+/** Throws if the bytes are not a frame. */
+export function decodeFrame(frame: Uint8Array): { header: unknown; data: Uint8Array } {
+  const end = LENGTH_BYTES + createView(frame).getUint32(0);
+  if (end > frame.length) throw new Error("a frame is shorter than its length says");
+  const json = new TextDecoder().decode(frame.subarray(LENGTH_BYTES, end));
+  return { header: JSON.parse(json), data: frame.subarray(end) };
+}

@@ -1,0 +1,90 @@
+/** All use of keys: Ed25519 signatures for the relay, and NaCl's `crypto_box` between clients. */
+
+import { hsalsa, xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
+import { bytesToHex, concatBytes, hexToBytes, isBytes, randomBytes, u32 } from "@noble/ciphers/utils.js";
+import { ed25519, x25519 } from "@noble/curves/ed25519.js";
+import { invalid, parseKey } from "./arguments.js";
+import { Lru } from "./lru.js";
+
+const NONCE_BYTES = 24;
+const TAG_BYTES = 16;
+export const BOX_OVERHEAD = NONCE_BYTES + TAG_BYTES;
+
+/** A key agreement costs far more than the encryption of a small message, so its result is cached. */
+const CACHED_KEYS = 1000;
+
+/** A key pair, and thereby a mailbox. Logging it or converting it to JSON shows only the id. */
+export class Identity {
+  /** The public key in 64 hex digits, which is all that a sender needs. */
+  readonly id: string;
+  readonly #seed: Uint8Array;
+  readonly #sharedKeys = new Lru<Uint8Array>(CACHED_KEYS);
+
+  private constructor(seed: Uint8Array) {
+    this.#seed = seed;
+    this.id = bytesToHex(ed25519.getPublicKey(seed));
+  }
+
+  static generate(): Identity {
+    return new Identity(ed25519.utils.randomSecretKey());
+  }
+
+  /** Takes the `secret` of an identity, or any Ed25519 seed of 32 bytes. */
+  static fromSecret(secret: string | Uint8Array): Identity {
+    const digits = parseKey(isBytes(secret) ? bytesToHex(secret) : secret, "the secret");
+    return new Identity(hexToBytes(digits));
+  }
+
+  /** The private key in 64 hex digits. Save it to keep the mailbox. */
+  get secret(): string {
+    return bytesToHex(this.#seed);
+  }
+
+  /** @internal */
+  sign(bytes: Uint8Array): Uint8Array {
+    return ed25519.sign(bytes, this.#seed);
+  }
+
+  /** @internal Returns the id in lower case, or throws if nothing can be encrypted for it. */
+  parseRecipient(input: unknown): string {
+    const id = parseKey(input, "the recipient's id");
+    try {
+      this.#sharedKey(id);
+    } catch {
+      throw invalid("the recipient's id is not an Ed25519 public key; check it for typing errors");
+    }
+    return id;
+  }
+
+  /** @internal Returns a random nonce, followed by the box. */
+  box(other: string, plaintext: Uint8Array): Uint8Array {
+    const nonce = randomBytes(NONCE_BYTES);
+    return concatBytes(nonce, xsalsa20poly1305(this.#sharedKey(other), nonce).encrypt(plaintext));
+  }
+
+  /** @internal Throws unless one of the two parties has made the box. */
+  unbox(other: string, box: Uint8Array): Uint8Array {
+    const nonce = new Uint8Array(box.subarray(0, NONCE_BYTES));
+    return xsalsa20poly1305(this.#sharedKey(other), nonce).decrypt(box.subarray(NONCE_BYTES));
+  }
+
+  #sharedKey(other: string): Uint8Array {
+    const key = this.#sharedKeys.get(other) ?? agree(this.#seed, hexToBytes(other));
+    this.#sharedKeys.set(other, key);
+    return key;
+  }
+}
+
+/** Is `crypto_box_beforenm` on the X25519 forms of the keys. Like libsodium, it refuses keys that no seed yields. */
+function agree(seed: Uint8Array, publicKey: Uint8Array): Uint8Array {
+  if (!ed25519.Point.fromBytes(publicKey).isTorsionFree()) throw new Error("the key is outside the main subgroup");
+  const point = x25519.getSharedSecret(ed25519.utils.toMontgomerySecret(seed), ed25519.utils.toMontgomery(publicKey));
+  const key = new Uint8Array(32);
+  hsalsa(u32(new TextEncoder().encode("expand 32-byte k")), u32(point), new Uint32Array(4), u32(key));
+  return key;
+}
+
+export function parseIdentity(input: unknown): Identity {
+  if (input instanceof Identity) return input;
+  throw invalid("the identity must come from Identity.generate() or Identity.fromSecret()");
+}

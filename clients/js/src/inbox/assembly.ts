@@ -1,0 +1,40 @@
+/** Collects the chunks of one message, which may come in any order, twice, and cut in different ways. */
+
+import { isWithdrawal, type ReceivedChunk } from "../blob.js";
+import { covers, type Ranges, withRange } from "./ranges.js";
+
+export interface Piece {
+  /** The relay's id, by which the blob is acknowledged. */
+  blobId: string;
+  chunk: ReceivedChunk;
+  receivedAt: number;
+  /** Whether the client has taken the chunk over from the relay; see spool.ts. */
+  isSpooled: boolean;
+}
+
+export class Assembly {
+  /** Duplicates are kept too, because the acknowledgment of one copy would delete all of them. */
+  readonly pieces = new Map<string, Piece>();
+  status: "partial" | "complete" | "dropped" = "partial";
+  lastReceivedAt = 0;
+  #covered: Ranges = [];
+
+  constructor(readonly first: ReceivedChunk) {}
+
+  add(piece: Piece): void {
+    const { chunk } = piece;
+    this.pieces.set(piece.blobId, piece);
+    this.lastReceivedAt = Math.max(this.lastReceivedAt, piece.receivedAt);
+    if (this.status !== "partial") return;
+    this.#covered = withRange(this.#covered, chunk.offset, chunk.offset + chunk.data.length);
+    if (isWithdrawal(chunk)) this.status = "dropped";
+    else if (covers(this.#covered, 0, this.first.total)) this.status = "complete";
+  }
+
+  /** Is called only when all bytes have arrived, so a forged total allocates nothing. */
+  join(): Uint8Array<ArrayBuffer> {
+    const data = new Uint8Array(this.first.total);
+    for (const { chunk } of this.pieces.values()) data.set(chunk.data, chunk.offset);
+    return data;
+  }
+}

@@ -1,0 +1,248 @@
+/** Turns blobs into messages, hands each to the application once, and acknowledges its blobs afterwards. */
+
+import { parseContents } from "../arguments.js";
+import { openChunk, type ReceivedChunk } from "../blob.js";
+import { asError, type Reason, type Report, WaystationError } from "../errors.js";
+import { messageId } from "../numbering.js";
+import type { Connection } from "../relay/connection.js";
+import type { Delivery, Limits } from "../relay/protocol.js";
+import type { Records } from "../stores/records.js";
+import { backoff, DAY_MS, type Timer } from "../time.js";
+import type { CaughtUp, Message, Options, Unreadable } from "../types.js";
+import { Assembly, type Piece } from "./assembly.js";
+import { Dispatcher } from "./dispatcher.js";
+import { Handled } from "./handled.js";
+import { Spool } from "./spool.js";
+
+/** Each blob counts this much beyond its contents, which also bounds their number. */
+const ENTRY_BYTES = 1024;
+/** Spooled chunks leave a quarter of the inbox to the blobs that are still in the mailbox. */
+const SPOOL_SHARE = 0.75;
+const PARTIAL_FILE_TTL_MS = 7 * DAY_MS;
+const SWEEP_MS = 1000;
+const LONGEST_BACKOFF_MS = 60_000;
+const UNREADABLE_QUEUE = "unreadable";
+
+interface Session {
+  connection: Connection;
+  limits: Limits;
+  backlog?: CaughtUp;
+  /** The size of the first blob that found no room. Later ones are ignored too, which keeps their order. */
+  missedBytes?: number;
+  /** Whether a message was left at the relay because it is larger than the whole inbox. */
+  hasSkipped?: boolean;
+}
+
+export class Inbox {
+  readonly #assemblies = new Map<string, Assembly>();
+  readonly #unreadable = new Set<string>();
+  readonly #handled: Handled;
+  readonly #spool: Spool;
+  readonly #dispatcher: Dispatcher;
+  #session?: Session;
+  #timer?: Timer;
+  #bytes = 0;
+  #isStopped = false;
+
+  constructor(
+    private readonly options: Options & { maxInboxBytes: number },
+    private readonly records: Records,
+    private readonly report: Report,
+  ) {
+    this.#handled = new Handled(records, report);
+    this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, (blobId) => this.#acknowledge(blobId));
+    this.#dispatcher = new Dispatcher(report);
+  }
+
+  async restore(): Promise<void> {
+    await this.#handled.restore();
+    await this.#restoreSpool();
+  }
+
+  resume(connection: Connection, limits: Limits): void {
+    this.#session = { connection, limits };
+  }
+
+  pause(): void {
+    this.#session = undefined;
+    clearTimeout(this.#timer);
+  }
+
+  /** Waits for the handlers that run, and starts no others. */
+  stop(): Promise<void> {
+    this.#isStopped = true;
+    clearTimeout(this.#timer);
+    return this.#dispatcher.stop();
+  }
+
+  receive(delivery: Delivery): void {
+    const session = this.#session;
+    if (!session || session.missedBytes !== undefined || this.#isStopped) return;
+    let chunk: ReceivedChunk;
+    try {
+      chunk = openChunk(this.options.identity, delivery.data);
+    } catch (cause) {
+      return this.#receiveUnreadable(session, delivery, cause);
+    }
+    const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
+    if (known?.isSpooled || this.#handled.has(chunk)) {
+      this.#acknowledge(delivery.id);
+    } else if (!known && this.#admits(session, chunk.data.length, chunk.total)) {
+      this.#add({ blobId: delivery.id, chunk, receivedAt: Date.now(), isSpooled: false });
+    }
+  }
+
+  /** Only after the backlog can the inbox tell that a file has stalled. */
+  async backlogEnded(backlog: CaughtUp): Promise<void> {
+    const session = this.#session;
+    if (!session || session.backlog) return;
+    session.backlog = backlog;
+    this.#sweepLater(session, 0);
+    // Another tab may have spooled chunks while this one was not connected.
+    if (this.records.isShared) await this.#restoreSpool();
+  }
+
+  /** Waits for the messages that have arrived, and returns the reason if some of them remain. */
+  async drained(): Promise<Reason | undefined> {
+    const session = this.#session;
+    if (!(await this.#dispatcher.drained())) return "handler_failed";
+    return session?.hasSkipped || session?.missedBytes !== undefined ? "inbox_full" : undefined;
+  }
+
+  async #restoreSpool(): Promise<void> {
+    for (const piece of await this.#spool.restore()) {
+      if (this.#handled.has(piece.chunk)) await this.#spool.delete(piece);
+      else this.#add(piece);
+    }
+  }
+
+  #admits(session: Session, bytes: number, total: number): boolean {
+    const chunks = Math.max(1, Math.ceil(total / session.limits.chunkBytes));
+    if (total + chunks * ENTRY_BYTES > this.options.maxInboxBytes) {
+      if (!session.hasSkipped) this.report(new WaystationError("inbox_full", `a message has ${total} bytes`));
+      session.hasSkipped = true;
+      return false;
+    }
+    if (this.#hasRoom(bytes)) return true;
+    session.missedBytes = bytes;
+    this.report(new WaystationError("inbox_full"));
+    return false;
+  }
+
+  #hasRoom(bytes: number): boolean {
+    return this.#bytes + bytes + ENTRY_BYTES <= this.options.maxInboxBytes;
+  }
+
+  #add(piece: Piece): void {
+    const assembly = this.#assemblies.get(keyOf(piece.chunk)) ?? new Assembly(piece.chunk);
+    if (assembly.pieces.has(piece.blobId)) return;
+    this.#assemblies.set(keyOf(piece.chunk), assembly);
+    this.#bytes += piece.chunk.data.length + ENTRY_BYTES;
+    const before = assembly.status;
+    assembly.add(piece);
+    if (assembly.status !== before) this.#dispatch(assembly);
+  }
+
+  #dispatch(assembly: Assembly): void {
+    // Retries get the same message, because a cipher with state can decrypt it only once.
+    let message: Message | undefined;
+    this.#dispatcher.add(assembly.first.from, async () => {
+      await this.#handled.once(assembly.first, async () => {
+        // The client may have been closed while another tab held the lock.
+        if (this.#isStopped) throw new WaystationError("closed");
+        if (assembly.status === "complete") message ??= await this.#decrypt(assembly);
+        if (message) await this.options.onMessage?.(message);
+      });
+      await this.#release(assembly);
+    });
+  }
+
+  async #decrypt(assembly: Assembly): Promise<Message | undefined> {
+    const { from, sequence } = assembly.first;
+    let data = assembly.join();
+    try {
+      if (this.options.cipher) data = parseContents(await this.options.cipher.decrypt(from, data));
+    } catch (cause) {
+      await this.#handleUnreadable({ claimedSender: from, data, cause });
+      return undefined;
+    }
+    const text = (): string => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
+    return { id: messageId(assembly.first), from, sequence, data, text };
+  }
+
+  async #release(assembly: Assembly): Promise<void> {
+    const pieces = [...assembly.pieces.values()];
+    assembly.pieces.clear();
+    this.#assemblies.delete(keyOf(assembly.first));
+    for (const piece of pieces) {
+      this.#bytes -= piece.chunk.data.length + ENTRY_BYTES;
+      if (piece.isSpooled) await this.#spool.delete(piece);
+      else this.#acknowledge(piece.blobId);
+    }
+  }
+
+  #receiveUnreadable(session: Session, { id, claimedSender, data }: Delivery, cause: unknown): void {
+    const size = data.length;
+    if (this.#unreadable.has(id) || !this.#admits(session, size, size)) return;
+    this.#unreadable.add(id);
+    this.#bytes += size + ENTRY_BYTES;
+    this.#dispatcher.add(UNREADABLE_QUEUE, async () => {
+      await this.#handleUnreadable({ claimedSender, data, cause });
+      this.#unreadable.delete(id);
+      this.#bytes -= size + ENTRY_BYTES;
+      this.#acknowledge(id);
+    });
+  }
+
+  async #handleUnreadable(blob: Unreadable): Promise<void> {
+    if (this.options.onUnreadable) await this.options.onUnreadable(blob);
+    else this.report(new WaystationError("unreadable", undefined, blob.cause));
+  }
+
+  /** Without a connection the blob comes again, and is then acknowledged as a duplicate. */
+  #acknowledge(blobId: string): void {
+    this.#session?.connection.acknowledge(blobId);
+  }
+
+  #sweepLater(session: Session, failures: number): void {
+    if (this.#isStopped || session !== this.#session) return;
+    const sweep = async (): Promise<void> => {
+      try {
+        await this.#sweep(session);
+        this.#sweepLater(session, 0);
+      } catch (cause) {
+        this.report(asError(cause, "store_failed"));
+        this.#sweepLater(session, failures + 1);
+      }
+    };
+    this.#timer = setTimeout(() => void sweep(), Math.max(SWEEP_MS, backoff(failures, LONGEST_BACKOFF_MS)));
+  }
+
+  async #sweep(session: Session): Promise<void> {
+    if (session.missedBytes !== undefined) {
+      await this.#dispatcher.drained();
+      if (this.#isStopped) return;
+      // The relay has no flow control for deliveries, and repeats a blob only on a new connection.
+      if (this.#hasRoom(session.missedBytes)) return session.connection.end(new WaystationError("inbox_full"));
+    }
+    for (const file of this.#partialFiles()) {
+      await this.#handled.refresh(file.first);
+      const isHandled = this.#handled.has(file.first);
+      const isExpired = session.backlog?.complete && Date.now() - file.lastReceivedAt > PARTIAL_FILE_TTL_MS;
+      if (file.status !== "partial" || !(isHandled || isExpired)) continue;
+      if (!isHandled) this.report(new WaystationError("incomplete", `${messageId(file.first)} of ${file.first.from}`));
+      file.status = "dropped";
+      await this.#release(file);
+    }
+    await this.#spool.relieve(this.#partialFiles(), session.limits);
+  }
+
+  #partialFiles(): Assembly[] {
+    return [...this.#assemblies.values()].filter(({ status }) => status === "partial");
+  }
+}
+
+/** The key includes the total, so all chunks of an assembly agree on it. */
+function keyOf(chunk: ReceivedChunk): string {
+  return `${chunk.from}.${messageId(chunk)}.${chunk.total}`;
+}

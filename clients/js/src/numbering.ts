@@ -1,0 +1,29 @@
+/**
+ * A stream is the messages of one running client to one recipient. Their numbers are consecutive, so the recipient
+ * remembers any number of them as one range. Streams have random ids, so tabs and restarts need no shared counter.
+ */
+
+import { bytesToHex, randomBytes } from "@noble/ciphers/utils.js";
+import { Lru } from "./lru.js";
+
+const MAX_STREAMS = 10_000;
+
+export interface Position {
+  stream: string;
+  sequence: number;
+}
+
+export function messageId({ stream, sequence }: Position): string {
+  return `${stream}-${sequence}`;
+}
+
+export class Numbering {
+  readonly #next = new Lru<Position>(MAX_STREAMS);
+
+  next(to: string): Position {
+    // A stream that begins at the time in microseconds sorts behind those of earlier runs.
+    const position = this.#next.get(to) ?? { stream: bytesToHex(randomBytes(16)), sequence: Date.now() * 1000 };
+    this.#next.set(to, { ...position, sequence: position.sequence + 1 });
+    return position;
+  }
+}

@@ -1,0 +1,157 @@
+/** One WebSocket to one node: its handshake, the answers to its requests, and its heartbeat. */
+
+import { relayError, WaystationError } from "../errors.js";
+import type { Timer } from "../time.js";
+import type { CaughtUp } from "../types.js";
+import { type Answer, type Delivery, encodeRequest, type Incoming, type Limits, parseIncoming } from "./protocol.js";
+import { destroySocket, openSocket } from "./socket.js";
+import type { Watchdog } from "./watchdog.js";
+
+const SERVICE_RESTART = 1012;
+const HEARTBEAT_MS = 10_000;
+/** Smaller requests cross even a slow link well within the timeout. */
+const LARGE_REQUEST_BYTES = 16 * 1024;
+
+export interface ConnectionEvents {
+  connected(connection: Connection, limits: Limits): void;
+  delivered(delivery: Delivery): void;
+  caughtUp(result: CaughtUp): void;
+  /** Is called once. A node that refuses the handshake tells its time. */
+  ended(error: WaystationError, serverTimeMs?: number): void;
+}
+
+interface Request {
+  id: string;
+  bytes: number;
+  resolve(answer: Answer | undefined): void;
+}
+
+export class Connection {
+  readonly #socket: WebSocket;
+  readonly #requests: Request[] = [];
+  #phase: "handshake" | "backlog" | "live" | "ended" = "handshake";
+  #timer: Timer;
+  #idleMs = 0;
+  #nextId = 0;
+
+  constructor(
+    readonly url: string,
+    handshake: () => object,
+    private readonly watchdog: Watchdog,
+    private readonly events: ConnectionEvents,
+  ) {
+    this.#socket = openSocket(url);
+    this.#socket.binaryType = "arraybuffer";
+    this.#socket.onopen = () => this.#send(this.#newId(), handshake());
+    this.#socket.onmessage = ({ data }) => this.#receive(data);
+    this.#socket.onerror = (event) => {
+      // Browsers keep the cause from the page.
+      const cause = (event as ErrorEvent).message || "the connection failed";
+      this.end(new WaystationError("disconnected", `${url}: ${cause}`));
+    };
+    this.#socket.onclose = ({ code, reason }) => {
+      const detail = `${url} closed with ${code} ${reason}`.trim();
+      this.end(new WaystationError(code === SERVICE_RESTART ? "draining" : "disconnected", detail));
+    };
+    this.#timer = setTimeout(() => this.end(new WaystationError("unresponsive", url)), watchdog.baseMs);
+  }
+
+  /** Stores a blob. Resolves with `undefined` if the connection ends before the answer. */
+  put(id: string, to: string, blob: Uint8Array): Promise<Answer | undefined> {
+    return this.#request(id, { type: "EncryptedUpdate", recipient_id: to }, blob);
+  }
+
+  /** The answer also confirms that all earlier acknowledgments are done. */
+  ping(): Promise<Answer | undefined> {
+    return this.#request(this.#newId(), { type: "Ping" });
+  }
+
+  acknowledge(blobId: string): void {
+    this.#send(this.#newId(), { type: "Acknowledgment", message_id: blobId, status: "ReceivedByRecipient" });
+  }
+
+  end(error: WaystationError, serverTimeMs?: number): void {
+    if (this.#phase === "ended") return;
+    this.#phase = "ended";
+    clearTimeout(this.#timer);
+    destroySocket(this.#socket);
+    for (const request of this.#requests.splice(0)) request.resolve(undefined);
+    this.events.ended(error, serverTimeMs);
+  }
+
+  #newId(): string {
+    return String(this.#nextId++);
+  }
+
+  #send(id: string, payload: object, data?: Uint8Array): void {
+    if (this.#socket.readyState === this.#socket.OPEN) this.#socket.send(encodeRequest(id, payload, data));
+  }
+
+  #request(id: string, payload: object, data?: Uint8Array): Promise<Answer | undefined> {
+    if (this.#phase === "ended") return Promise.resolve(undefined);
+    this.#send(id, payload, data);
+    return new Promise((resolve) => this.#requests.push({ id, bytes: data?.length ?? 0, resolve }));
+  }
+
+  #receive(data: unknown): void {
+    if (this.#phase === "ended") return;
+    let frame: Incoming;
+    try {
+      if (typeof data === "string") throw new Error("the server sent text");
+      const bytes = new Uint8Array(data as ArrayBuffer);
+      frame = parseIncoming(bytes);
+      this.watchdog.received(bytes.length);
+    } catch (cause) {
+      return this.end(new WaystationError("protocol_error", this.url, cause));
+    }
+    if (this.#phase === "handshake") {
+      this.#finishHandshake(frame);
+    } else if (frame.type === "delivery") {
+      this.events.delivered(frame);
+    } else if (frame.type === "success" || frame.type === "refusal") {
+      this.#answer(frame);
+    } else if (frame.type === "caughtUp") {
+      this.#phase = "live";
+      // A quick answer takes back the time that the watchdog has added because of the previous node.
+      void this.ping();
+      const { complete } = frame;
+      this.events.caughtUp(complete ? { complete } : { complete, reason: relayError(frame.reason).reason });
+    }
+  }
+
+  #finishHandshake(frame: Incoming): void {
+    if (frame.type === "refusal") return this.end(relayError(frame.reason), frame.serverTimeMs);
+    if (frame.type !== "handshake") return;
+    if (!frame.hasFeatures) return this.end(new WaystationError("outdated_node", this.url));
+    this.#phase = "backlog";
+    clearTimeout(this.#timer);
+    this.watchdog.answered();
+    this.#watch(Math.min(HEARTBEAT_MS, this.watchdog.baseMs, frame.limits.idleTimeoutMs / 3));
+    this.events.connected(this, frame.limits);
+  }
+
+  #answer(answer: Answer): void {
+    // A refusal has no id if the node could not read the request. Answers are in order, so it is for the oldest.
+    const index = this.#requests.findIndex(({ id }) => id === answer.id || answer.id === "");
+    if (index < 0) return;
+    this.#requests.splice(index, 1)[0]?.resolve(answer);
+    this.#idleMs = 0;
+    this.watchdog.answered();
+    const isUploading = this.#requests.some(({ bytes }) => bytes >= LARGE_REQUEST_BYTES);
+    if (this.#phase === "live" && !isUploading) this.watchdog.adapt();
+  }
+
+  #watch(heartbeatMs: number): void {
+    const since = performance.now();
+    this.#timer = setTimeout(() => {
+      const elapsedMs = performance.now() - since;
+      this.#watch(heartbeatMs);
+      this.#idleMs += elapsedMs;
+      if (this.#requests.length === 0) {
+        if (this.#idleMs >= heartbeatMs) void this.ping();
+      } else if (this.watchdog.expiresAfter(elapsedMs)) {
+        this.end(new WaystationError("unresponsive", this.url));
+      }
+    }, heartbeatMs / 10);
+  }
+}

@@ -1,0 +1,128 @@
+/** The mailbox protocol with the extensions `answers` and `raw`. Nothing that a node sends is trusted to be valid. */
+
+import { bytesToHex, concatBytes, createView, randomBytes } from "@noble/ciphers/utils.js";
+import { BLOB_OVERHEAD, MAX_CHUNK_BYTES } from "../blob.js";
+import { decodeFrame, encodeFrame } from "../frame.js";
+import type { Identity } from "../identity.js";
+
+const FEATURES = ["answers", "raw"];
+const LONGEST_RETRY_AFTER_MS = 300_000;
+
+/** A chunk counts against quotas with this many bytes beyond its data. The relay adds 512 to each blob. */
+export const QUOTA_OVERHEAD = BLOB_OVERHEAD + 512;
+
+export interface Limits {
+  /** The data in one chunk. */
+  chunkBytes: number;
+  messagesPerMinute: number;
+  /** One sender's room in one mailbox. */
+  shareBytes: number;
+  shareBlobs: number;
+  idleTimeoutMs: number;
+}
+
+export interface Delivery {
+  type: "delivery";
+  id: string;
+  claimedSender: string;
+  data: Uint8Array;
+}
+
+export interface Refusal {
+  type: "refusal";
+  id: string;
+  reason: string;
+  retryAfterMs?: number;
+  serverTimeMs?: number;
+}
+
+export type Answer = Refusal | { type: "success"; id: string };
+
+export type Incoming =
+  | Answer
+  | Delivery
+  | { type: "handshake"; hasFeatures: boolean; limits: Limits }
+  | { type: "caughtUp"; complete: boolean; reason: string }
+  | { type: "other" };
+
+export function encodeRequest(id: string, payload: object, data?: Uint8Array): Uint8Array {
+  return encodeFrame({ version: 1, message_id: id, timestamp: Math.floor(Date.now() / 1000), payload }, data);
+}
+
+/** Returns the payload that proves the key. `nowMs` is the time by the relay's clock. */
+export function handshake(identity: Identity, nowMs: number): object {
+  const nonce = randomBytes(32);
+  const timestamp = Math.floor(nowMs / 1000);
+  const signed = concatBytes(nonce, new Uint8Array(8));
+  createView(signed).setBigUint64(nonce.length, BigInt(timestamp));
+  return {
+    type: "Handshake",
+    features: FEATURES,
+    client_id: identity.id,
+    identity_public_key: identity.id,
+    nonce: bytesToHex(nonce),
+    timestamp,
+    signature: bytesToHex(identity.sign(signed)),
+  };
+}
+
+/** Throws if the bytes are not a frame. Receipts and unknown types are "other". */
+export function parseIncoming(frame: Uint8Array): Incoming {
+  const { header, data } = decodeFrame(frame);
+  const id = text(members(header).message_id);
+  const payload = members(members(header).payload);
+  switch (payload.type) {
+    case "HandshakeAck": {
+      const offered = Array.isArray(payload.features) ? payload.features : [];
+      const hasFeatures = FEATURES.every((feature) => offered.includes(feature));
+      return { type: "handshake", hasFeatures, limits: parseLimits(members(payload.limits)) };
+    }
+    case "EncryptedUpdate":
+      return { type: "delivery", id, claimedSender: text(payload.sender_id), data };
+    case "Acknowledgment":
+      return parseAcknowledgment(payload);
+    case "Pong":
+      return { type: "success", id };
+    case "CaughtUp":
+      return { type: "caughtUp", complete: payload.complete === true, reason: text(payload.reason) };
+    default:
+      return { type: "other" };
+  }
+}
+
+function parseAcknowledgment(payload: Record<string, unknown>): Incoming {
+  const id = text(payload.message_id);
+  if (payload.status === "Stored") return { type: "success", id };
+  if (payload.status !== "Failed") return { type: "other" };
+  const retryAfterMs = count(payload.retry_after_ms);
+  return {
+    type: "refusal",
+    id,
+    reason: text(payload.reason),
+    retryAfterMs: retryAfterMs && Math.min(retryAfterMs, LONGEST_RETRY_AFTER_MS),
+    serverTimeMs: count(payload.server_time_ms),
+  };
+}
+
+function parseLimits(limits: Record<string, unknown>): Limits {
+  const limit = (name: string): number => count(limits[name]) ?? Number.MAX_SAFE_INTEGER;
+  return {
+    chunkBytes: Math.max(1, Math.min(MAX_CHUNK_BYTES, limit("blob_bytes") - BLOB_OVERHEAD)),
+    messagesPerMinute: Math.max(1, limit("messages_per_minute")),
+    shareBytes: Math.min(limit("sender_bytes"), limit("mailbox_bytes")),
+    shareBlobs: Math.min(limit("sender_blobs"), limit("mailbox_blobs")),
+    idleTimeoutMs: Math.max(1000, limit("idle_timeout_ms")),
+  };
+}
+
+function members(value: unknown): Record<string, unknown> {
+  return typeof value === "object" && value !== null ? (value as Record<string, unknown>) : {};
+}
+
+function text(value: unknown): string {
+  return typeof value === "string" ? value : "";
+}
+
+function count(value: unknown): number | undefined {
+  return typeof value === "number" && Number.isSafeInteger(value) && value >= 0 ? value : undefined;
+}

@@ -1,0 +1,60 @@
+import type { Store } from "../types.js";
+
+const TABLE = "records";
+
+/** Returns a store in the IndexedDB database `name`. Tabs, workers and identities may share it. */
+export function indexedDbStore(name = "waystation"): Store {
+  let opening: Promise<IDBDatabase> | undefined;
+
+  function open(): Promise<IDBDatabase> {
+    return new Promise((resolve, reject) => {
+      const request = indexedDB.open(name, 1);
+      request.onupgradeneeded = () => request.result.createObjectStore(TABLE);
+      request.onerror = () => reject(request.error ?? new Error("IndexedDB cannot be opened"));
+      request.onsuccess = () => {
+        const database = request.result;
+        // An open database would block the application from deleting it. The next operation opens it again.
+        database.onversionchange = database.onclose = () => {
+          database.close();
+          opening = undefined;
+        };
+        resolve(database);
+      };
+    });
+  }
+
+  async function transact<T>(mode: IDBTransactionMode, work: (table: IDBObjectStore) => T): Promise<T> {
+    opening ??= open().catch((error: unknown) => {
+      opening = undefined;
+      throw error;
+    });
+    const transaction = (await opening).transaction(TABLE, mode, { durability: "strict" });
+    const requests = work(transaction.objectStore(TABLE));
+    return new Promise((resolve, reject) => {
+      transaction.oncomplete = () => resolve(requests);
+      transaction.onabort = () => reject(transaction.error ?? new Error("IndexedDB has aborted a transaction"));
+    });
+  }
+
+  return {
+    async list(prefix) {
+      const range = IDBKeyRange.bound(prefix, `${prefix}\uffff`);
+      const { keys, values } = await transact("readonly", (table) => ({
+        keys: table.getAllKeys(range),
+        values: table.getAll(range),
+      }));
+      return keys.result.map((key, index) => [key as string, values.result[index] as Uint8Array]);
+    },
+    async put(key, value) {
+      await transact("readwrite", (table) => table.put(value, key));
+    },
+    async delete(key) {
+      await transact("readwrite", (table) => table.delete(key));
+    },
+    async lock(lockName, task) {
+      // Only pages from https:// or localhost have Web Locks.
+      const locks = globalThis.navigator?.locks;
+      await (locks ? locks.request(`${name}.${lockName}`, task) : task());
+    },
+  };
+}

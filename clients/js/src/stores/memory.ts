@@ -1,0 +1,17 @@
+import type { Store } from "../types.js";
+
+/** Returns a store that outlives a client but not the process, which suits tests. */
+export function memoryStore(): Store {
+  const entries = new Map<string, Uint8Array>();
+  return {
+    list: (prefix) => Promise.resolve([...entries].filter(([key]) => key.startsWith(prefix))),
+    put(key, value) {
+      entries.set(key, value);
+      return Promise.resolve();
+    },
+    delete(key) {
+      entries.delete(key);
+      return Promise.resolve();
+    },
+  };
+}

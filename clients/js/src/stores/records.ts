@@ -1,0 +1,71 @@
+import { asError, type Report, WaystationError } from "../errors.js";
+import { decodeFrame, encodeFrame } from "../frame.js";
+import type { Identity } from "../identity.js";
+import { within } from "../time.js";
+import type { Store } from "../types.js";
+
+const STORE_TIMEOUT_MS = 60_000;
+
+/**
+ * One identity's records in the application's store. Without a store, nothing is kept.
+ *
+ * Records are encrypted for the identity itself, so no message lies in the store as plaintext, and damage is noticed.
+ */
+export class Records {
+  readonly isPersistent: boolean;
+  /** Whether other clients may write to the store while this one runs. */
+  readonly isShared: boolean;
+  readonly #prefix: string;
+
+  constructor(
+    private readonly store: Store | undefined,
+    private readonly identity: Identity,
+    private readonly report: Report,
+  ) {
+    this.isPersistent = store !== undefined;
+    this.isShared = store?.lock !== undefined;
+    this.#prefix = `${identity.id}.`;
+  }
+
+  /** Returns the records that can be read, and reports any failure. */
+  async list<Header>(prefix: string): Promise<{ key: string; header: Header; data: Uint8Array }[]> {
+    const entries = await this.#use((store) => store.list(this.#prefix + prefix)).catch(this.report);
+    return (entries ?? []).flatMap(([fullKey, value]) => {
+      const key = fullKey.slice(this.#prefix.length);
+      try {
+        const { header, data } = decodeFrame(this.identity.unbox(this.identity.id, value));
+        return [{ key, header: header as Header, data }];
+      } catch (cause) {
+        this.report(new WaystationError("store_failed", `the record ${key} is damaged, and is dropped`, cause));
+        void this.delete(key);
+        return [];
+      }
+    });
+  }
+
+  /** Rejects with `store_failed`. */
+  async put(key: string, header: object, data?: Uint8Array): Promise<void> {
+    const { identity } = this;
+    await this.#use((store) => store.put(this.#prefix + key, identity.box(identity.id, encodeFrame(header, data))));
+  }
+
+  /** Only reports a failure, because the record's work is done. */
+  async delete(key: string): Promise<void> {
+    await this.#use((store) => store.delete(this.#prefix + key)).catch(this.report);
+  }
+
+  lock(name: string, task: () => Promise<void>): Promise<void> {
+    return this.store?.lock ? this.store.lock(this.#prefix + name, task) : task();
+  }
+
+  async #use<T>(operation: (store: Store) => Promise<T>): Promise<T | undefined> {
+    if (!this.store) return undefined;
+    try {
+      const result = await within(STORE_TIMEOUT_MS, operation(this.store));
+      if (result === "timeout") throw new Error(`it gave no answer in ${STORE_TIMEOUT_MS} ms`);
+      return result;
+    } catch (cause) {
+      throw asError(cause, "store_failed");
+    }
+  }
+}

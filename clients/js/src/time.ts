@@ -1,0 +1,37 @@
+/** Backoff, and waits that end. */
+
+export type Timer = ReturnType<typeof setTimeout>;
+
+export const DAY_MS = 86_400_000;
+const FIRST_BACKOFF_MS = 250;
+
+/** Returns a pause that doubles with each failure. Half of it is random, so that clients do not return together. */
+export function backoff(failures: number, longestMs: number): number {
+  const ceiling = Math.min(longestMs, FIRST_BACKOFF_MS * 2 ** failures);
+  return (ceiling * (1 + Math.random())) / 2;
+}
+
+/** Resolves with the result of `work`, or with "timeout". It leaves no timer that would keep a process alive. */
+export async function within<T>(ms: number, work: Promise<T>): Promise<T | "timeout"> {
+  const late = deferred<"timeout">();
+  const timer = setTimeout(() => late.resolve("timeout"), ms);
+  try {
+    return await Promise.race([work, late.promise]);
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+export interface Deferred<T> {
+  promise: Promise<T>;
+  resolve: (value: T) => void;
+  reject: (error: Error) => void;
+}
+
+/** Is `Promise.withResolvers`, which Node 20 lacks. A rejection that nobody awaits is not an error. */
+export function deferred<T>(): Deferred<T> {
+  const result = {} as Deferred<T>;
+  result.promise = new Promise<T>((resolve, reject) => Object.assign(result, { resolve, reject }));
+  result.promise.catch(() => undefined);
+  return result;
+}

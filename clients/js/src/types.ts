@@ -1,0 +1,116 @@
+/** The types of the public interface. */
+
+import type { Reason, WaystationError } from "./errors.js";
+import type { Identity } from "./identity.js";
+
+export interface Options {
+  /** Nodes of one relay, which are tried in this order. */
+  urls: string | readonly string[];
+  identity: Identity;
+  /** Keeps the outbox, and the record of handled messages, across restarts. */
+  store?: Store;
+  cipher?: Cipher;
+  /**
+   * Handles messages, one at a time for each sender. A message is acknowledged when the handler has resolved, and is
+   * retried if it throws. Without this handler the client only sends, and acknowledges nothing.
+   */
+  onMessage?: (message: Message) => unknown;
+  /** Handles blobs that cannot be opened, by the same rules. By default they are reported and dropped. */
+  onUnreadable?: (blob: Unreadable) => unknown;
+  /** Gets each send that an earlier client left in the store. By default only failures are reported. */
+  onRestored?: (send: PendingSend) => unknown;
+  /** Gets each new state. By default the causes of reconnects are reported as errors. */
+  onState?: (state: State) => unknown;
+  /** Gets the errors that belong to no call. The default is `console.warn`. */
+  onError?: (error: WaystationError) => unknown;
+  /** How long a node may take to answer. The default is 15 seconds, and slow links get more by themselves. */
+  answerTimeoutMs?: number;
+  /** The limit for messages that are not stored yet. The default is 256 MB. */
+  maxOutboxBytes?: number;
+  /** The limit for messages that are not handled yet. The default is 256 MB. */
+  maxInboxBytes?: number;
+}
+
+export interface State {
+  readonly status: "connecting" | "connected" | "closed";
+  /** The node that is in use, or is tried next. */
+  readonly url?: string;
+  /** The reason why the last connection or attempt has ended. `error` has the details. */
+  readonly reason?: Reason;
+  readonly error?: WaystationError;
+}
+
+export interface Message {
+  /** The id that `send` gave the sender. It is unique together with `from`. */
+  readonly id: string;
+  /** The sender's id, which the encryption has proven. */
+  readonly from: string;
+  /** Rises by one with each send to this recipient. A client begins at its clock's microseconds since 1970. */
+  readonly sequence: number;
+  readonly data: Uint8Array<ArrayBuffer>;
+  /** Decodes `data` as UTF-8. */
+  text(): string;
+}
+
+export interface Unreadable {
+  /** The name that came with the blob. Anybody can claim any name. */
+  readonly claimedSender: string;
+  readonly data: Uint8Array;
+  readonly cause: unknown;
+}
+
+/** The contents of a message. Strings are sent as UTF-8. */
+export type Contents = string | Uint8Array | ArrayBuffer;
+
+export interface SendOptions {
+  signal?: AbortSignal;
+  /** By default a send waits for as long as it can still succeed. */
+  timeoutMs?: number;
+  /** Is called with `sent: 0` once the message is in the client's store, and then after each chunk. */
+  onProgress?: (progress: { sent: number; total: number }) => unknown;
+  /** Is called when the relay refuses the message for now. By default a lack of room is reported as an error. */
+  onWaiting?: (reason: Reason) => unknown;
+}
+
+export interface Sent {
+  readonly id: string;
+  /** The node that stored the message, or its last chunk. */
+  readonly url: string;
+}
+
+/** A snapshot of a message in the outbox. */
+export interface PendingSend {
+  readonly id: string;
+  readonly to: string;
+  readonly sent: number;
+  readonly total: number;
+  /** The obstacle to this message, or to an earlier one for the same recipient. */
+  readonly waitingFor?: Reason;
+  readonly result: Promise<Sent>;
+  abort(): void;
+}
+
+export interface CaughtUp {
+  /** Whether the whole backlog was delivered and handled. */
+  readonly complete: boolean;
+  readonly reason?: Reason;
+}
+
+/** The application's own encryption of whole messages, inside the library's. It may have state, such as a ratchet. */
+export interface Cipher {
+  /** Is called once for each message, in the order of the sends to that recipient. */
+  encrypt(to: string, plaintext: Uint8Array): Uint8Array | Promise<Uint8Array>;
+  /** Is not called for duplicates, nor when `onMessage` is retried. If it throws, the message is unreadable. */
+  decrypt(from: string, ciphertext: Uint8Array): Uint8Array | Promise<Uint8Array>;
+}
+
+/** Durable storage. Keys have at most 240 of the characters `a-z0-9.-`. Writes take effect in the order of calls. */
+export interface Store {
+  /** Returns the entries whose keys begin with `prefix`, in any order. */
+  list(prefix: string): Promise<[key: string, value: Uint8Array][]>;
+  /** Replaces the value atomically, and resolves when it is durable. */
+  put(key: string, value: Uint8Array): Promise<void>;
+  delete(key: string): Promise<void>;
+  /** Runs `task` while nobody else holds the lock `name`. Only a store that running clients share needs it. */
+  lock?(name: string, task: () => Promise<void>): Promise<void>;
+}
