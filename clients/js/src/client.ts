@@ -115,7 +115,7 @@ export class Client {
     this.#connection = connection;
     this.#setState({ status: "connected", url: connection.url });
     this.#inbox?.resume(connection, limits);
-    this.#scheduler.resume(connection, limits);
+    if (!this.#closing) this.#scheduler.resume(connection, limits);
   }
 
   #disconnected(error: WaystationError, nextUrl: string): void {
@@ -144,8 +144,8 @@ export class Client {
   async #shutDown(error: WaystationError): Promise<void> {
     this.#setState({ status: "closed", reason: error.reason, error });
     await within(CLOSE_STEP_MS, Promise.all([this.#inbox?.stop(), this.#outbox.saved()]));
-    if (this.#connection) await within(CLOSE_STEP_MS, this.#connection.ping());
     this.#scheduler.pause();
+    if (this.#connection) await within(CLOSE_STEP_MS, this.#connection.ping());
     this.#dialer.stop(error);
     this.#outbox.close(error);
     for (const waiter of this.#waiters) waiter.reject(error);

@@ -5,7 +5,7 @@
  * can finish, and a dead sender looks like a slow one. Dropping chunks could lose a file, so they move to the store.
  */
 
-import { MAX_CHUNK_BYTES, type ReceivedChunk } from "../blob.js";
+import type { ReceivedChunk } from "../blob.js";
 import { WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
 import { type Limits, QUOTA_OVERHEAD } from "../relay/protocol.js";
@@ -13,6 +13,7 @@ import type { Records } from "../stores/records.js";
 import type { Assembly, Piece } from "./assembly.js";
 
 const PREFIX = "spool.";
+const MAX_CHUNKS = 5000;
 const STALLED_MS = 2000;
 /** After this time a file is spooled even if the mailbox has room, or each connection would download it again. */
 const ABANDONED_MS = 300_000;
@@ -43,13 +44,15 @@ export class Spool {
     for (const file of files.sort((a, b) => a.lastReceivedAt - b.lastReceivedAt)) {
       const quietMs = Date.now() - file.lastReceivedAt;
       // Senders behind one address have one share together, so the share counts, and not the whole mailbox.
-      const isCrowded = blobs >= limits.shareBlobs || bytes + MAX_CHUNK_BYTES + QUOTA_OVERHEAD > limits.shareBytes;
+      const isCrowded = blobs >= limits.shareBlobs || bytes + limits.chunkBytes + QUOTA_OVERHEAD > limits.shareBytes;
       const isDue = isCrowded ? quietMs >= STALLED_MS : this.records.isPersistent && quietMs >= ABANDONED_MS;
       if (!isDue) return;
       const moving = [...file.pieces.values()].filter((piece) => !piece.isSpooled);
       bytes -= quotaBytes(moving);
       blobs -= moving.length;
-      if (allBytes - bytes > this.maxBytes) throw new WaystationError("inbox_full", "too many files are incomplete");
+      if (allBytes - bytes > this.maxBytes || pieces.length - blobs > MAX_CHUNKS) {
+        throw new WaystationError("inbox_full", "too many files are incomplete");
+      }
       for (const piece of moving) await this.#save(file, piece);
     }
   }

@@ -1,6 +1,7 @@
 /** The life of a send: it is admitted, encrypted, saved, handed to the scheduler, and settled exactly once. */
 
 import { invalid, parseContents, parsePositive } from "../arguments.js";
+import { MAX_CHUNK_BYTES } from "../blob.js";
 import { asError, notify, type Report, WaystationError } from "../errors.js";
 import { messageId, Numbering, type Position } from "../numbering.js";
 import type { Records } from "../stores/records.js";
@@ -59,6 +60,7 @@ export class Outbox {
       if (this.#entries.has(messageId(header.position))) continue;
       const entry = this.#add(header, data, {});
       entry.transfer.ready(data);
+      entry.transfer.isPartlySent = data.length > MAX_CHUNK_BYTES;
       notify(this.options.onRestored, this.#snapshot(entry), this.report);
       entry.result.promise.catch((error: WaystationError) => {
         if (!this.options.onRestored && !this.#isClosed) this.report(error);
@@ -71,7 +73,7 @@ export class Outbox {
     const to = this.options.identity.parseRecipient(recipient);
     const data = parseContents(contents);
     const timeoutMs = parsePositive(options.timeoutMs ?? Infinity, "timeoutMs");
-    if (options.signal && !options.signal.addEventListener) throw invalid("signal must be an AbortSignal");
+    if (options.signal && !(options.signal instanceof AbortSignal)) throw invalid("signal must be an AbortSignal");
     if (options.signal?.aborted) throw new WaystationError("aborted", undefined, options.signal.reason);
     this.#checkRoom(data.length);
 
@@ -128,11 +130,13 @@ export class Outbox {
       failed: (error) => this.#fail(entry, error),
     });
     const abort = (): void => this.#fail(entry, new WaystationError("aborted", undefined, signal?.reason));
-    const entry: Entry = { id, bytes: data.length + ENTRY_BYTES, transfer, result: deferred(), signal, abort };
+    const entry: Entry = { id, bytes: data.length + ENTRY_BYTES, transfer, result: deferred(), abort };
     this.#entries.set(id, entry);
     this.#bytes += entry.bytes;
     this.scheduler.append(transfer);
-    signal?.addEventListener("abort", abort);
+    // Node warns of more than ten listeners on one signal, so each send listens to a signal of its own.
+    entry.signal = signal && (AbortSignal.any?.([signal]) ?? signal);
+    entry.signal?.addEventListener("abort", abort);
     if (deadline !== undefined) this.#expireAt(deadline, entry);
     return entry;
   }

@@ -9,8 +9,8 @@ import type { Watchdog } from "./watchdog.js";
 
 const SERVICE_RESTART = 1012;
 const HEARTBEAT_MS = 10_000;
-/** Smaller requests cross even a slow link well within the timeout. */
-const LARGE_REQUEST_BYTES = 16 * 1024;
+/** So many bytes cross even a slow link well within the timeout. */
+const NEGLIGIBLE_BYTES = 16 * 1024;
 
 export interface ConnectionEvents {
   connected(connection: Connection, limits: Limits): void;
@@ -132,13 +132,15 @@ export class Connection {
 
   #answer(answer: Answer): void {
     // A refusal has no id if the node could not read the request. Answers are in order, so it is for the oldest.
-    const index = this.#requests.findIndex(({ id }) => id === answer.id || answer.id === "");
-    if (index < 0) return;
-    this.#requests.splice(index, 1)[0]?.resolve(answer);
+    const request = this.#requests.find(({ id }) => id === answer.id || answer.id === "");
+    if (!request) return;
+    this.#requests.splice(this.#requests.indexOf(request), 1);
+    request.resolve(answer);
     this.#idleMs = 0;
     this.watchdog.answered();
-    const isUploading = this.#requests.some(({ bytes }) => bytes >= LARGE_REQUEST_BYTES);
-    if (this.#phase === "live" && !isUploading) this.watchdog.adapt();
+    // This wait says nothing about the time that the backlog, or a much larger request, will take.
+    const awaitsLarger = this.#requests.some(({ bytes }) => bytes > request.bytes + NEGLIGIBLE_BYTES);
+    if (this.#phase === "live" && !awaitsLarger) this.watchdog.adapt();
   }
 
   #watch(heartbeatMs: number): void {

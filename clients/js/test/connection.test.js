@@ -1,0 +1,109 @@
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { Identity } from "waystation-client";
+import { DAY_MS } from "../dist/time.js";
+import { startNode } from "./support/node.js";
+import { startProxy } from "./support/proxy.js";
+import { startRefusing, startScripted } from "./support/scripted.js";
+import { until } from "./support/until.js";
+import { numbers, startUser } from "./support/user.js";
+
+for (const [signal, reason] of [["SIGKILL", "disconnected"], ["SIGTERM", "draining"], ["SIGSTOP", "unresponsive"]]) {
+  test(`an idle client leaves a node that got ${signal}, with the reason ${reason}`, async (t) => {
+    const nodes = [await startNode(t), await startNode(t)];
+    const alice = startUser(t, nodes, { answerTimeoutMs: 2000 });
+    await alice.caughtUp();
+    nodes[0].signal(signal);
+    await until(() => alice.state.status === "connected" && alice.state.url === nodes[1].url);
+    assert.deepEqual(alice.reconnects, [reason]);
+  });
+}
+
+test("a client passes over outdated, foreign and silent servers, and says why", async (t) => {
+  const servers = [
+    await startScripted(t, ({ reply }) => reply({ type: "HandshakeAck", features: ["purge"] })),
+    await startScripted(t, ({ socket }) => socket.send("hello")),
+    await startScripted(t, () => {}),
+    await startRefusing(t, [{ reason: "unavailable", retry_after_ms: 10 }]),
+    await startNode(t),
+  ];
+  const alice = startUser(t, servers, { answerTimeoutMs: 2000 });
+  assert.equal((await alice.send(alice.id, "hi")).url, servers.at(-1).url);
+  assert.deepEqual(alice.reconnects, ["outdated_node", "protocol_error", "unresponsive", "unavailable"]);
+});
+
+test("a client moves on from a full node", async (t) => {
+  const nodes = [await startNode(t, { RELAY_MAX_STORAGE_BYTES: 1_048_576 }), await startNode(t)];
+  const alice = startUser(t, nodes);
+  assert.equal((await alice.send(Identity.generate().id, randomBytes(2_000_000))).url, nodes[1].url);
+  assert.deepEqual(alice.reconnects, ["node_full"]);
+});
+
+test("a wrong clock is corrected", async (t) => {
+  const node = await startNode(t);
+  t.mock.timers.enable({ apis: ["Date"], now: Date.now() - DAY_MS });
+  const alice = startUser(t, node);
+  await alice.send(alice.id, "hi");
+  assert.deepEqual([await alice.texts(1), alice.reconnects], [["hi"], ["clock_skew"]]);
+});
+
+test("a client that every node refuses for good closes, and rejects its sends", async (t) => {
+  const alice = startUser(t, await startNode(t, { RELAY_REQUIRE_NOISE_ENCRYPTION: true }));
+  await assert.rejects(alice.send(alice.id, "hi"), { reason: "noise_required" });
+  assert.deepEqual([alice.state.status, alice.state.reason], ["closed", "noise_required"]);
+});
+
+test("the heartbeat keeps a connection longer than the relay keeps a silent one", async (t) => {
+  const node = await startNode(t, { RELAY_IDLE_TIMEOUT_MS: 2000 });
+  const proxy = await startProxy(t, node);
+  const alice = startUser(t, node);
+  await alice.caughtUp();
+  const silent = startUser(t, proxy);
+  await silent.caughtUp();
+  proxy.up.drops = true;
+  await until(() => silent.reconnects.length > 0);
+  await alice.send(alice.id, "hi");
+  assert.deepEqual(alice.reconnects, []);
+});
+
+for (const direction of ["up", "down"]) {
+  test(`a file passes a slow ${direction}link on which each chunk takes longer than the timeout`, async (t) => {
+    const proxy = await startProxy(t, await startNode(t));
+    proxy[direction].bytesPerMs = 400;
+    const [alice, bob] = numbers(2).map(() => startUser(t, proxy, { answerTimeoutMs: 400 }));
+    const file = randomBytes(1_000_000);
+    await alice.send(bob.id, file);
+    assert.ok(file.equals((await bob.received(1))[0].data));
+    assert.ok((direction === "up" ? alice : bob).reconnects.includes("unresponsive"));
+  });
+}
+
+test("a listener that throws is reported, and disturbs nothing", async (t) => {
+  const fail = () => assert.fail("a bug of the application");
+  const alice = startUser(t, await startNode(t), { onState: fail });
+  await alice.send(alice.id, "hi", { onProgress: fail });
+  assert.deepEqual(new Set(alice.errors), new Set(["handler_failed"]));
+});
+
+test("the process exits after close, also if the node is silent and a send has a long timeout", async (t) => {
+  const { url } = await startScripted(t, ({ reply, socket }) => {
+    reply({ type: "HandshakeAck", features: ["answers", "raw"] });
+    reply({ type: "CaughtUp", complete: false, reason: "unavailable" });
+    socket.pause();
+    t.after(() => socket.terminate());
+  });
+  const program = `
+    import { connect, Identity } from "waystation-client";
+    const identity = Identity.generate();
+    const client = connect({ urls: "${url}", identity, onMessage() {} });
+    client.send(identity.id, "hi", { timeoutMs: 600000 }).catch((error) => console.log(error.reason));
+    console.log((await client.caughtUp()).reason);
+    await client.close();
+    await connect({ urls: "${url}", identity }).close();`;
+  const options = { cwd: import.meta.dirname, timeout: 25_000 };
+  const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "-e", program], options);
+  assert.equal(stdout, "unavailable\nclosed\n");
+});

@@ -1,0 +1,117 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { test } from "node:test";
+import { inspect } from "node:util";
+import fc from "fast-check";
+import sodium from "libsodium-wrappers";
+import { Identity, seal } from "waystation-client";
+import { parseKey, parseUrl } from "../dist/arguments.js";
+import { openChunk, sealChunk } from "../dist/blob.js";
+import { decodeFrame, encodeFrame } from "../dist/frame.js";
+import { Assembly } from "../dist/inbox/assembly.js";
+import { parseIncoming } from "../dist/relay/protocol.js";
+
+const [alice, bob] = [Identity.fromSecret("07".repeat(32)), Identity.fromSecret(new Uint8Array(32).fill(8))];
+const hex = (bytes) => Buffer.from(bytes).toString("hex");
+const check = (...property) => fc.assert(fc.property(...property), { numRuns: 300, seed: 1 });
+
+test("an identity has the key of the relay's manual, and does not show its secret", () => {
+  assert.equal(alice.id, "ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c");
+  assert.equal(Identity.fromSecret(alice.secret).id, alice.id);
+  assert.ok(!(JSON.stringify(alice) + inspect(alice)).includes(alice.secret));
+});
+
+test("libsodium reads and writes blobs by the README's tables", async () => {
+  await sodium.ready;
+  const own = sodium.crypto_sign_seed_keypair(sodium.from_hex(bob.secret));
+  const keys = [
+    sodium.crypto_sign_ed25519_pk_to_curve25519(sodium.from_hex(alice.id)),
+    sodium.crypto_sign_ed25519_sk_to_curve25519(own.privateKey),
+  ];
+  const chunk = { stream: "ab".repeat(16), sequence: 5, total: 9, offset: 3, data: Uint8Array.of(0x68, 0x69) };
+  const fields = [chunk.stream, "0000000000000005", "00000009", "00000003", "6869"].join("");
+
+  const blob = sealChunk(alice, bob.id, chunk);
+  const plaintext = sodium.crypto_box_open_easy(blob.subarray(57), blob.subarray(33, 57), ...keys);
+  assert.deepEqual([hex(blob.subarray(0, 33)), hex(plaintext)], [`01${alice.id}`, alice.id + bob.id + fields]);
+
+  const nonce = randomBytes(24);
+  const box = sodium.crypto_box_easy(sodium.from_hex(bob.id + alice.id + fields), nonce, ...keys);
+  const reply = sodium.from_hex(`01${bob.id}${hex(nonce)}${hex(box)}`);
+  assert.deepEqual(openChunk(alice, reply), { ...chunk, from: bob.id });
+});
+
+test("a blob does not open with any bit changed, cut short, at a third party, or reflected", () => {
+  const { body } = seal(alice, bob.id, "hi");
+  for (const [index, byte] of body.entries()) {
+    assert.throws(() => openChunk(bob, body.subarray(0, index)));
+    for (let bit = 0; bit < 8; bit++) assert.throws(() => openChunk(bob, body.with(index, byte ^ (1 << bit))));
+  }
+  assert.throws(() => openChunk(Identity.generate(), body));
+  body.set(Buffer.from(bob.id, "hex"), 1);
+  assert.throws(() => openChunk(alice, body), /another sender or recipient/);
+});
+
+test("a chunk opens as it was sealed, exactly if its numbers are in range", () => {
+  const size = fc.oneof(fc.nat(30), fc.nat(2 ** 32 - 1));
+  const sequences = fc.oneof(fc.maxSafeNat(), fc.constant(2 ** 53));
+  check(sequences, size, size, fc.uint8Array(), (sequence, total, offset, data) => {
+    const chunk = { from: alice.id, stream: "00".repeat(16), sequence, total, offset, data };
+    const open = () => openChunk(bob, sealChunk(alice, bob.id, chunk));
+    if (sequence < 2 ** 53 && total <= 1e8 && offset + data.length <= total) assert.deepEqual(open(), chunk);
+    else assert.throws(open, /out of range/);
+  });
+});
+
+test("a frame decodes as it was encoded, and not if its JSON is cut", () => {
+  check(fc.string({ unit: "binary" }), fc.uint8Array(), fc.nat(), (text, data, cut) => {
+    const frame = encodeFrame({ text }, data);
+    assert.deepEqual(decodeFrame(frame), { header: { text }, data });
+    assert.throws(() => decodeFrame(frame.subarray(0, cut % (frame.length - data.length))));
+  });
+});
+
+test("any JSON from a node parses into usable values", () => {
+  const any = fc.oneof(fc.jsonValue(), fc.integer());
+  const payload = fc.record({
+    type: fc.constantFrom("HandshakeAck", "Acknowledgment", "EncryptedUpdate", "CaughtUp", "Pong", "Novel"),
+    status: fc.constantFrom("Stored", "Failed", "Delivered"),
+    limits: fc.oneof(any, fc.record({ blob_bytes: any, messages_per_minute: any, idle_timeout_ms: any })),
+    ...Object.fromEntries(["message_id", "features", "reason", "retry_after_ms"].map((name) => [name, any])),
+  });
+  check(fc.oneof(any, fc.record({ message_id: any, payload })), (envelope) => {
+    const { id = "", reason = "", retryAfterMs = 0, limits = {} } = parseIncoming(encodeFrame(envelope));
+    assert.deepEqual([typeof id, typeof reason], ["string", "string"]);
+    assert.ok(retryAfterMs >= 0 && retryAfterMs <= 300_000);
+    assert.ok(Object.values(limits).every((limit) => Number.isInteger(limit) && limit > 0));
+  });
+});
+
+test("any input becomes a normal URL or key, or an invalid_argument", () => {
+  const inputs = fc.oneof(fc.string(), fc.constant(null), fc.webUrl(), fc.mixedCase(fc.constant(` ${alice.id}`)));
+  for (const [parse, form] of [[parseUrl, /^wss?:\/\/[^#]+$/], [parseKey, /^[0-9a-f]{64}$/]]) {
+    check(inputs, (input) => {
+      let parsed;
+      try {
+        parsed = parse(input);
+      } catch (error) {
+        return error.reason === "invalid_argument";
+      }
+      return form.test(parsed) && parse(parsed) === parsed;
+    });
+  }
+});
+
+test("a file is complete exactly when its chunks cover it, however they are cut and ordered", () => {
+  const file = Uint8Array.from({ length: 12 }, (_, index) => index + 1);
+  check(fc.array(fc.tuple(fc.nat(11), fc.integer({ min: 1, max: 8 })), { size: "medium" }), (cuts) => {
+    const [assembly, missing] = [new Assembly({ total: file.length }), new Set(file)];
+    for (const [blobId, [offset, length]] of cuts.entries()) {
+      const data = file.subarray(offset, offset + length);
+      assembly.add({ blobId, chunk: { total: file.length, offset, data } });
+      data.forEach((byte) => missing.delete(byte));
+      assert.equal(assembly.status, missing.size === 0 ? "complete" : "partial");
+    }
+    if (missing.size === 0) assert.deepEqual(assembly.join(), file);
+  });
+});

@@ -1,0 +1,43 @@
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { until } from "./until.js";
+
+export const HIGH_RATE = { RELAY_RATE_LIMIT: 1_000_000 };
+
+const root = mkdtempSync(join(tmpdir(), "waystation-client-"));
+process.on("exit", () => rmSync(root, { recursive: true, force: true }));
+
+export function newDirectory() {
+  return mkdtempSync(join(root, "data-"));
+}
+
+/** Starts a real node on loopback, with default limits but for `settings`. It ends with the test `t`. */
+export async function startNode(t, settings = {}) {
+  assert.ok(process.env.BINARY, "set BINARY to the path of a waystation binary");
+  const env = { RELAY_SERVICES: "mailbox", RELAY_STORAGE_BACKEND: "memory", RELAY_DATA_DIR: newDirectory() };
+  for (const port of ["LISTEN", "GRPC", "GOSSIP", "ADMIN"]) env[`RELAY_${port}_ADDR`] = "127.0.0.1:0";
+  const child = spawn(process.env.BINARY, ["serve"], { env: { ...env, ...settings } });
+  const exited = once(child, "exit");
+  const signal = (name) => child.kill(name);
+  const kill = () => signal("SIGKILL") && exited;
+  t.after(kill);
+
+  let log = "";
+  child.stdout.resume();
+  child.stderr.on("data", (text) => (log += text));
+  const [, port, gossip] = await until(() => {
+    assert.equal(child.exitCode, null, log);
+    return /public=127\.0\.0\.1:(\d+) .*gossip=(\S+) /.exec(log);
+  });
+
+  async function post(to, body, { query = "", headers } = {}) {
+    const url = `http://127.0.0.1:${port}/v1/mailboxes/${to}${query}`;
+    const response = await fetch(url, { method: "POST", body, headers });
+    assert.equal(response.status, 201, await response.text());
+  }
+  return { url: `ws://127.0.0.1:${port}`, port: Number(port), gossip, signal, kill, post };
+}

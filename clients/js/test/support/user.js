@@ -1,0 +1,54 @@
+import { randomBytes } from "node:crypto";
+import { on, once } from "node:events";
+import { connect, Identity } from "waystation-client";
+import WebSocket from "ws";
+import { sealChunk } from "../../dist/blob.js";
+import { encodeRequest, handshake, parseIncoming } from "../../dist/relay/protocol.js";
+import { until } from "./until.js";
+
+/** Connects a client to one or more nodes, and records its messages, and the reasons of errors and reconnects. */
+export function startUser(t, nodes, { identity = Identity.generate(), ...options } = {}) {
+  const [messages, errors, reconnects] = [[], [], []];
+  const client = connect({
+    urls: [nodes].flat().map(({ url }) => url),
+    identity,
+    onMessage: (message) => messages.push(message),
+    onError: ({ reason }) => errors.push(reason),
+    onState: ({ status, reason }) => status === "connecting" && reason && reconnects.push(reason),
+    ...options,
+  });
+  t.after(() => client.close());
+  const received = (count) => until(() => messages.length >= count && messages);
+  const texts = async (count) => (await received(count)).map((message) => message.text());
+  return Object.assign(client, { identity, id: identity.id, messages, errors, reconnects, received, texts });
+}
+
+/** Counts the blobs in a mailbox, without acknowledging them. */
+export async function countBlobs(node, identity) {
+  const socket = new WebSocket(node.url);
+  await once(socket, "open");
+  socket.send(encodeRequest("count", handshake(identity, Date.now())));
+  let count = 0;
+  for await (const [frame] of on(socket, "message")) {
+    const { type } = parseIncoming(frame);
+    if (type === "caughtUp") break;
+    if (type === "delivery") count++;
+  }
+  socket.close();
+  return count;
+}
+
+export function untilEmpty(node, identity) {
+  return until(async () => (await countBlobs(node, identity)) === 0);
+}
+
+/** Returns a function that posts a range of `file` as a chunk of a new sender's message. */
+export function chunkPoster(node, to, file, total = file.length) {
+  const sender = Identity.generate();
+  const header = { stream: randomBytes(16).toString("hex"), sequence: 1, total };
+  return (offset, end) => node.post(to, sealChunk(sender, to, { ...header, offset, data: file.subarray(offset, end) }));
+}
+
+export function numbers(count) {
+  return Array.from({ length: count }, (_, number) => String(number));
+}

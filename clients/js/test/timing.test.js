@@ -1,0 +1,53 @@
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Pacer } from "../dist/outbox/pacer.js";
+import { Watchdog } from "../dist/relay/watchdog.js";
+import { backoff, DAY_MS } from "../dist/time.js";
+
+function secondsToExpiry(watchdog) {
+  watchdog.answered();
+  let seconds = 1;
+  while (!watchdog.expiresAfter(1000)) seconds++;
+  return seconds;
+}
+
+test("the answer timeout doubles up to its bound, and a quick answer restores it", () => {
+  const watchdog = new Watchdog(15_000);
+  assert.deepEqual(Array.from({ length: 7 }, () => secondsToExpiry(watchdog)), [15, 30, 60, 120, 240, 480, 480]);
+  watchdog.adapt();
+  assert.equal(secondsToExpiry(watchdog), 15);
+});
+
+test("a tab that wakes rarely gives a node up only on the third look", () => {
+  const watchdog = new Watchdog(15_000);
+  assert.deepEqual([DAY_MS, 60_000, 60_000].map((ms) => watchdog.expiresAfter(ms)), [false, false, true]);
+});
+
+test("a long download excuses a missing answer, and a trickle does not", () => {
+  for (const [bytesPerSecond, expected] of [[10_000, false], [400, true]]) {
+    const watchdog = new Watchdog(15_000);
+    let hasExpired = false;
+    for (let second = 0; second < 30; second++) {
+      hasExpired ||= watchdog.expiresAfter(1000);
+      watchdog.received(bytesPerSecond);
+    }
+    assert.equal(hasExpired, expected);
+  }
+});
+
+test("the pacer allows a burst of one minute, and then the rate, for blobs and for refusals", () => {
+  for (const [event, perMinute] of [["sent", 60], ["refused", 300]]) {
+    const pacer = new Pacer(60);
+    for (let count = 1; count <= 1000; count++) {
+      const now = Math.max(0, pacer.readyAt);
+      assert.equal(now, (Math.max(0, count - perMinute) * 60_000) / perMinute);
+      pacer[event](now);
+    }
+  }
+});
+
+test("a backoff has jitter, and stays within its bound", () => {
+  const pauses = Array.from({ length: 100 }, () => backoff(5000, 15_000));
+  assert.ok(pauses.every((ms) => ms >= 7500 && ms <= 15_000));
+  assert.ok(new Set(pauses).size > 1);
+});
