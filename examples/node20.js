@@ -1,9 +1,5 @@
 // Adds to Node 20 what Node 22 and browsers have. With Node 22 or newer, leave out the import of this file.
 
-import { WebSocket } from 'ws'
-
-if (!globalThis.WebSocket) Object.assign(globalThis, { WebSocket })
-
 Promise.withResolvers ??= () => {
   const resolvers = /** @type {PromiseWithResolvers<any>} */ ({})
   resolvers.promise = new Promise((resolve, reject) => Object.assign(resolvers, { resolve, reject }))

@@ -26,6 +26,7 @@ binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 python3 -c 'import ensurepip' 2>/dev/null || deploy/debian/require.sh python3-venv
 command -v ip >/dev/null || deploy/debian/require.sh iproute2
 command -v openssl >/dev/null || deploy/debian/require.sh openssl
+command -v curl >/dev/null || deploy/debian/require.sh curl
 namespace=(unshare --net)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
 if ! "${namespace[@]}" true; then
@@ -36,7 +37,7 @@ command -v chromium >/dev/null || deploy/debian/require.sh chromium || say "Chro
 
 work=$(mktemp -d -t waystation-examples-XXXXXX)
 trap 'rm -rf "$work"' EXIT
-git ls-files -z --cached --others --exclude-standard examples proto | xargs -0 cp --parents -t "$work"
+git ls-files -z --cached --others --exclude-standard clients examples proto | xargs -0 cp --parents -t "$work"
 mkdir "$work/bin"
 ln -s "$(realpath "$binary")" "$work/bin/waystation"
 python3 tests/examples/readme.py "$work/examples" "Install the libraries"

@@ -3,7 +3,7 @@
 
 /* global confirm, document, location, RTCPeerConnection */
 
-import { openMailbox } from '../mailbox/client.js'
+import { connect, Identity } from 'waystation-client'
 
 const { relay, turn, username, credential } = Object.fromEntries(new URLSearchParams(location.search))
 const [form] = document.forms
@@ -44,16 +44,21 @@ async function describe (to) {
 // The id of the other side. Messages of all others are ignored once it is known.
 let other = ''
 
-const mailbox = await openMailbox(relay, crypto.getRandomValues(new Uint8Array(32)), async (sender, text) => {
+/** @param {import('waystation-client').Message} message */
+async function onMessage (message) {
+  const sender = message.from
   if (!other && confirm(`Take a call from ${sender}?`)) other = sender
   if (sender !== other) return
-  await peer.setRemoteDescription(JSON.parse(text))
+  await peer.setRemoteDescription(JSON.parse(message.text()))
   if (peer.signalingState === 'have-remote-offer') await describe(sender)
-})
+}
+
+const identity = Identity.generate()
+const mailbox = connect({ urls: relay, identity, onMessage, onError: (error) => log(error.message) })
 
 form.addEventListener('submit', async (event) => {
   event.preventDefault()
   other = form.to.value
   await describe(other)
 })
-document.getElementById('me')?.append(mailbox.id)
+document.getElementById('me')?.append(identity.id)

@@ -1,24 +1,29 @@
-// The mailbox in Node. Its arguments and key files are those of client.py.
+// The mailbox in Node, with the library. Its arguments and key files are those of client.py.
+// With --seal in place of the relay, it prints the encrypted message for somebody else to post.
 
-import '../node20.js'
 import { randomBytes } from 'node:crypto'
 import { existsSync, readFileSync, writeFileSync } from 'node:fs'
-import { idOf, openMailbox } from './client.js'
+import { connect, Identity, seal } from 'waystation-client'
 
 const [keyFile, relay, to, text] = process.argv.slice(2)
-if (!keyFile || (to && !text)) throw new Error('usage: cli.js KEY_FILE [RELAY [ID TEXT]]')
+if (!keyFile || (to && !text)) throw new Error('usage: cli.js KEY_FILE [RELAY [ID TEXT] | --seal ID TEXT]')
 if (!existsSync(keyFile)) writeFileSync(keyFile, randomBytes(32), { mode: 0o600 })
-const seed = readFileSync(keyFile)
+const identity = Identity.fromSecret(readFileSync(keyFile))
 
 if (!relay) {
-  console.log(idOf(seed))
+  console.log(identity.id)
+} else if (relay === '--seal') {
+  process.stdout.write(seal(identity, to, text).body)
 } else if (to) {
-  const mailbox = await openMailbox(relay, seed)
-  console.log(await mailbox.send(to, text))
-  mailbox.close()
+  // Without `onMessage`, the client leaves its own mail where it is.
+  const client = connect({ urls: relay, identity })
+  await client.send(to, text, { timeoutMs: 30_000 }).finally(() => client.close())
+  console.log('Stored')
 } else {
-  const mailbox = await openMailbox(relay, seed, (sender, text) => {
-    console.log(`${sender.slice(0, 8)}: ${JSON.stringify(text)}`)
+  connect({
+    urls: relay,
+    identity,
+    onMessage: (message) => console.log(`${message.from.slice(0, 8)}: ${JSON.stringify(message.text())}`),
+    onUnreadable: () => console.warn('Dropped a message that does not decrypt.')
   })
-  await mailbox.closed
 }

@@ -1,4 +1,4 @@
-"""A mailbox, encrypted end to end with NaCl's box. An id is the public key of its owner.
+"""A mailbox without the library, encrypted end to end.
 
 usage: client.py KEY_FILE                 print the id; a missing key is made
        client.py KEY_FILE RELAY           print messages as they come
@@ -8,72 +8,56 @@ usage: client.py KEY_FILE                 print the id; a missing key is made
 import json
 import os
 import sys
-import time
-import uuid
 from pathlib import Path
-from typing import Any
 
 from nacl.exceptions import CryptoError
-from nacl.public import Box
-from nacl.signing import SigningKey, VerifyKey
+from nacl.signing import SigningKey
 from websockets.sync.client import ClientConnection, connect
+
+from blobs import seal, unseal
+from protocol import Refused, read, shake_hands, store, write
 
 key_file = Path(sys.argv[1] if len(sys.argv) in (2, 3, 5) else sys.exit(__doc__))
 if not key_file.exists():
     key_file.touch(mode=0o600)
     key_file.write_bytes(os.urandom(32))
 key = SigningKey(key_file.read_bytes())
-me = bytes(key.verify_key).hex()
 
 
-def box(other: str) -> Box:
-    return Box(key.to_curve25519_private_key(), VerifyKey(bytes.fromhex(other)).to_curve25519_public_key())
-
-
-def write(socket: ClientConnection, **payload: Any) -> str:
-    message_id = str(uuid.uuid4())
-    body = json.dumps({"version": 1, "message_id": message_id, "timestamp": int(time.time()), "payload": payload})
-    socket.send(len(body).to_bytes(4, "big") + body.encode())
-    return message_id
-
-
-def prove_key(socket: ClientConnection) -> None:
-    nonce, now = os.urandom(32), int(time.time())
-    signature = key.sign(nonce + now.to_bytes(8, "big")).signature
-    proof = {"identity_public_key": me, "nonce": nonce.hex(), "timestamp": now, "signature": signature.hex()}
-    write(socket, type="Handshake", client_id=me, **proof)
-
-
-def send(socket: ClientConnection, to: str, text: str) -> None:
-    # The text begins with its sender, so that the relay cannot return it to us as the other side's.
-    ciphertext = box(to).encrypt((me + text).encode())
-    sent = write(socket, type="EncryptedUpdate", recipient_id=to, sender_id=me, ciphertext=list(ciphertext))
-    while (answer := json.loads(socket.recv(timeout=30)[4:])["payload"]).get("message_id") != sent:
-        pass
-    print(answer["status"])
+def handle(blob: bytes) -> bool:
+    """Returns whether the relay may delete the blob."""
+    try:
+        sender, data = unseal(key, blob)
+    except (CryptoError, ValueError):
+        print("Dropped a message that does not decrypt.", file=sys.stderr)
+        return True
+    if data is None:
+        print("Left a chunk of a file in the mailbox, because only the library joins them.", file=sys.stderr)
+        return False
+    print(f"{sender[:8]}: {json.dumps(data.decode(errors='replace'), ensure_ascii=False)}", flush=True)
+    return True
 
 
 def receive(socket: ClientConnection) -> None:
-    for frame in socket:
-        message = json.loads(frame[4:])
-        if message["payload"]["type"] != "EncryptedUpdate":
-            continue
-        sender = message["payload"]["sender_id"]
-        try:
-            text = box(sender).decrypt(bytes(message["payload"]["ciphertext"])).decode()
-            if text.startswith(sender):
-                print(f"{sender[:8]}: {json.dumps(text.removeprefix(sender), ensure_ascii=False)}", flush=True)
-        except (CryptoError, ValueError):
-            print("Dropped a message that does not decrypt.", file=sys.stderr)
-        write(socket, type="Acknowledgment", message_id=message["message_id"], status="ReceivedByRecipient")
+    while True:
+        blob_id, payload, blob = read(socket)
+        if payload["type"] == "CaughtUp":
+            print("Caught up" if payload["complete"] else f"Some mail may be missing: {payload['reason']}", flush=True)
+        elif payload["type"] == "EncryptedUpdate" and handle(blob):
+            write(socket, {"type": "Acknowledgment", "message_id": blob_id, "status": "ReceivedByRecipient"})
 
 
 if len(sys.argv) == 2:
-    print(me)
-else:
-    with connect(sys.argv[2], max_size=8 << 20) as relay:
-        prove_key(relay)
+    print(bytes(key.verify_key).hex())
+    sys.exit()
+with connect(sys.argv[2], max_size=8 << 20) as relay:
+    try:
+        shake_hands(relay, key)
         if len(sys.argv) == 5:
-            send(relay, to=sys.argv[3], text=sys.argv[4])
+            to, text = sys.argv[3:]
+            store(relay, to, seal(key, to, text.encode()))
+            print("Stored")
         else:
             receive(relay)
+    except Refused as reason:
+        sys.exit(f"Refused: {reason}")

@@ -1,25 +1,30 @@
-// The mailbox in a browser. The page's address names the relay, and may name a recipient: ?relay=URL&to=ID
+// The mailbox in a browser, with the library. The page's address has the relay, and maybe a recipient: ?relay=URL&to=ID
 
 /* global document, location */
 
-import sodium from 'libsodium-wrappers'
-import { openMailbox } from './client.js'
+import { connect, Identity, indexedDbStore } from 'waystation-client'
 
 const options = new URLSearchParams(location.search)
 const [form] = document.forms
 const log = (/** @type {string} */ line) => document.getElementById('log')?.append(`${line}\n`)
 globalThis.addEventListener('unhandledrejection', ({ reason }) => log(`${reason}`))
 
-localStorage.seed ??= sodium.randombytes_buf(32, 'hex')
-const relay = options.get('relay') ?? 'ws://127.0.0.1:8080'
-const mailbox = await openMailbox(relay, sodium.from_hex(localStorage.seed), (sender, text) => {
-  log(`${sender.slice(0, 8)}: ${text}`)
+localStorage.seed ??= Identity.generate().secret
+const identity = Identity.fromSecret(localStorage.seed)
+const client = connect({
+  urls: options.get('relay') ?? 'ws://127.0.0.1:8080',
+  identity,
+  // With a store, messages that are not sent yet outlive a reload.
+  store: indexedDbStore(),
+  onMessage: (message) => log(`${message.from.slice(0, 8)}: ${message.text()}`),
+  onState: ({ status }) => document.getElementById('state')?.replaceChildren(status),
+  onError: (error) => log(error.message)
 })
 
 form.to.value = options.get('to')
 form.addEventListener('submit', async (event) => {
   event.preventDefault()
-  log(await mailbox.send(form.to.value, form.text.value))
+  await client.send(form.to.value, form.text.value)
+  log('Stored')
 })
-document.getElementById('me')?.append(mailbox.id)
-mailbox.closed.catch((error) => log(`${error}`))
+document.getElementById('me')?.append(identity.id)

@@ -1,6 +1,6 @@
 """Types the commands of examples/README.md, and uses its pages in Chromium: `make examples`.
 
-usage: main.py DIRECTORY   which has copies of examples/, with its libraries, and of proto/
+usage: main.py DIRECTORY   which has copies of examples/, with its libraries, and of clients/ and proto/
 
 Run it in a network of its own, in which nobody else has the README's ports.
 """
@@ -12,6 +12,7 @@ from pathlib import Path
 
 import frames
 import loopback
+import refusals
 from browser import TIMEOUT_SECONDS, Browser, running_browser
 from readme import README, Shell, running_shell
 from report import Report
@@ -32,6 +33,8 @@ def main() -> int:
     with report.check("each example is short"):
         files = [file for pattern in ("[!.]*/*.py", "[!.]*/*.js") for file in README.parent.glob(pattern)]
         assert not [file for file in files if len(file.read_bytes().splitlines()) > MAX_LINES]
+    with report.check("the Python client waits as long as it is told, and gives the reason of a refusal"):
+        refusals.fill_a_mailbox(work)
     with report.check("two nodes start, and stop"), running_shell(work) as shell:
         try:
             [(_, start)] = shell.untyped["Start two nodes"]
@@ -93,6 +96,7 @@ def _forge(shell: Shell) -> None:
 def _write(browser: Browser, shell: Shell, url: str) -> None:
     with browser.open(url) as page:
         me = page.shows("#me")
+        page.shows("#state", "connected")
         page.submit(text="Grüße from a browser")
         page.shows("#log", "Stored")
         shell.expect(f'{me[:8]}: "Grüße from a browser"')
