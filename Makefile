@@ -11,14 +11,15 @@ TORTURE_ROUNDS ?= 50
 FAILOVER_ROUNDS ?= 30
 EVACUATION_BINDINGS ?= 100000
 NEMESIS_SETUP ?= cluster
+NEMESIS_LOAD ?= protocol
 NEMESIS_SEED ?= 1
 NEMESIS_SECONDS ?= 60
 NEMESIS_FAULTS ?= all
 
 .DEFAULT_GOAL := help
 .PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages bench fuzz clean
-.PHONY: nemesis console screenshot examples lint lint-scripts deny doc format-check version settings
-.PHONY: release-check release-packages release-image release-publish release-announce release-test
+.PHONY: library client nemesis console screenshot examples lint lint-scripts deny doc format-check version settings
+.PHONY: release-check release-packages release-library release-image release-publish release-announce release-test
 
 help: ## list what can be made
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -43,8 +44,8 @@ test: ## build and pass every test; fetches PostgreSQL, PgBouncer, pebble and co
 torture: ## kill a relay, and two of a cluster's three in turn, and have nodes join and leave, TORTURE_ROUNDS (50) times and miss no blob; TORTURE_SEED repeats
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
 
-nemesis: ## cut and kill nodes for NEMESIS_SECONDS (60), and check what clients saw; NEMESIS_SEED, NEMESIS_SETUP: see tests/nemesis/README.md
-	NEMESIS_SETUP=$(NEMESIS_SETUP) $(PREPARE) --only-paths scripts/nemesis.sh \
+nemesis: ## cut and kill nodes for NEMESIS_SECONDS (60), and check what clients saw; NEMESIS_SEED, NEMESIS_SETUP, NEMESIS_LOAD: see tests/nemesis/README.md
+	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
 		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
 
 evacuation: ## evacuate a node with EVACUATION_BINDINGS (100000) key bindings and every other kind of record, also with kills
@@ -67,6 +68,12 @@ interop: tests/interop/node_modules/.package-lock.json ## have js-libp2p and kub
 # npm writes this file last.
 %/node_modules/.package-lock.json: %/package-lock.json
 	cd $* && npm ci && touch node_modules/.package-lock.json
+
+library: clients/js/node_modules/.package-lock.json ## build the JavaScript library into clients/js/dist; needs Node 20.19 or newer and npm
+	cd clients/js && npm run --silent build
+
+client: ## lint and test the JavaScript library: in Node, in Chromium, and packed; CLIENT_OPTIONS=--help lists options
+	$(PREPARE) --only-paths scripts/client.sh $(CLIENT_OPTIONS)
 
 webrtc: ## have aioice and Chromium connect through the TURN servers of a cluster, also after a node has died
 	$(PREPARE) --only-paths scripts/webrtc.sh
@@ -107,8 +114,8 @@ format-check: ## check that the code is formatted
 lint: format-check ## check formatting, and that the compiler and clippy have nothing to say
 	$(PREPARE) cargo clippy --all-targets -- -D warnings
 
-lint-scripts: ## check shell, Python, JavaScript and the workflows; fetches the linters with micromamba, pip and npm
-	$(PREPARE) --only-paths scripts/lint.sh shell python javascript workflows
+lint-scripts: ## check shell, Python, JavaScript, TypeScript and the workflows; fetches the linters with micromamba, pip and npm
+	$(PREPARE) --only-paths scripts/lint.sh shell python javascript typescript workflows
 
 deny: ## check the dependencies' licences, bans and sources, and advisories where they can be fetched
 	$(PREPARE) --only-paths scripts/lint.sh dependencies advisories
@@ -119,7 +126,7 @@ doc: ## build the documentation of the crate; a warning fails
 settings: ## write the tables of docs/settings.md and the chart's schema anew; BINARY names a relay to ask instead of compiling
 	$(PREPARE) scripts/settings.sh
 
-version: ## copy the version of Cargo.toml into Cargo.lock and the chart
+version: ## copy the version of Cargo.toml into Cargo.lock, the chart and the JavaScript library
 	@scripts/version.sh --write
 
 # The steps of a release take TAG and REPOSITORY. scripts/release.sh lists their other variables.
@@ -128,6 +135,9 @@ release-check: ## fail unless TAG is that of the version
 
 release-packages: ## write the tarball and the Debian package of this architecture into dist/
 	scripts/release.sh packages
+
+release-library: ## write the packed JavaScript library into dist/
+	scripts/release.sh library
 
 release-image: ## build the image of this architecture from its tarball, and push it
 	scripts/release.sh image

@@ -2,10 +2,11 @@
 # Check what the Rust compiler does not see. The linters are fetched once, by micromamba, pip and npm.
 #
 # Every file that git does not ignore is checked, unless the configuration of its linter lists it: ruff.toml,
-# .shellcheckignore, scripts/lint/eslint.config.js. Types are checked in all that lies outside tests/.
+# .shellcheckignore, scripts/lint/eslint.config.js. Types are checked in all that lies outside tests/, and in
+# the tests of the library there. The library itself, in clients/js, has its own configuration.
 #
 # usage: lint.sh CHECK…
-#   CHECK   shell, python, javascript, workflows, dependencies or advisories
+#   CHECK   shell, python, javascript, typescript, workflows, dependencies or advisories
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -43,23 +44,34 @@ check_shell() {
 }
 
 check_python() {
-    local modules libraries
+    local modules libraries playwright
     modules=$(scripts/tools/python.sh scripts/lint/requirements.txt)
     libraries=$(scripts/tools/python.sh examples/requirements.txt)
     "$modules/bin/ruff" check --no-cache --quiet
     files '*.py' ':!tests' |
         PYTHONPATH=$modules:$libraries xargs -d '\n' --no-run-if-empty python3 -m mypy --strict --cache-dir /dev/null
+    # These import older helpers, which are not checked.
+    playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
+    files 'tests/client/*.py' 'tests/nemesis/*library*.py' |
+        MYPYPATH=tests/client:tests/nemesis:tests/boards:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \
+            python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls
 }
 
 check_javascript() {
     local programs=scripts/lint/node_modules/.bin
     command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
-    make -s {scripts/lint,examples}/node_modules/.package-lock.json >&2
-    files '*.js' '*.mjs' '*.cjs' |
+    make -s library {scripts/lint,examples}/node_modules/.package-lock.json >&2
+    files '*.js' '*.mjs' '*.cjs' ':!clients' |
         xargs -d '\n' $programs/eslint --config scripts/lint/eslint.config.js --max-warnings 0 --no-warn-ignored
-    files '*.js' '*.mjs' '*.cjs' ':!tests' |
+    { files '*.js' '*.mjs' '*.cjs' ':!tests' ':!clients' && files 'tests/client/*.js' 'tests/nemesis/*.js'; } |
         xargs -d '\n' $programs/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext \
             --typeRoots scripts/lint/node_modules/@types
+}
+
+check_typescript() {
+    make -s clients/js/node_modules/.package-lock.json >&2
+    npm --prefix clients/js run --silent lint
+    npm --prefix clients/js run --silent typecheck
 }
 
 check_workflows() {

@@ -4,9 +4,10 @@
 # All of it runs in network namespaces that are connected to nothing. Where the machine allows none, or no nftables on a
 # bridge, only the checks' own tests run, and the exit code is 0.
 #
-# usage: [BINARY=FILE] [NEMESIS_SETUP=cluster] [WAYSTATION_RELEASED=FILE] nemesis.sh [OPTION…]
+# usage: [BINARY=FILE] [NEMESIS_SETUP=cluster] [NEMESIS_LOAD=protocol] [WAYSTATION_RELEASED=FILE] nemesis.sh [OPTION…]
 #   BINARY                the waystation to run [default: the one that was built last]
 #   NEMESIS_SETUP         cluster, postgres, federation or mixed
+#   NEMESIS_LOAD          protocol, or library for clients/js in Node and Chromium
 #   WAYSTATION_RELEASED   the old node of `mixed` [default: the release that with-release.sh builds]
 #   OPTION                of tests/nemesis/main.py, such as --seed 7 or --help
 set -euo pipefail
@@ -21,7 +22,7 @@ skip() { say "$*, so NO PARTITION IS TESTED"; exit 0; }
 
 export PATH=$PATH:/usr/sbin:/sbin PYTHONDONTWRITEBYTECODE=1
 command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo apt-get install -y python3"
-python3 tests/nemesis/test_checks.py --quiet
+python3 -m unittest discover --quiet --start-directory tests/nemesis
 binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 
 namespace=(unshare --mount --net)
@@ -36,11 +37,20 @@ command -v nft >/dev/null || deploy/debian/require.sh nftables
     skip "this kernel has no nftables for bridges"
 
 setup=${NEMESIS_SETUP:-cluster}
-options=(--setup "$setup")
+load=${NEMESIS_LOAD:-protocol}
+options=(--setup "$setup" --load "$load")
 case $setup in
 postgres) options+=(--postgres-programs "$(scripts/tools/postgres-programs.sh)") ;;
 mixed) options+=(--old-binary "$(scripts/with-release.sh --print)") ;;
 esac
+if [ "$load" = library ]; then
+    make -s library
+    command -v chromium >/dev/null || deploy/debian/require.sh chromium || true
+    command -v chromium >/dev/null || skip "Chromium is missing"
+    # The web server is that of the library's test, and the browser that of the console's.
+    PYTHONPATH=$(scripts/tools/python.sh tests/console/requirements.txt):tests/client:tests/console
+    export PYTHONPATH
+fi
 
 say "testing $binary"
 exec python3 tests/nemesis/main.py "$binary" "${options[@]}" "$@"

@@ -14,6 +14,7 @@ from pathlib import Path
 import checks
 from history import History
 from load import Load
+from load.library import UNFIT_FAULTS, Traffic, running_clients
 from testbed import health, schedule
 from testbed.network import enter_private_namespaces
 from testbed.setups import SETUPS, SMALLEST_CLUSTER, Plan, running_testbed
@@ -32,6 +33,7 @@ def argument_parser():
     add = parser.add_argument
     add("binary", type=absolute_path)
     add("--setup", choices=SETUPS, default="cluster")
+    add("--load", choices=LOADS, default="protocol", help="clients that write frames by hand, or the library")
     add("--seed", type=int, default=1, help="fixes the faults and their lengths, and not the timing of the clients")
     add("--seconds", type=int, default=60, help="the time in which faults begin")
     add("--faults", default="all", help="names of faults or their groups, with commas between them")
@@ -40,6 +42,8 @@ def argument_parser():
     add("--nodes", type=int, help="5 by default, and 6 in a federation")
     add("--rate", type=int, default=40, help="blobs a second")
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
+    add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
+    add("--files", type=int, default=6, help="files of 20 MB of the load `library`, half in each direction")
     add("--old-binary", type=absolute_path, help="the release that one node of the set-up `mixed` runs")
     add("--postgres-programs", type=absolute_path, help="the folder with initdb, for the set-up `postgres`")
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="a setting for all nodes")
@@ -61,6 +65,15 @@ def plan_of(options):
     settings = dict(pair.split("=", 1) for pair in options.env)
     programs = options.postgres_programs
     return Plan(options.binary, options.setup, nodes, options.skew, options.old_binary, programs, settings)
+
+
+def faults_of(options):
+    """Raises `ValueError` for a fault that the set-up or the load does not have. Groups just leave those out."""
+    words = options.faults.split(",")
+    unfit = UNFIT_FAULTS if options.load == "library" else set()
+    if named := unfit.intersection(words):
+        raise ValueError(f"the load {options.load} has no fault {', '.join(sorted(named))}")
+    return [name for name in schedule.fault_names(words, options.setup) if name not in unfit]
 
 
 def record_errors_of_threads(history):
@@ -89,11 +102,26 @@ def exercise(testbed, faults, options):
     health.check_at_rest(testbed, usage_before)
 
 
+def exercise_library(testbed, faults, options):
+    with running_clients(testbed, Traffic(options.messages, options.files, options.seconds)) as clients:
+        time.sleep(2)
+        schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap)
+        calm_from = time.monotonic() + settle_seconds(options.setup)
+        health.heal(testbed)
+        clients.finish()
+    time.sleep(max(0, calm_from - time.monotonic()))
+    # The files fill the stores' write buffers, so memory is not compared with that of the start.
+    health.check_at_rest(testbed)
+
+
+LOADS = {"protocol": exercise, "library": exercise_library}
+
+
 def main():
     parser = argument_parser()
     options = parser.parse_args()
     try:
-        plan, faults = plan_of(options), schedule.fault_names(options.faults.split(","), options.setup)
+        plan, faults = plan_of(options), faults_of(options)
     except ValueError as error:
         parser.error(str(error))
     enter_private_namespaces()
@@ -102,7 +130,7 @@ def main():
     history = History()
     record_errors_of_threads(history)
     with running_testbed(plan, history, options.keep) as testbed:
-        exercise(testbed, faults, options)
+        LOADS[options.load](testbed, faults, options)
     violations = checks.report(history.events, options.tolerate)
     print(f"{options.setup}, seed {options.seed}, {options.faults}: {checks.verdict(violations)}")
     return 1 if violations else 0

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from checks import mailboxes, names, nodes, requests
+from checks import library, mailboxes, names, nodes, requests
 from checks.admissions import admission
 from checks.run import Finding, Run
 
@@ -14,8 +14,9 @@ ENOUGH = 10
 
 def judge(run):
     """Lists the findings by their title and the reason that admits them. That reason is None for a violation."""
-    findings = [finding for area in (mailboxes, names, requests, nodes) for finding in area.check(run)]
-    if min(len(run.of[kind]) for kind in ESSENTIAL) < ENOUGH:
+    areas = (library, nodes) if run.uses_library else (mailboxes, names, requests, nodes)
+    findings = [finding for area in areas for finding in area.check(run)]
+    if not run.uses_library and min(len(run.of[kind]) for kind in ESSENTIAL) < ENOUGH:
         findings.append(Finding("the run did too little to mean anything", _counts(run)))
     groups = defaultdict(list)
     for finding in findings:
@@ -36,7 +37,7 @@ def report(events, tolerated=(), examples=2):
             violations.append(f"{title} ({len(findings)})")
         for finding in findings[:-1][: examples - 1] + findings[-1:]:
             print("   ", finding.text)
-    print(_counts(run))
+    print(library.summary(run) if run.uses_library else _counts(run))
     return violations
 
 

@@ -5,12 +5,14 @@ EVERYWHERE = {
     "blob twice on one connection/fault": "a repeated message may be stored at two nodes",
     "connected vault called absent/fault": "vaults on the other side of a cut count as not connected",
     "purged blob came back as a repeat/fault": "an attempt that had no answer may be stored after the purge",
+    "a store was unavailable/fault": "the library tells the application that the backlog is incomplete",
     "loss of a wiped node is listed": "a node that returns without its data is a problem",
 }
 # One database has all blobs and bindings, so it has no slow store and no second opinion.
 ON_DISKS = {
     "purged blob came back/fault": "blobs of a store may come until it has heard of the purge",
     "young vault name taken by a second key/fault": "a name bound in a split may have two keys until it heals",
+    "message overtaken while its node was out of reach": "later messages do not wait for a node that the sender left",
     "purge lost with its disk": "the only store that knew of the purge was wiped",
 }
 BETWEEN_CLUSTERS = {

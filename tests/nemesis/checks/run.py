@@ -41,6 +41,7 @@ class Run:
         self.of = group_by("is", sorted(events, key=lambda event: event["t"]))
         setup = self.of["setup"][0]
         self.setup, self.skew, self.old_node = setup["setup"], setup["skew"], setup["old_node"]
+        self.uses_library = bool(self.of["library"])
         self.settle = settle_seconds(self.setup)
         self.cluster_of = {event["node"]: event["cluster"] for event in self.of["node"]}
         ends = {event["number"]: event["t"] for event in self.of["fault-over"]}

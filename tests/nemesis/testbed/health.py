@@ -63,10 +63,11 @@ def heal(testbed):
         history.trouble(f"the cluster is not whole {WHOLE_SECONDS} s after healing", testbed.describe_views())
 
 
-def check_at_rest(testbed, before):
-    """Checks nodes that have no clients any more. `before` is their usage before the faults."""
+def check_at_rest(testbed, before=None):
+    """Checks nodes that have no clients any more. `before` is their usage before the faults, if it is to be compared."""
     ended = _ended_nodes(testbed)
-    if nodes := [node for node in testbed.nodes if node not in ended]:
+    nodes = [node for node in testbed.nodes if node not in ended]
+    if nodes and before:
         _check_usage(testbed.history, nodes, before)
     for node in nodes:
         _record_problems(testbed.history, node)

@@ -9,9 +9,8 @@ LOSS_PERCENT = 20
 
 
 def _cluster(testbed, rng):
-    """The members of one cluster, in random order."""
-    nodes = testbed.members(rng.choice(testbed.clusters))
-    return rng.sample(nodes, len(nodes))
+    """The members of one cluster, in the order in which a cut takes them."""
+    return testbed.victims(rng, rng.choice(testbed.clusters))
 
 
 def _split(nodes, size):
@@ -25,7 +24,7 @@ def _minority_and_rest(testbed, rng):
 
 @contextmanager
 def _cut(testbed, these, those, protocol=None, must_serve=()):
-    with testbed.network.dropping(both_ways(these, those, protocol)):
+    with testbed.out_of_reach(these, those), testbed.network.dropping(both_ways(these, those, protocol)):
         testbed.must_serve = list(must_serve)
         yield f"{these} | {those}"
         testbed.must_serve = []
@@ -33,7 +32,7 @@ def _cut(testbed, these, those, protocol=None, must_serve=()):
 
 @contextmanager
 def _cut_one_way(testbed, sources, targets):
-    with testbed.network.dropping(one_way(sources, targets)):
+    with testbed.out_of_reach(sources, targets), testbed.network.dropping(one_way(sources, targets)):
         yield f"{sources} -/-> {targets}"
 
 
@@ -75,7 +74,7 @@ def tcp(testbed, rng):
 
 @contextmanager
 def loss(testbed, _rng):
-    with testbed.network.dropping(random_share(LOSS_PERCENT)):
+    with testbed.out_of_reach(testbed.nodes), testbed.network.dropping(random_share(LOSS_PERCENT)):
         yield f"{LOSS_PERCENT}% of all packets"
 
 

@@ -30,34 +30,37 @@ def _bring_up(testbed, nodes, pause=0):
 
 @contextmanager
 def _killed(testbed, nodes):
-    for node in nodes:
-        node.kill()
-    yield str(nodes)
-    _bring_up(testbed, nodes)
+    with testbed.out_of_reach(nodes):
+        for node in nodes:
+            node.kill()
+        yield str(nodes)
+        _bring_up(testbed, nodes)
 
 
 def kill(testbed, rng):
-    return _killed(testbed, rng.sample(testbed.nodes, 1))
+    return _killed(testbed, testbed.victims(rng)[:1])
 
 
 def kill2(testbed, rng):
-    return _killed(testbed, rng.sample(testbed.nodes, 2))
+    return _killed(testbed, testbed.victims(rng)[:2])
 
 
 @contextmanager
 def pause(testbed, rng):
-    node = rng.choice(testbed.nodes)
-    node.signal(signal.SIGSTOP)
-    yield node.name
-    node.signal(signal.SIGCONT)
+    node = testbed.victims(rng)[0]
+    with testbed.out_of_reach([node]):
+        node.signal(signal.SIGSTOP)
+        yield node.name
+        node.signal(signal.SIGCONT)
 
 
 @contextmanager
 def drain(testbed, rng):
-    node = rng.choice(testbed.nodes)
-    _stop(testbed, node)
-    yield node.name
-    _bring_up(testbed, [node])
+    node = testbed.victims(rng)[0]
+    with testbed.out_of_reach([node]):
+        _stop(testbed, node)
+        yield node.name
+        _bring_up(testbed, [node])
 
 
 def _stop(testbed, node):
@@ -69,12 +72,13 @@ def _stop(testbed, node):
 def blackout(testbed, rng):
     """All nodes die at once, and each is alone or in a small company for a while after it is back."""
     nodes = rng.sample(testbed.nodes, len(testbed.nodes))
-    for node in nodes:
-        node.signal(signal.SIGKILL)
-    for node in nodes:
-        node.kill()
-    yield f"{nodes}, back in this order"
-    _bring_up(testbed, nodes, pause=3)
+    with testbed.out_of_reach(nodes):
+        for node in nodes:
+            node.signal(signal.SIGKILL)
+        for node in nodes:
+            node.kill()
+        yield f"{nodes}, back in this order"
+        _bring_up(testbed, nodes, pause=3)
 
 
 @contextmanager
@@ -136,7 +140,7 @@ def wipe(testbed, rng):
 
 def sabotage(testbed, rng):
     """Deletes a data directory without telling the checks, which must then fail."""
-    return _wiped(testbed, rng.choice(testbed.nodes), is_recorded=False)
+    return _wiped(testbed, testbed.victims(rng)[0], is_recorded=False)
 
 
 @contextmanager

@@ -44,6 +44,8 @@ class Testbed:
         self.all_nodes_ever = []
         # During a cut of links only, these are the nodes that must serve their clients as if nothing had happened.
         self.must_serve = []
+        # A load with few clients enters the node of each here, so that the faults do not miss them.
+        self.in_use = {}
         self.database = self.old_node = self.skewed_node = None
         self._folder = folder
         self._settings = {cluster: {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)} for cluster in self.clusters}
@@ -55,6 +57,20 @@ class Testbed:
         """Any node that runs, as a load balancer would choose it."""
         nodes = self.members(cluster) if cluster else self.nodes[:]
         return rng.choice([node for node in nodes if node.runs()] or nodes)
+
+    def victims(self, rng, cluster=None):
+        """The nodes in the order in which a fault takes them: at random, but those in use first."""
+        nodes = self.members(cluster) if cluster else self.nodes[:]
+        in_use = list(self.in_use.values())
+        return sorted(rng.sample(nodes, len(nodes)), key=lambda node: node not in in_use)
+
+    @contextmanager
+    def out_of_reach(self, these, those=None):
+        """Records that a fault keeps some nodes from others, or from all, until the `with` block ends."""
+        since = self.history.now()
+        yield
+        sides = [[node.name for node in side] for side in (these, those or self.nodes)]
+        self.history.note("out-of-reach", since=since, sides=sides)
 
     def add_node(self, cluster):
         """Adds a member, which is not started yet."""

@@ -1,0 +1,35 @@
+#!/usr/bin/env bash
+# Check the JavaScript library: its linters and its own tests, and then those of tests/client, in Chromium and packed.
+#
+# usage: [BINARY=FILE] client.sh [OPTION…]
+#   BINARY   the waystation to run [default: the one that was built last]
+#   OPTION   of tests/client/main.py, such as --only frozen or --help; with one, only that program runs
+set -euo pipefail
+
+cd "$(dirname "$0")/.."
+# `make client` has set these paths already.
+[ -n "${WAYSTATION_CACHE:-}" ] || exec scripts/prepare.sh --only-paths "$PWD/scripts/client.sh" "$@"
+
+say() { printf 'client: %s\n' "$*" >&2; }
+fail() { say "$*"; exit 1; }
+
+command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo apt-get install -y python3 python3-pip"
+command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
+binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
+
+make -s library tests/client/node_modules/.package-lock.json
+if [ $# = 0 ]; then
+    scripts/lint.sh typescript
+    BINARY=$(realpath "$binary") npm --prefix clients/js test
+fi
+
+command -v chromium >/dev/null || deploy/debian/require.sh chromium || true
+if ! command -v chromium >/dev/null; then
+    say "Chromium is missing, so pages and the packed library are NOT TESTED"
+    exit
+fi
+postgres=$(scripts/tools/postgres-programs.sh)
+modules=$(scripts/tools/python.sh tests/console/requirements.txt)
+# Nodes and reports are those of the dashboards' test, and the browser is that of the console's.
+export PYTHONPATH=$modules:tests/boards:tests/console PYTHONDONTWRITEBYTECODE=1
+exec python3 tests/client/main.py "$binary" "$postgres" "$@"

@@ -1,0 +1,58 @@
+"""A page cannot send WebSocket pings, so these rest on the library's own heartbeat, with its default options."""
+
+import os
+import signal
+import time
+
+from scene import Scene
+from until import until
+from user import User
+
+NOTICE_SECONDS = 45
+# A client that says nothing after its handshake. It leaves the code with which it is closed in `closedWith`.
+SILENT_CLIENT = """(url) => {
+    const payload = { type: "Handshake", client_id: "ab".repeat(32) };
+    const json = JSON.stringify({ version: 1, message_id: "m1", timestamp: 0, payload });
+    const socket = new WebSocket(url);
+    window.closedWith = null;
+    socket.onopen = () => socket.send(new Blob([Uint8Array.of(0, 0, 0, json.length), json]));
+    socket.onclose = ({ code }) => { window.closedWith = code; };
+}"""
+
+
+def a_page_keeps_its_connection_through_idle_timeouts(scene: Scene) -> None:
+    scene.settings["RELAY_IDLE_TIMEOUT_MS"] = str(scene.options.idle_seconds * 1000)
+    [node] = scene.start_nodes(1)
+    page = scene.open_tab()
+    alice = User(page, "alice", [node])
+    alice.reaches(status="connected")
+
+    # The silent clients are the clock, and show that the timeout is in effect.
+    for _ in range(2):
+        page.evaluate(SILENT_CLIENT, node.url)
+        seconds = 2 * scene.options.idle_seconds + 30
+        code = until("the node closes a silent client", lambda: page.evaluate("closedWith"), seconds)
+        assert code == 1000, f"the silent client was closed with {code}"
+
+    User(page, "bob", [node]).send("alice", "still there?")
+    alice.has_received("still there?")
+    opened = node.metric("waystation_mailbox_sessions_opened_total")
+    assert opened == 4, f"four clients opened {opened:g} sessions: {alice.read('states')}"
+
+
+def a_page_notices_a_frozen_node_and_moves_to_another(scene: Scene) -> None:
+    nodes = scene.start_nodes(2)
+    page = scene.open_tab()
+    alice = User(page, "alice", nodes)
+    frozen = scene.node_at(alice.reaches(status="connected")["url"])
+    [other] = [node for node in nodes if node is not frozen]
+
+    # This is the worst moment: the page has just heard from the node, and has nothing to send.
+    alice.send("carol", "the last sign of life")
+    os.kill(scene.processes[frozen].pid, signal.SIGSTOP)
+    began = time.monotonic()
+    alice.reaches(NOTICE_SECONDS, status="connected", url=other.url)
+    print(f"    the page was at another node {time.monotonic() - began:.1f} s after its own froze")
+
+    User(page, "bob", [other]).send("alice", "welcome")
+    alice.has_received("welcome")

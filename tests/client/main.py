@@ -1,0 +1,58 @@
+"""Tests the JavaScript library in Chromium and as a package, against real nodes on loopback: `make client`."""
+
+import argparse
+import signal
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import connection
+import order
+import packed
+import storage
+from report import Report
+from scene import Options, Scene, new_scene
+
+Check = Callable[[Scene], None]
+
+# The first two mostly wait, so the others run beside them.
+SIDE_BY_SIDE = 3
+CHECKS: list[Check] = [
+    connection.a_page_notices_a_frozen_node_and_moves_to_another,
+    connection.a_page_keeps_its_connection_through_idle_timeouts,
+    packed.the_packed_library_runs_its_first_example_in_node_and_built_by_vite,
+    order.later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them,
+    order.with_postgres_the_order_outlives_a_node,
+    storage.the_outbox_outlives_a_reload,
+    storage.an_outbox_that_two_tabs_share_arrives_once,
+    storage.only_one_of_two_tabs_handles_a_message,
+]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=Path, help="the waystation to run")
+    parser.add_argument("postgres", type=Path, help="the folder of PostgreSQL's programs")
+    parser.add_argument("--only", default="", metavar="WORD", help="run the checks that have this in their names")
+    parser.add_argument("--idle-seconds", type=int, default=6, help="the idle timeout to outlast; nodes have 300")
+    arguments = parser.parse_args()
+    options = Options(arguments.binary.resolve(), arguments.postgres, arguments.idle_seconds)
+    if not (checks := [check for check in CHECKS if arguments.only in check.__name__]):
+        parser.error(f"no check has '{arguments.only}' in its name")
+    # By default the signal would end this process and leave those that it has started.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    report = Report()
+
+    def run(check: Check) -> None:
+        with report.check(check.__name__.replace("_", " ")), new_scene(options) as scene:
+            check(scene)
+
+    with ThreadPoolExecutor(SIDE_BY_SIDE) as pool:
+        list(pool.map(run, checks))
+    print(report)
+    return 1 if report.failed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,55 @@
+"""The library's store in Chromium's IndexedDB."""
+
+from node import Node
+from scene import Scene
+from until import until
+from user import User
+
+# More than ten, so that keys which sort as text would show.
+TEXTS = tuple(f"message {number}" for number in range(12))
+
+
+def the_outbox_outlives_a_reload(scene: Scene) -> None:
+    node = Node("late", "eu", scene.folder)
+    page = scene.open_tab()
+    User(page, "alice", [node], is_persistent=True).put_into_outbox("bob", *TEXTS)
+
+    page.reload()
+    scene.start(node)
+    User(page, "alice", [node], is_persistent=True).send("bob", "after the reload")
+    User(page, "bob", [node]).has_received(*TEXTS, "after the reload")
+
+    page.reload()
+    alice = User(page, "alice", [node], is_persistent=True)
+    alice.reaches(status="connected")
+    assert alice.read("restored") == 0, "messages that the relay had stored were still in the outbox"
+
+
+def an_outbox_that_two_tabs_share_arrives_once(scene: Scene) -> None:
+    node = Node("late", "eu", scene.folder)
+    first = User(scene.open_tab(), "alice", [node], is_persistent=True)
+    first.put_into_outbox("bob", *TEXTS)
+    second = User(scene.open_tab(), "alice", [node], is_persistent=True)
+    until("the second tab has the same outbox", lambda: second.read("restored") == len(TEXTS))
+
+    scene.start(node)
+    bob = User(scene.open_tab(), "bob", [node])
+    first.send("bob", "from the first tab")
+    second.send("bob", "from the second tab")
+    bob.has_received(*TEXTS, "from the first tab", "from the second tab")
+
+
+def only_one_of_two_tabs_handles_a_message(scene: Scene) -> None:
+    [node] = scene.start_nodes(1)
+    pages = [scene.open_tab(), scene.open_tab()]
+    tabs = [User(page, "alice", [node], is_persistent=True) for page in pages]
+    for tab in tabs:
+        tab.reaches(status="connected")
+
+    User(pages[0], "bob", [node]).send("alice", *TEXTS)
+    until("all messages are acknowledged", lambda: node.metric("waystation_mailbox_acknowledged_total") == len(TEXTS))
+    for tab in tabs:
+        tab.close()
+    handled = [message["text"] for tab in tabs for message in tab.read("received")]
+    assert node.metric("waystation_mailbox_delivered_total") > len(TEXTS), "no message reached both tabs"
+    assert sorted(handled) == sorted(TEXTS), handled

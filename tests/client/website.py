@@ -1,0 +1,28 @@
+"""A web server on loopback, where browsers give pages all that they give to those with TLS."""
+
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import partial
+from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+# This page below `ROOT` has the built library in the global `library`.
+LIBRARY_PAGE = "/tests/client/page.html"
+
+
+class _QuietHandler(SimpleHTTPRequestHandler):
+    def log_request(self, code: int | str = "-", size: int | str = "-") -> None:
+        """Only errors are printed."""
+
+
+@contextmanager
+def serving(folder: Path) -> Iterator[str]:
+    """Serves the folder until the `with` block ends, and yields its URL."""
+    with ThreadingHTTPServer(("127.0.0.1", 0), partial(_QuietHandler, directory=str(folder))) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            yield f"http://127.0.0.1:{server.server_port}"
+        finally:
+            server.shutdown()

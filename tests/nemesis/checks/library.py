@@ -1,0 +1,146 @@
+"""Each message of the library arrives once and whole, and in the order that the library's README promises."""
+
+import bisect
+import itertools
+import math
+from collections.abc import Iterator
+from typing import Any
+
+from checks.run import Finding, Run
+
+Event = dict[str, Any]
+
+CLIENTS = ("node", "chromium")
+# Each of these takes a node that a client uses, so a run that has one must show a reconnect.
+DISCONNECTING = {"kill", "kill2", "drain", "blackout"}
+
+
+def check(run: Run) -> Iterator[Finding]:
+    for direction in _directions(run):
+        yield from direction.check_sends()
+        yield from direction.check_deliveries()
+        yield from direction.check_order()
+    for event in run.of["error"]:
+        kind = "a store was unavailable" if event.get("reason") == "unavailable" else "the library reported an error"
+        yield run.finding(kind, event["t"], event["t"], f"in {event['client']}: {event['what']}")
+    if len(run.of["send"]) != run.of["library"][0]["planned"]:
+        yield Finding("not all messages were sent", summary(run))
+    if len(run.of["connected"]) <= len(CLIENTS) and any(fault.name in DISCONNECTING for fault in run.faults):
+        yield Finding("no fault hit a client", summary(run))
+
+
+def summary(run: Run) -> str:
+    return "\n".join([f"{len(run.faults)} faults", *(direction.summary() for direction in _directions(run))])
+
+
+def _directions(run: Run) -> list["Direction"]:
+    return [Direction(run, *clients) for clients in itertools.permutations(CLIENTS)]
+
+
+class Direction:
+    """The messages of one client to the other. Their numbers count the calls of `send`."""
+
+    def __init__(self, run: Run, sender: str, recipient: str) -> None:
+        self._run, self._sender, self._recipient = run, sender, recipient
+        self._sent = self._first_of_each("send", sender)
+        self._stored = self._first_of_each("stored", sender)
+        self._arrived = self._first_of_each("deliver", recipient)
+
+    def check_sends(self) -> Iterator[Finding]:
+        rejected = self._first_of_each("rejected", self._sender)
+        for number, send in self._sent.items():
+            if number in rejected:
+                yield self._finding("send rejected", rejected[number], rejected[number]["what"])
+            elif number not in self._stored:
+                yield self._finding("send never settled", send, "has no outcome")
+            elif number not in self._arrived:
+                yield self._finding("message lost", self._stored[number], f"stored at {self._stored[number]['node']}")
+        for first, second in itertools.pairwise(self._stored):
+            if second < first:
+                yield self._finding("message stored out of order", self._stored[second], f"after {first}")
+
+    def check_deliveries(self) -> Iterator[Finding]:
+        for delivery in self._events("deliver", self._recipient):
+            send, first = self._sent.get(delivery["number"]), self._arrived[delivery["number"]]
+            if not send or delivery["from"] != send["from"]:
+                yield self._finding("message that its sender did not send", delivery, f"from {delivery['from']}")
+            elif delivery is not first:
+                yield self._finding("message twice", delivery, f"first at {first['t']:.1f}")
+            elif delivery["digest"] != send["digest"]:
+                yield self._finding("message damaged", delivery, f"{delivery['bytes']} of {send['bytes']} bytes")
+
+    def check_order(self) -> Iterator[Finding]:
+        for first, second in itertools.pairwise(sorted(self._arrived)):
+            if self._arrived[first]["sequence"] >= self._arrived[second]["sequence"]:
+                yield self._finding("sequence does not sort", self._arrived[second], f"is not above that of {first}")
+        seen: list[int] = []
+        for number in self._arrived:
+            if number in self._stored:
+                if overtakers := seen[bisect.bisect(seen, number) :]:
+                    yield self._judge_overtaking(number, overtakers)
+                bisect.insort(seen, number)
+
+    def summary(self) -> str:
+        files = [number for number in self._stored if self._is_file(number)]
+        pairs = itertools.pairwise(self._stored.values())
+        interrupted = sum(this["number"] in files and this["node"] != before["node"] for before, this in pairs)
+        in_faults = sum(bool(self._run.faults_between(event["t"], event["t"], 0)) for event in self._stored.values())
+        reconnects = len(self._events("connected", self._sender)[1:])
+        return (
+            f"from {self._sender}: {len(self._stored)} stored ({in_faults} in a fault), {len(self._arrived)} arrived, "
+            f"among them {len(files)} files ({interrupted} across a change of node); {reconnects} reconnects"
+        )
+
+    def _judge_overtaking(self, number: int, overtakers: list[int]) -> Finding:
+        """Each message that came too early needs the excuse: it went to another node, and this one was out of reach."""
+        delivery, node = self._arrived[number], self._stored[number]["node"]
+        # The chunks of a file may lie at several nodes.
+        holders = self._offered_to(number) if self._is_file(number) else {node}
+        for later in overtakers:
+            if not any(self._may_pass(later, holder) for holder in holders):
+                detail = f"stored at {node}, came after {later}, stored at {self._stored[later]['node']}"
+                return self._finding("message out of order", delivery, detail)
+        detail = f"stored at {node}, came after {len(overtakers)} later ones"
+        return self._finding("message overtaken while its node was out of reach", delivery, detail)
+
+    def _may_pass(self, number: int, holder: str) -> bool:
+        """Whether this message took a way around the holder, while the recipient's node could not read from that."""
+        if self._offered_to(number) == {holder}:
+            return False
+        since, till = self._sent[number]["t"], self._arrived[number]["t"]
+        readers = self._nodes_of(self._recipient, since, till)
+        for cut in self._run.of["out-of-reach"]:
+            if cut["since"] <= till and since <= cut["t"] + self._run.settle:
+                sides = itertools.permutations(cut["sides"])
+                if any(holder in these and self._are_behind(readers, those, holder) for these, those in sides):
+                    return True
+        return False
+
+    def _are_behind(self, readers: set[str], side: list[str], holder: str) -> bool:
+        """A node of another cluster may read through any node of the holder's."""
+        cluster_of = self._run.cluster_of
+        return any(reader in side or cluster_of[reader] != cluster_of[holder] for reader in readers)
+
+    def _offered_to(self, number: int) -> set[str]:
+        """The nodes that may have a copy, because a node can store a blob and die before it answers."""
+        return self._nodes_of(self._sender, self._sent[number]["t"], self._stored[number]["t"])
+
+    def _nodes_of(self, client: str, since: float, till: float) -> set[str]:
+        connections = itertools.pairwise([*self._events("connected", client), {"t": math.inf}])
+        return {this["node"] for this, following in connections if this["t"] <= till and since <= following["t"]}
+
+    def _is_file(self, number: int) -> bool:
+        return bool(self._sent[number]["bytes"] == self._run.of["library"][0]["file_bytes"])
+
+    def _events(self, kind: str, client: str) -> list[Event]:
+        return [event for event in self._run.of[kind] if event["client"] == client]
+
+    def _first_of_each(self, kind: str, client: str) -> dict[int, Event]:
+        """The first such event of each message, in the order of their times."""
+        firsts: dict[int, Event] = {}
+        for event in self._events(kind, client):
+            firsts.setdefault(event["number"], event)
+        return firsts
+
+    def _finding(self, kind: str, event: Event, detail: str) -> Finding:
+        return Finding(kind, f"t={event['t']:.1f} message {event['number']} from {self._sender}: {detail}")

@@ -1,0 +1,96 @@
+// One side of an exchange, for Node and browsers: it sends by a plan, and reports all that the library tells it.
+
+import { connect, Identity } from "../../../../clients/js/dist/index.js";
+
+/**
+ * @typedef {object} Plan
+ * @property {string[]} urls
+ * @property {string} secret
+ * @property {string} partnerSecret
+ * @property {number} messages
+ * @property {number} files
+ * @property {number} fileBytes
+ * @property {number} filePhase the share of the time between two files that passes before the first
+ * @property {number} seconds
+ */
+
+// With the default timeout a client would sit out every pause. With this one it leaves a paused node, which later wakes
+// up and stores what the client has meanwhile repeated elsewhere.
+const ANSWER_TIMEOUT_MS = 3000;
+const NUMBER_BYTES = 4;
+const MAX_MESSAGE_BYTES = 2000;
+// `getRandomValues` fills no more at once.
+const RANDOM_BYTES = 65_536;
+
+/**
+ * Starts the exchange, and returns the client.
+ * @param {Plan} plan
+ * @param {import("../../../../clients/js/dist/index.js").Store} store
+ * @param {(line: string) => void} print
+ */
+export function exchange(plan, store, print) {
+  /** @param {string} kind @param {object} members */
+  function note(kind, members) {
+    print(JSON.stringify({ is: kind, wall: (performance.timeOrigin + performance.now()) / 1000, ...members }));
+  }
+
+  const identity = Identity.fromSecret(plan.secret);
+  const partner = Identity.fromSecret(plan.partnerSecret).id;
+  const client = connect({
+    urls: plan.urls,
+    identity,
+    store,
+    answerTimeoutMs: ANSWER_TIMEOUT_MS,
+    onMessage: async ({ from, sequence, data }) => note("deliver", { from, sequence, ...(await describe(data)) }),
+    onError: (error) => note("error", { reason: error.reason, what: String(error) }),
+    onState: ({ status, url, reason }) => note(status, { url, reason }),
+  });
+
+  async function sendAll() {
+    await client.caughtUp();
+    const began = performance.now();
+    for (const [number, { share, bytes }] of timetable(plan).entries()) {
+      const earlyMs = began + share * plan.seconds * 1000 - performance.now();
+      if (earlyMs > 0) await new Promise((resolve) => setTimeout(resolve, earlyMs));
+      const data = contents(number, bytes);
+      note("send", { from: identity.id, ...(await describe(data)) });
+      client.send(partner, data, { onWaiting: (reason) => note("waiting", { number, reason }) }).then(
+        ({ url }) => note("stored", { number, url }),
+        (error) => note("rejected", { number, what: String(error) }),
+      );
+    }
+  }
+
+  sendAll().catch((error) => note("error", { what: String(error) }));
+  return client;
+}
+
+/** The size of each message, and the share of the run after which it is due. @param {Plan} plan */
+function timetable(plan) {
+  const messages = Array.from({ length: plan.messages }, (_, index) => ({
+    share: index / plan.messages,
+    bytes: NUMBER_BYTES + (index % (MAX_MESSAGE_BYTES - NUMBER_BYTES)),
+  }));
+  const files = Array.from({ length: plan.files }, (_, index) => ({
+    share: (index + plan.filePhase) / plan.files,
+    bytes: plan.fileBytes,
+  }));
+  return [...messages, ...files].sort((first, second) => first.share - second.share);
+}
+
+/** Random bytes that begin with the message's number. @param {number} number @param {number} bytes */
+function contents(number, bytes) {
+  const data = new Uint8Array(bytes);
+  for (let offset = 0; offset < bytes; offset += RANDOM_BYTES) {
+    crypto.getRandomValues(data.subarray(offset, offset + RANDOM_BYTES));
+  }
+  new DataView(data.buffer).setUint32(0, number);
+  return data;
+}
+
+/** @param {Uint8Array<ArrayBuffer>} data */
+async function describe(data) {
+  const number = new DataView(data.buffer, data.byteOffset).getUint32(0);
+  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", data));
+  return { number, bytes: data.length, digest: btoa(String.fromCharCode(...digest)) };
+}

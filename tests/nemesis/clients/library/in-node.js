@@ -1,0 +1,17 @@
+// Runs exchange.js with a store on disk, and prints its events until the input is closed.
+//
+// usage: in-node.js PLAN
+
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { fileStore } from "../../../../clients/js/dist/stores/files.js";
+import { exchange } from "./exchange.js";
+
+const folder = mkdtempSync(join(tmpdir(), "waystation-nemesis-client-"));
+process.on("exit", () => rmSync(folder, { recursive: true }));
+
+const client = exchange(JSON.parse(process.argv[2]), fileStore(folder), console.log);
+await once(process.stdin.resume(), "end");
+await client.close();

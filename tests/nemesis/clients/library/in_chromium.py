@@ -1,0 +1,37 @@
+"""Runs exchange.js in a page with IndexedDB, and prints its events until the input is closed.
+
+usage: in_chromium.py PLAN
+"""
+
+import json
+import select
+import sys
+
+from browser import tab
+from website import LIBRARY_PAGE, ROOT, serving
+
+POLL_SECONDS = 0.2
+START = """async (plan) => {
+    const { exchange } = await import("/tests/nemesis/clients/library/exchange.js");
+    window.lines = [];
+    window.client = exchange(plan, library.indexedDbStore("nemesis"), (line) => lines.push(line + "\\n"));
+}"""
+
+
+def main() -> None:
+    uncaught: list[Exception] = []
+    with serving(ROOT) as site, tab() as page:
+        page.on("pageerror", lambda error: uncaught.append(error))
+        page.goto(site + LIBRARY_PAGE)
+        page.evaluate(START, json.loads(sys.argv[1]))
+        is_over = False
+        while not is_over:
+            is_over = bool(select.select([sys.stdin], [], [], POLL_SECONDS)[0])
+            print(page.evaluate("lines.splice(0).join('')"), end="", flush=True)
+        page.evaluate("client.close()")
+    if uncaught:
+        sys.exit(f"the page has uncaught errors: {uncaught}")
+
+
+if __name__ == "__main__":
+    main()

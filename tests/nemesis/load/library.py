@@ -1,0 +1,126 @@
+"""Two clients of the JavaScript library, one in Node and one in Chromium, that write to each other.
+
+Each knows one half of the nodes, so the two never share a node. In a federation each has a cluster.
+"""
+
+import json
+import secrets
+import subprocess
+import sys
+import threading
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import NamedTuple
+
+from testbed.setups import Testbed
+from testbed.system import comes_true
+
+PROGRAMS = Path(__file__).parents[1] / "clients/library"
+COMMANDS = {
+    "node": ["node", str(PROGRAMS / "in-node.js")],
+    "chromium": [sys.executable, str(PROGRAMS / "in_chromium.py")],
+}
+# A wipe loses messages by design, and nodes that leave could be all that a client knows.
+UNFIT_FAULTS = {"wipe", "leave"}
+FILE_BYTES = 20_000_000
+START_SECONDS = 60
+STOP_SECONDS = 20
+# After the healing, the run stops waiting when no message was stored or has arrived for so long.
+STALL_SECONDS = 90
+
+
+class Traffic(NamedTuple):
+    """The messages and files of both clients together, which they spread evenly over `seconds`."""
+
+    messages: int
+    files: int
+    seconds: int
+
+
+class Clients:
+    """Runs the two programs, and copies the events that they print into the history."""
+
+    def __init__(self, testbed: Testbed, traffic: Traffic) -> None:
+        self._testbed = testbed
+        self._history = testbed.history
+        self._traffic = traffic
+        self._nodes = {"ws://{}:{}".format(*node.address): node for node in testbed.nodes}
+
+    def start(self, cleanup: ExitStack) -> None:
+        """Returns when both are connected, and leaves it to `cleanup` to end them."""
+        messages, files, seconds = self._traffic
+        self._history.note("library", planned=messages + files, file_bytes=FILE_BYTES)
+        urls = list(self._nodes)
+        halves = urls[: len(urls) // 2], urls[len(urls) // 2 :]
+        keys = [secrets.token_hex(32) for _ in COMMANDS]
+        for index, name in enumerate(COMMANDS):
+            plan = {
+                "urls": halves[index],
+                "secret": keys[index],
+                "partnerSecret": keys[1 - index],
+                "messages": (messages + index) // 2,
+                "files": (files + index) // 2,
+                "fileBytes": FILE_BYTES,
+                # The files of the two clients take turns, so that more faults meet one.
+                "filePhase": index / 2,
+                "seconds": seconds,
+            }
+            cleanup.enter_context(self._running(name, json.dumps(plan)))
+        if not comes_true(lambda: len(self._testbed.in_use) == len(COMMANDS), START_SECONDS):
+            raise RuntimeError(f"the clients did not connect: {self._history.events[-3:]}")
+
+    def finish(self) -> None:
+        """Waits for the last message, and then for empty mailboxes, after which no duplicate can come."""
+        while (left := self._outstanding()) > 0:
+            if not comes_true(lambda: self._outstanding() < left, STALL_SECONDS):
+                return
+        self._history.say("all messages have arrived")
+        if not comes_true(lambda: set(self._blobs().values()) == {0}, STALL_SECONDS):
+            self._history.trouble("blobs stay unacknowledged", str(self._blobs()))
+
+    def _outstanding(self) -> int:
+        """Each message has two steps to take: it is stored, and it arrives."""
+        counts = Counter(event["is"] for event in self._history.events)
+        expected = self._traffic.messages + self._traffic.files - counts["rejected"]
+        return 2 * expected - counts["stored"] - counts["deliver"]
+
+    def _blobs(self) -> dict[str, float | None]:
+        return {node.name: node.metrics().get("waystation_mailbox_blobs") for node in self._testbed.nodes}
+
+    @contextmanager
+    def _running(self, name: str, plan: str) -> Iterator[None]:
+        """A program ends when its input is closed, so it does not outlive this process."""
+        process = subprocess.Popen([*COMMANDS[name], plan], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        assert process.stdin
+        reader = threading.Thread(target=self._record, args=(name, process.stdout), daemon=True)
+        reader.start()
+        try:
+            yield
+        finally:
+            process.stdin.close()
+            if not comes_true(lambda: process.poll() is not None, STOP_SECONDS):
+                process.kill()
+            if code := process.wait():
+                self._history.trouble("a client crashed or did not close", f"{name}: exit code {code}")
+            reader.join(STOP_SECONDS)
+
+    def _record(self, name: str, lines: Iterable[str]) -> None:
+        began = self._history.events[0]["wall"]
+        for line in lines:
+            event = json.loads(line)
+            kind, time = event.pop("is"), round(event.pop("wall") - began, 4)
+            node = self._nodes.get(event.pop("url", ""))
+            self._history.note(kind, t=time, client=name, node=node and node.name, **event)
+            if kind == "connected":
+                self._testbed.in_use[name] = node
+                self._history.say(f"  the client in {name} is connected to {node}")
+
+
+@contextmanager
+def running_clients(testbed: Testbed, traffic: Traffic) -> Iterator[Clients]:
+    with ExitStack() as cleanup:
+        clients = Clients(testbed, traffic)
+        clients.start(cleanup)
+        yield clients
