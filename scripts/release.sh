@@ -5,6 +5,7 @@
 # usage: TAG=v1.2.3 REPOSITORY=OWNER/NAME release.sh STEP
 #   check      only compare the tag with the version
 #   packages   write the tarball and the Debian package of this machine's architecture into DIST
+#   library    write the packed JavaScript library into DIST; it goes to no registry
 #   image      build the image of this machine's architecture from its tarball, start it, and push it
 #   publish    push one image for all architectures, and the chart; write the chart and SHA256SUMS into DIST
 #   announce   make a release on GitHub of the files in DIST; gh takes its token from GH_TOKEN
@@ -69,6 +70,7 @@ release_files() {
         echo "$(tarball_name "$architecture").tar.gz"
         package_name "$architecture"
     done
+    echo "waystation-client-$version.tgz"
     basename "$chart"
 }
 
@@ -96,6 +98,12 @@ step_packages() {
 
     package=$(BINARY=$work/$name/waystation scripts/deb.sh "$work")
     mv "$package" "$dist/$(package_name "$architecture")"
+}
+
+step_library() {
+    make -s library
+    mkdir -p "$dist"
+    (cd clients/js && npm pack --pack-destination "$dist")
 }
 
 step_image() {
@@ -156,5 +164,5 @@ step_announce() {
         --notes "Image: \`$image:$version\`. Chart: \`oci://$image/charts/waystation\`, version $version."
 }
 
-declare -F "step_${1:-}" >/dev/null || fail "usage: release.sh check|packages|image|publish|announce"
+declare -F "step_${1:-}" >/dev/null || fail "usage: release.sh check|packages|library|image|publish|announce"
 "step_$1"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Print the version, which is that of Cargo.toml. Cargo.lock and the chart must hold copies of it.
+# Print the version, which is that of Cargo.toml. Cargo.lock, the chart and the JavaScript library must hold copies.
 #
 # usage: version.sh [--write | --check]
 #   --write   write the copies
@@ -14,10 +14,15 @@ version=$(sed -n '0,/^version = /s/^version = "\(.*\)"$/\1/p' Cargo.toml)
 [[ $version =~ ^[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.]+)?$ ]] ||
     fail "Cargo.toml has '$version'; write it as 1.2.3 or 1.2.3-rc.1"
 
+# npm writes a package's version in the line after its name.
+library="/\"name\": \"waystation-client\",\$/{n;s/\"version\": \"[^\"]*\"/\"version\": \"$version\"/}"
 # Each file with a copy, and the sed script that writes it.
 declare -A copies=(
     [Cargo.lock]="/^name = \"waystation\"\$/{n;s/.*/version = \"$version\"/}"
     [helm/waystation/Chart.yaml]="s/^version: .*/version: $version/; s/^appVersion: .*/appVersion: \"$version\"/"
+    [clients/js/package.json]=$library
+    [clients/js/package-lock.json]=$library
+    [examples/package-lock.json]=$library
 )
 
 for file in "${!copies[@]}"; do

@@ -52,6 +52,22 @@ jobs:
           path: dist
           if-no-files-found: error
 
+  # It has a job of its own, so that no package from npm runs beside a token that may write.
+  library:
+    needs: check
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: make release-library
+      - uses: actions/upload-artifact@v7
+        with:
+          name: packages-library
+          path: dist
+          if-no-files-found: error
+
   image:
     needs: packages
     strategy:
@@ -75,7 +91,7 @@ jobs:
           REGISTRY_PASSWORD: ${{ github.token }}
 
   publish:
-    needs: image
+    needs: [image, library]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -92,7 +92,7 @@ image=$REGISTRY/some-owner/relay
 logged_in docker login --username "$REGISTRY_USER" --password-stdin "$REGISTRY" <<<"$REGISTRY_PASSWORD" >/dev/null 2>&1
 
 check "the tag of the version is taken" make release-check
-for step in check packages image publish announce; do
+for step in check packages library image publish announce; do
     check "$step refuses another tag" is_refused "needs the tag $TAG" make "release-$step" TAG=v9.8.7
 done
 
@@ -109,6 +109,12 @@ check "and leaves no image of the version" is_refused "no such manifest" \
 
 touch "$DIST/waystation-$version-linux-$other.tar.gz" "$DIST/waystation_${version}_$other.deb"
 push_stand_in "$image:$version-$other" "$other"
+library=waystation-client-$version.tgz
+check "a release without the library is refused" is_refused "$library" make release-publish
+check "the library is packed" make release-library
+for file in dist/index.js dist/index.d.ts README.md LICENSE; do
+    check "the library has $file" tar --list --file "$DIST/$library" "package/$file"
+done
 check "the release is published" make release-publish
 for architecture in amd64 arm64; do
     check "the image is there for $architecture" prints "\"architecture\": \"$architecture\"" \
@@ -119,12 +125,13 @@ check "its labels name the repository" prints "\"org.opencontainers.image.source
     docker image inspect "$image:$version"
 check "the pulled chart names that image" prints "$image:$version" \
     logged_in "$helm" template relay --plain-http "oci://$image/charts/waystation" --version "$version"
-check "five files have checksums" prints 5 grep --count . "$DIST/SHA256SUMS"
+check "six files have checksums" prints 6 grep --count . "$DIST/SHA256SUMS"
 
 mkdir "$work/bin"
 ln -s /bin/echo "$work/bin/gh"
 export PATH=$work/bin:$PATH
-check "gh is given the files" prints "waystation-$version.tgz SHA256SUMS --repo $SERVER/$REPOSITORY" make release-announce
+check "gh is given the files" prints "$library waystation-$version.tgz SHA256SUMS --repo $SERVER/$REPOSITORY" \
+    make release-announce
 echo >>"$package"
 check "a changed file is not announced" is_refused "did NOT match" make release-announce
 
