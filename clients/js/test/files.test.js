@@ -135,3 +135,18 @@ test("a file continues in smaller chunks at a node with a smaller frame limit", 
   assert.equal(url, small.url);
   await assertReceived(bob, [file]);
 });
+
+test("a restored file does not count twice against a share that it almost fills", async (t) => {
+  const [node, identity, file] = [await startNode(t, SHARE_OF_3_MB), Identity.generate(), randomBytes(2.9 * MB)];
+  const proxy = await startProxy(t, node);
+  const options = { identity: Identity.generate(), store: memoryStore() };
+  const first = startUser(t, proxy, options);
+  const onProgress = ({ sent }) => {
+    if (sent < 2.5 * MB) return;
+    proxy.cut();
+    first.close();
+  };
+  await assert.rejects(first.send(identity.id, file, { onProgress }), { reason: "closed" });
+  await startUser(t, node, options).send(identity.id, "next", { timeoutMs: 30_000 });
+  await assertReceived(startUser(t, node, { identity }), [file, Buffer.from("next")]);
+});
