@@ -10,7 +10,6 @@ import type { Connection } from "./relay/connection.js";
 import { Dialer } from "./relay/dialer.js";
 import type { Limits } from "./relay/protocol.js";
 import { loadSockets } from "./relay/socket.js";
-import { Watchdog } from "./relay/watchdog.js";
 import { Records } from "./stores/records.js";
 import { DAY_MS, deferred, type Deferred, within } from "./time.js";
 import type { CaughtUp, Contents, Options, PendingSend, SendOptions, Sent, State } from "./types.js";
@@ -52,7 +51,7 @@ export class Client {
     this.#scheduler = new Scheduler(identity);
     this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report);
     if (options.onMessage) this.#inbox = new Inbox({ ...options, maxInboxBytes }, records, this.#report);
-    this.#dialer = new Dialer(urls, identity, new Watchdog(Math.min(timeoutMs, DAY_MS)), {
+    this.#dialer = new Dialer(urls, identity, Math.min(timeoutMs, DAY_MS), {
       connected: (connection, limits) => this.#connected(connection, limits),
       delivered: (delivery) => this.#inbox?.receive(delivery),
       caughtUp: (backlog) => void this.#backlogEnded(backlog),

@@ -106,6 +106,8 @@ export interface Cipher {
 
 /** Durable storage. Keys have at most 240 of the characters `a-z0-9.-`. Writes take effect in the order of calls. */
 export interface Store {
+  /** Marks a store that ends with the process. The client never trusts it with the only copy of a chunk. */
+  readonly isVolatile?: boolean;
   /** Returns the entries whose keys begin with `prefix`, in any order. */
   list(prefix: string): Promise<[key: string, value: Uint8Array][]>;
   /** Replaces the value atomically, and resolves when it is durable. */

@@ -3,6 +3,7 @@ import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { promisify } from "node:util";
+import timers from "@sinonjs/fake-timers";
 import { Identity } from "waystation-client";
 import { DAY_MS } from "../dist/time.js";
 import { startNode } from "./support/node.js";
@@ -19,6 +20,30 @@ for (const [signal, reason] of [["SIGKILL", "disconnected"], ["SIGTERM", "draini
     nodes[0].signal(signal);
     await until(() => alice.state.status === "connected" && alice.state.url === nodes[1].url);
     assert.deepEqual(alice.reconnects, [reason]);
+  });
+}
+
+for (const [moment, count] of [["before", 4], ["after", 1]]) {
+  test(`four nodes in a row that freeze ${moment} the backlog ends are each left within 30 seconds`, async (t) => {
+    const freeze = ({ type, reply }) => {
+      if (type !== "Handshake") return;
+      reply({ type: "HandshakeAck", features: ["answers", "raw"] });
+      if (moment === "after") reply({ type: "CaughtUp", complete: true });
+    };
+    // A single server stands for a load balancer, behind which all nodes have one URL.
+    const servers = await Promise.all(numbers(count).map(() => startScripted(t, freeze)));
+    const toFake = ["setTimeout", "clearTimeout", "performance"];
+    const clock = timers.install({ toFake, shouldClearNativeTimers: true });
+    t.after(() => clock.uninstall());
+    const alice = startUser(t, servers);
+    for (let round = 0; round < 4; round++) {
+      while (alice.state.status !== "connected") await new Promise(setImmediate);
+      if (moment === "after") await alice.caughtUp();
+      for (let second = 0; second < 30 && alice.state.status === "connected"; second++) clock.tick(1000);
+      assert.equal(alice.state.reason, "unresponsive");
+      clock.tick(250);
+    }
+    await alice.close();
   });
 }
 

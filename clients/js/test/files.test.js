@@ -65,13 +65,13 @@ test("a recipient that ends in the middle of a file gets all of it later", async
   assert.equal(second.messages.length, 1);
 });
 
-test("partial files of several senders that fill the mailbox together all finish", async (t) => {
+test("partial files of several senders that fill the mailbox together finish with a store", async (t) => {
   const [node, identity, file] = [await startNode(t, SHARE_OF_3_MB), Identity.generate(), randomBytes(2.5 * MB)];
   const senders = numbers(3).map(() => startUser(t, node));
   await Promise.all(senders.map((sender) => sender.caughtUp()));
   const sending = Promise.all(senders.map((sender) => sender.send(identity.id, file)));
   await until(() => senders.some(({ errors }) => errors.length > 0));
-  const messages = await startUser(t, node, { identity }).received(3);
+  const messages = await startUser(t, node, { identity, store: fileStore(newDirectory()) }).received(3);
   assert.ok(messages.every(({ data }) => file.equals(data)));
   await sending;
 });
@@ -92,9 +92,28 @@ test("a stalled file makes room for another, and still finishes after the recipi
   assert.deepEqual(await options.store.list(`${bob.id}.spool.`), []);
 });
 
+test("without a persistent store, stalled files stay at the relay visibly, until one is given up", async (t) => {
+  const [node, identity, file] = [await startNode(t, SHARE_OF_3_MB), Identity.generate(), randomBytes(2.5 * MB)];
+  const post = chunkPoster(node, identity.id, file);
+  await Promise.all([post(0, MB), post(MB, 2 * MB)]);
+  const alice = startUser(t, node);
+  const sending = alice.send(identity.id, file);
+  await until(() => alice.outbox[0].waitingFor === "sender_share");
+  const recipients = [undefined, memoryStore()].map((store) => startUser(t, node, { identity, store }));
+  await until(() => recipients.every(({ errors }) => errors.includes("files_stalled")));
+  await Promise.all(recipients.map((recipient) => recipient.close()));
+  assert.equal(await countBlobs(node, identity), 3);
+
+  const withdraw = () => post(0, 0);
+  await withdraw();
+  await assertReceived(startUser(t, node, { identity }), [file]);
+  await sending;
+});
+
 test("chunks that the store cannot take stay at the relay", async (t) => {
   const node = await startNode(t, { RELAY_MAX_BLOBS_PER_USER: 2 });
-  const bob = startUser(t, node, { store: { ...memoryStore(), put: () => Promise.reject(new Error("full")) } });
+  const store = { ...fileStore(newDirectory()), put: () => Promise.reject(new Error("full")) };
+  const bob = startUser(t, node, { store });
   await chunkPoster(node, bob.id, randomBytes(20))(0, 10);
   await until(() => bob.errors.includes("store_failed"));
   await bob.close();
@@ -116,7 +135,7 @@ test("forged totals allocate nothing, and their chunks expire with a report", as
   const [node, identity] = [await startNode(t), Identity.generate()];
   for (const total of [2 ** 32 - 1, 100 * MB]) await chunkPoster(node, identity.id, randomBytes(1), total)(0, 1);
   const before = process.memoryUsage().arrayBuffers;
-  const bob = startUser(t, node, { identity });
+  const bob = startUser(t, node, { identity, store: fileStore(newDirectory()) });
   await bob.caughtUp();
   assert.ok(process.memoryUsage().arrayBuffers - before < 50 * MB);
   t.mock.timers.enable({ apis: ["Date"], now: Date.now() + 8 * DAY_MS });

@@ -7,7 +7,7 @@ import { backoff, DAY_MS } from "../dist/time.js";
 function secondsToExpiry(watchdog) {
   watchdog.answered();
   let seconds = 1;
-  while (!watchdog.expiresAfter(1000)) seconds++;
+  while (!watchdog.expiresAfter(1000, true)) seconds++;
   return seconds;
 }
 
@@ -20,7 +20,7 @@ test("the answer timeout doubles up to its bound, and a quick answer restores it
 
 test("a tab that wakes rarely gives a node up only on the third look", () => {
   const watchdog = new Watchdog(15_000);
-  assert.deepEqual([DAY_MS, 60_000, 60_000].map((ms) => watchdog.expiresAfter(ms)), [false, false, true]);
+  assert.deepEqual([DAY_MS, 60_000, 60_000].map((ms) => watchdog.expiresAfter(ms, true)), [false, false, true]);
 });
 
 test("a long download excuses a missing answer, and a trickle does not", () => {
@@ -28,7 +28,7 @@ test("a long download excuses a missing answer, and a trickle does not", () => {
     const watchdog = new Watchdog(15_000);
     let hasExpired = false;
     for (let second = 0; second < 30; second++) {
-      hasExpired ||= watchdog.expiresAfter(1000);
+      hasExpired ||= watchdog.expiresAfter(1000, true);
       watchdog.received(bytesPerSecond);
     }
     assert.equal(hasExpired, expected);

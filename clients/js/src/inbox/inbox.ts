@@ -225,10 +225,11 @@ export class Inbox {
       // The relay has no flow control for deliveries, and repeats a blob only on a new connection.
       if (this.#hasRoom(session.missedBytes)) return session.connection.end(new WaystationError("inbox_full"));
     }
+    const mayExpire = this.records.isPersistent && session.backlog?.complete;
     for (const file of this.#partialFiles()) {
       await this.#handled.refresh(file.first);
       const isHandled = this.#handled.has(file.first);
-      const isExpired = session.backlog?.complete && Date.now() - file.lastReceivedAt > PARTIAL_FILE_TTL_MS;
+      const isExpired = mayExpire && Date.now() - file.lastReceivedAt > PARTIAL_FILE_TTL_MS;
       if (file.status !== "partial" || !(isHandled || isExpired)) continue;
       if (!isHandled) this.report(new WaystationError("incomplete", `${messageId(file.first)} of ${file.first.from}`));
       file.status = "dropped";

@@ -3,6 +3,7 @@
  *
  * Chunks normally stay in the mailbox until their file is handled. But partial files can fill it so that none of them
  * can finish, and a dead sender looks like a slow one. Dropping chunks could lose a file, so they move to the store.
+ * Without a persistent store they stay at the relay, and the stall is reported.
  */
 
 import type { ReceivedChunk } from "../blob.js";
@@ -47,6 +48,7 @@ export class Spool {
       const isCrowded = blobs >= limits.shareBlobs || bytes + limits.chunkBytes + QUOTA_OVERHEAD > limits.shareBytes;
       const isDue = isCrowded ? quietMs >= STALLED_MS : this.records.isPersistent && quietMs >= ABANDONED_MS;
       if (!isDue) return;
+      if (!this.records.isPersistent) throw new WaystationError("files_stalled", `one is from ${file.first.from}`);
       const moving = [...file.pieces.values()].filter((piece) => !piece.isSpooled);
       bytes -= quotaBytes(moving);
       blobs -= moving.length;

@@ -33,6 +33,7 @@ export class Connection {
   #timer: Timer;
   #idleMs = 0;
   #nextId = 0;
+  #hasCarriedChunk = false;
 
   constructor(
     readonly url: string,
@@ -90,7 +91,9 @@ export class Connection {
   #request(id: string, payload: object, data?: Uint8Array): Promise<Answer | undefined> {
     if (this.#phase === "ended") return Promise.resolve(undefined);
     this.#send(id, payload, data);
-    return new Promise((resolve) => this.#requests.push({ id, bytes: data?.length ?? 0, resolve }));
+    const bytes = data?.length ?? 0;
+    this.#hasCarriedChunk ||= bytes > NEGLIGIBLE_BYTES;
+    return new Promise((resolve) => this.#requests.push({ id, bytes, resolve }));
   }
 
   #receive(data: unknown): void {
@@ -100,6 +103,7 @@ export class Connection {
       if (typeof data === "string") throw new Error("the server sent text");
       const bytes = new Uint8Array(data as ArrayBuffer);
       frame = parseIncoming(bytes);
+      this.#hasCarriedChunk ||= bytes.length > NEGLIGIBLE_BYTES;
       this.watchdog.received(bytes.length);
     } catch (cause) {
       return this.end(new WaystationError("protocol_error", this.url, cause));
@@ -112,7 +116,7 @@ export class Connection {
       this.#answer(frame);
     } else if (frame.type === "caughtUp") {
       this.#phase = "live";
-      // A quick answer takes back the time that the watchdog has added because of the previous node.
+      // A quick answer takes back the time that the watchdog has added because of an earlier connection.
       void this.ping();
       const { complete } = frame;
       this.events.caughtUp(complete ? { complete } : { complete, reason: relayError(frame.reason).reason });
@@ -151,7 +155,7 @@ export class Connection {
       this.#idleMs += elapsedMs;
       if (this.#requests.length === 0) {
         if (this.#idleMs >= heartbeatMs) void this.ping();
-      } else if (this.watchdog.expiresAfter(elapsedMs)) {
+      } else if (this.watchdog.expiresAfter(elapsedMs, this.#phase === "backlog" || this.#hasCarriedChunk)) {
         this.end(new WaystationError("unresponsive", this.url));
       }
     }, heartbeatMs / 10);

@@ -5,7 +5,7 @@ import type { Identity } from "../identity.js";
 import { backoff, type Timer } from "../time.js";
 import { Connection, type ConnectionEvents } from "./connection.js";
 import { handshake } from "./protocol.js";
-import type { Watchdog } from "./watchdog.js";
+import { Watchdog } from "./watchdog.js";
 
 const LONGEST_BACKOFF_MS = 15_000;
 /** A shorter connection counts as a failure, so that a node which accepts clients and drops them is not hammered. */
@@ -23,6 +23,7 @@ export interface DialerEvents extends Omit<ConnectionEvents, "ended"> {
 }
 
 export class Dialer {
+  readonly #watchdogs = new Map<string, Watchdog>();
   #connection?: Connection;
   #connectedAt = Infinity;
   #timer?: Timer;
@@ -36,7 +37,7 @@ export class Dialer {
   constructor(
     private readonly urls: string[],
     private readonly identity: Identity,
-    private readonly watchdog: Watchdog,
+    private readonly answerTimeoutMs: number,
     private readonly events: DialerEvents,
   ) {}
 
@@ -47,8 +48,10 @@ export class Dialer {
   dial(): void {
     if (this.#isStopped) return;
     const prove = (): object => handshake(this.identity, Date.now() + this.#clockOffsetMs);
+    const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
+    this.#watchdogs.set(this.url, watchdog);
     try {
-      this.#connection = new Connection(this.url, prove, this.watchdog, {
+      this.#connection = new Connection(this.url, prove, watchdog, {
         ...this.events,
         connected: (connection, limits) => {
           this.#connectedAt = performance.now();

@@ -2,7 +2,8 @@
  * Decides when a node has taken too long to answer.
  *
  * A page cannot see part of a WebSocket message arrive, so a slow link that carries a chunk looks like a frozen node.
- * The timeout therefore doubles whenever it expires, as TCP's does, and shrinks again with the waits that are measured.
+ * Where a chunk may be under way, the timeout therefore doubles whenever it expires, as TCP's does, and shrinks again
+ * with the waits that are measured. Each node has its own, so that one frozen node gives the next no more time.
  */
 
 const MAX_GROWTH = 32;
@@ -19,9 +20,10 @@ export class Watchdog {
   }
 
   /** Counts time in which an answer was due, and returns whether the node is to be given up. */
-  expiresAfter(elapsedMs: number): boolean {
+  expiresAfter(elapsedMs: number, mayCarryChunk: boolean): boolean {
     // After a suspended tab or a blocked event loop, the answer may be waiting to be read.
     this.#waitedMs += Math.min(elapsedMs, this.baseMs / 3);
+    if (!mayCarryChunk) return this.#waitedMs >= this.baseMs;
     this.#longestWaitMs = Math.max(this.#longestWaitMs, this.#waitedMs);
     if (this.#waitedMs < this.#timeoutMs) return false;
     this.adapt();

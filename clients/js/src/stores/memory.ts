@@ -4,6 +4,7 @@ import type { Store } from "../types.js";
 export function memoryStore(): Store {
   const entries = new Map<string, Uint8Array>();
   return {
+    isVolatile: true,
     list: (prefix) => Promise.resolve([...entries].filter(([key]) => key.startsWith(prefix))),
     put(key, value) {
       entries.set(key, value);

@@ -22,7 +22,7 @@ export class Records {
     private readonly identity: Identity,
     private readonly report: Report,
   ) {
-    this.isPersistent = store !== undefined;
+    this.isPersistent = store !== undefined && !store.isVolatile;
     this.isShared = store?.lock !== undefined;
     this.#prefix = `${identity.id}.`;
   }
