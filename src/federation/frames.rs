@@ -17,10 +17,17 @@ pub fn wrap(store: Option<&StoreId>, body: Body) -> frame::Body {
 
 /// Whether a caller may send this frame about mailboxes, the owners of names, or its evacuation.
 pub fn is_mailbox_request(body: &Body) -> bool {
-    use Body::{MailAck, MailInterest, MailKnown, MailMark, MailPurge, MoveRows, OwnersQuery};
+    use Body::{MailAck, MailHolds, MailInterest, MailKnown, MailMark, MailPurge, MoveRows, OwnersQuery};
     matches!(
         body,
-        MailInterest(_) | MailMark(_) | MailAck(_) | MailKnown(_) | MailPurge(_) | OwnersQuery(_) | MoveRows(_)
+        MailInterest(_)
+            | MailHolds(_)
+            | MailMark(_)
+            | MailAck(_)
+            | MailKnown(_)
+            | MailPurge(_)
+            | OwnersQuery(_)
+            | MoveRows(_)
     )
 }
 

@@ -28,6 +28,7 @@ use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
 use crate::domain::principal::{Kind, Principal};
 use crate::runtime::backoff::Backoff;
+use crate::runtime::time;
 use crate::wire::vauchi::outgoing::RelayPayload;
 use crate::wire::vauchi::proof::{Proof as Signed, TIME_SKEW_SECS};
 
@@ -91,12 +92,12 @@ impl AccessControl {
         Ok(())
     }
 
-    /// Counts a rejected handshake, and cuts its connection.
+    /// Counts a rejected handshake, and ends its connection.
     pub fn reject(&self, channel: &Channel, why: HandshakeRefusal) {
         let metrics = &self.context.metrics;
         metrics.refuse(&metrics.mailbox.rejected_handshakes, &why, None);
         metrics.mailbox.handshake_errors.inc();
-        channel.outbox.cut("handshake");
+        channel.reject(why.into());
     }
 
     /// Opens a session: sends `HandshakeAck` and adds the session to the registry, which subscribes to its mailboxes.
@@ -107,7 +108,9 @@ impl AccessControl {
         metrics.sessions_opened.inc();
         metrics.sessions.inc();
         let noise = session.channel.is_sealed();
-        if session.send(frame(RelayPayload::HandshakeAck { server_version: env!("CARGO_PKG_VERSION"), noise })) {
+        let limits = session.wants_answers().then(|| self.context.client_limits(noise));
+        let terms = limits.as_ref().map(|limits| (time::now(), limits));
+        if session.send(frame(RelayPayload::HandshakeAck { server_version: env!("CARGO_PKG_VERSION"), noise, terms })) {
             metrics.sent.inc();
         }
         {
@@ -163,6 +166,10 @@ impl AccessControl {
             self.context.metrics.refusal_log.log(&AccessRefusal::ProofRequired, Some(session.address));
             self.deny(&session, MailboxKind::Blobs);
             self.deny(&session, MailboxKind::Devices);
+            // Nothing is delivered, but the client waits for `CaughtUp`.
+            if session.wants_answers() {
+                self.delivery.wake(&session);
+            }
             return session;
         }
         let this = self.clone();
@@ -360,7 +367,6 @@ mod tests {
 
     use super::*;
     use crate::mailbox::context::tests::context;
-    use crate::runtime::time;
     use crate::security::ed25519::SigningKey;
     use crate::store::tests::Hooks;
     use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records, StoreError};

@@ -16,7 +16,12 @@ use crate::observe::metrics::Metrics;
 use crate::runtime::alarm::Alarm;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
-use crate::store::{Moment, StoreError};
+use crate::security::noise::MAX_FRAME_BYTES;
+use crate::store::{MAX_BODY_BYTES, Moment, StoreError};
+use crate::wire::vauchi::extensions;
+
+/// The part of a frame that is set aside for the JSON before raw contents. Ids of 64 digits and a UUID need less.
+const ENVELOPE_BYTES: usize = 512;
 
 /// Settings and handles that every part sees.
 pub struct Context {
@@ -56,6 +61,23 @@ impl Context {
         let now = time::now();
         let ttl = u64::try_from(self.config.ttl.as_millis()).unwrap_or(u64::MAX);
         Moment { now, horizon: Millis(now.0.saturating_sub(ttl)) }
+    }
+
+    /// Returns the limits of a connection with or without Noise, as its client is told them.
+    pub fn client_limits(&self, noise: bool) -> extensions::Limits {
+        let configured = self.limits.max_message_size;
+        let frame_bytes = if noise { configured.min(MAX_FRAME_BYTES) } else { configured };
+        extensions::Limits {
+            frame_bytes: frame_bytes as u64,
+            blob_bytes: frame_bytes.saturating_sub(ENVELOPE_BYTES).min(MAX_BODY_BYTES) as u64,
+            messages_per_minute: self.config.rate.get().into(),
+            mailbox_blobs: self.quota.blobs,
+            mailbox_bytes: self.quota.bytes,
+            sender_blobs: self.quota.sender_blobs,
+            sender_bytes: self.quota.sender_bytes,
+            idle_timeout_ms: u64::try_from(self.limits.idle_timeout.as_millis()).unwrap_or(u64::MAX),
+            blob_ttl_secs: self.config.ttl.as_secs(),
+        }
     }
 
     pub fn is_draining(&self) -> bool {

@@ -7,7 +7,7 @@
 //! | part | content |
 //! |---|---|
 //! | `service` | `MailboxService`: creates the parts, and passes calls of other modules to them |
-//! | `connection/` | handles the connections of clients: checks their messages, and stores blobs |
+//! | `connection/` | handles the connections and HTTP posts of clients: checks their messages, and stores blobs |
 //! | `server/` | answers other nodes and federated clusters, and resyncs each new link |
 //! | `offload/` | moves blobs to federated clusters, and accepts blobs from them |
 //! | `access` | opens sessions, and decides which of them may read a mailbox |
@@ -42,7 +42,7 @@ mod span;
 
 use crate::cluster::federation_api::ClusterName;
 
-pub use connection::MailboxProtocol;
+pub use connection::{MailboxProtocol, Post};
 pub use local_store::{LargestMailboxes, MAX_LARGEST};
 pub use offload::{Goal, Progress as OffloadProgress};
 pub use purges::PurgeError;
@@ -53,5 +53,5 @@ pub use service::{MailboxParts, MailboxService};
 pub const MAX_NAME_BYTES: usize = 256;
 
 /// The connection is closed for a message of more than this many times `max_message_size`. Smaller messages over that
-/// size are ignored.
+/// size are refused one by one.
 pub const OVERSIZE_FACTOR: usize = 8;

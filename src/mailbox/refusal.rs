@@ -1,8 +1,12 @@
-//! The reasons for which clients are refused, with their metric labels and the settings behind them.
+//! The reasons for which clients are refused, with their metric labels, the settings behind them, and what a client
+//! with the extension `answers` is told.
 
 use crate::cluster::claims::ClaimError;
 use crate::domain::mailbox::QuotaExceeded;
 use crate::observe::refusals::refusals;
+use crate::wire::vauchi::extensions::Reason;
+use crate::wire::vauchi::handshake::HandshakeError;
+use crate::wire::vauchi::proof::ProofError;
 
 refusals! {
     /// A reason to close a connection before it has a session.
@@ -15,8 +19,9 @@ refusals! {
         Undecryptable = "sealed";
         Malformed = "malformed";
         NoHandshake = "no_handshake";
-        /// An id or the proof is invalid.
-        Invalid = "invalid";
+        InvalidId = "invalid";
+        InvalidProof = "invalid";
+        ClockSkew = "clock_skew";
         KeyMismatch = "key_mismatch";
         NonceReused = "nonce_reused";
         /// The routing token is the id of a client that has proved its key.
@@ -34,7 +39,7 @@ refusals! {
 }
 
 refusals! {
-    /// A reason to drop a frame without an answer.
+    /// A reason to drop a frame, to which Vauchi's protocol has no answer.
     pub enum FrameRefusal {
         Text = "text";
         Undecryptable = "sealed";
@@ -50,7 +55,7 @@ refusals! {
 }
 
 refusals! {
-    /// The rate limit that a frame has exceeded. The frame gets no answer.
+    /// The rate limit that a frame has exceeded. Vauchi's protocol has no answer to it.
     pub enum RateRefusal {
         Client = "name", "RELAY_RATE_LIMIT";
         Address = "address", "RELAY_ADDRESS_RATE_LIMIT";
@@ -63,9 +68,11 @@ refusals! {
     pub enum BlobRefusal {
         /// A name is too long, or is not an id where one is needed.
         Name = "name";
+        /// The blob is larger than any store takes.
+        Size = "blob_size";
         RevocationSize = "revocation_size";
         ProofSize = "proof_size";
-        /// The session has not proved the key that owns the devices or the recovery proof.
+        /// The session has not proved the key that owns the mailbox, the devices or the recovery proof.
         Unproven = "unproven";
         TooManyDevices = "devices";
         MailboxFull = "mailbox_full",
@@ -74,10 +81,14 @@ refusals! {
         StoreFull = "store_full", "RELAY_MAX_STORAGE_BYTES";
         DiskFull = "disk_full";
         StoreFailed = "store";
-        /// No node could say who owns the name of a purge.
+        /// No node could say who owns the session's name.
         AccessUnknown = "access_unknown";
         /// A store has not confirmed a purge, and too many are kept already.
         PurgeNotKept = "purges_kept";
+        /// A blob has come by HTTP, which has no Noise.
+        NoiseRequired = "not_sealed", "RELAY_REQUIRE_NOISE_ENCRYPTION";
+        /// A blob has come by HTTP while the node drains.
+        Draining = "draining";
     }
 }
 
@@ -88,6 +99,61 @@ refusals! {
         Cluster = "cluster";
         Mailbox = "mailbox";
         All = "all";
+    }
+}
+
+impl From<HandshakeRefusal> for Reason {
+    fn from(why: HandshakeRefusal) -> Self {
+        use HandshakeRefusal as Why;
+        match why {
+            Why::Timeout | Why::Text | Why::Noise | Why::Undecryptable => Self::Malformed,
+            Why::Malformed | Why::NoHandshake | Why::InvalidId => Self::Malformed,
+            Why::NoiseRequired => Self::NoiseRequired,
+            Why::InvalidProof => Self::InvalidProof,
+            Why::ClockSkew => Self::ClockSkew,
+            Why::KeyMismatch | Why::TokenIsId => Self::NotOwner,
+            Why::NonceReused => Self::NonceReused,
+            Why::Unavailable => Self::Unavailable,
+        }
+    }
+}
+
+impl From<FrameRefusal> for Reason {
+    fn from(why: FrameRefusal) -> Self {
+        use FrameRefusal as Why;
+        match why {
+            Why::Text | Why::Undecryptable | Why::Malformed | Why::Hash => Self::Malformed,
+            Why::Oversize => Self::TooLarge,
+            Why::Identity => Self::NotOwner,
+            Why::Unexpected => Self::Unsupported,
+        }
+    }
+}
+
+impl From<BlobRefusal> for Reason {
+    fn from(why: BlobRefusal) -> Self {
+        use BlobRefusal as Why;
+        match why {
+            Why::Name => Self::Malformed,
+            Why::Size | Why::RevocationSize | Why::ProofSize => Self::TooLarge,
+            Why::Unproven => Self::NotOwner,
+            Why::TooManyDevices => Self::TooManyDevices,
+            Why::MailboxFull => Self::MailboxFull,
+            Why::SenderShare => Self::SenderShare,
+            Why::StoreFull | Why::DiskFull => Self::NodeFull,
+            Why::StoreFailed | Why::AccessUnknown | Why::PurgeNotKept | Why::Draining => Self::Unavailable,
+            Why::NoiseRequired => Self::NoiseRequired,
+        }
+    }
+}
+
+impl From<HandshakeError> for HandshakeRefusal {
+    fn from(error: HandshakeError) -> Self {
+        match error {
+            HandshakeError::Id(_) => Self::InvalidId,
+            HandshakeError::Proof(ProofError::TooFar) => Self::ClockSkew,
+            HandshakeError::Proof(_) => Self::InvalidProof,
+        }
     }
 }
 

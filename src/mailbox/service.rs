@@ -1,5 +1,6 @@
 //! `MailboxService`: creates and starts the parts of the service, and passes calls of other modules to them.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::access::AccessControl;
-use super::connection::{Connections, MailboxProtocol};
+use super::connection::{Connections, MailboxProtocol, Post};
 use super::context::Context;
 use super::local_store::{LISTING, LargestMailboxes, LargestScan, SWEEP};
 use super::offload::{Goal, Offload, Progress};
@@ -22,7 +23,7 @@ use crate::cluster::links::AskError;
 use crate::cluster::proto::MailEntry;
 use crate::cluster::remote::Remote;
 use crate::config::Config;
-use crate::domain::ids::StoreId;
+use crate::domain::ids::{NodeId, StoreId};
 use crate::domain::mailbox::{MailboxKey, Usage};
 use crate::observe::metrics::Metrics;
 use crate::runtime::outbox::Outbox;
@@ -30,6 +31,7 @@ use crate::runtime::session_info::{self, PageQuery, SessionInfo};
 use crate::runtime::supervisor::Supervisor;
 use crate::security::noise::Responder;
 use crate::store::{Mailboxes, Moment, Record, Records, StoreError};
+use crate::wire::vauchi::extensions::Failure;
 
 /// Maximum time before the first sweep. The clock of a machine that has just started may be far ahead until it is
 /// synchronized, and a sweep would delete blobs that have not expired.
@@ -118,6 +120,19 @@ impl MailboxService {
     #[must_use]
     pub fn protocol(&self, address: IpAddr, outbox: Outbox) -> MailboxProtocol {
         MailboxProtocol::new(self.inner.connections.clone(), address, outbox)
+    }
+
+    /// Stores a blob that has come by HTTP, and returns the id of its message once it is durable.
+    ///
+    /// # Errors
+    /// The refusal that the sender is told.
+    pub async fn post(&self, post: Post) -> Result<String, Failure> {
+        self.inner.connections.post(post).await
+    }
+
+    /// Sets the nodes on whose disks blobs may be. While one of them is not live, no backlog counts as complete.
+    pub fn expect_nodes(&self, nodes: BTreeSet<NodeId>) {
+        self.inner.parts.nodes.expect(nodes);
     }
 
     /// Drains the service: each connection is closed once all its requests are answered.
@@ -292,11 +307,12 @@ impl MailboxService {
         self.inner.offload.evacuate(&mut report).await
     }
 
-    /// Waits for the blobs that others are moving here, deletes expired ones, and returns how many are left.
+    /// Waits for the blobs that others are moving or posting here, deletes expired ones, and returns how many are left.
     ///
     /// # Errors
     /// When the store fails.
     pub async fn count_for_evacuation(&self) -> Result<u64, StoreError> {
+        self.inner.connections.finish_posts().await;
         self.inner.offload.count_for_evacuation().await
     }
 

@@ -2,6 +2,7 @@
 
 pub mod admin; // clients of the admin port
 pub mod agent; // an agent on a WebSocket
+pub mod application; // a mailbox client with the extensions
 pub mod backends; // runs a test also on PostgreSQL
 pub mod cluster; // nodes die, and networks break
 pub mod dusk; // protocols of Dusk

@@ -116,6 +116,15 @@ impl Socket {
         }
     }
 
+    /// The same, but skips all frames before the close.
+    pub async fn closed_eventually(&mut self) -> (u16, String) {
+        loop {
+            if let Message::Close(Some(close)) = self.message().await.unwrap() {
+                return (close.code.into(), close.reason.to_string());
+            }
+        }
+    }
+
     /// Waits for the connection to end, and skips all frames before that.
     pub async fn ended(&mut self) {
         in_time("the connection ends", async { while let Some(Ok(_)) = self.ws.next().await {} }).await;

@@ -76,7 +76,11 @@ async fn serve(stream: TcpStream, answers: Answers, boxes: Boxes) {
                 ClientPayload::Handshake(handshake) => {
                     assert_eq!(handshake.check(Millis(0)), Ok(None));
                     boxes.lock().insert(handshake.client_id.into_owned(), outbox.clone());
-                    send(&outbox, &uuid(), RelayPayload::HandshakeAck { server_version: "1.1.0", noise: false });
+                    send(
+                        &outbox,
+                        &uuid(),
+                        RelayPayload::HandshakeAck { server_version: "1.1.0", noise: false, terms: None },
+                    );
                 }
                 ClientPayload::EncryptedUpdate(update) => {
                     let (recipient_id, sender_id) = (&*update.recipient_id, update.sender_id.unwrap());

@@ -5,7 +5,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::{Connections, Request, message_key};
+use super::blobs::message_key;
+use super::{Connections, Request};
 use crate::domain::mailbox::{MailboxKey, Quota};
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::DeviceHeader;
@@ -20,7 +21,7 @@ impl Connections {
     pub(super) fn device_message(self: &Arc<Self>, request: Request<'_>, message: DeviceSyncMessage<'_>) {
         let client = &request.session.who.client_id;
         if message.identity_id != *client {
-            return self.ignore(FrameRefusal::Identity);
+            return self.ignore(request, FrameRefusal::Identity);
         }
         if message.target_device_id.len() > MAX_NAME_BYTES || message.sender_device_id.len() > MAX_NAME_BYTES {
             return self.refuse(request, BlobRefusal::Name);
@@ -47,17 +48,19 @@ impl Connections {
         let begun = Instant::now();
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
-            match turn.prepare(this.add_device(&session, &device)).await {
-                Ok(()) => this.put(&id, session.address, blob, quota, begun, turn).await,
-                Err(why) => this.failed(&id, why),
-            }
+            let put = match turn.prepare(this.add_device(&session, &device)).await {
+                Ok(()) => this.put(session.address, blob, quota, begun, turn).await,
+                Err(why) => Err(why),
+            };
+            this.outcome_of(&session, &id, put)
         });
     }
 
     /// Records the device if the session may send to it.
     async fn add_device(&self, session: &Session, device: &str) -> Result<(), BlobRefusal> {
         if !session.may_read(MailboxKind::Devices).await {
-            return Err(BlobRefusal::Unproven);
+            let is_denied = session.is_denied(MailboxKind::Devices);
+            return Err(if is_denied { BlobRefusal::Unproven } else { BlobRefusal::AccessUnknown });
         }
         let added = self.store.add_device(&session.who.client_id, device).await;
         self.context.metrics.work.record(Work::Records, &added);

@@ -1,14 +1,20 @@
 //! The handshake of a connection: says who connects, and with what proof. A Noise handshake may come before it.
 
-use super::MailboxProtocol;
+use super::answers::id_to_repeat;
+use super::{Connections, MailboxProtocol};
 use crate::mailbox::refusal::HandshakeRefusal;
-use crate::mailbox::session::{Channel, Identity};
+use crate::mailbox::session::{Channel, Identity, frame};
 use crate::runtime::outbox::Outgoing;
 use crate::runtime::protocol::{Incoming, Step};
 use crate::runtime::time;
+use crate::wire::vauchi::extensions::Reason;
 use crate::wire::vauchi::frame::{NOISE_MAGIC, starts_noise};
-use crate::wire::vauchi::incoming::Incoming as Message;
+use crate::wire::vauchi::incoming::{Incoming as Message, Salvaged};
+use crate::wire::vauchi::outgoing::RelayPayload;
 use crate::wire::vauchi::payload::ClientPayload;
+
+/// How much of a refused first frame is searched for its id and its features. A handshake has about 700 bytes.
+const SALVAGED_BYTES: usize = 4096;
 
 impl MailboxProtocol {
     /// Whether the first message, on a path that several protocols share, belongs to this one: it is binary and not
@@ -20,14 +26,18 @@ impl MailboxProtocol {
     }
 
     pub(super) fn handshake(&mut self, first: Incoming<'_>) -> Step {
+        let Incoming::Binary(message) = first else { return self.reject(&[], HandshakeRefusal::Text) };
         let is_sealed = self.channel.is_sealed();
-        let step = match first {
-            Incoming::Text(_) => Err(HandshakeRefusal::Text),
-            Incoming::Binary(bytes) if !is_sealed && starts_noise(bytes) => self.start_noise(bytes),
-            Incoming::Binary(_) if !is_sealed && self.shared.require_noise => Err(HandshakeRefusal::NoiseRequired),
-            Incoming::Binary(bytes) => self.open(bytes),
-        };
-        step.unwrap_or_else(|why| self.reject(why))
+        if !is_sealed && starts_noise(message) {
+            return self.start_noise(message).unwrap_or_else(|why| self.reject(&[], why));
+        }
+        if !is_sealed && self.shared.require_noise {
+            return self.reject(message, HandshakeRefusal::NoiseRequired);
+        }
+        match self.channel.receive(message) {
+            Some(frame) => self.open(&frame).unwrap_or_else(|why| self.reject(&frame, why)),
+            None => self.reject(&[], HandshakeRefusal::Undecryptable),
+        }
     }
 
     /// Answers a Noise handshake. All later frames are encrypted.
@@ -45,12 +55,12 @@ impl MailboxProtocol {
     }
 
     /// Opens the session, at once or when the client's proof has been checked.
-    fn open(&mut self, message: &[u8]) -> Result<Step, HandshakeRefusal> {
+    fn open(&mut self, frame: &[u8]) -> Result<Step, HandshakeRefusal> {
         self.greeted = true;
-        let frame = self.channel.receive(message).ok_or(HandshakeRefusal::Undecryptable)?;
-        let message = Message::decode(&frame).map_err(|_| HandshakeRefusal::Malformed)?;
+        let message = Message::decode(frame).map_err(|_| HandshakeRefusal::Malformed)?;
         let ClientPayload::Handshake(handshake) = message.payload else { return Err(HandshakeRefusal::NoHandshake) };
-        let proof = handshake.check(time::now()).map_err(|_| HandshakeRefusal::Invalid)?;
+        let proof = handshake.check(time::now())?;
+        self.channel.extensions = handshake.features;
         let who = Identity::new(&handshake, proof.as_ref().map(|proof| proof.key), self.address);
         let Some(proof) = proof else {
             self.session.get_or_init(|| self.shared.access.open_unproven(who, self.channel.clone()));
@@ -59,19 +69,33 @@ impl MailboxProtocol {
         let shared = self.shared.clone();
         let channel = self.channel.clone();
         let session = self.session.clone();
+        let id = id_to_repeat(&message.message_id).to_owned();
         Ok(Step::Wait(Box::pin(async move {
             match shared.access.claim(&who, &proof).await {
                 Ok(()) => {
                     session.get_or_init(|| shared.access.open_proven(who, channel.clone()));
                 }
-                Err(why) => shared.access.reject(&channel, why),
+                Err(why) => shared.reject(&channel, &id, why),
             }
         })))
     }
 
-    pub(super) fn reject(&mut self, why: HandshakeRefusal) -> Step {
+    /// Ends the connection. The client is told why if its first frame, valid or not, asks for answers.
+    pub(super) fn reject(&mut self, frame: &[u8], why: HandshakeRefusal) -> Step {
         self.greeted = true;
-        self.shared.access.reject(&self.channel, why);
+        let Salvaged { message_id, features } = Salvaged::from_frame(frame.get(..SALVAGED_BYTES).unwrap_or(frame));
+        self.channel.extensions = features;
+        self.shared.reject(&self.channel, id_to_repeat(&message_id), why);
         Step::Continue
+    }
+}
+
+impl Connections {
+    fn reject(&self, channel: &Channel, message_id: &str, why: HandshakeRefusal) {
+        if channel.extensions.answers {
+            let failure = Reason::from(why).into();
+            channel.send(frame(RelayPayload::Refusal { message_id, failure, server_time: Some(time::now()) }));
+        }
+        self.access.reject(channel, why);
     }
 }

@@ -1,5 +1,6 @@
-//! Purge requests of clients. A client whose name another key owns deletes nothing and gets counts of zero. A purge that
-//! is neither done nor durably owed to every store is answered `Failed`, so that the client repeats it.
+//! Purge requests of clients. A client whose name another key owns deletes nothing: it gets counts of zero, or a refusal
+//! if it has asked for answers. A purge that is neither done nor durably owed to every store is answered `Failed`, so
+//! that the client repeats it.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ impl Connections {
         request.run(true, async move {
             match this.purge_all(&session, purge).await {
                 Ok(counts) => Outcome::answer(frame_as(&id, counts)),
-                Err(why) => this.failed(&id, why),
+                Err(why) => this.failed(&session, &id, why),
             }
         });
     }
@@ -43,7 +44,11 @@ impl Connections {
 
     async fn purge_mailboxes(&self, session: &Session, kind: MailboxKind) -> Result<u64, BlobRefusal> {
         if !session.may_read(kind).await {
-            return if session.is_denied(kind) { Ok(0) } else { Err(BlobRefusal::AccessUnknown) };
+            return match session.is_denied(kind) {
+                true if session.wants_answers() => Err(BlobRefusal::Unproven),
+                true => Ok(0),
+                false => Err(BlobRefusal::AccessUnknown),
+            };
         }
         let subject = match kind {
             MailboxKind::Blobs => Subject::Mailbox(session.blobs),

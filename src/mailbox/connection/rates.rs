@@ -1,9 +1,14 @@
 //! Rate limits for the messages of clients.
 
+use std::sync::Arc;
+
 use crate::mailbox::context::Context;
 use crate::mailbox::refusal::RateRefusal;
 use crate::mailbox::session::Session;
-use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
+use crate::observe::metrics::Metrics;
+use crate::security::address::AddressKey;
+use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter, RateLimited};
+use crate::wire::vauchi::extensions::Failure;
 use crate::wire::vauchi::payload::ClientPayload;
 
 /// Rate limiters of all clients of this node.
@@ -11,6 +16,7 @@ pub struct Rates {
     messages: KeyedLimiter<DigestKey>,
     recovery: KeyedLimiter<DigestKey>,
     addresses: AddressLimiter,
+    metrics: Arc<Metrics>,
 }
 
 impl Rates {
@@ -23,20 +29,35 @@ impl Rates {
             recovery: KeyedLimiter::per_minute(config.recovery_rate, tracked),
             // An address may send at least as much as one client: a lower limit would override that of the client.
             addresses: AddressLimiter::per_minute(context.limits.address_rate.max(config.rate), tracked),
+            metrics: context.metrics.clone(),
         }
     }
 
-    /// Takes permits from the limits of the client and of its address.
-    pub fn check(&self, session: &Session, payload: &ClientPayload<'_>) -> Result<(), RateRefusal> {
-        // Acknowledgments free storage. Those that query all nodes or leave a tombstone have limits of their own.
-        if matches!(payload, ClientPayload::Acknowledgment(_) | ClientPayload::DeviceSyncAck(_)) {
-            return Ok(());
+    /// Takes the permits that a payload needs.
+    pub fn check(&self, session: &Session, payload: &ClientPayload<'_>) -> Result<(), Failure> {
+        let Session { bucket, recovery_bucket, address, .. } = *session;
+        match payload {
+            // Acknowledgments free storage. Those that query all nodes or leave a tombstone have limits of their own.
+            ClientPayload::Acknowledgment(_) | ClientPayload::DeviceSyncAck(_) => Ok(()),
+            // A client must stay connected while it waits for its rate. The limit of its connection bounds its pings.
+            ClientPayload::Ping(_) if session.wants_answers() => Ok(()),
+            ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_) => {
+                self.check_message(bucket, address)?;
+                self.recovery.check(recovery_bucket).map_err(|wait| self.refuse(RateRefusal::Recovery, address, wait))
+            }
+            _ => self.check_message(bucket, address),
         }
-        self.messages.check(session.bucket).map_err(|_| RateRefusal::Client)?;
-        self.addresses.check(session.address).map_err(|_| RateRefusal::Address)?;
-        if matches!(payload, ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_)) {
-            self.recovery.check(session.recovery_bucket).map_err(|_| RateRefusal::Recovery)?;
-        }
-        Ok(())
+    }
+
+    /// Takes a permit from the limit of a client, and one from that of its address.
+    pub fn check_message(&self, client: DigestKey, address: AddressKey) -> Result<(), Failure> {
+        self.messages.check(client).map_err(|wait| self.refuse(RateRefusal::Client, address, wait))?;
+        self.addresses.check(address).map_err(|wait| self.refuse(RateRefusal::Address, address, wait))
+    }
+
+    fn refuse(&self, why: RateRefusal, address: AddressKey, wait: RateLimited) -> Failure {
+        self.metrics.mailbox.rate_limited.inc();
+        self.metrics.refuse(&self.metrics.mailbox.limited, &why, Some(address));
+        Failure::rate_limited(wait.retry_after)
     }
 }

@@ -54,7 +54,7 @@ struct StoredProof {
 
 impl Connections {
     pub(super) fn recovery_store(self: &Arc<Self>, request: Request<'_>, store: RecoveryProofStore) {
-        let Some(hash) = store.key_hash else { return self.ignore(FrameRefusal::Hash) };
+        let Some(hash) = store.key_hash else { return self.ignore(request, FrameRefusal::Hash) };
         if store.proof_data.len() > MAX_PROOF_BYTES {
             return self.refuse(request, BlobRefusal::ProofSize);
         }
@@ -65,7 +65,7 @@ impl Connections {
             let written = this.write_proof(&session, hash, Some(store.proof_data)).await;
             this.context.metrics.work.record(Work::Records, &written);
             match written {
-                Ok(Written::Refused) => this.failed(&id, BlobRefusal::Unproven),
+                Ok(Written::Refused) => this.failed(&session, &id, BlobRefusal::Unproven),
                 Ok(written) => {
                     this.context.metrics.mailbox.recovery_stored.inc();
                     if written == Written::New {
@@ -75,7 +75,7 @@ impl Connections {
                 }
                 Err(error) => {
                     this.context.store_failed("recovery", &error);
-                    this.failed(&id, BlobRefusal::StoreFailed)
+                    this.failed(&session, &id, BlobRefusal::StoreFailed)
                 }
             }
         });
@@ -90,6 +90,8 @@ impl Connections {
         // JSON encoding needs up to four characters for each byte, and half of the outbox stays free for other frames.
         let mut room = request.session.channel.limit() / 8;
         let this = self.clone();
+        let session = request.session.clone();
+        let id = request.id.to_owned();
         request.run(true, async move {
             let proofs = join_all(hashes.iter().map(|hash| this.read_proof(*hash))).await;
             let mut found = Vec::new();
@@ -100,7 +102,13 @@ impl Connections {
                         found.push((*hash, proof));
                     }
                     Ok(_) => {}
-                    Err(error) => this.context.store_failed("recovery", &error),
+                    Err(error) => {
+                        this.context.store_failed("recovery", &error);
+                        // A response without this proof would say that there is none.
+                        if session.wants_answers() {
+                            return this.failed(&session, &id, BlobRefusal::StoreFailed);
+                        }
+                    }
                 }
             }
             let proofs: Vec<_> = found

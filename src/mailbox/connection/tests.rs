@@ -3,6 +3,7 @@ use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, poll};
 use proptest::collection::vec;
@@ -11,16 +12,22 @@ use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::yield_now;
 
+use super::blobs::outcome_for_node;
 use super::*;
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::SenderKey;
+use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey, charge};
 use crate::mailbox::context::tests::context;
+use crate::mailbox::refusal::BlobRefusal;
 use crate::mailbox::session::Identity;
 use crate::runtime::outbox::{Next, Outgoing};
+use crate::security::address::AddressKey;
 use crate::security::noise::StaticKey;
-use crate::store::{MAX_BODY_BYTES, Mailboxes, MemoryMailboxes, MemoryRecords, Moment, PageLimit, Records, RocksStore};
+use crate::store::{
+    MAX_BODY_BYTES, Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, PageLimit, Put, Records, RocksStore,
+    StoreError,
+};
 use crate::wire::vauchi::handshake::Handshake;
-use crate::wire::vauchi::payload::DeviceSyncMessage;
+use crate::wire::vauchi::payload::{DeviceSyncMessage, EncryptedUpdate};
 
 #[test]
 fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
@@ -74,6 +81,16 @@ async fn a_blob_that_no_store_would_take_is_no_failure_of_the_node() {
     let put = blobs.put(huge, Quota::UNLIMITED, context(records).moment()).await;
     assert!(put.is_err() && outcome_for_node(&put).is_none());
     assert!(matches!(outcome_for_node(&Err(StoreError::Stopped)), Some(Err(_))));
+}
+
+#[tokio::test]
+async fn a_purge_that_cannot_be_kept_is_to_be_repeated_later() {
+    let (blobs, records) = memory();
+    let connections = connections(&Parts::new(context(records.clone()), &blobs, &records));
+    let mut session = Arc::into_inner(session("phone")).unwrap();
+    session.channel.extensions.answers = true;
+    let answer = connections.failed(&session, "p", BlobRefusal::PurgeNotKept).answer.unwrap();
+    assert!(answer.ends_with(br#""status":"Failed","reason":"unavailable","retry_after_ms":1000}}"#));
 }
 
 #[tokio::test]

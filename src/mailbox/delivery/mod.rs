@@ -4,6 +4,7 @@
 //! with blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
 //! order, and again only on the next connection, until it is acknowledged.
 
+mod caught_up;
 mod hints;
 mod holders;
 mod merge;
@@ -23,12 +24,13 @@ use super::context::Context;
 use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
 use super::nodes::{Nodes, Unreadable};
 use super::purges::Purges;
-use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session, frame_as};
+use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session};
 use super::span::{self, Timer};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::observe::work::Work;
 use crate::runtime::backoff::Backoff;
 use crate::store::{PageLimit, StoreError, StoredBlob};
+use crate::wire::vauchi::extensions::Reason;
 use crate::wire::vauchi::outgoing::RelayPayload;
 
 use merge::Merge;
@@ -145,7 +147,7 @@ impl Delivery {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let mut hints = None;
         if session.delivery.lock().is_first() {
-            (_, hints) = tokio::join!(self.nodes.find_holders(session), self.hints(session));
+            (_, hints) = tokio::join!(self.find_backlog(session), self.hints(session));
         }
         while session.delivery.lock().next_pass() {
             match self.deliver(session).await {
@@ -157,6 +159,7 @@ impl Delivery {
                     {
                         self.context.metrics.mailbox.sent.inc();
                     }
+                    self.report_backlog(session).await;
                 }
                 // The task returns with its `running` flag set, so no other one is started for this connection.
                 Err(Stop::Closed) => return,
@@ -164,6 +167,8 @@ impl Delivery {
                 Err(Stop::Store(error)) => {
                     self.context.store_failed("delivery", &error);
                     self.context.metrics.work.failed(Work::Deliveries, &error);
+                    session.delivery.lock().backlog.add_gap(Reason::Unavailable);
+                    self.report_backlog(session).await;
                     session.delivery.lock().repeat_pass();
                     let is_stopping = tokio::select! {
                         goes_on = self.context.supervisor.sleep(backoff.next(rand::random())) => !goes_on,
@@ -186,6 +191,7 @@ impl Delivery {
     async fn deliver_mailbox(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
         let Recipient { session, kind, .. } = to;
         if !session.may_read(kind).await {
+            session.delivery.lock().backlog.add_gap(Reason::Unavailable);
             return Ok(());
         }
         let out_of_order = session.delivery.lock().take_out_of_order(kind);
@@ -308,8 +314,8 @@ impl Delivery {
             }
             // Skips a blob whose frame exceeds the outbox or the limit of a Noise message: sending it would close every
             // connection of this mailbox. The blobs behind it are still delivered.
-            let encoded = encode(session, blob, kind).filter(|frame| frame.len() <= session.channel.limit());
-            let Some(frame) = encoded else {
+            let Some(frame) = encode(session, blob, kind) else {
+                session.delivery.lock().backlog.add_gap(Reason::TooLarge);
                 self.context.metrics.mailbox.undeliverable.inc();
                 continue;
             };
@@ -338,21 +344,19 @@ impl Delivery {
     }
 }
 
-/// Encodes the frame that delivers a blob; `None` if its header cannot be decoded.
+/// Encodes the frame that delivers a blob; `None` if that is too large, or the header cannot be decoded.
 fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) -> Option<bytes::Bytes> {
     let id = blob.position.id.to_string();
     if kind == MailboxKind::Devices {
         let header = DeviceHeader::decode(&blob.header)?;
-        return Some(frame_as(
-            &id,
-            RelayPayload::DeviceSyncMessage {
-                identity_id: &session.who.client_id,
-                target_device_id: &header.target_device_id,
-                sender_device_id: &header.sender_device_id,
-                encrypted_payload: &blob.body,
-                version: blob.position.rank,
-            },
-        ));
+        let payload = RelayPayload::DeviceSyncMessage {
+            identity_id: &session.who.client_id,
+            target_device_id: &header.target_device_id,
+            sender_device_id: &header.sender_device_id,
+            encrypted_payload: &blob.body,
+            version: blob.position.rank,
+        };
+        return session.channel.delivery(&id, payload, blob.body.len());
     }
     let header = BlobHeader::decode(&blob.header)?;
     let payload = RelayPayload::EncryptedUpdate {
@@ -360,5 +364,5 @@ fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) -> Option<byt
         sender_id: &header.sender_id,
         ciphertext: &blob.body,
     };
-    Some(frame_as(&id, payload))
+    session.channel.delivery(&id, payload, blob.body.len())
 }

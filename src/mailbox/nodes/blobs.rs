@@ -3,18 +3,15 @@
 
 use std::sync::Arc;
 
-use futures::future::join_all;
-use smallvec::SmallVec;
-
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
 use super::{ClockOffset, Nodes, Remote, convert};
 use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
-use crate::cluster::proto::{MailHolds, MailMove, MailWaiting, PullPage, PullRequest, frame::Body, reply};
+use crate::cluster::proto::{MailMove, MailWaiting, PullPage, PullRequest, frame::Body};
 use crate::domain::clock::Millis;
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::mailbox::session::{Holder, Location, Session};
+use crate::mailbox::session::{Holder, Session};
 use crate::mailbox::span::{self, Timer};
 use crate::runtime::time;
 use crate::store::{Page, PageLimit, StoredBlob};
@@ -79,32 +76,6 @@ impl Nodes {
         // report then.
         if sent == Err(LinkRefused::Full) && !self.pending.notify(to.clone(), holder, mailbox, out_of_order) {
             self.context.metrics.drop_one("mailbox", "wakes");
-        }
-    }
-
-    /// Finds out which other stores of this cluster have blobs for a new session, so that these are delivered in one
-    /// order with those of this node's store. Nodes that do not answer in time report their blobs later.
-    pub async fn find_holders(&self, session: &Session) {
-        let own: SmallVec<[MailboxKey; 2]> = [Some(session.blobs), session.device].into_iter().flatten().collect();
-        let mailboxes = convert::mailboxes(&own);
-        let question = Body::MailHolds(MailHolds { mailboxes: mailboxes.clone() });
-
-        // All nodes that write to a store must find the subscription before that store is asked or read.
-        let cluster = &self.context.cluster;
-        let listed =
-            join_all(own.iter().map(|mailbox| cluster.index.nodes_with(Topic::Blobs, (*mailbox).into()))).await;
-        self.confirm_subscriptions().await;
-        for (store, reply) in cluster.ask_stores_of(&listed.concat(), &question, NODE_TIMEOUT).await {
-            let held = match reply {
-                Ok(reply::Body::MailHeld(held)) => held.mailboxes,
-                // The store may have blobs: reading from it will show.
-                _ => mailboxes.clone(),
-            };
-            let location = Location::Store(store);
-            let mut delivery = session.delivery.lock();
-            for mailbox in convert::mailboxes_from(&held) {
-                delivery.add_holder(Some(&location), session.kind_of(&mailbox));
-            }
         }
     }
 

@@ -19,14 +19,18 @@ mod blobs;
 mod client;
 mod clocks;
 pub mod convert;
+mod holders;
 mod lookups;
 mod pending;
 mod receipts;
 mod subscribe;
 mod subscriptions;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+
+use parking_lot::Mutex;
 
 use super::context::Context;
 use super::local_store::LocalStore;
@@ -55,6 +59,8 @@ pub struct Nodes {
     callers: Subscriptions<Caller>,
     /// Whether subscriptions of callers have ended that may still be listed in the index.
     has_void_listings: AtomicBool,
+    /// The nodes on whose disks blobs may be.
+    expected: Mutex<BTreeSet<NodeId>>,
     lookups: Lookups,
     readings: Readings,
     /// Resyncs and notifications that wait to be sent.
@@ -70,6 +76,7 @@ impl Nodes {
             subscriptions: Subscriptions::new(),
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
+            expected: Mutex::default(),
             lookups: Lookups::default(),
             readings: Readings::default(),
             pending: Pending::default(),

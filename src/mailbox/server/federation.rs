@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{Server, ack_reply, decode_ack, decode_known, done, malformed};
+use super::{Server, ack_reply, decode_ack, decode_holds, decode_known, done, malformed};
 use crate::cluster::convert::principal_from;
 use crate::cluster::federation_api::{Caller, FederationHandler};
 use crate::cluster::proto::{Done, frame::Body, reply};
@@ -101,6 +101,9 @@ impl Server {
                     }
                 }
                 Ok(ack_reply(result))
+            }
+            Body::MailHolds(holds) => {
+                Ok(reply::Body::MailHeld(self.nodes.holders_in_cluster(&decode_holds(&holds)).await))
             }
             Body::MailKnown(known) => match decode_known(&known) {
                 Some((mailbox, messages)) => {

@@ -259,9 +259,8 @@ impl Server {
     }
 
     async fn answer_holds(&self, holds: &MailHolds) -> Result<reply::Body, StoreError> {
-        let asked: Vec<_> = convert::mailboxes_from(&holds.mailboxes).take(MAX_MAILBOXES).collect();
-        let held = self.store.with_blobs_or_unlist(&asked).await?;
-        Ok(reply::Body::MailHeld(MailHeld { mailboxes: convert::mailboxes(&held) }))
+        let held = self.store.with_blobs_or_unlist(&decode_holds(holds)).await?;
+        Ok(reply::Body::MailHeld(MailHeld { mailboxes: convert::mailboxes(&held), ..MailHeld::default() }))
     }
 
     async fn answer_mark(&self, mark: MailMark) -> Result<reply::Body, StoreError> {
@@ -287,6 +286,10 @@ fn decode_ack(ack: &MailAck) -> Option<(MailboxKey, MessageKey, Receipts)> {
         MailAck { .. } => Receipts::Delivered,
     };
     Some((convert::mailbox_from(&ack.mailbox)?, convert::message_from(ack.message)?, receipts))
+}
+
+fn decode_holds(holds: &MailHolds) -> Vec<MailboxKey> {
+    convert::mailboxes_from(&holds.mailboxes).take(MAX_MAILBOXES).collect()
 }
 
 fn decode_known(known: &MailKnown) -> Option<(MailboxKey, Vec<MessageKey>)> {

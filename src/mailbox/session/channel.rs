@@ -10,24 +10,31 @@ use super::Session;
 use crate::runtime::outbox::{Outbox, Outgoing};
 use crate::runtime::time;
 use crate::security::noise::{MAX_FRAME_BYTES, Transport};
+use crate::wire::vauchi::extensions::{Extensions, Reason};
 use crate::wire::vauchi::outgoing::{Outgoing as Message, RelayPayload};
 use crate::wire::vauchi::payload::Status;
+
+/// Close codes for a client with the extension `answers`: its handshake is refused, or cannot be checked now.
+const REFUSED: u16 = 4400;
+const TRY_AGAIN_LATER: u16 = 1013;
 
 /// Both directions of one connection; clones share them.
 #[derive(Clone)]
 pub struct Channel {
     /// Messages that wait to be written to the socket.
     pub outbox: Outbox,
+    /// The extensions that the client has asked for in its handshake.
+    pub extensions: Extensions,
     noise: Option<Arc<Mutex<Transport>>>,
 }
 
 impl Channel {
     pub fn plain(outbox: Outbox) -> Self {
-        Self { outbox, noise: None }
+        Self { outbox, extensions: Extensions::default(), noise: None }
     }
 
     pub fn sealed(outbox: Outbox, transport: Transport) -> Self {
-        Self { outbox, noise: Some(Arc::new(Mutex::new(transport))) }
+        Self { outbox, extensions: Extensions::default(), noise: Some(Arc::new(Mutex::new(transport))) }
     }
 
     pub fn is_sealed(&self) -> bool {
@@ -40,12 +47,33 @@ impl Channel {
         if self.is_sealed() { limit.min(MAX_FRAME_BYTES) } else { limit }
     }
 
+    /// Encodes the delivery of a blob of `bytes` in the form that the client reads; `None` if that frame cannot be sent.
+    pub fn delivery(&self, message_id: &str, payload: RelayPayload<'_>, bytes: usize) -> Option<Bytes> {
+        let message = Message { message_id, now: time::now(), payload };
+        let frame = match self.extensions.raw {
+            true => message.encode_raw(),
+            // A byte takes up to four characters. An array that is too long is measured, and never written.
+            false if bytes > self.limit() / 4 && message.frame_len() > self.limit() => return None,
+            false => message.encode(),
+        };
+        (frame.len() <= self.limit()).then_some(frame)
+    }
+
     /// Queues a frame. False if the connection accepts no more frames, or the frame is too large.
     pub fn send(&self, frame: Bytes) -> bool {
         let Some(noise) = &self.noise else { return self.outbox.push(Outgoing::Binary(frame)).is_ok() };
         // The frame is queued under the lock: the client decrypts messages in the order in which they were encrypted.
         let mut noise = noise.lock();
         noise.seal(&frame).is_ok_and(|message| self.outbox.push(Outgoing::Binary(message.into())).is_ok())
+    }
+
+    /// Ends a connection whose handshake is refused. Vauchi's clients expect no close frame.
+    pub fn reject(&self, reason: Reason) {
+        match reason {
+            _ if !self.extensions.answers => self.outbox.cut("handshake"),
+            Reason::Unavailable => self.outbox.close(TRY_AGAIN_LATER, reason.name()),
+            _ => self.outbox.close(REFUSED, reason.name()),
+        }
     }
 
     /// Returns the frame in a received message; `None` if it cannot be decrypted.
@@ -58,6 +86,11 @@ impl Channel {
 }
 
 impl Session {
+    /// Whether the client has asked for the extension `answers`.
+    pub fn wants_answers(&self) -> bool {
+        self.channel.extensions.answers
+    }
+
     /// Queues a frame regardless of how much is queued already. False if the connection accepts no more frames.
     pub fn send(&self, frame: Bytes) -> bool {
         self.touch();

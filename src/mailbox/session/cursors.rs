@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use smallvec::SmallVec;
 
+use super::backlog::Backlog;
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
 use super::{Holder, Holders, Location, MailboxKind};
@@ -31,6 +32,7 @@ pub struct DeliveryState {
     sent: RecentlySent,
     /// Messages stored in federated clusters that the client fetches there itself.
     left_to_client: HashSet<MessageKey>,
+    pub backlog: Backlog,
 }
 
 /// Cursors of one holder, by [`MailboxKind`].
@@ -75,6 +77,9 @@ impl DeliveryState {
     /// Called by the task before each pass. Returns false, and the task ends, if no new blobs can have arrived.
     pub fn next_pass(&mut self) -> bool {
         self.running = std::mem::take(&mut self.woken);
+        if self.running {
+            self.backlog.begin_pass();
+        }
         self.running
     }
 
@@ -247,6 +252,11 @@ impl DeliveryState {
         holder.index().and_then(|at| self.others.get(at)).is_some_and(|other| other.is_paused)
     }
 
+    /// Whether the last request to some holder has failed.
+    pub fn has_failed_holder(&self) -> bool {
+        self.others.iter().any(|other| other.failures > 0)
+    }
+
     /// Ends the retry delay with this number. Returns true, and the node may be retried, unless a later delay has
     /// begun.
     pub fn end_pause(&mut self, holder: Holder, pause: u64) -> bool {
@@ -337,63 +347,4 @@ impl DeliveryState {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::domain::mailbox::Stamp;
-
-    fn position(stamp: u64) -> BlobPosition {
-        let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", &stamp.to_string()));
-        BlobPosition { rank: 0, id }
-    }
-
-    #[test]
-    fn a_blob_that_arrives_before_the_cursor_is_delivered_unless_a_page_had_it() {
-        let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        state.advance(kind, Holder::Here, position(5));
-        for stamp in [3, 7, 9] {
-            state.add_out_of_order(kind, Holder::Here, position(stamp));
-        }
-        state.advance(kind, Holder::Here, position(7));
-        state.advance(kind, Holder::Here, position(10));
-        assert_eq!(state.take_out_of_order(MailboxKind::Devices), []);
-        assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3)), (Holder::Here, position(9))]);
-        assert_eq!(state.take_out_of_order(kind), []);
-    }
-
-    #[test]
-    fn out_of_order_blobs_of_a_failed_node_wait_for_its_retry() {
-        let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        let holder = state.add_holder(Some(&Location::Store("a".parse().unwrap())), kind);
-        state.advance(kind, holder, position(5));
-        state.add_out_of_order(kind, holder, position(3));
-        state.add_out_of_order(kind, Holder::Here, position(3));
-        state.advance(kind, Holder::Here, position(5));
-        let (_, pause) = state.failed(holder).unwrap();
-        assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3))]);
-        assert!(state.end_pause(holder, pause));
-        assert_eq!(state.take_out_of_order(kind), [(holder, position(3))]);
-    }
-
-    #[test]
-    fn each_failure_of_a_node_starts_a_new_retry_delay() {
-        let mut state = DeliveryState::default();
-        let location = Location::Store("a".parse().unwrap());
-        let holder = state.add_holder(Some(&location), MailboxKind::Blobs);
-        assert_eq!([state.failed(holder), state.failed(holder)], [Some((1, 1)), Some((2, 2))]);
-        assert!(!state.end_pause(holder, 1) && state.is_paused(holder));
-        assert!(state.end_pause(holder, 2) && !state.is_paused(holder));
-        // The node fails, answers, and fails again before the retry delay is over.
-        assert_eq!(state.failed(holder), Some((3, 3)));
-        state.answered(holder);
-        assert!(!state.is_paused(holder) && state.failed(holder) == Some((1, 4)));
-        assert!(!state.end_pause(holder, 3) && state.is_paused(holder) && state.end_pause(holder, 4));
-    }
-
-    #[test]
-    fn a_mailbox_is_read_from_its_start_after_too_many_out_of_order_blobs() {
-        let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
-        state.advance(kind, Holder::Here, position(5000));
-        (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, Holder::Here, position(stamp)));
-        assert_eq!(state.cursor(kind, Holder::Here), None);
-    }
-}
+mod tests;

@@ -1,6 +1,7 @@
 //! State of a client connection after its handshake.
 
 mod access_state;
+mod backlog;
 mod channel;
 mod cursors;
 mod holder;
@@ -32,7 +33,7 @@ pub use channel::{Channel, acknowledgment, frame, frame_as, random_id};
 pub use cursors::DeliveryState;
 pub use holder::{Holder, Holders, Location};
 pub use pending_acks::{PendingAck, PendingAcks};
-pub use pipeline::{Outcome, Pipeline, Turn};
+pub use pipeline::{Outcome, Pipeline, Stored, Turn};
 pub use recently_sent::DedupResult;
 pub use registry::{Registry, SHARDS};
 
@@ -131,25 +132,18 @@ pub struct Session {
 impl Session {
     /// Creates a session whose access is not decided yet.
     pub fn new(number: u64, who: Identity, channel: Channel) -> Self {
-        let address_key = AddressKey::from(who.address);
-        let address = format!("{address_key:?}");
-        let (identity, bucket) = match &who.key {
-            Some(key) => (short(&[b"key", &key.0]), short(&[b"key", &key.0])),
-            None => (
-                short(&[b"address", address.as_bytes()]),
-                short(&[b"name", address.as_bytes(), who.routing_id.as_bytes()]),
-            ),
-        };
+        let address = AddressKey::from(who.address);
+        let (sender, bucket) = limit_keys(who.key.as_ref(), address, &who.routing_id);
         Self {
             number,
             opened: time::now(),
             blobs: MailboxKey::blobs(&who.routing_id),
             device: who.device_id.as_ref().map(|device| MailboxKey::device(&who.client_id, device)),
             who,
-            sender: SenderKey(identity),
-            address: address_key,
-            bucket: DigestKey(bucket),
-            recovery_bucket: DigestKey(identity),
+            sender,
+            address,
+            bucket,
+            recovery_bucket: DigestKey(sender.0),
             channel,
             delivery: Mutex::default(),
             listing: OnceLock::new(),
@@ -204,6 +198,18 @@ impl Session {
     pub fn idle(&self) -> std::time::Duration {
         time::monotonic().since(Millis(self.active.load(Ordering::Relaxed)))
     }
+}
+
+/// Returns the keys under which a client's share of a mailbox and its rate are counted. Anybody may give any name, so
+/// without a proven key the address decides.
+pub fn limit_keys(key: Option<&PublicKey>, address: AddressKey, name: &str) -> (SenderKey, DigestKey) {
+    if let Some(key) = key {
+        let digest = short(&[b"key", &key.0]);
+        return (SenderKey(digest), DigestKey(digest));
+    }
+    let address = format!("{address:?}");
+    let sender = SenderKey(short(&[b"address", address.as_bytes()]));
+    (sender, DigestKey(short(&[b"name", address.as_bytes(), name.as_bytes()])))
 }
 
 pub fn short(parts: &[&[u8]]) -> [u8; 16] {

@@ -17,7 +17,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures::future::{MaybeDone, maybe_done};
 use futures::{FutureExt, Stream};
-use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
@@ -28,12 +27,17 @@ const WINDOW: usize = 64;
 /// Maximum bytes of the frames of these requests.
 const WINDOW_BYTES: usize = 4 << 20;
 
+/// The blob that a request has stored, if any.
+pub type Stored = Option<(MailboxKey, BlobPosition)>;
+
 #[derive(Debug, Default)]
 pub struct Outcome {
     /// Frame of the answer.
     pub answer: Option<Bytes>,
-    /// Blobs that were stored, by mailbox. Their recipients are notified after the answer is queued.
-    pub stored: SmallVec<[(MailboxKey, BlobPosition); 1]>,
+    /// Whether the answer is a refusal with a reason.
+    pub has_reason: bool,
+    /// The blob's recipients are notified after the answer is queued.
+    pub stored: Stored,
 }
 
 impl Outcome {

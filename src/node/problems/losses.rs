@@ -186,6 +186,7 @@ impl LossReport {
 
     /// Passes the ledger on: to the list of problems, the other nodes, the disk and the mailbox service.
     async fn pass_on(&mut self, live: &Live) -> io::Result<()> {
+        self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()));
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
         if self.joined.is_cancelled() {
             self.report(live, time::now());

@@ -32,13 +32,14 @@ metrics! {
     access_unknown: Counter = "mailbox_doubted",
         "Sessions whose reads were delayed because the owner of their mailbox's name could not be looked up";
     /// `malformed`, `oversize`, `text`, `sealed`, `identity`, `hash` or `ignored`.
-    ignored: Family<Reason, Counter> = "mailbox_ignored", "Frames dropped without an answer, by reason";
+    ignored: Family<Reason, Counter> = "mailbox_ignored", "Invalid frames, by reason; only clients that ask for answers are told";
     failed: Family<Reason, Counter> = "mailbox_failed", "Blobs and purges refused with Failed, by reason";
     /// `name`, `address` or `recovery`.
     limited: Family<Reason, Counter> = "mailbox_limited", "Frames over a rate limit, by limit";
     store_seconds: Histogram = "mailbox_store_seconds", "Seconds from the receipt of a blob to its answer",
         // 0.1 ms to 13 s.
         Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
+    posts: Counter = "mailbox_posts", "Blobs received by HTTP, whether they were stored or refused";
     stored: Counter = "mailbox_stored", "Blobs stored, messages between a client's devices included";
     duplicates: Counter = "mailbox_repeats", "Duplicates of messages that were already stored or acknowledged";
     blobs: Sampled = "mailbox_blobs", "Blobs in the store of this node, expired ones included until they are deleted";

@@ -28,6 +28,15 @@ pub fn json_of(frame: &[u8]) -> Result<&[u8], DecodeError> {
     frame.get(PREFIX_BYTES..).ok_or(DecodeError::TooShort)
 }
 
+/// Returns the JSON of a frame with the extension `raw`, and the contents that follow it.
+///
+/// # Errors
+/// [`DecodeError`] if there is no prefix, or it announces more JSON than the frame has.
+pub(super) fn split_raw(frame: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
+    let (prefix, rest) = frame.split_first_chunk().ok_or(DecodeError::TooShort)?;
+    rest.split_at_checked(u32::from_be_bytes(*prefix) as usize).ok_or(DecodeError::Malformed)
+}
+
 /// Returns the prefix for `json_bytes` bytes of JSON.
 #[must_use]
 pub(super) fn prefix(json_bytes: usize) -> [u8; PREFIX_BYTES] {

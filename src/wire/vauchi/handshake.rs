@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use super::extensions::Extensions;
 pub use super::payload::Handshake;
 use super::proof::{Proof, ProofError};
 use crate::domain::clock::Millis;
@@ -12,7 +13,7 @@ pub const ID_BYTES: usize = 64;
 /// The version in the envelope of all messages, and in the relay's handshake response.
 pub(super) const PROTOCOL_VERSION: u8 = 1;
 
-/// The features that the relay announces. The list is fixed, as in the shipped relay.
+/// The features that the shipped relay announces.
 const FEATURES: [&str; 8] = [
     "routing_token",
     "suppress_presence",
@@ -29,7 +30,7 @@ const NOISE_FEATURE: &str = "noise_nk";
 
 /// Returns the features that the relay announces.
 pub(super) fn features(noise: bool) -> impl Iterator<Item = &'static str> {
-    FEATURES.into_iter().chain(noise.then_some(NOISE_FEATURE))
+    FEATURES.into_iter().chain(noise.then_some(NOISE_FEATURE)).chain(Extensions::ALL.names())
 }
 
 /// Reasons to close the connection after its handshake.

@@ -6,13 +6,14 @@
 //! occur any number of times. Two forms are rejected that serde accepts and no client uses: an array for the envelope
 //! or for the payload.
 //!
-//! Only arrays of bytes ([`super::array`]) and strings with escapes are copied from the frame.
+//! Only raw contents, arrays of bytes ([`super::array`]) and strings with escapes are copied from the frame.
 
 use std::borrow::Cow;
 
 use bytes::Bytes;
 
 use super::cursor::Cursor;
+use super::extensions::Extensions;
 use super::frame::{self, DecodeError};
 use super::members::Members;
 use super::payload::ClientPayload;
@@ -37,7 +38,20 @@ impl<'a> Incoming<'a> {
     /// # Errors
     /// [`DecodeError`] if the frame has no valid message.
     pub fn decode(frame: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut cursor = Cursor::new(frame::json_of(frame)?);
+        Self::read(frame::json_of(frame)?, None)
+    }
+
+    /// Reads a frame of a connection with the extension `raw`. Its contents follow the JSON, or are an array as before.
+    ///
+    /// # Errors
+    /// [`DecodeError`] if the frame has no valid message, or bytes behind its JSON that belong to no member.
+    pub fn decode_raw(frame: &'a [u8]) -> Result<Self, DecodeError> {
+        let (json, contents) = frame::split_raw(frame)?;
+        Self::read(json, Some(contents))
+    }
+
+    fn read(json: &'a [u8], raw: Option<&'a [u8]>) -> Result<Self, DecodeError> {
+        let mut cursor = Cursor::new(json);
         let mut version = None;
         let mut message_id = None;
         let mut timestamp = None;
@@ -46,7 +60,7 @@ impl<'a> Incoming<'a> {
             "version" => once(&mut version, cursor.value()?),
             "message_id" => once(&mut message_id, cursor.text()?),
             "timestamp" => once(&mut timestamp, cursor.value()?),
-            "payload" => once(&mut payload, ClientPayload::read(Members::read(cursor)?)?),
+            "payload" => once(&mut payload, read_payload(cursor, raw)?),
             _ => cursor.skip(),
         })?;
         cursor.end()?;
@@ -63,8 +77,45 @@ impl<'a> Incoming<'a> {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let head = Head { version: self.version, message_id: &self.message_id, timestamp: self.timestamp };
-        head.frame(|writer| self.payload.write(writer))
+        head.frame(None, |writer| self.payload.write(writer))
     }
+}
+
+/// What can be read of a frame that is refused, so that its sender can be told.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Salvaged<'a> {
+    /// The message id; empty if none was found.
+    pub message_id: Cow<'a, str>,
+    /// The extensions that the payload asks for.
+    pub features: Extensions,
+}
+
+impl<'a> Salvaged<'a> {
+    /// Reads a frame as far as it is JSON. Nothing else is checked, and no contents are copied.
+    #[must_use]
+    pub fn from_frame(frame: &'a [u8]) -> Self {
+        let mut found = Self::default();
+        let read = Cursor::new(frame::json_of(frame).unwrap_or_default()).members(|name, cursor| match name {
+            "message_id" => cursor.text().map(|id| found.message_id = id).or_else(|_| cursor.skip()),
+            "payload" => cursor.members(|name, cursor| match name {
+                "features" => cursor.value().map(|asked| found.features = asked).or_else(|_| cursor.skip()),
+                _ => cursor.skip(),
+            }),
+            _ => cursor.skip(),
+        });
+        // What came before an error is kept.
+        read.unwrap_or_default();
+        found
+    }
+}
+
+fn read_payload<'a>(cursor: &mut Cursor<'a>, raw: Option<&'a [u8]>) -> Result<ClientPayload<'a>, DecodeError> {
+    let mut members = Members::read(cursor)?;
+    members.raw = raw;
+    let payload = ClientPayload::read(&mut members)?;
+    // Bytes that no member has taken would be lost, while their sender is told that they are stored.
+    let has_stray_bytes = members.raw.is_some_and(|rest| !rest.is_empty()) && payload != ClientPayload::Ignored;
+    if has_stray_bytes { Err(DecodeError::Malformed) } else { Ok(payload) }
 }
 
 fn once<T>(member: &mut Option<T>, value: T) -> Result<(), DecodeError> {

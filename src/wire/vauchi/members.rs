@@ -10,6 +10,7 @@ use serde::de::value::BorrowedStrDeserializer;
 use serde_json::value::RawValue;
 
 use super::cursor::{Cursor, Text};
+use super::extensions::Extensions;
 use super::frame::DecodeError;
 use super::payload::MEMBERS;
 use super::values::{Hashes, RecoveryKeyHash, Status};
@@ -17,7 +18,11 @@ use super::values::{Hashes, RecoveryKeyHash, Status};
 /// The known members of one object, each at the first position of its name in [`MEMBERS`]. Unknown ones are skipped, so
 /// the size of this struct does not depend on the frame.
 #[derive(Debug)]
-pub(super) struct Members<'a>([Member<'a>; MEMBERS.len()]);
+pub(super) struct Members<'a> {
+    known: [Member<'a>; MEMBERS.len()],
+    /// The bytes behind the JSON, if the connection has the extension `raw` and no member has taken them yet.
+    pub(super) raw: Option<&'a [u8]>,
+}
 
 #[derive(Debug, Default)]
 enum Member<'a> {
@@ -34,7 +39,7 @@ enum Member<'a> {
 impl<'a> Members<'a> {
     /// Reads the object at the cursor.
     pub(super) fn read(cursor: &mut Cursor<'a>) -> Result<Self, DecodeError> {
-        let mut members = Self(std::array::from_fn(|_| Member::Absent));
+        let mut members = Self { known: std::array::from_fn(|_| Member::Absent), raw: None };
         cursor.members(|name, cursor| members.read_member(name, cursor))?;
         Ok(members)
     }
@@ -59,7 +64,7 @@ impl<'a> Members<'a> {
     }
 
     fn find(&mut self, name: &str) -> Option<&mut Member<'a>> {
-        self.0.get_mut(MEMBERS.iter().position(|(known, _)| *known == name)?)
+        self.known.get_mut(MEMBERS.iter().position(|(known, _)| *known == name)?)
     }
 
     /// Removes and returns the member `name`.
@@ -102,6 +107,20 @@ impl<'a> Members<'a> {
             Member::Bytes(bytes) => Ok(bytes),
             _ => Err(DecodeError::Malformed),
         }
+    }
+
+    /// Reads the contents of a message: an array of bytes, or the raw bytes that stand in its place.
+    pub(super) fn contents(&mut self, name: &str) -> Result<Bytes, DecodeError> {
+        match self.remove(name) {
+            Member::Bytes(bytes) => Ok(bytes),
+            Member::Absent => self.raw.take().map(Bytes::copy_from_slice).ok_or(DecodeError::Malformed),
+            _ => Err(DecodeError::Malformed),
+        }
+    }
+
+    /// Reads a list of features. The shipped relay ignores it, so an invalid one asks for nothing.
+    pub(super) fn extensions(&mut self, name: &str) -> Result<Extensions, DecodeError> {
+        Ok(self.or_default(name).unwrap_or_default())
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<u64, DecodeError> {

@@ -4,11 +4,13 @@
 //! in which byte strings are arrays of integers. [`incoming`] reads the messages of clients, [`outgoing`] writes those
 //! of the relay, and [`payload`] defines the content of both. The bytes of a blob are written once when it is received,
 //! into a buffer of their own, and once when it is delivered, into the frame ([`mod@array`]).
+//! New clients may ask for [`extensions`], one of which does without the arrays.
 //!
 //! The reader stands in for serde, which takes seven times as long for arrays of bytes. Tests compare the two.
 
 pub mod array;
 mod cursor;
+pub mod extensions;
 pub mod frame;
 pub mod handshake;
 pub mod incoming;

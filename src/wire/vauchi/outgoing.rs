@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::frame::PREFIX_BYTES;
 use super::handshake::PROTOCOL_VERSION;
 pub use super::payload::{Hint, RecoveryProof, RelayPayload};
 use super::writer::Head;
@@ -11,8 +12,8 @@ use crate::domain::clock::Millis;
 /// A message from the relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Outgoing<'a> {
-    /// A UUID. In a delivery it is the id of the delivered message, in a [`RelayPayload::PurgeResponse`] the id of the
-    /// request, and otherwise a new one.
+    /// A UUID. In a delivery it is the id of the delivered message, in a [`RelayPayload::PurgeResponse`] or a
+    /// [`RelayPayload::Pong`] the id of the request, and otherwise a new one.
     pub message_id: &'a str,
     /// The time of sending. The message has it in whole seconds.
     pub now: Millis,
@@ -24,13 +25,24 @@ impl Outgoing<'_> {
     /// Length of [`Outgoing::encode`] in bytes, including the prefix. This reads every byte of a blob, but copies none.
     #[must_use]
     pub fn frame_len(&self) -> usize {
-        self.head().frame_len(|writer| self.payload.write(writer))
+        PREFIX_BYTES + self.head().json_len(false, |writer| self.payload.write(writer))
     }
 
     /// Writes the frame.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.head().frame(|writer| self.payload.write(writer))
+        self.head().frame(None, |writer| self.payload.write(writer))
+    }
+
+    /// Writes the frame for a connection with the extension `raw`: the contents of a delivery follow its JSON.
+    #[must_use]
+    pub fn encode_raw(&self) -> Bytes {
+        let contents = match self.payload {
+            RelayPayload::EncryptedUpdate { ciphertext, .. } => Some(ciphertext),
+            RelayPayload::DeviceSyncMessage { encrypted_payload, .. } => Some(encrypted_payload),
+            _ => None,
+        };
+        self.head().frame(contents, |writer| self.payload.write(writer))
     }
 
     fn head(&self) -> Head<'_> {

@@ -7,10 +7,12 @@ use std::borrow::Cow;
 
 use bytes::Bytes;
 
+use super::extensions::{Extensions, Failure, Limits, Reason};
 use super::handshake::{PROTOCOL_VERSION, features};
 use super::table::client_payloads;
 pub use super::values::{RecoveryKeyHash, Status};
 use super::writer::Writer;
+use crate::domain::clock::Millis;
 
 client_payloads! {
     /// Names the mailbox of the connection. It counts only as the first message.
@@ -35,6 +37,8 @@ client_payloads! {
         signature: Option<Cow<'a, str>> = optional_text,
         /// The time of the proof, in seconds since 1970.
         timestamp: Option<u64> = optional_number,
+        /// The extensions that the client asks for.
+        features: Extensions = extensions,
     }
 
     /// A blob for a mailbox. Clients send and receive it.
@@ -45,7 +49,7 @@ client_payloads! {
         /// ignores this member, but the shipped client requires it.
         sender_id: Option<Cow<'a, str>> = ignored_text,
         /// The content, which may be empty.
-        ciphertext: Bytes = bytes,
+        ciphertext: Bytes = contents,
     }
 
     /// An acknowledgment of a message. Clients send and receive it.
@@ -66,7 +70,7 @@ client_payloads! {
         /// The sending device, as the client claims. Any string is accepted.
         sender_device_id: Cow<'a, str> = text,
         /// The content.
-        encrypted_payload: Bytes = bytes,
+        encrypted_payload: Bytes = contents,
         /// The version, which orders the messages to one device.
         version: u64 = number,
     }
@@ -118,6 +122,9 @@ client_payloads! {
         /// The sender's signature. The shipped relay does not verify it.
         signature: Bytes = bytes,
     }
+
+    /// A heartbeat, with the extension `answers`. Pages need it, because they cannot send a WebSocket ping.
+    Ping {}
 }
 
 /// The payload of a message from the relay.
@@ -129,6 +136,8 @@ pub enum RelayPayload<'a> {
         server_version: &'a str,
         /// Whether this is a Noise connection.
         noise: bool,
+        /// The relay's time and the limits of the connection, with the extension `answers`.
+        terms: Option<(Millis, &'a Limits)>,
     },
     /// The delivery of a blob.
     EncryptedUpdate {
@@ -172,6 +181,22 @@ pub enum RelayPayload<'a> {
     },
     /// Blobs that are stored at other relays.
     ForwardingHints(&'a [Hint<'a>]),
+    /// An acknowledgment with the status `Failed` and a reason, with the extension `answers`.
+    Refusal {
+        /// The id of the message that is refused.
+        message_id: &'a str,
+        /// The reason.
+        failure: Failure,
+        /// The relay's time, if that message is a handshake, so that the client can sign again.
+        server_time: Option<Millis>,
+    },
+    /// The answer to a [`Ping`].
+    Pong,
+    /// The end of the backlog, with the extension `answers`.
+    CaughtUp {
+        /// Why a part of the backlog may be missing.
+        gap: Option<Reason>,
+    },
 }
 
 /// A recovery proof found by a query.
@@ -197,17 +222,21 @@ pub struct Hint<'a> {
 impl RelayPayload<'_> {
     pub(super) fn write(&self, w: &mut Writer) {
         match self {
-            Self::HandshakeAck { server_version, noise } => {
+            Self::HandshakeAck { server_version, noise, terms } => {
                 w.start("HandshakeAck");
                 w.number("protocol_version", &PROTOCOL_VERSION.into());
                 w.text("server_version", server_version);
                 w.list("features", features(*noise), |w, feature| w.string(feature));
+                if let Some((now, limits)) = terms {
+                    w.number("server_time_ms", &now.0);
+                    w.numbers("limits", limits.members());
+                }
             }
             Self::EncryptedUpdate { recipient_id, sender_id, ciphertext } => {
                 w.start("EncryptedUpdate");
                 w.text("recipient_id", recipient_id);
                 w.text("sender_id", sender_id);
-                w.bytes("ciphertext", ciphertext);
+                w.contents("ciphertext", ciphertext);
             }
             Self::Acknowledgment { message_id, status } => {
                 w.start("Acknowledgment");
@@ -219,7 +248,7 @@ impl RelayPayload<'_> {
                 w.text("identity_id", identity_id);
                 w.text("target_device_id", target_device_id);
                 w.text("sender_device_id", sender_device_id);
-                w.bytes("encrypted_payload", encrypted_payload);
+                w.contents("encrypted_payload", encrypted_payload);
                 w.number("version", version);
             }
             Self::RecoveryProofResponse(proofs) => {
@@ -243,6 +272,18 @@ impl RelayPayload<'_> {
                         w.number("expires_at_secs", &hint.expires_at_secs);
                     });
                 });
+            }
+            Self::Refusal { message_id, failure, server_time } => {
+                Self::Acknowledgment { message_id, status: Status::Failed }.write(w);
+                w.text("reason", failure.reason.name());
+                w.optional_number("retry_after_ms", &failure.retry_after_ms());
+                w.optional_number("server_time_ms", &server_time.map(|now| now.0));
+            }
+            Self::Pong => w.start("Pong"),
+            Self::CaughtUp { gap } => {
+                w.start("CaughtUp");
+                w.flag("complete", &gap.is_none());
+                w.optional_text("reason", &gap.map(Reason::name));
             }
         }
     }

@@ -34,11 +34,11 @@ macro_rules! client_payloads {
         /// The names of all members, and whether one can be an array of bytes. A name may occur several times.
         pub(super) const MEMBERS: &[(&str, bool)] = &[
             ("type", false),
-            $($((stringify!($member), matches!(stringify!($kind).as_bytes(), b"bytes")),)*)*
+            $($((stringify!($member), matches!(stringify!($kind).as_bytes(), b"bytes" | b"contents")),)*)*
         ];
 
         impl<'a> ClientPayload<'a> {
-            pub(super) fn read(mut members: super::members::Members<'a>) -> Result<Self, super::frame::DecodeError> {
+            pub(super) fn read(members: &mut super::members::Members<'a>) -> Result<Self, super::frame::DecodeError> {
                 Ok(match &*members.text("type")? {
                     $(stringify!($name) => Self::$name($name {
                         $($member: members.$kind(stringify!($member))?,)*
@@ -49,9 +49,9 @@ macro_rules! client_payloads {
 
             pub(super) fn write(&self, writer: &mut super::writer::Writer) {
                 match self {
-                    $(Self::$name(payload) => {
+                    $(Self::$name($name { $($member,)* }) => {
                         writer.start(stringify!($name));
-                        $(writer.$kind(stringify!($member), &payload.$member);)*
+                        $(writer.$kind(stringify!($member), $member);)*
                     })*
                     Self::Ignored => writer.start(""),
                 }

@@ -6,9 +6,10 @@ mod reference;
 use bytes::Bytes;
 use proptest::prelude::*;
 
+use super::extensions::Extensions;
 use super::frame::DecodeError;
 use super::handshake::Handshake;
-use super::incoming::Incoming;
+use super::incoming::{Incoming, Salvaged};
 use super::outgoing::{Outgoing, RelayPayload};
 use super::payload::*;
 use crate::domain::clock::Millis;
@@ -97,8 +98,8 @@ fn key_hash() -> impl Strategy<Value = RecoveryKeyHash> {
 
 fn handshake() -> impl Strategy<Value = Handshake<'static>> {
     let optional = || proptest::option::of(text().prop_map(Into::into));
-    (text(), proptest::array::uniform5(optional()), any::<[bool; 2]>(), any::<Option<u64>>()).prop_map(
-        |(client_id, optional, [suppress_presence, accept_hints], timestamp)| {
+    (text(), proptest::array::uniform5(optional()), any::<[bool; 4]>(), any::<Option<u64>>()).prop_map(
+        |(client_id, optional, [suppress_presence, accept_hints, answers, raw], timestamp)| {
             let [device_id, routing_token, identity_public_key, nonce, signature] = optional;
             let client_id = client_id.into();
             Handshake {
@@ -111,6 +112,7 @@ fn handshake() -> impl Strategy<Value = Handshake<'static>> {
                 nonce,
                 signature,
                 timestamp,
+                features: Extensions { answers, raw },
             }
         },
     )
@@ -155,6 +157,7 @@ fn payload() -> impl Strategy<Value = ClientPayload<'static>> {
             let (sender_id, recipient_id) = (sender_id.into(), recipient_id.into());
             ClientPayload::AccountRevoked(AccountRevoked { sender_id, recipient_id, timestamp, signature })
         }),
+        Just(ClientPayload::Ping(super::payload::Ping {})),
         Just(ClientPayload::Ignored),
     ]
 }
@@ -166,6 +169,8 @@ proptest! {
     ) {
         let message = Incoming { version, message_id: message_id.into(), timestamp, payload };
         let frame = message.encode();
+        prop_assert_eq!(&Salvaged::from_frame(&frame[..frame.len() - 3]).message_id, &message.message_id);
+        prop_assert_eq!(Incoming::decode_raw(&frame), Incoming::decode(&frame));
         prop_assert_eq!(Incoming::decode(&frame), Ok(message));
     }
 
@@ -187,6 +192,9 @@ proptest! {
             ciphertext: ciphertext.clone(),
         };
         let expected = message(&message_id, 1_771_000_000, ClientPayload::EncryptedUpdate(expected));
+        let raw = outgoing.encode_raw();
+        prop_assert_eq!(Incoming::decode_raw(&raw), Ok(expected.clone()));
+        prop_assert_eq!(Incoming::decode(&raw), Err(DecodeError::Malformed));
         prop_assert_eq!(Incoming::decode(&frame), Ok(expected));
     }
 }

@@ -5,6 +5,7 @@
 
 use bytes::Bytes;
 
+use super::extensions::Extensions;
 use super::values::{RecoveryKeyHash, Status};
 use super::{array, frame};
 
@@ -13,6 +14,8 @@ use super::{array, frame};
 pub(super) struct Writer {
     len: usize,
     out: Option<Vec<u8>>,
+    /// Whether the contents follow the JSON, so that their member is left out.
+    omits_contents: bool,
 }
 
 /// The envelope that all messages have.
@@ -24,19 +27,22 @@ pub(super) struct Head<'a> {
 }
 
 impl Head<'_> {
-    /// Returns the length of the frame, including the prefix. `payload` writes its type and members.
-    pub(super) fn frame_len(&self, payload: impl Fn(&mut Writer)) -> usize {
-        let mut counter = Writer::default();
+    /// Returns the length of the JSON. `payload` writes its type and members.
+    pub(super) fn json_len(&self, omits_contents: bool, payload: impl Fn(&mut Writer)) -> usize {
+        let mut counter = Writer { omits_contents, ..Writer::default() };
         self.write(&mut counter, payload);
-        frame::PREFIX_BYTES + counter.len
+        counter.len
     }
 
-    /// Writes the frame.
-    pub(super) fn frame(&self, payload: impl Fn(&mut Writer)) -> Bytes {
-        let len = self.frame_len(&payload);
-        let mut writer = Writer { len: 0, out: Some(Vec::with_capacity(len)) };
-        writer.raw(&frame::prefix(len - frame::PREFIX_BYTES));
+    /// Writes the frame. If there are `raw` contents, they follow the JSON.
+    pub(super) fn frame(&self, raw: Option<&[u8]>, payload: impl Fn(&mut Writer)) -> Bytes {
+        let (omits_contents, contents) = (raw.is_some(), raw.unwrap_or_default());
+        let json_len = self.json_len(omits_contents, &payload);
+        let out = Vec::with_capacity(frame::PREFIX_BYTES + json_len + contents.len());
+        let mut writer = Writer { len: 0, out: Some(out), omits_contents };
+        writer.raw(&frame::prefix(json_len));
         self.write(&mut writer, payload);
+        writer.raw(contents);
         writer.out.unwrap_or_default().into()
     }
 
@@ -84,6 +90,34 @@ impl Writer {
             None => self.len += array::encoded_len(bytes),
             Some(out) => array::write(bytes, out),
         }
+    }
+
+    pub(super) fn contents(&mut self, name: &str, bytes: &[u8]) {
+        if !self.omits_contents {
+            self.bytes(name, bytes);
+        }
+    }
+
+    /// Writes nothing if there are none.
+    pub(super) fn extensions(&mut self, name: &str, extensions: &Extensions) {
+        if *extensions != Extensions::default() {
+            self.list(name, extensions.names(), Self::string);
+        }
+    }
+
+    /// Writes an object whose members are numbers.
+    pub(super) fn numbers<'n>(&mut self, name: &str, members: impl Iterator<Item = (&'n str, u64)>) {
+        self.name(name);
+        self.raw(b"{");
+        for (index, (name, number)) in members.enumerate() {
+            if index > 0 {
+                self.raw(b",");
+            }
+            self.string(name);
+            self.raw(b":");
+            self.digits(number);
+        }
+        self.raw(b"}");
     }
 
     pub(super) fn number(&mut self, name: &str, number: &u64) {
@@ -253,10 +287,10 @@ mod tests {
                     "number": number,
                 },
             }).to_string();
-            let frame = head.frame(members);
+            let frame = head.frame(None, members);
             prop_assert_eq!(&frame[4..], expected.as_bytes());
             prop_assert_eq!(&frame[..4], &u32::try_from(expected.len()).unwrap().to_be_bytes()[..]);
-            prop_assert_eq!(head.frame_len(members), frame.len());
+            prop_assert_eq!(head.json_len(false, members), frame.len() - 4);
         }
     }
 }

@@ -26,6 +26,8 @@ async fn a_blob_is_stored_delivered_and_acknowledged() {
         "account_revoked",
         "forwarding_hints",
         "authenticated_handshake",
+        "answers",
+        "raw",
     ];
     assert_eq!(greeting["version"], 1);
     assert_eq!(

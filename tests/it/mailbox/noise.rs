@@ -1,15 +1,13 @@
 //! Mailboxes over Noise.
 
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
-use waystation::security::noise::{Initiator, KEY_BYTES, Transport};
-use waystation::wire::vauchi::frame::NOISE_MAGIC;
+use waystation::security::noise::Transport;
 
+use crate::support::application::start_noise;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::frame;
-use crate::support::{Socket, TestMailbox, TestNode, get, id};
+use crate::support::{Socket, TestMailbox, TestNode, id};
 
 /// A client that encrypts its messages for the relay's public key.
 struct NoiseClient {
@@ -19,18 +17,12 @@ struct NoiseClient {
 
 impl NoiseClient {
     async fn connect(node: &TestNode, client: &str) -> Self {
-        let key = get(node.public, "/pubkey").await.text;
-        let key: [u8; KEY_BYTES] = URL_SAFE_NO_PAD.decode(key).unwrap().try_into().unwrap();
-        let (initiator, start) = Initiator::start(&key).unwrap();
-        let mut socket = Socket::open(node.public, "/", None).await.unwrap();
-        socket.send_raw(Message::Binary([&NOISE_MAGIC[..], &start].concat().into())).await;
-        let answer = socket.next_binary().await;
-        assert_eq!((answer.len(), &answer[..3]), (51, &NOISE_MAGIC[..]));
-        let mut this = Self { socket, transport: initiator.finish(&answer[3..]).unwrap() };
+        let (socket, transport) = start_noise(node.public).await;
+        let mut this = Self { socket, transport };
         this.send("h", &json!({"type": "Handshake", "client_id": client})).await;
         let ack = this.receive().await;
         assert_eq!(ack["payload"]["type"], "HandshakeAck");
-        assert_eq!(ack["payload"]["features"].as_array().unwrap().last(), Some(&json!("noise_nk")));
+        assert!(ack["payload"]["features"].as_array().unwrap().contains(&json!("noise_nk")));
         this
     }
 

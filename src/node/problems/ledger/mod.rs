@@ -257,6 +257,12 @@ impl Ledger {
         lost
     }
 
+    /// The nodes on whose disks blobs may be: the live ones that are not evacuated, and the lost ones.
+    pub fn nodes_with_data(&self, live: &Live, now: Millis) -> BTreeSet<NodeId> {
+        let serving = self.entries.iter().filter(|(key, entry)| entry.is_pending() && live.contains_key(&key.node));
+        serving.map(|(key, _)| key.node.clone()).chain(self.lost_nodes(live, now).into_keys()).collect()
+    }
+
     /// The losses that nobody has dismissed, each with the time at which the last of its kind was found.
     pub fn losses(&self) -> BTreeMap<(Topic, NodeId), Millis> {
         let mut losses = BTreeMap::new();

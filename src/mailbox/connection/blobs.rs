@@ -1,0 +1,187 @@
+//! Stores the blobs and account revocations that clients send.
+
+use std::fmt::Display;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+
+use super::address_share::is_recount_due;
+use super::{Connections, Request};
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
+use crate::mailbox::MAX_NAME_BYTES;
+use crate::mailbox::local_store::{BlobHeader, Receipt};
+use crate::mailbox::refusal::BlobRefusal;
+use crate::mailbox::session::{Outcome, Session, Stored, Turn, acknowledgment, random_id};
+use crate::mailbox::span::{self, Timer};
+use crate::observe::work::Work;
+use crate::security::address::AddressKey;
+use crate::store::{NewBlob, Put, StoreError};
+use crate::wire::vauchi::handshake::is_id;
+use crate::wire::vauchi::incoming::Incoming as Message;
+use crate::wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
+
+/// Maximum frame of an account revocation that is stored, in bytes. Shipped clients send 400. Its encoding as a blob
+/// may be four times as long.
+const MAX_REVOCATION_BYTES: usize = 16 << 10;
+
+impl Connections {
+    pub(super) fn update(self: &Arc<Self>, request: Request<'_>, update: EncryptedUpdate<'_>) {
+        let sender_id = update.sender_id.as_deref().unwrap_or_default();
+        if update.recipient_id.len() > MAX_NAME_BYTES || sender_id.len() > MAX_NAME_BYTES {
+            return self.refuse(request, BlobRefusal::Name);
+        }
+        let receipt = Receipt::encode(&request.session.who.routing_id, request.id);
+        self.store(request, update, receipt, self.context.quota);
+    }
+
+    /// Stores an account revocation as a blob whose body is the original message. Its sender gets no receipts.
+    pub(super) fn revocation(
+        self: &Arc<Self>,
+        request: Request<'_>,
+        message: &Message<'_>,
+        revoked: &AccountRevoked<'_>,
+    ) {
+        if !is_id(&revoked.recipient_id) || revoked.sender_id.len() > MAX_NAME_BYTES {
+            return self.refuse(request, BlobRefusal::Name);
+        }
+        if request.bytes > MAX_REVOCATION_BYTES {
+            return self.refuse(request, BlobRefusal::RevocationSize);
+        }
+        let recipient_id = revoked.recipient_id.clone();
+        let sender_id = Some(revoked.sender_id.clone());
+        let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode() };
+        let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota };
+        self.store(request, update, Bytes::new(), quota);
+    }
+
+    fn store(self: &Arc<Self>, request: Request<'_>, update: EncryptedUpdate<'_>, receipt: Bytes, quota: Quota) {
+        let session = request.session;
+        let blob = NewBlob {
+            mailbox: MailboxKey::blobs(&update.recipient_id),
+            message: message_key(&session.who.routing_id, &update.recipient_id, request.id),
+            rank: 0,
+            from: session.sender,
+            header: BlobHeader::encode(update.sender_id.as_deref().unwrap_or_default()),
+            receipt,
+            body: update.ciphertext,
+        };
+        let this = self.clone();
+        let id = request.id.to_owned();
+        let begun = Instant::now();
+        let session = session.clone();
+        let turn = request.pipeline.next_turn();
+        request.run(false, async move {
+            let put = this.put(session.address, blob, quota, begun, turn).await;
+            this.outcome_of(&session, &id, put)
+        });
+    }
+
+    /// Returns the answer for the sender of a blob: `Stored` or `Failed`.
+    pub(super) fn outcome_of(&self, session: &Session, id: &str, put: Result<Stored, BlobRefusal>) -> Outcome {
+        match put {
+            Ok(stored) => Outcome { stored, ..Outcome::answer(acknowledgment(id, Status::Stored)) },
+            Err(why) => self.failed(session, id, why),
+        }
+    }
+
+    /// Wakes the recipients of a blob, on every node.
+    pub(super) fn announce(&self, stored: Stored) {
+        if let Some((mailbox, position)) = stored {
+            self.delivery.blob_stored(mailbox, position, false);
+        }
+    }
+
+    /// Stores a blob from this address, and returns what the caller must announce.
+    pub(super) async fn put(
+        &self,
+        from: AddressKey,
+        blob: NewBlob,
+        quota: Quota,
+        begun: Instant,
+        turn: Turn,
+    ) -> Result<Stored, BlobRefusal> {
+        let mailbox = blob.mailbox;
+        let rank = blob.rank;
+        let traced = Timer::start().map(|timer| (timer, blob.body.clone()));
+        let put = self.put_in_turn(from, blob, quota, turn).await;
+        if let Some((timer, body)) = traced {
+            span::store(timer, &body, &put);
+        }
+        if let Some(outcome) = outcome_for_node(&put) {
+            self.context.metrics.work.record(Work::Blobs, &outcome);
+        }
+        let metrics = &self.context.metrics.mailbox;
+        metrics.store_seconds.observe(begun.elapsed().as_secs_f64());
+        match put {
+            Ok(Put::Stored(blob)) => {
+                self.context.count_blobs(1, 0);
+                metrics.stored.inc();
+                Ok(Some((mailbox, BlobPosition { rank, id: blob })))
+            }
+            // The first put may have succeeded although its answer was lost, and then nobody has announced the blob.
+            Ok(Put::Duplicate(blob)) => {
+                metrics.duplicates.inc();
+                Ok(Some((mailbox, BlobPosition { rank, id: blob })))
+            }
+            Ok(Put::Tombstone) => {
+                metrics.duplicates.inc();
+                Ok(None)
+            }
+            Ok(Put::Refused(full)) => Err(full.into()),
+            Err(StoreError::BlobTooLarge { .. }) => Err(BlobRefusal::Size),
+            Err(error) => {
+                self.context.store_failed("put", &error);
+                Err(BlobRefusal::StoreFailed)
+            }
+        }
+    }
+
+    /// Stores a blob in its turn, unless this address has used up its share of the mailbox. Durable on return.
+    pub(super) async fn put_in_turn(
+        &self,
+        from: AddressKey,
+        blob: NewBlob,
+        quota: Quota,
+        turn: Turn,
+    ) -> Result<Put, StoreError> {
+        let context = &self.context;
+        let blobs = &self.store.blobs;
+        let mailbox = blob.mailbox;
+        let charge = charge(blob.body.len());
+        let quota = Quota { address: self.shares.begin((from, mailbox), charge), ..quota };
+        // Nothing may wait before this put, except in `Turn::prepare`: the store keeps the order in which puts start.
+        let put = blobs.put_in_order(&blob, quota, context.moment(), turn.is_held()).await.transpose();
+        let put = match put {
+            Some(put) => put,
+            None => {
+                turn.wait().await;
+                blobs.put(blob, quota, context.moment()).await
+            }
+        };
+        self.shares.end((from, mailbox), charge, matches!(put, Ok(Put::Stored(_))));
+        if is_recount_due(&quota, charge)
+            && let Ok(held) = blobs.mailbox_usage(mailbox).await
+        {
+            self.shares.limit((from, mailbox), held);
+        }
+        put
+    }
+}
+
+/// What a put says about the health of the node: nothing if a client can bring that result about by itself.
+pub(super) fn outcome_for_node(put: &Result<Put, StoreError>) -> Option<Result<(), &dyn Display>> {
+    match put {
+        Ok(Put::Stored(_)) => Some(Ok(())),
+        Ok(Put::Refused(QuotaExceeded::Store)) => Some(Err(&"they exceed RELAY_MAX_STORAGE_BYTES")),
+        Ok(Put::Refused(QuotaExceeded::Disk)) => Some(Err(&"the disk is full")),
+        Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) => None,
+        Err(StoreError::BlobTooLarge { .. }) => None,
+        Err(error) => Some(Err(error)),
+    }
+}
+
+/// Returns the key that identifies repeats of a message. A message without an id is never a repeat.
+pub(super) fn message_key(sender: &str, recipient: &str, id: &str) -> MessageKey {
+    if id.is_empty() { MessageKey::of(sender, recipient, &random_id()) } else { MessageKey::of(sender, recipient, id) }
+}

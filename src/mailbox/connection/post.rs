@@ -1,0 +1,91 @@
+//! Blobs that arrive by HTTP. Their sender has no session, and counts as a client that has proven no key.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::Connections;
+use crate::domain::mailbox::{MailboxKey, MessageKey};
+use crate::mailbox::MAX_NAME_BYTES;
+use crate::mailbox::local_store::BlobHeader;
+use crate::mailbox::refusal::BlobRefusal;
+use crate::mailbox::session::{Pipeline, limit_keys, random_id};
+use crate::security::address::AddressKey;
+use crate::store::NewBlob;
+use crate::wire::vauchi::extensions::{Failure, Reason};
+use crate::wire::vauchi::handshake::is_id;
+
+/// A blob that was posted to a mailbox.
+#[derive(Debug)]
+pub struct Post {
+    /// The address of the sender.
+    pub address: IpAddr,
+    /// The name that the sender gives itself, which may be empty. Nobody checks it.
+    pub sender_id: String,
+    /// The name of the mailbox.
+    pub recipient_id: String,
+    /// The id by which a repeat is recognized. Without one, every post is a new message.
+    pub message_id: Option<String>,
+    /// The contents.
+    pub body: Bytes,
+}
+
+impl Connections {
+    /// Stores a blob, and returns the id of its message once it is durable.
+    pub async fn post(self: &Arc<Self>, post: Post) -> Result<String, Failure> {
+        // The request is dropped when its client hangs up, but a put must be finished and its blob announced.
+        let (answer, answered) = oneshot::channel();
+        let this = self.clone();
+        self.context.supervisor.spawn_quiet(async move { drop(answer.send(this.store_post(post).await)) });
+        answered.await.unwrap_or_else(|_| Err(Reason::Unavailable.into()))
+    }
+
+    /// Waits for the posts that are being stored. No further one begins during a drain.
+    pub async fn finish_posts(&self) {
+        drop(self.posts.write().await);
+    }
+
+    async fn store_post(&self, post: Post) -> Result<String, Failure> {
+        let Post { address, sender_id, recipient_id, message_id, body } = post;
+        let begun = Instant::now();
+        let _running = self.posts.read().await;
+        self.context.metrics.mailbox.posts.inc();
+        let id = message_id.unwrap_or_else(random_id);
+        self.check_post(&sender_id, &recipient_id, &id).map_err(|why| self.count_failure(why))?;
+
+        let address = AddressKey::from(address);
+        let (from, bucket) = limit_keys(None, address, &sender_id);
+        self.rates.check_message(bucket, address)?;
+        let blob = NewBlob {
+            mailbox: MailboxKey::blobs(&recipient_id),
+            message: MessageKey::of(&sender_id, &recipient_id, &id),
+            rank: 0,
+            from,
+            header: BlobHeader::encode(&sender_id),
+            receipt: Bytes::new(),
+            body,
+        };
+        // No earlier request comes before this one.
+        let turn = Pipeline::default().next_turn();
+        let stored = self.put(address, blob, self.context.quota, begun, turn).await;
+        self.announce(stored.map_err(|why| self.count_failure(why))?);
+        Ok(id)
+    }
+
+    fn check_post(&self, sender_id: &str, recipient_id: &str, id: &str) -> Result<(), BlobRefusal> {
+        if self.require_noise {
+            return Err(BlobRefusal::NoiseRequired);
+        }
+        if self.context.is_draining() {
+            return Err(BlobRefusal::Draining);
+        }
+        // No handshake can open a mailbox whose name is not an id.
+        if !is_id(recipient_id) || sender_id.len() > MAX_NAME_BYTES || id.len() > MAX_NAME_BYTES {
+            return Err(BlobRefusal::Name);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,103 @@
+//! Finds the stores that hold blobs of a mailbox, and tells whether all stores could be asked.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use smallvec::SmallVec;
+
+use super::{NODE_TIMEOUT, Nodes, Remote, convert};
+use crate::cluster::index::Topic;
+use crate::cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
+use crate::domain::ids::{NodeId, StoreId};
+use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::ClusterName;
+use crate::mailbox::session::{Location, Session};
+
+/// Maximum number of holders that are taken from the answer of a federated cluster.
+const MAX_HOLDERS: usize = 256;
+
+impl Nodes {
+    /// Sets the nodes, live or not, on whose disks blobs may be.
+    pub fn expect(&self, nodes: BTreeSet<NodeId>) {
+        *self.expected.lock() = nodes;
+    }
+
+    /// Whether all of those nodes are live. The index forgets a node that is not, so nobody knows whose blobs it has.
+    pub fn sees_all_stores(&self) -> bool {
+        let view = self.context.cluster.nodes();
+        self.expected.lock().iter().all(|node| view.members.contains_key(node))
+    }
+
+    /// Finds out which other stores of this cluster have blobs for a new session, so that these are delivered in one
+    /// order with those of this node's store. Nodes that do not answer in time report their blobs later.
+    pub async fn find_holders(&self, session: &Session) {
+        for (store, held) in self.ask_other_stores(&mailboxes_of(session)).await {
+            add_holder(session, &Location::Store(store), &held);
+        }
+    }
+
+    /// Finds out the same in all federated clusters. They also report their blobs unasked, but then nothing says that
+    /// they have reported all. Returns true if every store of every cluster was asked.
+    pub async fn find_federated_holders(&self, session: &Session) -> bool {
+        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
+        let answers = join_all(clusters.into_iter().map(|cluster| self.find_holders_in(cluster, session))).await;
+        !answers.contains(&false)
+    }
+
+    async fn find_holders_in(&self, cluster: ClusterName, session: &Session) -> bool {
+        let question = Body::MailHolds(MailHolds { mailboxes: convert::mailboxes(&mailboxes_of(session)) });
+        // A cluster of an older release refuses the question.
+        let Ok(reply::Body::MailHeld(held)) = self.ask(&Remote::Cluster(cluster.clone()), question).await else {
+            return false;
+        };
+        for holder in held.holders.iter().take(MAX_HOLDERS) {
+            let Ok(store) = holder.store.parse() else { return false };
+            add_holder(session, &Location::Federated(cluster.clone(), store), &holder.mailboxes);
+        }
+        held.complete && held.holders.len() <= MAX_HOLDERS
+    }
+
+    /// Answers that question of a federated cluster.
+    pub async fn holders_in_cluster(&self, mailboxes: &[MailboxKey]) -> MailHeld {
+        let saw_all = self.sees_all_stores();
+        let (mut stores, here) = tokio::join!(self.ask_other_stores(mailboxes), self.store.with_blobs(mailboxes));
+        stores.push((self.context.cluster.store.clone(), convert::mailboxes(here.as_deref().unwrap_or(mailboxes))));
+        let holders = stores.into_iter().filter(|(_, held)| !held.is_empty());
+        MailHeld {
+            holders: holders.map(|(store, mailboxes)| MailHolder { store: store.to_string(), mailboxes }).collect(),
+            complete: saw_all && self.sees_all_stores(),
+            ..MailHeld::default()
+        }
+    }
+
+    /// Returns other stores of this cluster, each with those of the mailboxes that it may have blobs of.
+    async fn ask_other_stores(&self, mailboxes: &[MailboxKey]) -> Vec<(StoreId, Bytes)> {
+        let all = convert::mailboxes(mailboxes);
+        let question = Body::MailHolds(MailHolds { mailboxes: all.clone() });
+
+        // All nodes that write to a store must find the subscription before that store is asked or read.
+        let cluster = &self.context.cluster;
+        let listed =
+            join_all(mailboxes.iter().map(|mailbox| cluster.index.nodes_with(Topic::Blobs, (*mailbox).into()))).await;
+        self.confirm_subscriptions().await;
+        let replies = cluster.ask_stores_of(&listed.concat(), &question, NODE_TIMEOUT).await;
+        let held = replies.into_iter().map(|(store, reply)| match reply {
+            Ok(reply::Body::MailHeld(held)) => (store, held.mailboxes),
+            // The store may have blobs: reading from it will show.
+            _ => (store, all.clone()),
+        });
+        held.collect()
+    }
+}
+
+fn mailboxes_of(session: &Session) -> SmallVec<[MailboxKey; 2]> {
+    [Some(session.blobs), session.device].into_iter().flatten().collect()
+}
+
+fn add_holder(session: &Session, location: &Location, mailboxes: &Bytes) {
+    let mut delivery = session.delivery.lock();
+    for mailbox in convert::mailboxes_from(mailboxes) {
+        delivery.add_holder(Some(location), session.kind_of(&mailbox));
+    }
+}

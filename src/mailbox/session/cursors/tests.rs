@@ -1,0 +1,58 @@
+use super::*;
+use crate::domain::mailbox::Stamp;
+
+fn position(stamp: u64) -> BlobPosition {
+    let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", &stamp.to_string()));
+    BlobPosition { rank: 0, id }
+}
+
+#[test]
+fn a_blob_that_arrives_before_the_cursor_is_delivered_unless_a_page_had_it() {
+    let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
+    state.advance(kind, Holder::Here, position(5));
+    for stamp in [3, 7, 9] {
+        state.add_out_of_order(kind, Holder::Here, position(stamp));
+    }
+    state.advance(kind, Holder::Here, position(7));
+    state.advance(kind, Holder::Here, position(10));
+    assert_eq!(state.take_out_of_order(MailboxKind::Devices), []);
+    assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3)), (Holder::Here, position(9))]);
+    assert_eq!(state.take_out_of_order(kind), []);
+}
+
+#[test]
+fn out_of_order_blobs_of_a_failed_node_wait_for_its_retry() {
+    let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
+    let holder = state.add_holder(Some(&Location::Store("a".parse().unwrap())), kind);
+    state.advance(kind, holder, position(5));
+    state.add_out_of_order(kind, holder, position(3));
+    state.add_out_of_order(kind, Holder::Here, position(3));
+    state.advance(kind, Holder::Here, position(5));
+    let (_, pause) = state.failed(holder).unwrap();
+    assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3))]);
+    assert!(state.end_pause(holder, pause));
+    assert_eq!(state.take_out_of_order(kind), [(holder, position(3))]);
+}
+
+#[test]
+fn each_failure_of_a_node_starts_a_new_retry_delay() {
+    let mut state = DeliveryState::default();
+    let location = Location::Store("a".parse().unwrap());
+    let holder = state.add_holder(Some(&location), MailboxKind::Blobs);
+    assert_eq!([state.failed(holder), state.failed(holder)], [Some((1, 1)), Some((2, 2))]);
+    assert!(!state.end_pause(holder, 1) && state.is_paused(holder));
+    assert!(state.end_pause(holder, 2) && !state.is_paused(holder));
+    // The node fails, answers, and fails again before the retry delay is over.
+    assert_eq!(state.failed(holder), Some((3, 3)));
+    state.answered(holder);
+    assert!(!state.is_paused(holder) && state.failed(holder) == Some((1, 4)));
+    assert!(!state.end_pause(holder, 3) && state.is_paused(holder) && state.end_pause(holder, 4));
+}
+
+#[test]
+fn a_mailbox_is_read_from_its_start_after_too_many_out_of_order_blobs() {
+    let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
+    state.advance(kind, Holder::Here, position(5000));
+    (0..=MAX_OUT_OF_ORDER as u64).for_each(|stamp| state.add_out_of_order(kind, Holder::Here, position(stamp)));
+    assert_eq!(state.cursor(kind, Holder::Here), None);
+}

@@ -1,0 +1,164 @@
+//! The mailbox client of a new application: it asks for the extensions `answers` and `raw`.
+
+use std::net::SocketAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::{Value, json};
+use tokio_tungstenite::tungstenite::Message;
+use waystation::security::noise::{Initiator, KEY_BYTES, Transport};
+use waystation::wire::vauchi::frame::NOISE_MAGIC;
+
+use super::mailbox::{frame, with};
+use super::{Socket, get};
+
+/// A handshake without a proof. Senders get no receipts from this client, so that they see answers only.
+pub fn handshake(client: &str) -> Value {
+    json!({"type": "Handshake", "client_id": client, "suppress_presence": true})
+}
+
+/// A blob for `recipient` whose contents follow the JSON.
+pub fn update(recipient: &str) -> Value {
+    json!({"type": "EncryptedUpdate", "recipient_id": recipient, "sender_id": "S"})
+}
+
+/// Connects, and completes a Noise handshake with the key that the node publishes.
+pub async fn start_noise(address: SocketAddr) -> (Socket, Transport) {
+    let key = get(address, "/pubkey").await.text;
+    let key: [u8; KEY_BYTES] = URL_SAFE_NO_PAD.decode(key).unwrap().try_into().unwrap();
+    let (initiator, start) = Initiator::start(&key).unwrap();
+    let mut socket = Socket::open(address, "/", None).await.unwrap();
+    socket.send_raw(Message::Binary([&NOISE_MAGIC[..], &start].concat().into())).await;
+    let answer = socket.next_binary().await;
+    assert_eq!((answer.len(), &answer[..3]), (51, &NOISE_MAGIC[..]));
+    (socket, initiator.finish(&answer[3..]).unwrap())
+}
+
+/// A frame of the relay.
+pub struct Frame {
+    /// The id in its envelope.
+    pub id: String,
+    /// Its payload.
+    pub payload: Value,
+    /// The bytes behind its JSON.
+    pub contents: Vec<u8>,
+}
+
+/// One connection.
+pub struct Application {
+    /// Its WebSocket.
+    pub socket: Socket,
+    noise: Option<Transport>,
+}
+
+impl Application {
+    /// Connects, and sends this handshake under the id `h`. It asks for both extensions, unless it has `features`.
+    pub async fn attempt(address: SocketAddr, handshake: Value) -> Self {
+        Self { socket: Socket::open(address, "/", None).await.unwrap(), noise: None }.greet(handshake).await
+    }
+
+    /// The same over Noise.
+    pub async fn attempt_over_noise(address: SocketAddr, handshake: Value) -> Self {
+        let (socket, transport) = start_noise(address).await;
+        Self { socket, noise: Some(transport) }.greet(handshake).await
+    }
+
+    async fn greet(mut self, handshake: Value) -> Self {
+        self.send("h", &with(json!({"features": ["answers", "raw"]}), handshake), b"").await;
+        self
+    }
+
+    /// Connects, and expects that the handshake is accepted.
+    pub async fn open(address: SocketAddr, handshake: Value) -> Self {
+        let mut this = Self::attempt(address, handshake).await;
+        this.expect("HandshakeAck").await;
+        this
+    }
+
+    /// The same for a client whose mailbox is empty: also reads `CaughtUp`.
+    pub async fn idle(address: SocketAddr, handshake: Value) -> Self {
+        let mut this = Self::open(address, handshake).await;
+        this.expect("CaughtUp").await;
+        this
+    }
+
+    /// Sends a message with these contents behind its JSON.
+    pub async fn send(&mut self, id: &str, payload: &Value, contents: &[u8]) {
+        let mut frame = [&frame(id, payload), contents].concat();
+        if let Some(noise) = &mut self.noise {
+            frame = noise.seal(&frame).unwrap();
+        }
+        self.socket.send_raw(Message::Binary(frame.into())).await;
+    }
+
+    /// The next frame.
+    pub async fn next(&mut self) -> Frame {
+        let mut frame = self.socket.next_binary().await;
+        if let Some(noise) = &mut self.noise {
+            frame = noise.open(&frame).unwrap();
+        }
+        let (prefix, rest) = frame.split_first_chunk().unwrap();
+        let (json, contents) = rest.split_at(u32::from_be_bytes(*prefix) as usize);
+        let mut message: Value = serde_json::from_slice(json).unwrap();
+        let id = message["message_id"].as_str().unwrap().to_owned();
+        Frame { id, payload: message["payload"].take(), contents: contents.to_vec() }
+    }
+
+    /// The next frame, which must be of this type.
+    pub async fn expect(&mut self, kind: &str) -> Frame {
+        let frame = self.next().await;
+        assert_eq!(frame.payload["type"], kind, "{}", frame.payload);
+        frame
+    }
+
+    /// Sends a blob, and expects that it is stored.
+    pub async fn store(&mut self, id: &str, recipient: &str, contents: &[u8]) {
+        self.send(id, &update(recipient), contents).await;
+        self.expect_stored(id).await;
+    }
+
+    /// The next frame must say that this message is stored.
+    pub async fn expect_stored(&mut self, id: &str) {
+        assert_eq!(self.next().await.payload, json!({"type": "Acknowledgment", "message_id": id, "status": "Stored"}));
+    }
+
+    /// The next frame must deliver these contents as raw bytes.
+    pub async fn expect_blob(&mut self, contents: &[u8]) -> Frame {
+        let frame = self.expect("EncryptedUpdate").await;
+        assert!(frame.contents == contents && frame.payload.get("ciphertext").is_none());
+        frame
+    }
+
+    /// The next frame must refuse this message for this reason. Returns its payload.
+    pub async fn expect_refusal(&mut self, id: &str, reason: &str) -> Value {
+        let payload = self.expect("Acknowledgment").await.payload;
+        assert_eq!([&payload["message_id"], &payload["status"], &payload["reason"]], [id, "Failed", reason]);
+        assert_eq!(payload["retry_after_ms"].is_u64(), matches!(reason, "rate_limited" | "unavailable"), "{payload}");
+        payload
+    }
+
+    /// Sends a message, and expects that it is refused for this reason.
+    pub async fn is_refused(&mut self, payload: &Value, contents: &[u8], reason: &str) -> Value {
+        self.send("refused", payload, contents).await;
+        self.expect_refusal("refused", reason).await
+    }
+
+    /// Reads up to `CaughtUp`. Returns the contents of the blobs before it, and `complete` or the reason that it gives.
+    pub async fn backlog(&mut self) -> (Vec<Vec<u8>>, String) {
+        let mut blobs = Vec::new();
+        loop {
+            let Frame { payload, contents, .. } = self.next().await;
+            if payload["type"] == "CaughtUp" {
+                assert_eq!(payload["complete"], payload.get("reason").is_none());
+                return (blobs, payload["reason"].as_str().unwrap_or("complete").to_owned());
+            }
+            blobs.push(contents);
+        }
+    }
+
+    /// Proves that the relay has handled all messages so far, and has nothing else to send.
+    pub async fn ping(&mut self) {
+        self.send("ping", &json!({"type": "Ping"}), b"").await;
+        assert_eq!(self.expect("Pong").await.id, "ping");
+    }
+}
