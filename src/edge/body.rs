@@ -1,4 +1,4 @@
-//! Reads JSON request bodies with a limit on size and time, and discards what no route has read of a body.
+//! Reads request bodies with a limit on size and time, and discards what no route has read of a body.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -46,15 +46,24 @@ pub async fn json(request: Request, settings: &EdgeSettings) -> Result<String, B
 async fn read(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyError> {
     check(request.headers(), settings.max_body_size)?;
     let has_type = request.headers().contains_key(CONTENT_TYPE);
-    let pace = Pace::new(settings.handshake_timeout);
-    let body = Limited::new(request.into_body(), settings.max_body_size).map_frame(|frame| counted(&pace, frame));
-    let read = pace.limit(body.collect()).await.ok_or(BodyError::Timeout)?;
-    let bytes = read.map_err(|error| classify(&*error))?.to_bytes();
+    let bytes = bytes(request, settings).await?;
     match (bytes.is_empty(), has_type) {
         (true, _) => Err(BodyError::Empty),
         (false, false) => Err(BodyError::MediaType("undefined".to_owned())),
         (false, true) => Ok(bytes),
     }
+}
+
+/// Reads a body of any content type.
+///
+/// # Errors
+/// When the body is too long, too slow or incomplete.
+pub async fn bytes(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyError> {
+    check_length(request.headers(), settings.max_body_size)?;
+    let pace = Pace::new(settings.handshake_timeout);
+    let body = Limited::new(request.into_body(), settings.max_body_size).map_frame(|frame| counted(&pace, frame));
+    let read = pace.limit(body.collect()).await.ok_or(BodyError::Timeout)?;
+    Ok(read.map_err(|error| classify(&*error))?.to_bytes())
 }
 
 /// Has `router` answer a request. Before the response is sent, the rest of the body is read and discarded, at the
@@ -125,10 +134,13 @@ impl HttpBody for SharedBody {
 
 /// Checks what a request says of its body.
 fn check(headers: &HeaderMap, max_bytes: usize) -> Result<(), BodyError> {
-    if announced_length(headers).is_some_and(|length| length > max_bytes as u64) {
-        return Err(BodyError::TooLarge);
-    }
+    check_length(headers, max_bytes)?;
     if headers.contains_key(CONTENT_TYPE) { require_json(headers) } else { Ok(()) }
+}
+
+fn check_length(headers: &HeaderMap, max_bytes: usize) -> Result<(), BodyError> {
+    let is_too_long = announced_length(headers).is_some_and(|length| length > max_bytes as u64);
+    if is_too_long { Err(BodyError::TooLarge) } else { Ok(()) }
 }
 
 fn announced_length(headers: &HeaderMap) -> Option<u64> {

@@ -43,6 +43,15 @@ impl ServiceGate {
         self.enabled.has(service)
     }
 
+    /// Whether a client of `service` may pass. One that may not is counted.
+    pub(super) fn passes(&self, service: Service) -> bool {
+        let passes = self.serves(service);
+        if !passes {
+            self.count();
+        }
+        passes
+    }
+
     /// Returns `routes` as they are if `service` is enabled, and otherwise the same paths with a refusal.
     pub(super) fn guard<S: Clone + Send + Sync + 'static>(&self, service: Service, routes: Router<S>) -> Router<S> {
         if self.serves(service) {
@@ -69,10 +78,9 @@ impl ServiceGate {
     /// # Errors
     /// The step that closes the socket, if the service is disabled.
     pub(super) fn admit(&self, service: Service, outbox: &Outbox) -> Result<(), Step> {
-        if self.serves(service) {
+        if self.passes(service) {
             return Ok(());
         }
-        self.count();
         if service == Service::Vault {
             // Agents and vaults show error frames to their users. Pushing fails only when the socket is being closed.
             outbox.text(session::error(CODE, reason(service), None)).unwrap_or_default();
@@ -95,7 +103,7 @@ impl ServiceGate {
     }
 }
 
-const fn reason(service: Service) -> &'static str {
+pub(super) const fn reason(service: Service) -> &'static str {
     match service {
         Service::Vault => "this node does not serve vaults: see RELAY_SERVICES",
         Service::Mailbox => "this node does not serve mailboxes: see RELAY_SERVICES",

@@ -5,6 +5,7 @@ mod deferred;
 mod disabled;
 mod health;
 mod mailbox;
+mod mailbox_post;
 mod metrics;
 mod root;
 mod vault;
@@ -67,6 +68,7 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
         // Mailbox clients may use any path, and proxies append a slash to the paths of vaults and agents.
         .route("/ws/", get(root::socket))
         .route("/ws-client/", get(root::socket))
+        .route("/v1/mailboxes/{id}", get(mailbox::socket).post(mailbox_post::store))
         .fallback(mailbox::socket)
         .layer(from_fn_with_state(joined, health::await_joining))
         .merge(health::routes())

@@ -1,0 +1,136 @@
+//! `POST /v1/mailboxes/ID`: stores the body of the request as a blob. Refusals have the form of RFC 9457.
+
+use axum::RequestExt;
+use axum::extract::{Path, Query, Request, State};
+use axum::response::{IntoResponse, Response};
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderMap, HeaderValue, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{Services, disabled};
+use crate::config::Service;
+use crate::edge::client::ClientInfo;
+use crate::edge::errors::{self, BodyError};
+use crate::edge::refusal::Refused;
+use crate::edge::{body, rate};
+use crate::mailbox::Post;
+use crate::wire::vauchi::extensions::{Failure, Reason};
+use crate::wire::vauchi::payload::Status;
+
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
+#[derive(Deserialize)]
+struct Parameters {
+    #[serde(default)]
+    sender_id: String,
+}
+
+/// Answers 201 once the blob is durable, also to a repeat.
+pub async fn store(State(services): State<Services>, mut request: Request) -> Result<Response, Problem> {
+    let Services { edge, gate, mailbox, .. } = &services;
+    if !gate.passes(Service::Mailbox) {
+        return Err(Reason::Unsupported.into());
+    }
+    rate::charge(edge, &mut request).map_err(|limited| Failure::rate_limited(limited.retry_after))?;
+    let Path(recipient_id) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
+    let Query(Parameters { sender_id }) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
+    let message_id = idempotency_key(request.headers())?;
+    let address = ClientInfo::of(edge, request.extensions(), request.headers()).address;
+    let body = body::bytes(request, &edge.settings).await.inspect_err(|error| {
+        if *error == BodyError::TooLarge {
+            edge.refuse(Refused::TooBig, address);
+        }
+    })?;
+    let message_id = mailbox.post(Post { address, sender_id, recipient_id, message_id, body }).await?;
+    Ok(errors::json(StatusCode::CREATED, &json!({"message_id": message_id, "status": Status::Stored.name()})))
+}
+
+/// Reads the key with the quotes that the IETF's draft puts around it, or without, as most clients send it.
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Reason> {
+    let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
+    let text = std::str::from_utf8(value.as_bytes()).map_err(|_| Reason::Malformed)?;
+    let key = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
+    // An empty key comes from a variable that was not set. It must not make all messages repeats of the first.
+    Ok((!key.is_empty()).then(|| key.to_owned()))
+}
+
+/// The refusal of a post.
+pub struct Problem {
+    status: StatusCode,
+    detail: &'static str,
+    failure: Failure,
+}
+
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        let (status, detail) = match failure.reason {
+            Reason::RateLimited => (StatusCode::TOO_MANY_REQUESTS, "you have sent too many messages: wait, and repeat"),
+            Reason::Unavailable => (
+                StatusCode::SERVICE_UNAVAILABLE,
+                "this node cannot store blobs now: repeat with the same Idempotency-Key, at any node",
+            ),
+            Reason::NodeFull => (StatusCode::INSUFFICIENT_STORAGE, "this node has no room: try another"),
+            // These are no server errors, for which a load balancer might take a healthy node out of service.
+            Reason::MailboxFull => (StatusCode::CONFLICT, "the mailbox is full until its owner fetches what waits"),
+            Reason::SenderShare => {
+                (StatusCode::CONFLICT, "your share of the mailbox is full until its owner fetches what waits")
+            }
+            Reason::TooLarge => {
+                (StatusCode::PAYLOAD_TOO_LARGE, "the body exceeds RELAY_MAX_MESSAGE_SIZE or 16 MiB: send it in parts")
+            }
+            Reason::Unsupported => (StatusCode::FORBIDDEN, disabled::reason(Service::Mailbox)),
+            Reason::NoiseRequired => {
+                (StatusCode::FORBIDDEN, "this node takes blobs only over Noise: see RELAY_REQUIRE_NOISE_ENCRYPTION")
+            }
+            Reason::Malformed => (
+                StatusCode::BAD_REQUEST,
+                "the mailbox must be 64 hex digits, and sender_id and Idempotency-Key text of at most 256 bytes",
+            ),
+            // Only a WebSocket has a proof and devices.
+            Reason::NotOwner
+            | Reason::TooManyDevices
+            | Reason::ClockSkew
+            | Reason::InvalidProof
+            | Reason::NonceReused => (StatusCode::FORBIDDEN, "you may not store this blob"),
+        };
+        Self { status, detail, failure }
+    }
+}
+
+impl From<Reason> for Problem {
+    fn from(reason: Reason) -> Self {
+        Failure::from(reason).into()
+    }
+}
+
+impl From<BodyError> for Problem {
+    fn from(error: BodyError) -> Self {
+        let status = match error {
+            BodyError::TooLarge => return Reason::TooLarge.into(),
+            BodyError::Timeout => StatusCode::REQUEST_TIMEOUT,
+            _ => StatusCode::BAD_REQUEST,
+        };
+        Self { status, detail: "the body did not arrive whole: send it again", failure: Reason::Malformed.into() }
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let Self { status, detail, failure } = self;
+        // Without a `type`, the title is the phrase of the status (RFC 9457, section 4.2.1).
+        let mut problem = json!({
+            "title": status.canonical_reason(),
+            "status": status.as_u16(),
+            "detail": detail,
+            "reason": failure.reason.name(),
+        });
+        let mut headers = HeaderMap::new();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+        if let Some(millis) = failure.retry_after_ms() {
+            problem["retry_after_ms"] = millis.into();
+            headers.insert(RETRY_AFTER, millis.div_ceil(1000).into());
+        }
+        (headers, errors::json(status, &problem)).into_response()
+    }
+}
