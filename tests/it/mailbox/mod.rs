@@ -1,6 +1,8 @@
 //! Mailboxes (Vauchi), on one node and in a cluster.
 
 mod access; // who may read a mailbox
+mod answers; // the reasons of refusals
+mod caught_up; // the end of the backlog
 mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
@@ -10,6 +12,8 @@ mod messages; // each message of the protocol
 mod missed_purges; // purges that reach a store late, or by another node
 mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
+mod posts; // blobs by HTTP
+mod raw; // contents as plain bytes
 mod returning_nodes; // blobs of nodes that were away
 mod sessions; // how connections begin, deliver and end
 mod strangers; // purges and acknowledgments under a name that another key has bound elsewhere

@@ -5,6 +5,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::{Certified, NAME, listed, shared_certificate, tls_port};
+use crate::support::application::{Application, handshake};
 use crate::support::mailbox::with;
 use crate::support::metrics::{count, counter_is};
 use crate::support::turn::{TURN_SECRET, TurnPorts, allocate_on, allocate_over_tcp};
@@ -28,6 +29,13 @@ async fn requests_and_blobs_cross_two_nodes_over_tls_beside_the_plain_port() {
     let mut recipient = TestMailbox::plain(one.address, &id('a')).await;
     TestMailbox::plain(other.address, &id('b')).await.store("m", &id('a'), b"blob").await;
     recipient.expect_blob(b"blob").await;
+
+    let mut application = Application::idle(other.address, handshake(&id('c'))).await;
+    post(one.address, &format!("/v1/mailboxes/{}", id('c')), &json!(7)).await.expect(201);
+    application.expect_blob(b"7").await;
+    application.is_refused(&json!({"type": "Later"}), b"", "unsupported").await;
+    application.store("m", &id('a'), b"raw").await;
+    recipient.expect_blob(b"raw").await;
 }
 
 #[tokio::test]

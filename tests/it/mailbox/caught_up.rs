@@ -1,0 +1,122 @@
+//! `CaughtUp` follows the backlog, and calls it complete only if every store that may hold a part of it was read.
+
+use futures::FutureExt;
+use waystation::edge::admin::proto::DrainRequest;
+
+use crate::support::admin::{LONG_DRAIN, admin, printed};
+use crate::support::application::{Application, handshake};
+use crate::support::backends::{apply, is_store_shared, on_both_backends};
+use crate::support::cluster::{heal, kill, split};
+use crate::support::federation::{federated_clusters_by_proxy, is_federated};
+use crate::support::mailbox::{proof, proven_id, store_backlog};
+use crate::support::{TestMailbox, TestNode, id, intercept, until_async};
+
+/// Stores one blob for the recipient at each of these nodes.
+async fn store_at(nodes: impl IntoIterator<Item = &TestNode>) {
+    for node in nodes {
+        TestMailbox::plain(node.public, &id('a')).await.store(&node.public.to_string(), &proven_id(1), b"x").await;
+    }
+}
+
+/// Connects the recipient. Returns how many blobs come before `CaughtUp`, and what that says.
+async fn visit(node: &TestNode) -> (usize, String) {
+    let (blobs, verdict) = Application::open(node.public, proof(1)).await.backlog().await;
+    (blobs.len(), verdict)
+}
+
+/// Visits until the backlog is complete, which it is not while links are new. Then it must have all blobs.
+async fn becomes_complete(node: &TestNode, blobs: usize) {
+    until_async("the backlog is complete", async || {
+        let (count, verdict) = visit(node).await;
+        assert!(count == blobs || verdict == "unavailable", "{count} blobs, {verdict}");
+        verdict == "complete"
+    })
+    .await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn it_follows_all_pages_of_all_nodes_and_comes_once() {
+    let nodes = TestNode::cluster(3, &[]).await;
+    store_at(&nodes).await;
+    let blobs = 3 + store_backlog(&nodes[1], &proven_id(1)).await.len();
+    becomes_complete(&nodes[0], blobs).await;
+
+    let mut client = Application::idle(nodes[0].public, handshake(&id('c'))).await;
+    for message in ["one", "two"] {
+        client.store(message, &id('c'), b"x").await;
+        client.expect_blob(b"x").await;
+    }
+    client.ping().await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_dead_node_with_a_disk_of_its_own_leaves_a_gap_until_it_is_dismissed() {
+    let mut nodes = TestNode::cluster(3, &[]).await;
+    store_at(&nodes).await;
+    becomes_complete(&nodes[0], 3).await;
+    let dead = nodes[2].node().cluster.me.node.to_string();
+    kill(&mut nodes, 2).await;
+    if is_store_shared() {
+        return assert_eq!(visit(&nodes[0]).await, (3, "complete".to_owned()));
+    }
+    assert_eq!(visit(&nodes[0]).await, (2, "unavailable".to_owned()));
+    printed(nodes[1].node().admin, &["dismiss", &dead]).await;
+    becomes_complete(&nodes[0], 2).await;
+}
+
+#[tokio::test]
+async fn an_evacuated_node_leaves_no_gap() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    store_at(&nodes).await;
+    admin(&nodes[1]).await.drain(DrainRequest { evacuate: true, ..LONG_DRAIN }).await.unwrap();
+    let [staying, leaving] = <[TestNode; 2]>::try_from(nodes).ok().unwrap();
+    leaving.drain().await;
+    staying.view_is(1).await;
+    becomes_complete(&staying, 2).await;
+}
+
+#[tokio::test]
+async fn the_blobs_behind_a_partition_follow_when_it_heals() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    store_at(&nodes).await;
+    becomes_complete(&nodes[0], 2).await;
+    split(&nodes).await;
+    let mut recipient = Application::open(nodes[0].public, proof(1)).await;
+    assert_eq!(recipient.backlog().await, (vec![b"x".to_vec()], "unavailable".to_owned()));
+    heal(&nodes).await;
+    recipient.expect_blob(b"x").await;
+}
+
+#[tokio::test]
+async fn a_live_node_that_does_not_answer_leaves_a_gap() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    store_at(&nodes).await;
+    becomes_complete(&nodes[0], 2).await;
+    intercept::pages(&nodes[1], false, |_| std::future::pending().boxed());
+    assert_eq!(visit(&nodes[0]).await, (1, "unavailable".to_owned()));
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn it_covers_every_store_of_other_regions() {
+    let (mut regions, proxies) = federated_clusters_by_proxy(&[1, 2], &[]).await;
+    store_at(regions.iter().flatten()).await;
+    becomes_complete(&regions[0][0], 3).await;
+
+    kill(&mut regions[1], 1).await;
+    let (blobs, verdict) = if is_store_shared() { (3, "complete") } else { (2, "unavailable") };
+    assert_eq!(visit(&regions[0][0]).await, (blobs, verdict.to_owned()));
+
+    proxies[1].cut();
+    is_federated(&regions[0][0], 0).await;
+    assert_eq!(visit(&regions[0][0]).await, (1, "unavailable".to_owned()));
+}
+
+#[tokio::test]
+async fn a_client_that_may_only_send_is_told_so() {
+    let node = TestNode::start(&[("RELAY_REQUIRE_PROOF", "true")]).await;
+    let mut client = Application::open(node.public, handshake(&id('a'))).await;
+    assert_eq!(client.backlog().await, (vec![], "not_owner".to_owned()));
+}
