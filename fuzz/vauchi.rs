@@ -3,9 +3,10 @@
 use bolero::check;
 use waystation::domain::clock::Millis;
 use waystation::wire::vauchi::array;
+use waystation::wire::vauchi::extensions::Reason;
 use waystation::wire::vauchi::frame::DecodeError;
 use waystation::wire::vauchi::handshake::{Handshake, is_id};
-use waystation::wire::vauchi::incoming::Incoming;
+use waystation::wire::vauchi::incoming::{Incoming, Salvaged};
 use waystation::wire::vauchi::outgoing::{Outgoing, RelayPayload};
 use waystation::wire::vauchi::payload::ClientPayload;
 
@@ -29,6 +30,39 @@ fn incoming() {
         let written = message.encode();
         assert_eq!(written[..4], u32::try_from(written.len() - 4).unwrap().to_be_bytes());
         assert_eq!(Incoming::decode(&written), Ok(message));
+    });
+}
+
+#[test]
+fn raw() {
+    check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
+        let Ok(message) = Incoming::decode_raw(input) else { return };
+        let behind = &input[4 + u32::from_be_bytes(input[..4].try_into().unwrap()) as usize..];
+        match &message.payload {
+            ClientPayload::EncryptedUpdate(update) => assert!(behind.is_empty() || update.ciphertext == behind),
+            ClientPayload::DeviceSyncMessage(sync) => assert!(behind.is_empty() || sync.encrypted_payload == behind),
+            ClientPayload::Ignored => {}
+            _ => assert_eq!(Incoming::decode(input).as_ref(), Ok(&message)),
+        }
+        assert_eq!(Incoming::decode_raw(&message.encode()), Ok(message));
+    });
+}
+
+#[test]
+fn refusal() {
+    check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
+        let Salvaged { message_id, features } = Salvaged::from_frame(input);
+        if let Ok(message) = Incoming::decode_raw(input).or_else(|_| Incoming::decode(input)) {
+            assert_eq!(message_id, message.message_id);
+            if let ClientPayload::Handshake(handshake) = message.payload {
+                assert!(features.answers || !handshake.features.answers);
+            }
+        }
+        let failure = Reason::Unavailable.into();
+        let payload = RelayPayload::Refusal { message_id: &message_id, failure, server_time: Some(NOW) };
+        let frame = Outgoing { message_id: "r", now: NOW, payload }.encode();
+        let answer: serde_json::Value = serde_json::from_slice(&frame[4..]).unwrap();
+        assert_eq!(answer["payload"]["message_id"], *message_id);
     });
 }
 
@@ -71,6 +105,7 @@ fn delivery() {
         let outgoing = Outgoing { message_id: &id, now: NOW, payload };
         let frame = outgoing.encode();
         assert_eq!(outgoing.frame_len(), frame.len());
+        assert_eq!(Incoming::decode_raw(&outgoing.encode_raw()), Incoming::decode(&frame));
         let Ok(Incoming { message_id, payload: ClientPayload::EncryptedUpdate(update), .. }) = Incoming::decode(&frame)
         else {
             panic!("a delivery reads as an update");
