@@ -11,8 +11,8 @@ from websockets.sync.client import ClientConnection, connect
 
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/mailboxes.md").read_text(encoding="utf-8")
-LINE = re.compile(r"^(\w+) +([→←]) (\S+) +(\{.*\})$", re.MULTILINE)
-NAMES = re.compile(r"\b(ALICE|BOB|PHONE|LAPTOP|HASH)\b")
+LINE = re.compile(r"^(\w+) +([→←]) (\S+) +(\{.*\})(?: \+ (\w+))?$", re.MULTILINE)
+NAMES = re.compile(r"\b(ALICE|BOB|CAROL|PHONE|LAPTOP|HASH)\b")
 TIMEOUT_SECONDS = 30
 
 
@@ -25,16 +25,17 @@ def play(urls: list[str]) -> None:
     ids: dict[str, str] = {}
     with ExitStack() as stack:
         sockets = {}
-        for who, direction, name, text in lines:
+        for who, direction, name, text, contents in lines:
             if who not in sockets:
                 sockets[who] = stack.enter_context(connect(urls[len(sockets) % len(urls)], proxy=None))
             payload = json.loads(re.sub(r'"(r\d+)"', lambda name: json.dumps(ids[name[1]]), text))
             if direction == "→":
-                _send(sockets[who], name, payload)
+                _send(sockets[who], name, payload, contents.encode())
                 continue
             frame = sockets[who].recv(TIMEOUT_SECONDS)
-            assert int.from_bytes(frame[:4], "big") == len(frame) - 4
-            message = json.loads(frame[4:])
+            end = 4 + int.from_bytes(frame[:4], "big")
+            assert len(frame) >= end and frame[end:] == contents.encode(), f"{who} got {frame!r}"
+            message = json.loads(frame[4:end])
             assert _matches(payload, message["payload"]), f"{who} got {message['payload']} instead of {payload}"
             if name.startswith("r"):
                 ids[name] = message["message_id"]
@@ -43,11 +44,14 @@ def play(urls: list[str]) -> None:
 
 
 def missing_types() -> list[str]:
-    """The types of payloads that the relay reads or writes, and that the page does not show."""
+    """The types of payloads and the reasons of refusals that the relay has, and that the page does not show."""
     source = (ROOT / "src/wire/vauchi/payload.rs").read_text(encoding="utf-8")
     types = set(re.findall(r'(?:"type":|w\.start\()"(\w+)"', source))
-    assert types, "the source names no types"
-    return sorted(name for name in types if f'"type":"{name}"' not in PAGE)
+    extensions = (ROOT / "src/wire/vauchi/extensions.rs").read_text(encoding="utf-8")
+    reasons = re.findall(r'Self::\w+ => "(\w+)"', extensions)
+    assert types and reasons, "the source names no types or no reasons"
+    shown = [f'"type":"{name}"' for name in types] + [f"| `{name}` |" for name in reasons]
+    return sorted(text for text in shown if text not in PAGE)
 
 
 def forge(url: str, sender: str, recipient: str) -> None:
@@ -60,9 +64,9 @@ def forge(url: str, sender: str, recipient: str) -> None:
         assert answers[1]["status"] == "Stored", answers
 
 
-def _send(socket: ClientConnection, message_id: str, payload: dict) -> None:
+def _send(socket: ClientConnection, message_id: str, payload: dict, contents: bytes = b"") -> None:
     body = json.dumps({"version": 1, "message_id": message_id, "timestamp": int(time.time()), "payload": payload})
-    socket.send(len(body).to_bytes(4, "big") + body.encode())
+    socket.send(len(body).to_bytes(4, "big") + body.encode() + contents)
 
 
 def _matches(shown: dict, received: dict) -> bool:
