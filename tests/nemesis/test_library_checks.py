@@ -131,11 +131,14 @@ class LibraryChecks(unittest.TestCase):
         self.note(1, "error", what="a blob does not decrypt")
         self.expect("the library reported an error/calm")
 
-    def test_a_store_is_unavailable_only_in_a_fault(self) -> None:
-        self.note(2, "error", reason="unavailable", what="the backlog is incomplete")
+    def test_a_store_is_unavailable_only_to_a_connection_that_met_a_fault(self) -> None:
+        self.note(50, "error", reason="unavailable", what="the backlog is incomplete")
         self.expect("a store was unavailable/calm")
         self.note(1, "fault", fault="isolate", number=0)
+        self.note(2, "fault-over", number=0)
         self.expect()
+        self.note(40, "connected", node="n2")
+        self.expect("a store was unavailable/calm")
 
     def test_a_run_sends_all_that_was_planned(self) -> None:
         self.planned = 1

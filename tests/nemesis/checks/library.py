@@ -21,8 +21,7 @@ def check(run: Run) -> Iterator[Finding]:
         yield from direction.check_deliveries()
         yield from direction.check_order()
     for event in run.of["error"]:
-        kind = "a store was unavailable" if event.get("reason") == "unavailable" else "the library reported an error"
-        yield run.finding(kind, event["t"], event["t"], f"in {event['client']}: {event['what']}")
+        yield _judge_error(run, event)
     if len(run.of["send"]) != run.of["library"][0]["planned"]:
         yield Finding("not all messages were sent", summary(run))
     if len(run.of["connected"]) <= len(CLIENTS) and any(fault.name in DISCONNECTING for fault in run.faults):
@@ -31,6 +30,16 @@ def check(run: Run) -> Iterator[Finding]:
 
 def summary(run: Run) -> str:
     return "\n".join([f"{len(run.faults)} faults", *(direction.summary() for direction in _directions(run))])
+
+
+def _judge_error(run: Run, error: Event) -> Finding:
+    kind, since = "the library reported an error", error["t"]
+    if error.get("reason") == "unavailable":
+        # It comes at the end of the backlog, and is about all the time since the handshake.
+        handshakes = [event["t"] for event in run.of["connected"] if event["client"] == error["client"]]
+        kind, since = "a store was unavailable", max((time for time in handshakes if time <= since), default=since)
+    finding: Finding = run.finding(kind, since, error["t"], f"in {error['client']}: {error['what']}")
+    return finding
 
 
 def _directions(run: Run) -> list["Direction"]:
@@ -82,8 +91,7 @@ class Direction:
 
     def summary(self) -> str:
         files = [number for number in self._stored if self._is_file(number)]
-        pairs = itertools.pairwise(self._stored.values())
-        interrupted = sum(this["number"] in files and this["node"] != before["node"] for before, this in pairs)
+        interrupted = sum(len(self._offered_to(number)) > 1 for number in files)
         in_faults = sum(bool(self._run.faults_between(event["t"], event["t"], 0)) for event in self._stored.values())
         reconnects = len(self._events("connected", self._sender)[1:])
         return (
@@ -107,7 +115,7 @@ class Direction:
         """Whether this message took a way around the holder, while the recipient's node could not read from that."""
         if self._offered_to(number) == {holder}:
             return False
-        since, till = self._sent[number]["t"], self._arrived[number]["t"]
+        since, till = self._left_outbox(number), self._arrived[number]["t"]
         readers = self._nodes_of(self._recipient, since, till)
         for cut in self._run.of["out-of-reach"]:
             if cut["since"] <= till and since <= cut["t"] + self._run.settle:
@@ -123,7 +131,12 @@ class Direction:
 
     def _offered_to(self, number: int) -> set[str]:
         """The nodes that may have a copy, because a node can store a blob and die before it answers."""
-        return self._nodes_of(self._sender, self._sent[number]["t"], self._stored[number]["t"])
+        return self._nodes_of(self._sender, self._left_outbox(number), self._stored[number]["t"])
+
+    def _left_outbox(self, number: int) -> float:
+        """The library sends a message only when the one before it is stored, so no earlier fault is an excuse."""
+        send = self._sent[number]
+        return float(max(send["t"], self._stored.get(number - 1, send)["t"]))
 
     def _nodes_of(self, client: str, since: float, till: float) -> set[str]:
         connections = itertools.pairwise([*self._events("connected", client), {"t": math.inf}])

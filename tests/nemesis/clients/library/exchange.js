@@ -31,7 +31,7 @@ const RANDOM_BYTES = 65_536;
 export function exchange(plan, store, print) {
   /** @param {string} kind @param {object} members */
   function note(kind, members) {
-    print(JSON.stringify({ is: kind, wall: (performance.timeOrigin + performance.now()) / 1000, ...members }));
+    print(JSON.stringify({ is: kind, wall: wallSeconds(), ...members }));
   }
 
   const identity = Identity.fromSecret(plan.secret);
@@ -46,23 +46,34 @@ export function exchange(plan, store, print) {
     onState: ({ status, url, reason }) => note(status, { url, reason }),
   });
 
+  /** @param {number} number @param {Uint8Array} data */
+  async function send(number, data) {
+    // The promise also waits for the client's own store, so the last progress has the time of the relay's answer.
+    let wall = 0;
+    const { url } = await client.send(partner, data, {
+      onProgress: () => (wall = wallSeconds()),
+      onWaiting: (reason) => note("waiting", { number, reason }),
+    });
+    note("stored", { number, url, wall });
+  }
+
   async function sendAll() {
-    await client.caughtUp();
     const began = performance.now();
     for (const [number, { share, bytes }] of timetable(plan).entries()) {
       const earlyMs = began + share * plan.seconds * 1000 - performance.now();
       if (earlyMs > 0) await new Promise((resolve) => setTimeout(resolve, earlyMs));
       const data = contents(number, bytes);
       note("send", { from: identity.id, ...(await describe(data)) });
-      client.send(partner, data, { onWaiting: (reason) => note("waiting", { number, reason }) }).then(
-        ({ url }) => note("stored", { number, url }),
-        (error) => note("rejected", { number, what: String(error) }),
-      );
+      send(number, data).catch((error) => note("rejected", { number, what: String(error) }));
     }
   }
 
   sendAll().catch((error) => note("error", { what: String(error) }));
   return client;
+}
+
+function wallSeconds() {
+  return (performance.timeOrigin + performance.now()) / 1000;
 }
 
 /** The size of each message, and the share of the run after which it is due. @param {Plan} plan */
