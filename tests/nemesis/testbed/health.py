@@ -64,7 +64,7 @@ def heal(testbed):
 
 
 def check_at_rest(testbed, before=None):
-    """Checks nodes that have no clients any more. `before` is their usage before the faults, if it is to be compared."""
+    """Checks nodes that have no clients any more. `before` is their usage before the faults, to compare with."""
     ended = _ended_nodes(testbed)
     nodes = [node for node in testbed.nodes if node not in ended]
     if nodes and before:
