@@ -1,49 +1,65 @@
-//! One load generator for the relay and for NATS. Only the messages differ: `relay` and `nats` write and read them.
+//! One load generator for all sides. Only the messages differ: `relay` and `nats` write and read them, and the server
+//! in `bare` takes the relay's clients. `tasks` runs the clients of a load, and `round` measures it.
 
+pub mod bare;
+mod client;
+mod cpu;
+mod messages;
 mod nats;
+pub mod options;
 mod relay;
+pub mod report;
+mod round;
+mod tasks;
+mod websocket;
 
-use std::collections::VecDeque;
 use std::fmt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, bail};
-use futures::future::{select_all, try_join_all};
-use futures::{SinkExt, StreamExt};
-use tokio::net::TcpStream;
-use tokio::time::{sleep, timeout};
-use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
-use tokio_tungstenite::{WebSocketStream, client_async_with_config};
-use waystation::bench::process::usage;
+use anyhow::bail;
 
-use crate::servers::{START_TIMEOUT, Server};
+use crate::servers::Server;
+use client::Pair;
+use nats::jetstream;
 
 pub use nats::Nats;
 
-/// Bytes of a blob, and of the encrypted payload of a request or response.
-const PAYLOAD_BYTES: usize = 256;
-
-/// Mailboxes, or subjects, that each storing client writes to in turn.
-const MAILBOXES: usize = 100;
-
-/// Longest time that a round may take beyond its length, for connecting and for the last answers.
-const ROUND_TIMEOUT: Duration = Duration::from_secs(10);
-
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub enum Work {
     /// Requests from clients at the first node, each with a responder of its own at the last.
     Requests { nodes: usize },
     /// Blobs that one node syncs to disk before it answers.
     Stores,
+    /// The whole life of blobs. Each sender at the first node has a recipient of its own at the second.
+    Deliveries,
+}
+
+impl Work {
+    fn nodes(self) -> usize {
+        match self {
+            Self::Requests { nodes } => nodes,
+            Self::Stores => 1,
+            Self::Deliveries => 2,
+        }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Pace {
+    /// Each client keeps this many requests without an answer.
+    InFlight(usize),
+    /// Each client sends on a fixed schedule with this interval, and the clients are spread evenly over it.
+    Every(Duration),
 }
 
 #[derive(Clone, Copy)]
 pub struct Load {
     pub work: Work,
+    /// Clients that send requests or blobs. Their responders and recipients are not counted.
     pub clients: usize,
-    /// Requests that each client has sent and that have no answer yet.
-    pub in_flight: usize,
+    pub pace: Pace,
+    /// Bytes of a blob, or of the encrypted payload of a request and of its response.
+    pub bytes: usize,
 }
 
 impl fmt::Display for Load {
@@ -52,193 +68,60 @@ impl fmt::Display for Load {
             Work::Requests { nodes: 1 } => write!(f, "round trips through one node")?,
             Work::Requests { nodes } => write!(f, "round trips through {nodes} nodes")?,
             Work::Stores => write!(f, "durable stores")?,
+            Work::Deliveries => write!(f, "a blob's whole life across 2 nodes")?,
         }
-        write!(f, "; clients: {}, in flight for each: {}", self.clients, self.in_flight)
+        write!(f, "; bytes: {}, clients: {}, ", self.bytes, self.clients)?;
+        match self.pace {
+            Pace::InFlight(count) => write!(f, "in flight for each: {count}"),
+            Pace::Every(interval) => write!(f, "each sends every {interval:?}"),
+        }
     }
 }
 
-/// The result of one round.
-pub struct Round {
-    pub operations: usize,
-    pub per_second: f64,
-    /// CPU time of all nodes for each operation.
-    pub cpu_us: f64,
-    /// The median time from a request to its answer.
-    pub latency_us: f64,
+#[derive(Clone, Copy, PartialEq)]
+pub enum Kind {
+    Nats,
+    Bare,
+    Relay,
 }
 
-/// The running nodes of one side.
+/// The running nodes of one side. There is at least one.
 pub struct Broker {
+    pub name: String,
     kind: Kind,
     nodes: Vec<Server>,
 }
 
-#[derive(Clone, Copy)]
-enum Kind {
-    Relay,
-    Nats,
-}
-
-/// The protocol of a client that sends requests, or blobs.
-trait Requester {
-    /// Writes the request of this number.
-    fn request(&mut self, number: usize) -> Message;
-
-    /// Returns the number of requests that a message answers. A refusal is an error.
-    fn read(&mut self, message: &[u8], replies: &mut Vec<Message>) -> anyhow::Result<usize>;
-}
-
-/// The protocol of a client that answers requests.
-trait Responder {
-    fn read(&mut self, message: &[u8], replies: &mut Vec<Message>) -> anyhow::Result<()>;
-}
-
-struct Socket(WebSocketStream<TcpStream>);
-
-impl Socket {
-    async fn open(node: &Server, path: &str) -> anyhow::Result<Self> {
-        let tcp = TcpStream::connect(node.address.trim_start_matches("ws://")).await?;
-        tcp.set_nodelay(true)?;
-        let config = WebSocketConfig::default().read_buffer_size(16 << 10).write_buffer_size(0);
-        Ok(Self(client_async_with_config(format!("{}{path}", node.address), tcp, Some(config)).await?.0))
-    }
-
-    async fn send(&mut self, message: Message) -> anyhow::Result<()> {
-        Ok(self.0.send(message).await?)
-    }
-
-    async fn send_all(&mut self, messages: &mut Vec<Message>) -> anyhow::Result<()> {
-        for message in messages.drain(..) {
-            self.send(message).await?;
-        }
-        Ok(())
-    }
-
-    async fn next(&mut self) -> anyhow::Result<bytes::Bytes> {
-        loop {
-            match self.0.next().await.context("the server has closed the connection")?? {
-                message @ (Message::Text(_) | Message::Binary(_)) => return Ok(message.into_data()),
-                Message::Close(frame) => bail!("the server has closed the connection: {frame:?}"),
-                _ => {}
-            }
-        }
-    }
-}
-
-type Client<P> = (Socket, Box<P>);
-
 impl Broker {
-    /// Waits until a request is answered: nodes have to find each other first.
-    pub async fn await_answers(&self, work: Work) -> anyhow::Result<()> {
-        let deadline = Instant::now() + START_TIMEOUT;
-        while let Err(error) = self.run(Load { work, clients: 1, in_flight: 1 }, Duration::ZERO).await {
-            if Instant::now() > deadline {
-                return Err(error.context(format!("no answer after {START_TIMEOUT:?}")));
-            }
-            sleep(Duration::from_millis(100)).await;
+    /// Makes what the clients of a round need on the server.
+    async fn prepare(&self, work: Work) -> anyhow::Result<()> {
+        match (self.kind, work) {
+            (Kind::Nats, Work::Stores) => jetstream::prepare_stream(&self.nodes[0]).await,
+            (Kind::Nats, Work::Deliveries) => jetstream::prepare_work_queue(&self.nodes[0]).await,
+            _ => Ok(()),
         }
-        Ok(())
     }
 
-    /// Runs one round with new clients. It fails unless every request is answered.
-    pub async fn run(&self, load: Load, length: Duration) -> anyhow::Result<Round> {
-        timeout(length + ROUND_TIMEOUT, self.measure(load, length)).await.context("an answer is missing")?
-    }
-
-    async fn measure(&self, load: Load, length: Duration) -> anyhow::Result<Round> {
-        let (mut requesters, mut responders) = (Vec::new(), Vec::new());
-        for _ in 0..load.clients {
-            let (requester, responder) = self.connect(load.work).await?;
-            requesters.push(requester);
-            responders.extend(responder.map(|responder| Box::pin(respond(responder))));
-        }
-        // Subscriptions and registrations reach the other node meanwhile.
-        sleep(Duration::from_millis(50)).await;
-        let (begun, cpu) = (Instant::now(), self.cpu()?);
-        let requesting = requesters.iter_mut().map(|requester| request(requester, load.in_flight, begun + length));
-        let has_responders = !responders.is_empty();
-        let mut latencies = tokio::select! {
-            latencies = try_join_all(requesting) => latencies?.concat(),
-            (error, ..) = async { select_all(&mut responders).await }, if has_responders => return Err(error),
-        };
-        let (elapsed, cpu, operations) = (begun.elapsed(), self.cpu()?.saturating_sub(cpu), latencies.len());
-        Ok(Round {
-            operations,
-            per_second: operations as f64 / elapsed.as_secs_f64(),
-            cpu_us: cpu.as_secs_f64() * 1e6 / operations as f64,
-            latency_us: latencies.select_nth_unstable(operations / 2).1.as_secs_f64() * 1e6,
-        })
-    }
-
-    async fn connect(&self, work: Work) -> anyhow::Result<(Client<dyn Requester>, Option<Client<dyn Responder>>)> {
+    async fn connect(&self, Load { work, bytes, .. }: Load) -> anyhow::Result<Pair> {
         let (Some(first), Some(last)) = (self.nodes.first(), self.nodes.last()) else { bail!("there is no node") };
-        let name = hex::encode(rand::random::<[u8; 8]>());
-        Ok(match (self.kind, work) {
-            (Kind::Relay, Work::Stores) => (relay::sender(first, &name).await?, None),
-            (Kind::Nats, Work::Stores) => (nats::publisher(first, &name).await?, None),
-            (Kind::Relay, _) => (relay::agent(first, &name).await?, Some(relay::vault(last, &name).await?)),
-            (Kind::Nats, _) => (nats::requester(first, &name).await?, Some(nats::responder(last, &name).await?)),
-        })
-    }
-
-    fn cpu(&self) -> anyhow::Result<Duration> {
-        self.nodes.iter().map(|node| Ok(usage(node.child.id())?.cpu)).sum()
-    }
-}
-
-/// Keeps requests in flight until `end`, and waits for the last answers. Returns the latencies. Both servers answer the
-/// requests of one client in order.
-async fn request(client: &mut Client<dyn Requester>, in_flight: usize, end: Instant) -> anyhow::Result<Vec<Duration>> {
-    let (socket, protocol) = client;
-    let (mut sent, mut latencies, mut replies) = (VecDeque::new(), Vec::new(), Vec::new());
-    loop {
-        while sent.len() < in_flight && (latencies.is_empty() || Instant::now() < end) {
-            let request = protocol.request(latencies.len() + sent.len());
-            sent.push_back(Instant::now());
-            socket.send(request).await?;
-        }
-        if sent.is_empty() {
-            return Ok(latencies);
-        }
-        for _ in 0..protocol.read(&socket.next().await?, &mut replies)? {
-            latencies.push(sent.pop_front().context("an answer came twice")?.elapsed());
-        }
-        socket.send_all(&mut replies).await?;
-    }
-}
-
-/// Answers requests until the connection fails.
-async fn respond((mut socket, mut protocol): Client<dyn Responder>) -> anyhow::Error {
-    let mut replies = Vec::new();
-    loop {
-        let step = async {
-            protocol.read(&socket.next().await?, &mut replies)?;
-            socket.send_all(&mut replies).await
-        };
-        if let Err(error) = step.await {
-            return error;
+        let name = &messages::random_name();
+        match (self.kind, work) {
+            (Kind::Nats, Work::Requests { .. }) => nats::requests::pair(first, last, name, bytes).await,
+            (Kind::Nats, Work::Stores) => jetstream::publisher_alone(first, name, bytes).await,
+            (Kind::Nats, Work::Deliveries) => jetstream::pair(first, last, name, bytes).await,
+            (_, Work::Requests { .. }) => relay::requests::pair(first, last, name, bytes).await,
+            (_, Work::Stores) => relay::blobs::sender_alone(first, name, bytes).await,
+            (_, Work::Deliveries) => relay::blobs::pair(first, last, name, bytes).await,
         }
     }
-}
 
-/// The encrypted payload of every request and response.
-fn payload() -> String {
-    hex::encode(rand::random::<[u8; PAYLOAD_BYTES / 2]>())
-}
-
-/// Random bytes cannot be compressed, like encrypted blobs.
-fn blob() -> Vec<u8> {
-    let mut blob = vec![0; PAYLOAD_BYTES];
-    rand::fill(&mut blob[..]);
-    blob
-}
-
-/// An id of the length that shipped clients use.
-fn request_id(name: &str, number: usize) -> String {
-    format!("req_{name}{number:016x}")
-}
-
-/// The mailbox of a client's blob of this number: 64 hexadecimal digits, like the id of a recipient.
-fn mailbox(name: &str, number: usize) -> String {
-    format!("{name}{:048x}", number % MAILBOXES)
+    /// Asks the nodes how many blobs they have not deleted.
+    async fn blobs_left(&self) -> anyhow::Result<u64> {
+        match self.kind {
+            Kind::Nats => jetstream::messages_left(&self.nodes[0]).await,
+            Kind::Relay => self.nodes.iter().map(|node| Ok(node.metric("waystation_mailbox_blobs")? as u64)).sum(),
+            // It has only a log, from which no blob can be read.
+            Kind::Bare => Ok(0),
+        }
+    }
 }

@@ -1,0 +1,71 @@
+//! Measures the CPU time of processes.
+//!
+//! `/proc/PID/stat` counts in steps of 10 ms, which is too coarse for a short round with one client. So the total comes
+//! from the scheduler, which counts nanoseconds for each thread. The steps only divide it into user and system time.
+
+use std::collections::HashMap;
+use std::ffi::OsString;
+use std::fs;
+
+use anyhow::{Context, ensure};
+use rustix::param::clock_ticks_per_second;
+
+/// CPU time in seconds.
+#[derive(Clone, Copy)]
+pub struct CpuTime {
+    pub total: f64,
+    pub user: f64,
+}
+
+/// The counters of some processes at one moment.
+#[derive(Default)]
+pub struct Reading {
+    nanoseconds_by_thread: HashMap<OsString, u64>,
+    user_ticks: u64,
+    system_ticks: u64,
+    processes: u64,
+}
+
+impl Reading {
+    pub fn of(pids: impl IntoIterator<Item = u32>) -> anyhow::Result<Self> {
+        let mut reading = Self::default();
+        for pid in pids {
+            reading.add(pid).with_context(|| format!("cannot read the CPU time of process {pid}"))?;
+        }
+        ensure!(!reading.nanoseconds_by_thread.is_empty(), "this kernel has no /proc/PID/schedstat");
+        Ok(reading)
+    }
+
+    fn add(&mut self, pid: u32) -> anyhow::Result<()> {
+        for thread in fs::read_dir(format!("/proc/{pid}/task"))? {
+            let thread = thread?;
+            // The thread may have ended since it was listed.
+            let Ok(schedstat) = fs::read_to_string(thread.path().join("schedstat")) else { continue };
+            self.nanoseconds_by_thread.insert(thread.file_name(), field(&schedstat, 0)?);
+        }
+        // The name of the process may contain spaces. `utime` and `stime` are the 12th and 13th fields after it.
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
+        let (_, after_name) = stat.rsplit_once(')').context("its name is missing")?;
+        self.user_ticks += field(after_name, 11)?;
+        self.system_ticks += field(after_name, 12)?;
+        self.processes += 1;
+        Ok(())
+    }
+
+    pub fn since(&self, earlier: &Self) -> CpuTime {
+        let mut nanoseconds = 0;
+        for (thread, now) in &self.nanoseconds_by_thread {
+            nanoseconds += now.saturating_sub(earlier.nanoseconds_by_thread.get(thread).copied().unwrap_or_default());
+        }
+        let user_ticks = self.user_ticks - earlier.user_ticks;
+        let ticks = user_ticks + self.system_ticks - earlier.system_ticks;
+        // Only the ticks include threads that have ended. Rounding adds at most two of them for each process.
+        let at_least = ticks.saturating_sub(2 * self.processes) as f64 / clock_ticks_per_second() as f64;
+        let total = at_least.max(nanoseconds as f64 / 1e9);
+        CpuTime { total, user: total * user_ticks as f64 / ticks.max(1) as f64 }
+    }
+}
+
+fn field(text: &str, index: usize) -> anyhow::Result<u64> {
+    Ok(text.split_whitespace().nth(index).context("a field is missing")?.parse()?)
+}

@@ -1,0 +1,84 @@
+//! The side of NATS: its servers, and the clients of request-reply and of JetStream.
+
+pub mod jetstream;
+mod protocol;
+pub mod requests;
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context, ensure};
+
+use super::{Broker, Kind, Work};
+use crate::servers::{Server, free_port, local};
+
+/// The program `nats-server`.
+pub struct Nats {
+    program: PathBuf,
+    pub version: String,
+    /// Holds the certificate for routes, and the configuration files.
+    files: tempfile::TempDir,
+}
+
+impl Nats {
+    /// Finds the program, or fetches it.
+    pub fn find() -> anyhow::Result<Self> {
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/tools/nats.sh");
+        let program = PathBuf::from(output_of(&mut Command::new(script))?);
+        let version = output_of(Command::new(&program).arg("--version"))?.replace(':', "");
+        let (files, own) = (tempfile::tempdir()?, rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?);
+        fs::write(files.path().join("certificate.pem"), own.cert.pem())?;
+        fs::write(files.path().join("key.pem"), own.signing_key.serialize_pem())?;
+        Ok(Self { program, version, files })
+    }
+
+    /// Starts the servers that this work needs.
+    pub fn start(&self, work: Work) -> anyhow::Result<Broker> {
+        let route_ports = (0..work.nodes()).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
+        let mut nodes = Vec::new();
+        for (index, port) in route_ports.iter().enumerate() {
+            let name = server_name(index);
+            let mut settings = vec![format!("server_name: {name}"), format!("server_tags: [{name}]")];
+            if route_ports.len() > 1 {
+                settings.push(self.cluster(*port, &route_ports));
+            }
+            if matches!(work, Work::Stores | Work::Deliveries) {
+                settings.push("jetstream { store_dir: streams, sync_interval: always }".to_owned());
+            }
+            nodes.push(self.serve(&settings.join("\n"))?);
+        }
+        Ok(Broker { name: "NATS".to_owned(), kind: Kind::Nats, nodes })
+    }
+
+    /// The settings for routes with TLS between the servers at these ports.
+    fn cluster(&self, own_port: u16, ports: &[u16]) -> String {
+        let (certificate, key) = (self.files.path().join("certificate.pem"), self.files.path().join("key.pem"));
+        let tls = format!("tls {{ cert_file: {certificate:?}, ca_file: {certificate:?}, key_file: {key:?} }}");
+        let routes: Vec<_> = ports.iter().map(|port| format!("nats://{}", local(*port))).collect();
+        format!("cluster {{ name: bench, listen: {:?}, routes: {routes:?}, {tls} }}", local(own_port))
+    }
+
+    fn serve(&self, further: &str) -> anyhow::Result<Server> {
+        let (port, plain) = (free_port()?, local(free_port()?));
+        let (path, websocket) = (self.files.path().join(format!("{port}.conf")), local(port));
+        fs::write(
+            &path,
+            format!("listen: {plain:?}\nwebsocket {{ listen: {websocket:?}, no_tls: true }}\n{further}\n"),
+        )?;
+        let mut program = Command::new(&self.program);
+        program.arg("--config").arg(path).args(["--log", "nats.log"]);
+        Server::run("nats-server", program, port)
+    }
+}
+
+fn output_of(command: &mut Command) -> anyhow::Result<String> {
+    let output = command.stderr(Stdio::inherit()).output().with_context(|| format!("cannot run {command:?}"))?;
+    ensure!(output.status.success(), "{command:?} has failed; its last words are above");
+    Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+}
+
+/// The name of a server is also the tag by which a stream is placed on it.
+fn server_name(index: usize) -> String {
+    format!("node{index}")
+}

@@ -1,0 +1,62 @@
+//! Reads the variables that the first comment of `broker.rs` lists.
+
+use std::env;
+use std::fmt::Display;
+use std::ops::RangeInclusive;
+use std::path::{PathBuf, absolute};
+use std::str::FromStr;
+use std::time::Duration;
+
+use anyhow::Context;
+
+use super::{Kind, Load};
+
+const ROUND: Duration = Duration::from_millis(1500);
+
+/// The longest round takes a minute, because the vaults send no heartbeats.
+const SHARES: RangeInclusive<f64> = 0.05..=40.0;
+
+const SIDES: [(&str, Kind); 3] = [("nats", Kind::Nats), ("bare", Kind::Bare), ("relay", Kind::Relay)];
+
+pub struct Options {
+    pub rows: Vec<(&'static str, Load)>,
+    pub sides: Vec<Kind>,
+    pub binaries: Vec<PathBuf>,
+    pub rounds: usize,
+    /// The length of one round.
+    pub length: Duration,
+}
+
+impl Options {
+    pub fn read(rows: &[(&'static str, Load)]) -> anyhow::Result<Self> {
+        let binaries = env::var_os("BROKER_BENCH_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_waystation").into());
+        Ok(Self {
+            rows: chosen("BROKER_BENCH_ROWS", rows)?,
+            sides: chosen("BROKER_BENCH_SIDES", &SIDES)?.into_iter().map(|(_, kind)| kind).collect(),
+            binaries: env::split_paths(&binaries).map(absolute).collect::<Result<_, _>>()?,
+            rounds: number("BROKER_BENCH_ROUNDS", 5, 1..=1000)?,
+            length: ROUND.mul_f64(number("BROKER_BENCH_SHARE", 1.0, SHARES)?),
+        })
+    }
+}
+
+/// Returns the entries that a variable lists, in its order, or all if it is not set.
+fn chosen<T: Copy>(variable: &str, all: &[(&'static str, T)]) -> anyhow::Result<Vec<(&'static str, T)>> {
+    let Ok(list) = env::var(variable) else { return Ok(all.to_vec()) };
+    let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
+    let find = |wanted| {
+        let entry = all.iter().find(|(name, _)| *name == wanted).copied();
+        entry.with_context(|| format!("{variable} has the unknown name {wanted:?}; choose from {}", names.join(",")))
+    };
+    list.split(',').map(find).collect()
+}
+
+fn number<T: FromStr + PartialOrd + Display>(
+    variable: &str,
+    default: T,
+    range: RangeInclusive<T>,
+) -> anyhow::Result<T> {
+    let Ok(text) = env::var(variable) else { return Ok(default) };
+    let number = text.parse().ok().filter(|number| range.contains(number));
+    number.with_context(|| format!("{variable} is {text:?}; choose a number from {} to {}", range.start(), range.end()))
+}

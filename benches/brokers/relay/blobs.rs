@@ -1,0 +1,137 @@
+//! The messages of senders and recipients of blobs.
+
+use std::sync::LazyLock;
+
+use anyhow::ensure;
+use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
+use jiff::Timestamp;
+use memchr::memmem::{self, Finder};
+use serde_json::{Value, json};
+
+use crate::brokers::client::{Outbox, Pair, Protocol, Requester, Socket, unexpected};
+use crate::brokers::messages::{self, Template, blob, digits, string_after};
+use crate::brokers::websocket::BINARY;
+use crate::servers::Server;
+
+static MESSAGE_ID: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""message_id":""#));
+static STATUS: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""status":""#));
+
+/// Blobs that a sender without `raw` has ready as arrays. The number is prime, so each mailbox gets them all in turn.
+const ARRAYS: usize = 251;
+
+/// Connects a sender without extensions, whose recipients are offline.
+pub async fn sender_alone(node: &Server, name: &str, bytes: usize) -> anyhow::Result<Pair> {
+    let id = name.repeat(4);
+    let handshake = json!({"type": "Handshake", "client_id": id});
+    let socket = connect(node, &format!("/sender?{name}"), &handshake, "HandshakeAck").await?;
+    let sender = Sender {
+        heads: messages::mailboxes(name).map(|mailbox| update_head(name, &id, &mailbox)).collect(),
+        contents: Contents::Arrays((0..ARRAYS).map(|_| serde_json::to_vec(blob(bytes))).collect::<Result<_, _>>()?),
+    };
+    Ok(Pair { requester: (socket, Box::new(sender)), responder: None })
+}
+
+/// Connects a sender and its recipient.
+pub async fn pair(first: &Server, last: &Server, name: &str, bytes: usize) -> anyhow::Result<Pair> {
+    let (sending, sender_id) = connect_with_proof(first, &format!("/sender?{name}")).await?;
+    let (receiving, recipient_id) = connect_with_proof(last, &format!("/recipient?{name}")).await?;
+    let sender =
+        Sender { heads: vec![update_head(name, &sender_id, &recipient_id)], contents: Contents::Raw { bytes } };
+    let head = Template::new(envelope_head(&messages::id(name)) + r#"{"type":"Acknowledgment","message_id":""#);
+    let recipient = Recipient { head, received: 0, bytes };
+    Ok(Pair { requester: (sending, Box::new(sender)), responder: Some((receiving, Box::new(recipient))) })
+}
+
+/// Proves a new key and asks for both extensions, as the JavaScript library does. Returns the client's id too.
+async fn connect_with_proof(node: &Server, path: &str) -> anyhow::Result<(Socket, String)> {
+    let (key, nonce, now) = (Ed25519KeyPair::generate()?, rand::random::<[u8; 32]>(), Timestamp::now().as_second());
+    let id = hex::encode(key.public_key());
+    let handshake = json!({
+        "type": "Handshake",
+        "client_id": id,
+        "identity_public_key": id,
+        "nonce": hex::encode(nonce),
+        "timestamp": now,
+        "signature": hex::encode(key.sign(&[&nonce[..], &now.to_be_bytes()].concat())),
+        "features": ["answers", "raw"],
+    });
+    Ok((connect(node, path, &handshake, "CaughtUp").await?, id))
+}
+
+/// Sends a handshake, and waits for a frame of the type `awaited`.
+async fn connect(node: &Server, path: &str, handshake: &Value, awaited: &str) -> anyhow::Result<Socket> {
+    let mut socket = Socket::open(node, path).await?;
+    let head = envelope_head("handshake");
+    push_frame(&mut socket.outbox, [head.as_bytes(), handshake.to_string().as_bytes(), b"}"], &[]);
+    socket.exchange(|message, _| Ok(memmem::find(message, awaited.as_bytes()).is_some().into())).await?;
+    Ok(socket)
+}
+
+/// The JSON of a frame up to its payload.
+fn envelope_head(id: &str) -> String {
+    format!(r#"{{"version":1,"message_id":"{id}","timestamp":1771000000,"payload":"#)
+}
+
+/// The JSON of a blob up to its contents.
+fn update_head(name: &str, sender: &str, recipient: &str) -> Template {
+    let head = envelope_head(&messages::id(name));
+    Template::new(format!(r#"{head}{{"type":"EncryptedUpdate","recipient_id":"{recipient}","sender_id":"{sender}""#))
+}
+
+/// Queues a frame: the length of the JSON, its parts, and the raw contents.
+fn push_frame<const PARTS: usize>(outbox: &mut Outbox, json: [&[u8]; PARTS], raw: &[u8]) {
+    let length = json.iter().map(|part| part.len() as u32).sum::<u32>().to_be_bytes();
+    outbox.push(BINARY, &[&[&length[..]], &json[..], &[raw]].concat());
+}
+
+enum Contents {
+    Arrays(Vec<Vec<u8>>),
+    Raw { bytes: usize },
+}
+
+struct Sender {
+    /// There is one for each mailbox.
+    heads: Vec<Template>,
+    contents: Contents,
+}
+
+impl Requester for Sender {
+    fn request(&mut self, number: usize, outbox: &mut Outbox) {
+        let mailbox = number % self.heads.len();
+        let head = self.heads[mailbox].fill(digits(number));
+        match &self.contents {
+            Contents::Arrays(arrays) => {
+                push_frame(outbox, [head, br#","ciphertext":"#, &arrays[number % ARRAYS], b"}}"], &[]);
+            }
+            Contents::Raw { bytes } => push_frame(outbox, [head, b"}}"], blob(*bytes)),
+        }
+    }
+}
+
+impl Protocol for Sender {
+    fn read(&mut self, message: &[u8], _: &mut Outbox) -> anyhow::Result<usize> {
+        match string_after(&STATUS, message)? {
+            b"Stored" => Ok(1),
+            b"Delivered" | b"ReceivedByRecipient" => Ok(0),
+            _ => Err(unexpected(message)),
+        }
+    }
+}
+
+struct Recipient {
+    /// The JSON of an acknowledgment up to the id of the blob.
+    head: Template,
+    received: usize,
+    bytes: usize,
+}
+
+impl Protocol for Recipient {
+    fn read(&mut self, message: &[u8], outbox: &mut Outbox) -> anyhow::Result<usize> {
+        let (length, rest) = message.split_first_chunk().ok_or_else(|| unexpected(message))?;
+        ensure!(rest.len() == u32::from_be_bytes(*length) as usize + self.bytes, unexpected(message));
+        let (head, id) = (self.head.fill(digits(self.received)), string_after(&MESSAGE_ID, rest)?);
+        push_frame(outbox, [head, id, br#"","status":"ReceivedByRecipient"}}"#], &[]);
+        self.received += 1;
+        Ok(1)
+    }
+}
