@@ -15,10 +15,12 @@ NEMESIS_LOAD ?= protocol
 NEMESIS_SEED ?= 1
 NEMESIS_SECONDS ?= 60
 NEMESIS_FAULTS ?= all
+SOAK_STORE ?= rocksdb
+SOAK_SECONDS ?= 3600
 
 .DEFAULT_GOAL := help
 .PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages bench fuzz clean
-.PHONY: chat library client nemesis console screenshot examples lint lint-scripts deny doc format-check version settings
+.PHONY: chat library client nemesis soak console screenshot examples lint lint-scripts deny doc format-check version settings
 .PHONY: release-check release-packages release-library release-image release-publish release-announce release-test
 
 help: ## list what can be made
@@ -50,6 +52,9 @@ torture: ## kill a relay, and two of a cluster's three in turn, and have nodes j
 nemesis: ## cut and kill nodes for NEMESIS_SECONDS (60), and check what clients saw; NEMESIS_SEED, NEMESIS_SETUP, NEMESIS_LOAD: see tests/nemesis/README.md
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
 		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
+
+soak: $(if $(BINARY),,build) ## use three nodes for SOAK_SECONDS (3600), and fail if anything grows; SOAK_STORE, BINARY: see tests/soak/README.md
+	SOAK_STORE=$(SOAK_STORE) $(PREPARE) --only-paths scripts/soak.sh --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)
 
 evacuation: ## evacuate a node with EVACUATION_BINDINGS (100000) key bindings and every other kind of record, also with kills
 	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) scripts/test.sh --test it cluster::evacuation -- --nocapture --test-threads 1

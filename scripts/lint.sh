@@ -3,7 +3,7 @@
 #
 # Every file that git does not ignore is checked, unless the configuration of its linter lists it: ruff.toml,
 # .shellcheckignore, scripts/lint/eslint.config.js. Types are checked in all that lies outside tests/, and in
-# the tests of the library, the chat and tokens there. The library itself, in clients/js, has its own configuration.
+# the tests of the library, the chat, tokens and the soak there. The library, in clients/js, has its own configuration.
 #
 # usage: lint.sh CHECK…
 #   CHECK   shell, python, javascript, typescript, workflows, dependencies or advisories
@@ -44,7 +44,7 @@ check_shell() {
 }
 
 check_python() {
-    local modules libraries playwright jwt
+    local modules libraries playwright jwt aioice
     modules=$(scripts/tools/python.sh scripts/lint/requirements.txt)
     libraries=$(scripts/tools/python.sh examples/requirements.txt)
     "$modules/bin/ruff" check --no-cache --quiet
@@ -59,17 +59,24 @@ check_python() {
     files 'tests/examples/chat*.py' tests/examples/tokens.py |
         MYPYPATH=tests/examples:tests/boards:tests/client PYTHONPATH=$modules:$libraries:$playwright:$jwt \
             xargs -d '\n' python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent
+    aioice=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
+    files 'tests/soak/*.py' |
+        MYPYPATH=tests/soak:tests/boards:tests/webrtc:tests/nemesis PYTHONPATH=$modules:$aioice xargs -d '\n' \
+            python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls
 }
 
 check_javascript() {
     local programs=scripts/lint/node_modules/.bin
     command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
-    make -s library {scripts/lint,examples,examples/chat}/node_modules/.package-lock.json >&2
+    make -s library {scripts/lint,examples,examples/chat,tests/interop}/node_modules/.package-lock.json >&2
     files '*.js' '*.mjs' '*.cjs' '*.ts' ':!clients' |
         xargs -d '\n' $programs/eslint --config scripts/lint/eslint.config.js --max-warnings 0 --no-warn-ignored
     { files '*.js' '*.mjs' '*.cjs' ':!tests' ':!clients' && files tests/{client,examples,nemesis}/'*js'; } |
         xargs -d '\n' $programs/tsc --noEmit --allowJs --checkJs --strict --skipLibCheck --module nodenext \
             --typeRoots scripts/lint/node_modules/@types
+    # This file asks for the check by a comment, so that the older helpers which it imports are not checked.
+    $programs/tsc --noEmit --allowJs --strict --skipLibCheck --module nodenext \
+        --typeRoots scripts/lint/node_modules/@types tests/soak/traffic/peers.mjs
     $programs/tsc --project examples/chat
 }
 

@@ -12,12 +12,13 @@ import { webSockets } from '@libp2p/websockets'
 import { createLibp2p } from 'libp2p'
 
 // The running peers, which are stopped at the end.
-const started = []
+const started = new Set()
 
 // Starts a peer that listens at `listen`, and offers `security` in this order. `userAgent` is its name in identify. The peer
-// has its private key as `key`.
-export async function startPeer ({ listen = [], security = [noise(), tls()], userAgent, keyType = 'Ed25519' } = {}) {
-  const key = await generateKeyPair(keyType)
+// has its private key as `key`, which is a new one unless it is given.
+export async function startPeer (options = {}) {
+  const { listen = [], security = [noise(), tls()], userAgent, keyType = 'Ed25519' } = options
+  const key = options.key ?? await generateKeyPair(keyType)
   const peer = await createLibp2p({
     privateKey: key,
     nodeInfo: { userAgent },
@@ -31,7 +32,8 @@ export async function startPeer ({ listen = [], security = [noise(), tls()], use
     connectionMonitor: { enabled: false },
     services: { identify: identify(), ping: ping() }
   })
-  started.push(peer)
+  started.add(peer)
+  peer.addEventListener('stop', () => started.delete(peer))
   return Object.assign(peer, { key })
 }
 
@@ -46,5 +48,5 @@ export const isReachedThrough = (peer, relayId) =>
   peer.getMultiaddrs().some((address) => address.toString().includes(`/p2p/${relayId}/p2p-circuit`))
 
 export async function stopPeers () {
-  await Promise.allSettled(started.splice(0).map((peer) => peer.stop()))
+  await Promise.allSettled([...started].map((peer) => peer.stop()))
 }

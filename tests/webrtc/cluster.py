@@ -95,8 +95,8 @@ def key_digest(folder: Path) -> str:
     return base64.b64encode(hashlib.sha256(key).digest()).decode()
 
 
-def credentials() -> tuple[str, str]:
+def credentials(user: str = "webrtc", seconds: int = 600) -> tuple[str, str]:
     """User name and password for the TURN servers of the cluster."""
-    username = f"{int(time.time()) + 600}:webrtc"
+    username = f"{int(time.time()) + seconds}:{user}"
     digest = hmac.digest(TURN_SECRET.encode(), username.encode(), "sha1")
     return username, base64.b64encode(digest).decode()

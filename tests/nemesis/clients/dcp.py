@@ -46,8 +46,11 @@ class Vault(_DcpClient):
     def heartbeat(self):
         self._write("heartbeat", vault_id=self.name)
 
-    def serve(self, text, seconds):
-        """Answers each request with `text` and the request's id. `answer` changes if the name is taken away."""
+    def serve(self, text, seconds, last=None):
+        """Answers each request with `text` and the request's id. `answer` changes if the name is taken away.
+
+        Returns early once it has answered the request whose id is `last`.
+        """
         for kind, payload in self._frames(seconds):
             if kind == "error" and payload["code"] == REFUSED:
                 self.answer = REFUSED
@@ -55,6 +58,8 @@ class Vault(_DcpClient):
                 request = payload["request_id"]
                 body = _base64(f"{text} {request}".encode())
                 self._write("response", version="1", request_id=request, timestamp=_timestamp(), encrypted_payload=body)
+                if request == last:
+                    return
 
 
 class Agent(_DcpClient):

@@ -37,15 +37,17 @@ class MailboxClient(WebSocket):
 
         return has_all() or self._wait_for(has_all, seconds) is not None
 
-    def store(self, recipient, text, seconds):
-        """Sends a blob whose message id is its text. Returns "Stored", "Failed", or None without an answer."""
+    def store(self, recipient, text, seconds, size=0):
+        """Sends a blob whose message id is its text, which spaces pad to `size` bytes.
+
+        Returns "Stored", "Failed", or None without an answer.
+        """
 
         def is_answer(payload):
             return payload.get("message_id") == text and payload["status"] in ("Stored", "Failed")
 
-        self._write(
-            "EncryptedUpdate", text, recipient_id=recipient, sender_id=self.name, ciphertext=list(text.encode())
-        )
+        ciphertext = list(text.encode().ljust(size))
+        self._write("EncryptedUpdate", text, recipient_id=recipient, sender_id=self.name, ciphertext=ciphertext)
         answer = self._wait_for(is_answer, seconds)
         return answer and answer["status"]
 

@@ -17,7 +17,7 @@ class WebSocket:
         self.node = node
         self.has_ended = False
         self._buffer = b""
-        self._socket = socket.create_connection(node.address, seconds)
+        self._socket = node.connect(seconds)
         try:
             self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self._upgrade(path)
@@ -30,6 +30,9 @@ class WebSocket:
 
     def __exit__(self, *_):
         self.close()
+
+    def fileno(self):
+        return self._socket.fileno()
 
     def close(self):
         self.has_ended = True

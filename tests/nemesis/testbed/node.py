@@ -2,6 +2,7 @@
 
 import http.client
 import shutil
+import socket
 import subprocess
 
 from testbed.system import ENVIRONMENT
@@ -50,6 +51,9 @@ class Node:
         environment = ENVIRONMENT | self.settings | {"RELAY_CLUSTER_SEEDS": addresses}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen([*self._inside, self.binary], env=environment, stdout=log, stderr=log)
+
+    def connect(self, seconds):
+        return socket.create_connection(self.address, seconds)
 
     def runs(self):
         return self.process is not None and self.process.poll() is None

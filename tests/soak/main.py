@@ -1,0 +1,151 @@
+"""Uses all services of three nodes for a long time, and fails if anything keeps growing. See README.md."""
+
+import argparse
+import math
+import shutil
+import signal
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from subprocess import SubprocessError
+
+import samples
+import summary
+from database import running_database
+from nodes import TlsNode, restart_in_turn, running_nodes
+from sampler import sample_database, sample_node
+from traffic.blobs import BlobVisits, OfflineBlobVisits
+from traffic.calls import CallVisits
+from traffic.peers import run_peers
+from traffic.reference import run_reference
+from traffic.tally import Tally
+from traffic.vaults import VaultVisits
+from traffic.visits import Resident, Traffic
+from until import until
+
+SAMPLES_FILE = "samples.jsonl"
+SAMPLE_SECONDS = 10
+SAMPLES_PER_LINE = 6
+# Each of the two nodes then lives for longer than the six minutes after which it first deletes expired records.
+RESTART_SECONDS = 225
+ZERO_WITHOUT_CLIENTS = (
+    "edge_websockets", "edge_queued_bytes", "vault_sockets", "vault_agent_sockets", "mailbox_sessions",
+    "p2p_connections", "p2p_reservations", "p2p_circuits",
+)  # fmt: skip
+
+
+def positive(text: str) -> float:
+    if not 0 < float(text) < math.inf:
+        raise ValueError(text)
+    return float(text)
+
+
+def setting(text: str) -> tuple[str, str]:
+    name, value = text.split("=", 1)
+    return name, value
+
+
+def parse_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    add = parser.add_argument
+    add("binary", type=Path)
+    add("--seconds", type=positive, default=3600, help="duration of the load [3600]")
+    add("--rate", type=positive, default=1, help="multiplies the speed of all clients [1]")
+    add("--out", type=Path, help="a new folder for samples, logs and data directories [a temporary one]")
+    add("--set", type=setting, action="append", default=[], metavar="NAME=VALUE", help="a setting of all nodes")
+    add("--postgres-programs", type=Path, help="the folder of initdb; with it, the store is PostgreSQL")
+    options = parser.parse_args()
+    if options.out and options.out.exists():
+        parser.error(f"{options.out} exists already; specify a new folder")
+    return options
+
+
+@contextmanager
+def running_jobs(traffic: Traffic, folder: Path, seconds: float) -> Iterator[list[Future[None]]]:
+    """Runs the clients and the restarts until the `with` block ends. A job ends earlier only by an error."""
+    work: list[Callable[[], None]] = [
+        *(VaultVisits(traffic, resident).run for resident in Resident),
+        *(BlobVisits(traffic, resident).run for resident in Resident),
+        OfflineBlobVisits(traffic, Resident.NOBODY).run,
+        CallVisits(traffic, Resident.NOBODY).run,
+        CallVisits(traffic, Resident.SENDER).run,
+        partial(run_peers, traffic, folder / "ca.pem"),
+        partial(run_reference, traffic, folder),
+        # Even a short run has a drain and a kill.
+        partial(restart_in_turn, traffic.nodes, min(RESTART_SECONDS, seconds / 3), traffic.stop),
+    ]
+    with ThreadPoolExecutor(len(work)) as threads:
+        try:
+            jobs = [threads.submit(run) for run in work]
+            yield jobs
+        finally:
+            traffic.stop.set()
+    for job in jobs:
+        job.result()
+
+
+def wait_for_zero(node: TlsNode, gauge: str) -> None:
+    node.process.check_runs()
+    until(f"{gauge} of {node.name} is 0 after all clients have left", lambda: node.metric(f"waystation_{gauge}") == 0)
+
+
+def soak(options: argparse.Namespace, folder: Path) -> None:
+    programs, settings = options.postgres_programs, dict(options.set)
+    with ExitStack() as running:
+        # Restarts use a copy, because a build may replace the binary during the run.
+        binary = Path(shutil.copy(options.binary, folder / "waystation"))
+        running.callback(binary.unlink)
+        database = running.enter_context(running_database(programs)) if programs else None
+        if database:
+            settings |= {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": database.url}
+        nodes = running.enter_context(running_nodes(binary, folder, settings))
+        traffic = Traffic(nodes, options.rate, Tally(), threading.Event())
+        with running_jobs(traffic, folder, options.seconds) as jobs:
+            for number, seconds in enumerate(ticks(options.seconds, jobs), 1):
+                sample = traffic.tally.take(seconds)
+                for node in nodes:
+                    sample.values |= sample_node(node)
+                if database:
+                    sample.values |= sample_database(programs, database.url)
+                samples.append(folder / SAMPLES_FILE, sample)
+                if number % SAMPLES_PER_LINE == 0:
+                    print(summary.progress(sample), flush=True)
+        for node in nodes:
+            for gauge in ZERO_WITHOUT_CLIENTS:
+                wait_for_zero(node, gauge)
+
+
+def ticks(duration: float, jobs: list[Future[None]]) -> Iterator[float]:
+    """Yields the time whenever a sample is due, until the run is over or a job has failed."""
+    began, seconds = time.monotonic(), 0.0
+    while seconds < duration and not any(job.done() for job in jobs):
+        elapsed = time.monotonic() - began
+        time.sleep(max(0, min(SAMPLE_SECONDS - elapsed % SAMPLE_SECONDS, duration - elapsed)))
+        seconds = time.monotonic() - began
+        yield seconds
+
+
+def main() -> int:
+    options = parse_options()
+    folder = (options.out or Path(tempfile.mkdtemp(prefix="waystation-soak-"))).resolve()
+    folder.mkdir(parents=True, exist_ok=True)
+    path = folder / SAMPLES_FILE
+    path.touch()
+    print(f"Samples and logs are in {folder}.", flush=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        soak(options, folder)
+    except (OSError, RuntimeError, SubprocessError, KeyboardInterrupt) as error:
+        seconds = max((sample.seconds for sample in samples.read(path)), default=0)
+        samples.append(path, samples.Sample(seconds, fault=str(error) or "the run was interrupted"))
+    return summary.show(path)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
