@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from enum import Enum
 
-from samples import NODES, SERVICES, STEADY
+from samples import NODES, REFERENCE, SERVICES, STEADY
 
 MIB = 1 << 20
 
@@ -69,4 +69,5 @@ FIGURES = [
     # Other work on the machine delays many exchanges, but a node that has become slow delays the fastest ones too.
     *(Figure(f"{service} p10", Unit.SECONDS, Budget(0.0002, share=0.5)) for service in SERVICES),
     *(Figure(f"{service} p{percent}", Unit.SECONDS) for percent in (50, 99) for service in SERVICES),
+    Figure(f"{REFERENCE} p50", Unit.SECONDS),
 ]

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
-from figures import FIGURES, Figure
-from samples import NODES, SERVICES, Sample, between, quantile, series
+from figures import FIGURES, Figure, Unit
+from samples import NODES, REFERENCE, SERVICES, Sample, between, quantile, series
 
 # The longest lifetime that no setting shortens, and that the load depends on, is ten minutes: a TURN allocation's.
 WARM_UP_SECONDS = 900
@@ -41,10 +41,19 @@ def growth(samples: list[Sample], figure: Figure) -> Growth | None:
     parts = between(samples, WARM_UP_SECONDS, WARM_UP_SECONDS + length), between(samples, end - length, end)
     if any(len(series(part, figure.name)) <= len(part) / 2 for part in parts):
         return None
-    before, after = (quantile(series(part, figure.name), FLOOR) for part in parts)
-    bound_before, bound_after = (quantile(series(part, "key bindings"), FLOOR) for part in parts)
-    for_bindings = figure.budget.per_binding * (bound_after - bound_before)
-    return Growth(after - before, figure.budget.fixed + figure.budget.share * before + for_bindings)
+
+    def floors(name: str) -> list[float]:
+        return [quantile(series(part, name), FLOOR) for part in parts]
+
+    before, after = floors(figure.name)
+    bindings_before, bindings_after = floors("key bindings")
+    limit = before * (1 + figure.budget.share) + figure.budget.fixed
+    limit += figure.budget.per_binding * (bindings_after - bindings_before)
+    if figure.unit is Unit.SECONDS:
+        # A machine that was busy during all of the last part has raised the floor of the reference too.
+        reference_before, reference_after = floors(f"{REFERENCE} p50")
+        limit *= max(1, reference_after / reference_before)
+    return Growth(after - before, limit - before)
 
 
 def restarts(samples: list[Sample]) -> float:

@@ -8,6 +8,7 @@ from contextlib import ExitStack, suppress
 from functools import partial
 
 from aioice import stun, turn
+
 from cluster import credentials
 from nodes import TlsNode
 from traffic.visits import TIMEOUT_SECONDS, Resident, Traffic, Visits
