@@ -67,7 +67,7 @@ Not alike:
   - In the rows of stores, the relay gets a blob as a JSON array, 3.6 times as long. In a blob's life it gets the bytes.
   - The relay keeps quotas and sorted indexes on disk, and detects a repeat for a day. JetStream appends to the log of
     one stream, with a durable consumer for each recipient, and detects a repeat for two minutes.
-  - JetStream syncs each message by itself. The relay syncs all that wait together.
+  - JetStream syncs each message and each deletion by itself. The relay syncs all that wait together.
   - The bare server has one thread, sends clients as many messages as the relay, and syncs blobs and acknowledgments to
     a log. It parses, checks, keeps and deletes nothing, and has no TLS between nodes. Like the relay, it writes the
     acknowledgments for a busy agent or vault together with their next message.

@@ -4,6 +4,7 @@ use super::round::Round;
 
 pub const LEGEND: &str = "\
 Figures are medians of the rounds. Times are in microseconds for each operation, and CPU time is that of all nodes.
+The kernel divides it into user and system time by sampling, so those two need long rounds to be exact.
 The columns `nodes` and `load` have the cores that the nodes and the load generator kept busy.
 Ratios are to the first side in the same round, with their range in brackets.";
 
