@@ -18,7 +18,7 @@ from subprocess import SubprocessError
 import samples
 import summary
 from database import running_database
-from nodes import TlsNode, restart_in_turn, running_nodes
+from nodes import START_SECONDS, TlsNode, restart_in_turn, running_nodes
 from sampler import sample_database, sample_node
 from traffic.blobs import BlobVisits, OfflineBlobVisits
 from traffic.calls import CallVisits
@@ -32,6 +32,7 @@ from until import until
 SAMPLES_FILE = "samples.jsonl"
 SAMPLE_SECONDS = 10
 SAMPLES_PER_LINE = 6
+MIN_SAMPLES = 5
 # Each of the two nodes then lives for longer than the six minutes after which it first deletes expired records.
 RESTART_SECONDS = 225
 ZERO_WITHOUT_CLIENTS = (
@@ -77,17 +78,23 @@ def running_jobs(traffic: Traffic, folder: Path, seconds: float) -> Iterator[lis
         CallVisits(traffic, Resident.SENDER).run,
         partial(run_peers, traffic, folder / "ca.pem"),
         partial(run_reference, traffic, folder),
-        # Even a short run has a drain and a kill.
-        partial(restart_in_turn, traffic.nodes, min(RESTART_SECONDS, seconds / 3), traffic.stop),
     ]
-    with ThreadPoolExecutor(len(work)) as threads:
+    with ThreadPoolExecutor(len(work) + 1) as threads:
         try:
             jobs = [threads.submit(run) for run in work]
+            # The clients of libp2p need seconds to start, which would be most of a short run.
+            until("all services work", lambda: traffic.tally.has_all_services() or has_failed(jobs), START_SECONDS)
+            # A short run has restarts too.
+            jobs.append(threads.submit(restart_in_turn, traffic.nodes, min(RESTART_SECONDS, seconds / 4), traffic.stop))
             yield jobs
         finally:
             traffic.stop.set()
     for job in jobs:
         job.result()
+
+
+def has_failed(jobs: list[Future[None]]) -> bool:
+    return any(job.done() for job in jobs)
 
 
 def wait_for_zero(node: TlsNode, gauge: str) -> None:
@@ -123,10 +130,11 @@ def soak(options: argparse.Namespace, folder: Path) -> None:
 
 def ticks(duration: float, jobs: list[Future[None]]) -> Iterator[float]:
     """Yields the time whenever a sample is due, until the run is over or a job has failed."""
+    interval = min(SAMPLE_SECONDS, duration / MIN_SAMPLES)
     began, seconds = time.monotonic(), 0.0
-    while seconds < duration and not any(job.done() for job in jobs):
+    while seconds < duration and not has_failed(jobs):
         elapsed = time.monotonic() - began
-        time.sleep(max(0, min(SAMPLE_SECONDS - elapsed % SAMPLE_SECONDS, duration - elapsed)))
+        time.sleep(max(0, min(interval - elapsed % interval, duration - elapsed)))
         seconds = time.monotonic() - began
         yield seconds
 

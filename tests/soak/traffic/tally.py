@@ -25,6 +25,11 @@ class Tally:
         with self._lock:
             self._bindings += 1
 
+    def has_all_services(self) -> bool:
+        """Whether each service has completed an exchange since the last sample."""
+        with self._lock:
+            return all(service in self._latencies for service in SERVICES)
+
     def take(self, seconds: float) -> Sample:
         """Returns the clients' part of a sample, and begins the next one."""
         with self._lock:
