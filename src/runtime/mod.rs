@@ -1,6 +1,7 @@
 //! Infrastructure of the process: supervised tasks, backoff, time, drain state, readiness, the accept loop, and the
 //! interface of connections.
 
+pub(crate) mod ack_delay;
 pub mod alarm;
 pub mod backoff;
 pub mod bind_error;

@@ -6,12 +6,17 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
+
+use super::ack_delay::AckDelay;
+
+/// The longest wait of an acknowledgment for the next message, in milliseconds. That of TCP is 40 to 200 on Linux.
+const ACK_DELAY_MILLIS: u64 = 50;
 
 /// A message to a client.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,9 +95,19 @@ struct Queue {
     written: u64,
     /// Whether a task waits for room.
     awaits_room: bool,
+    ack_delay: AckDelay<ACK_DELAY_MILLIS>,
     probe: bool,
     end: Option<Next>,
     gone: bool,
+}
+
+/// When a message is written, and what follows it.
+enum Timing {
+    Now,
+    /// With the next message, if the connection is busy.
+    Delayed,
+    /// Now, and as the last message.
+    Before(Next),
 }
 
 /// Most message slots that stay allocated when the queue becomes empty.
@@ -118,33 +133,51 @@ impl Outbox {
     /// [`PushError::Full`] if it exceeds the limit, which disconnects the client; [`PushError::Closed`] if the
     /// connection is closing.
     pub fn push(&self, message: Outgoing) -> Result<(), PushError> {
-        self.push_before(message, None)
+        self.push_with(message, Timing::Now)
     }
 
-    fn push_before(&self, message: Outgoing, end: Option<Next>) -> Result<(), PushError> {
-        let result = {
-            let mut queue = self.inner.queue.lock();
-            if queue.gone || queue.end.is_some() {
-                return Err(PushError::Closed);
-            }
-            if queue.bytes + message.len() > self.inner.limit {
-                queue.messages = VecDeque::new();
-                queue.bytes = 0;
-                queue.end = Some(Next::Overflow);
-                Err(PushError::Full)
-            } else {
-                queue.bytes += message.len();
-                queue.queued += message.len() as u64;
-                queue.messages.push_back(message);
-                queue.end = end;
-                Ok(())
-            }
-        };
-        self.inner.waker.wake();
-        if result.is_err() {
-            self.inner.progress.wake();
+    fn push_with(&self, message: Outgoing, timing: Timing) -> Result<(), PushError> {
+        let mut queue = self.inner.queue.lock();
+        if queue.gone || queue.end.is_some() {
+            return Err(PushError::Closed);
         }
-        result
+        let bytes_before = queue.bytes;
+        if bytes_before + message.len() > self.inner.limit {
+            queue.messages = VecDeque::new();
+            queue.bytes = 0;
+            queue.end = Some(Next::Overflow);
+            drop(queue);
+            self.inner.waker.wake();
+            self.inner.progress.wake();
+            return Err(PushError::Full);
+        }
+        queue.bytes += message.len();
+        queue.queued += message.len() as u64;
+        queue.messages.push_back(message);
+        let mut must_wake = true;
+        match timing {
+            Timing::Now => queue.ack_delay.message_queued(),
+            Timing::Delayed => must_wake = queue.ack_delay.ack_queued(bytes_before),
+            Timing::Before(end) => queue.end = Some(end),
+        }
+        drop(queue);
+        if must_wake {
+            self.inner.waker.wake();
+        }
+        Ok(())
+    }
+
+    /// Queues an acknowledgment. On a busy connection it waits a moment, to share a write with the next message.
+    ///
+    /// # Errors
+    /// As [`Outbox::push`].
+    pub fn acknowledge(&self, text: Utf8Bytes) -> Result<(), PushError> {
+        self.push_with(Outgoing::Text(text), Timing::Delayed)
+    }
+
+    /// For the connection, before it closes: acknowledgments wait no longer.
+    pub fn release_acks(&self) {
+        self.inner.queue.lock().ack_delay.release();
     }
 
     /// Queues a text message.
@@ -160,7 +193,7 @@ impl Outbox {
     /// # Errors
     /// As [`Outbox::push`].
     pub fn text_and_close(&self, text: impl Into<Utf8Bytes>, code: u16, reason: &'static str) -> Result<(), PushError> {
-        self.push_before(Outgoing::Text(text.into()), Some(Next::Close(code, reason)))
+        self.push_with(Outgoing::Text(text.into()), Timing::Before(Next::Close(code, reason)))
     }
 
     /// Whether to queue a message of `bytes` now that is not urgent: half of the limit is reserved for urgent ones.
@@ -287,6 +320,9 @@ impl Outbox {
     pub fn poll_next(&self, context: &mut Context<'_>) -> Poll<Next> {
         self.inner.waker.register(context.waker());
         let mut queue = self.inner.queue.lock();
+        if queue.end.is_none() {
+            ready!(queue.ack_delay.poll_due(context));
+        }
         if let Some(message) = queue.messages.pop_front() {
             queue.bytes -= message.len();
             queue.taken += message.len() as u64;

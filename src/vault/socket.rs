@@ -305,7 +305,7 @@ impl VaultSocket {
     /// Tells the vault whether its answer is stored.
     fn acknowledge(&self, request: &RequestId, is_stored: bool) {
         match is_stored {
-            true => self.send(frame::stored(request.as_str(), time::now())),
+            true => self.outbox.acknowledge(frame::stored(request.as_str(), time::now())).unwrap_or_default(),
             false => self.send_error("RELAY_UNAUTHORIZED", "Not the owner of this request"),
         }
     }

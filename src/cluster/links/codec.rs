@@ -7,7 +7,7 @@ use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
 use super::queue::FrameBuffer;
-use crate::cluster::proto::{Frame, Welcome};
+use crate::cluster::proto::{Frame, Welcome, frame::Body};
 
 /// Most bytes in a batch of more than one frame: eight times the chunk that tonic writes.
 pub const BATCH_BYTES: usize = 256 << 10;
@@ -27,6 +27,10 @@ impl FrameBuffer for BytesMut {
     fn size(frame: &Frame) -> usize {
         let length = frame.encoded_len();
         1 + length_delimiter_len(length) + length
+    }
+
+    fn may_wait(frame: &Frame) -> bool {
+        matches!(frame.body, Some(Body::Accepted(_)))
     }
 
     fn add(&mut self, frame: Frame, size: usize) {

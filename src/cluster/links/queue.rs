@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use futures::task::AtomicWaker;
 use parking_lot::Mutex;
@@ -11,6 +11,10 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::task::yield_now;
 
 use super::LinkRefused;
+use crate::runtime::ack_delay::AckDelay;
+
+/// The longest wait of an acknowledgment for the next frame, in milliseconds. An HTTP call may be waiting for it.
+const ACK_DELAY_MILLIS: u64 = 5;
 
 /// Frames that are sent together, in the form in which they wait.
 pub trait FrameBuffer: Default {
@@ -22,6 +26,11 @@ pub trait FrameBuffer: Default {
 
     /// Bytes that a frame takes up.
     fn size(frame: &Self::Frame) -> usize;
+
+    /// Whether a frame is an acknowledgment that may wait for the next frame on a busy link.
+    fn may_wait(_frame: &Self::Frame) -> bool {
+        false
+    }
 
     /// Adds a frame of that size.
     fn add(&mut self, frame: Self::Frame, size: usize);
@@ -48,6 +57,7 @@ struct State<B> {
     charged: usize,
     /// Whether the reader has yielded once since frames were queued, so that other tasks can add theirs to the batch.
     lingering: bool,
+    ack_delay: AckDelay<ACK_DELAY_MILLIS>,
     /// Whether the link is down. Frames are refused, unless they are `held`.
     closed: bool,
     /// Whether frames are kept until the link is up, which it will be in a moment.
@@ -81,7 +91,14 @@ impl<B: FrameBuffer> Batch<B> {
 }
 
 impl<B: FrameBuffer> State<B> {
-    fn push(&mut self, frame: B::Frame, bytes: usize, charge: usize) {
+    /// Adds a frame, and returns whether the reader must be woken for it.
+    fn push(&mut self, frame: B::Frame, bytes: usize, charge: usize) -> bool {
+        let must_wake = if B::may_wait(&frame) {
+            self.ack_delay.ack_queued(self.charged)
+        } else {
+            self.ack_delay.message_queued();
+            true
+        };
         self.charged += charge;
         if self.last.frames > 0 && self.last.bytes + bytes > B::BATCH_BYTES {
             let full = self.last.take();
@@ -95,6 +112,7 @@ impl<B: FrameBuffer> State<B> {
         } else {
             self.last.push(frame, bytes, charge);
         }
+        must_wake
     }
 }
 
@@ -132,7 +150,7 @@ impl<B: FrameBuffer> FrameQueue<B> {
         is_down: impl FnOnce(&State<B>) -> bool,
     ) -> Result<(), (LinkRefused, Box<B::Frame>)> {
         let bytes = B::size(&frame);
-        let is_held = {
+        let must_wake = {
             // A frame counts for at most three quarters of the limit, so that one of any size fits, and smaller ones
             // beside it.
             let charge = bytes.min(self.limit / 4 * 3);
@@ -142,13 +160,12 @@ impl<B: FrameBuffer> FrameQueue<B> {
                 let reason = if is_down { LinkRefused::Gone } else { LinkRefused::Full };
                 return Err((reason, Box::new(frame)));
             }
-            state.push(frame, bytes, charge);
-            state.closed
+            // The reader of the former link may not have ended yet. If it were woken while frames are held, it could
+            // register after the new one, which would then never be woken.
+            state.push(frame, bytes, charge) && !state.closed
         };
         self.queued_bytes.inc_by(bytes as i64);
-        // The reader of the former link may not have ended yet. If it were woken now, it could register after the new
-        // one, which would then never be woken.
-        if !is_held {
+        if must_wake {
             self.waker.wake();
         }
         Ok(())
@@ -186,6 +203,7 @@ impl<B: FrameBuffer> FrameQueue<B> {
         if state.closed || (state.full.is_empty() && state.last.frames == 0) {
             return Poll::Pending;
         }
+        ready!(state.ack_delay.poll_due(context));
         if !std::mem::replace(&mut state.lingering, true) {
             drop(state);
             // A task that wakes itself has the runtime wake another thread. This way it runs again on the same one.

@@ -65,6 +65,7 @@ impl Socket {
         now: Instant,
     ) -> Result<(), Ended> {
         // Messages queued before the close are still sent. The task is running, so the outbox need not wake it.
+        self.outbox.release_acks();
         while let Poll::Ready(Next::Write(message)) = self.outbox.poll_next(&mut Context::from_waker(Waker::noop())) {
             self.queue_message(message);
         }

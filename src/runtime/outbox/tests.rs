@@ -115,3 +115,31 @@ fn an_empty_outbox_keeps_a_small_buffer_until_its_connection_frees_it() {
     outbox.free_memory();
     assert_eq!(capacity_after(0), 0);
 }
+
+/// An outbox in which the acknowledgment "held" waits.
+fn holding() -> Outbox {
+    let outbox = Outbox::new(100);
+    for _ in 0..1_000 {
+        outbox.acknowledge("held".into()).unwrap();
+        if next(&outbox).is_pending() {
+            return outbox;
+        }
+        outbox.text("message").unwrap();
+        assert_eq!(next(&outbox), text("message"));
+    }
+    panic!("no acknowledgment waits on a busy connection");
+}
+
+#[tokio::test]
+async fn an_acknowledgment_that_waits_leaves_before_the_next_message_before_a_close_or_alone() {
+    let outbox = holding();
+    outbox.text("next").unwrap();
+    assert_eq!((next(&outbox), next(&outbox)), (text("held"), text("next")));
+
+    let outbox = holding();
+    outbox.close(1000, "bye");
+    assert_eq!((next(&outbox), next(&outbox)), (text("held"), Poll::Ready(Next::Close(1000, "bye"))));
+
+    let outbox = holding();
+    assert_eq!(Poll::Ready(poll_fn(|context| outbox.poll_next(context)).await), text("held"));
+}

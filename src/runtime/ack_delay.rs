@@ -1,0 +1,120 @@
+//! Delayed acknowledgments, as in TCP: on a busy connection an acknowledgment waits for the next message, so that both
+//! take one write. A write costs more than all other work for a short message.
+//!
+//! Waiting pays only if that message comes soon. So acknowledgments wait only after several in a row were followed by
+//! one, and no longer once one has waited in vain. A quiet connection has neither the delay nor a timer.
+
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::task::unconstrained;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The number of acknowledgments in a row that a message must have followed in time, before the next one waits.
+const BUSY_STREAK: u8 = 8;
+
+/// Acknowledgments of this many bytes are worth a write of their own.
+const MAX_HELD_BYTES: usize = 4096;
+
+/// Decides when the acknowledgments in a send queue are written. They wait for `MILLIS` milliseconds at most.
+#[derive(Debug, Default)]
+pub struct AckDelay<const MILLIS: u64> {
+    /// When the wait of the first acknowledgment since the last message ends, or would end.
+    deadline: Option<Instant>,
+    streak: u8,
+    /// Whether the queue has only acknowledgments, and these wait.
+    is_holding: bool,
+    /// Wakes the reader at the deadline or earlier. It runs on when a message comes, so most waits need no new one.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl<const MILLIS: u64> AckDelay<MILLIS> {
+    /// Records that an acknowledgment was queued behind this many bytes. Returns whether the reader must be woken.
+    #[must_use]
+    pub fn ack_queued(&mut self, bytes_before: usize) -> bool {
+        self.deadline.get_or_insert_with(|| Instant::now() + Duration::from_millis(MILLIS));
+        let has_only_acks = self.is_holding || bytes_before == 0;
+        self.is_holding = has_only_acks && self.streak >= BUSY_STREAK && bytes_before < MAX_HELD_BYTES;
+        !self.is_holding || self.timer.as_ref().is_none_or(|timer| timer.is_elapsed())
+    }
+
+    /// Records that a message was queued, which takes the acknowledgments before it along.
+    pub fn message_queued(&mut self) {
+        self.release();
+        if let Some(deadline) = self.deadline.take() {
+            self.streak = if Instant::now() < deadline { self.streak.saturating_add(1) } else { 0 };
+        }
+    }
+
+    /// Ends the wait of the acknowledgments that are queued.
+    pub fn release(&mut self) {
+        self.is_holding = false;
+    }
+
+    /// Waits until the reader may take what is queued. The reader must always be the same task.
+    pub fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while let Some(deadline) = self.deadline.filter(|_| self.is_holding) {
+            let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
+            // If the task had used up its budget, the timer would not start, and later acknowledgments rely on it.
+            ready!(pin!(unconstrained(timer.as_mut())).poll(context));
+            if timer.deadline() >= deadline {
+                (self.is_holding, self.streak) = (false, 0);
+            }
+            self.timer = None;
+        }
+        Poll::Ready(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// No test lasts so long, so no wait ends by itself.
+    const HOUR: u64 = 3_600_000;
+
+    fn busy<const MILLIS: u64>() -> AckDelay<MILLIS> {
+        AckDelay { streak: BUSY_STREAK, ..AckDelay::default() }
+    }
+
+    fn is_due<const MILLIS: u64>(delay: &mut AckDelay<MILLIS>) -> bool {
+        poll_fn(|context| delay.poll_due(context)).now_or_never().is_some()
+    }
+
+    #[tokio::test]
+    async fn acknowledgments_wait_for_the_next_message_once_the_connection_is_busy() {
+        let mut delay = AckDelay::<HOUR>::default();
+        for _ in 0..BUSY_STREAK {
+            assert!(delay.ack_queued(0) && is_due(&mut delay));
+            delay.message_queued();
+        }
+        assert!(delay.ack_queued(0), "the reader has to start the timer");
+        assert!(!is_due(&mut delay));
+        delay.message_queued();
+        assert!(is_due(&mut delay));
+        assert!(!delay.ack_queued(0), "the timer still runs");
+    }
+
+    #[tokio::test]
+    async fn no_message_waits_and_no_more_acknowledgments_than_the_limit() {
+        let mut delay = busy::<HOUR>();
+        assert!(delay.ack_queued(1) && is_due(&mut delay), "a message is queued before it");
+        assert!(delay.ack_queued(0) && !is_due(&mut delay));
+        assert!(!delay.ack_queued(MAX_HELD_BYTES - 1));
+        assert!(delay.ack_queued(MAX_HELD_BYTES) && is_due(&mut delay));
+    }
+
+    #[tokio::test]
+    async fn an_acknowledgment_without_a_next_message_leaves_alone_and_the_one_after_it_does_not_wait() {
+        let mut delay = busy::<1>();
+        assert!(delay.ack_queued(0));
+        poll_fn(|context| delay.poll_due(context)).await;
+        delay.message_queued();
+        assert!(delay.ack_queued(0) && is_due(&mut delay));
+    }
+}
