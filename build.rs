@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .codec_path("crate::cluster::links::bounded_codec::NodeCodec")
         .bytes(".")
         .boxed(".waystation.cluster.v1.Frame.body.deliver")
+        .boxed(".waystation.cluster.v1.MailWaiting.attached")
         .compile_fds(protox::compile([CLUSTER], ["proto"])?)?;
 
     let mut admin = protox::compile([ADMIN], ["proto"])?;

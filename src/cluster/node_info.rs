@@ -24,6 +24,7 @@ const INDEX: &str = "index";
 const ROWS: &str = "rows";
 const ADMIN: &str = "admin";
 const BINDINGS: &str = "bindings";
+const LIVE_MAIL: &str = "live-mail";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
@@ -59,6 +60,9 @@ pub struct NodeInfo {
     pub answers_admin: bool,
     /// Whether the node keeps all key bindings. Older releases keep those of the names that they own.
     pub has_all_bindings: bool,
+    /// Whether the node takes attached blobs, and reports its mailbox sessions to nodes that have the same mailbox
+    /// connected. Older releases do neither.
+    pub has_live_mail: bool,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -103,6 +107,7 @@ impl NodeInfo {
             takes_rows: true,
             answers_admin: true,
             has_all_bindings: true,
+            has_live_mail: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -146,8 +151,9 @@ impl NodeInfo {
         let rows = self.takes_rows.then(|| (ROWS, flag(true).to_owned()));
         let admin = self.answers_admin.then(|| (ADMIN, flag(true).to_owned()));
         let bindings = self.has_all_bindings.then(|| (BINDINGS, flag(true).to_owned()));
+        let live_mail = self.has_live_mail.then(|| (LIVE_MAIL, flag(true).to_owned()));
         let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
-        let optional = store.chain(index).chain(rows).chain(admin).chain(bindings).chain(unwritable);
+        let optional = store.chain(index).chain(rows).chain(admin).chain(bindings).chain(live_mail).chain(unwritable);
         optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
@@ -183,6 +189,7 @@ impl NodeInfo {
             takes_rows: is_on(ROWS).unwrap_or(false),
             answers_admin: is_on(ADMIN).unwrap_or(false),
             has_all_bindings: is_on(BINDINGS).unwrap_or(false),
+            has_live_mail: is_on(LIVE_MAIL).unwrap_or(false),
             version: text(VERSION)?.to_owned(),
             protocol,
             draining: is_on(DRAINING)? && !is_unwritable,
@@ -286,6 +293,7 @@ mod tests {
             takes_rows: true,
             answers_admin: true,
             has_all_bindings: true,
+            has_live_mail: true,
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,

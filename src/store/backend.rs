@@ -3,6 +3,7 @@
 use super::StoreError;
 use super::stage::{Scan, Stage};
 
+pub(super) use super::mailboxes::Tails;
 pub(super) use super::sweep_cursor::{ExpiryCursor, SweepHold, SweepState};
 
 /// The size of a change.
@@ -41,4 +42,7 @@ pub(super) trait Backend: Send + Sync {
 
     /// The progress of sweeps.
     fn sweep_state(&self) -> &SweepState;
+
+    /// Where the mailboxes of the last puts end.
+    fn tails(&self) -> &Tails;
 }

@@ -175,9 +175,23 @@ impl Index {
     /// The other nodes that may have something of a key in these topics. On return, look-ups of all nodes that answer
     /// find what this node has listed for the key before.
     pub async fn nodes_with(&self, topics: impl Into<Topics>, key: KeyHash) -> Vec<NodeRun> {
+        self.look_up(topics.into(), key, None).await
+    }
+
+    /// Like [`Index::nodes_with`] in the first topic and [`Index::tell`] in the second, with the frames of one look-up.
+    pub async fn nodes_with_and_tell(
+        &self,
+        [first, second]: [Topic; 2],
+        key: KeyHash,
+        tell: impl FnOnce(Vec<NodeRun>) + Send + 'static,
+    ) -> Vec<NodeRun> {
+        self.look_up(first.into(), key, Some((second.into(), Box::new(move |found: Found| tell(found.nodes))))).await
+    }
+
+    async fn look_up(&self, topics: Topics, key: KeyHash, second: Option<(Topics, Waiter)>) -> Vec<NodeRun> {
         let (sender, found) = oneshot::channel();
         let waiter = Box::new(move |found| sender.send(found).unwrap_or_default());
-        self.with(|locked, io| locked.state.look_up(topics.into(), key, waiter, io));
+        self.with(|locked, io| locked.state.look_up_both(key, (topics, waiter), second, io));
         let Ok(Found { nodes, older, uninformed }) = found.await else { return Vec::new() };
         // The reply to an empty update shows that the node has handled all earlier ones.
         let confirm = |node| self.inner.links.ask(node, Body::IndexUpdate(IndexUpdate::default()), TIMEOUT);

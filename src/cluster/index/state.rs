@@ -146,13 +146,25 @@ impl<W> State<W> {
 
     /// Begins a look-up. The owner has this node's earlier changes of the key before it answers.
     pub fn look_up(&mut self, topics: Topics, key: KeyHash, waiter: W, io: &mut Io<'_>) {
-        let owner = self.members.owner(topics.entries(key).next().map_or(key, Entry::placement));
+        self.look_up_both(key, (topics, waiter), None, io);
+    }
+
+    /// Begins one look-up of a key, or two that share their frames. An owner of an older release answers only the
+    /// first, and the second then returns all nodes.
+    pub fn look_up_both(&mut self, key: KeyHash, first: (Topics, W), second: Option<(Topics, W)>, io: &mut Io<'_>) {
+        let owner = self.members.owner(first.0.entries(key).next().map_or(key, Entry::placement));
+        let second_topics = second.as_ref().map_or(0, |(topics, _)| topics.0.into());
+        let question = IndexUpdate { key: key.0, topics: first.0.0.into(), second_topics, ..IndexUpdate::default() };
+        let look_ups = std::iter::once(first).chain(second);
         let Some(to) = &mut self.outgoing[owner] else {
-            return self.ended.push((waiter, topics, Some(self.listed(topics, key))));
+            for (topics, waiter) in look_ups {
+                self.ended.push((waiter, topics, Some(self.listed(topics, key))));
+            }
+            return;
         };
         if to.health == Health::Up && to.waiting.len() < MAX_WAITING {
-            to.waiting.push_back((to.sent + 1, topics, waiter));
-            return self.send(owner, IndexUpdate { key: key.0, topics: topics.0.into(), ..IndexUpdate::default() }, io);
+            to.waiting.extend(look_ups.map(|(topics, waiter)| (to.sent + 1, topics, waiter)));
+            return self.send(owner, question, io);
         }
         let is_down = to.health == Health::Down;
         let has_changes = !to.changed.is_empty();
@@ -162,7 +174,7 @@ impl<W> State<W> {
         if has_changes {
             self.send(owner, IndexUpdate::default(), io);
         }
-        self.ended.push((waiter, topics, None));
+        self.ended.extend(look_ups.map(|(topics, waiter)| (waiter, topics, None)));
     }
 
     pub fn handle_update(&mut self, from: &NodeRun, update: &IndexUpdate, io: &mut Io<'_>) {
@@ -171,7 +183,11 @@ impl<W> State<W> {
             self.forget(from, io);
             reply.lost = true;
         } else if update.topics != 0 && update.view == self.members.digest {
-            (reply.found, reply.nodes) = (true, self.listed(Topics(update.topics as u16), KeyHash(update.key)));
+            let listed = |topics| self.listed(Topics(topics as u16), KeyHash(update.key));
+            (reply.found, reply.nodes) = (true, listed(update.topics));
+            if update.second_topics != 0 {
+                (reply.second_found, reply.second_nodes) = (true, listed(update.second_topics));
+            }
         }
         // The other node repeats its question if the reply is lost.
         (io.send)(from, Body::IndexReply(reply));
@@ -192,9 +208,10 @@ impl<W> State<W> {
             to.health = Health::Up;
         }
         self.is_stale |= to.is_complete() != was_complete;
-        let mut nodes = reply.found.then_some(reply.nodes);
+        let results = [reply.found.then_some(reply.nodes), reply.second_found.then_some(reply.second_nodes)];
+        let mut results = results.into_iter();
         while let Some((number, topics, waiter)) = to.waiting.pop_front_if(|(number, ..)| *number <= reply.number) {
-            self.ended.push((waiter, topics, nodes.take_if(|_| number == reply.number)));
+            self.ended.push((waiter, topics, if number == reply.number { results.next().flatten() } else { None }));
         }
     }
 

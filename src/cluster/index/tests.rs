@@ -76,7 +76,10 @@ impl Model {
     }
 
     fn look_up(&mut self, node: usize, topic: Topic, key: u64, lookup: Lookup) {
-        self.network.with(node, |state, io| state.look_up(topic.into(), hash(key), lookup, io));
+        // Each probe asks for the other topic too, in the same frame.
+        let other = if topic == Topic::Blobs { Topic::Presence } else { Topic::Blobs };
+        let second = matches!(lookup, Lookup::Probe(..)).then(|| (other.into(), Lookup::Probe(other, key)));
+        self.network.with(node, |state, io| state.look_up_both(hash(key), (topic.into(), lookup), second, io));
         self.react();
     }
 

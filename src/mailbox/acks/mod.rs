@@ -10,6 +10,8 @@ mod unreachable;
 
 use std::sync::Arc;
 
+use tokio::sync::RwLock;
+
 use super::author;
 use super::context::Context;
 use super::local_store::LocalStore;
@@ -38,6 +40,8 @@ pub struct Acks {
     unresponsive: Unresponsive,
     before_pause: NodesBeforePause,
     quota: TombstoneQuota,
+    /// Delivery marks share the lock of their mailbox until their receipts are sent. Its key's first byte chooses it.
+    marking: [RwLock<()>; 256],
 }
 
 impl Acks {
@@ -55,12 +59,21 @@ impl Acks {
         let unresponsive = Unresponsive::default();
         let quota = TombstoneQuota::new(context.config.ttl);
         let before_pause = NodesBeforePause::new(&context.cluster);
-        Arc::new(Self { context, records, store, nodes, purges, unresponsive, before_pause, quota })
+        let marking = std::array::from_fn(|_| RwLock::default());
+        Arc::new(Self { context, records, store, nodes, purges, unresponsive, before_pause, quota, marking })
     }
 
     /// Whether the acknowledgments of an author must not be applied in this node's store.
     pub async fn is_void(&self, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
         author::is_void(&self.context, author).await
+    }
+
+    /// Marks messages in this node's store as delivered for another node, and sends receipts to their senders.
+    pub async fn mark_delivered(&self, mailbox: MailboxKey, messages: Vec<MessageKey>) -> Result<(), StoreError> {
+        let _marking = self.marking[usize::from(mailbox.0[0])].read().await;
+        let receipts = self.store.mark_delivered(mailbox, messages).await?;
+        self.nodes.send_receipts(&receipts, Status::Delivered);
+        Ok(())
     }
 
     /// Deletes a message from this node's store, and sends receipts to its sender.
@@ -79,6 +92,10 @@ impl Acks {
                     self.nodes.send_receipts(&receipt, Status::Delivered);
                 }
                 if receipts == Receipts::Received {
+                    if delivered {
+                        // The mark may have been written with this acknowledgment, and its task may not have run since.
+                        drop(self.marking[usize::from(mailbox.0[0])].write().await);
+                    }
                     self.nodes.send_receipts(&receipt, Status::ReceivedByRecipient);
                 }
                 Ok(AckResult { deleted: 1, has_tombstone: true })

@@ -12,11 +12,11 @@ use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaE
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::{BlobHeader, Receipt};
 use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{Outcome, Session, Stored, Turn, acknowledgment, random_id};
+use crate::mailbox::session::{Attached, Outcome, Session, Stored, Turn, acknowledgment, random_id};
 use crate::mailbox::span::{self, Timer};
 use crate::observe::work::Work;
 use crate::security::address::AddressKey;
-use crate::store::{NewBlob, Put, StoreError};
+use crate::store::{NewBlob, Put, StoreError, StoredBlob, Tail};
 use crate::wire::vauchi::handshake::is_id;
 use crate::wire::vauchi::incoming::Incoming as Message;
 use crate::wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
@@ -87,8 +87,11 @@ impl Connections {
 
     /// Wakes the recipients of a blob, on every node, and their device if they stay silent.
     pub(super) fn announce(&self, stored: Stored) {
-        if let Some((mailbox, position)) = stored {
-            self.delivery.blob_stored(mailbox, position, false);
+        if let Some((mailbox, position, attached)) = stored {
+            match attached {
+                Some(attached) => self.delivery.attach(mailbox, attached),
+                None => self.delivery.blob_stored(mailbox, position, false),
+            }
             if let Some(push) = &self.push {
                 push.blob_stored(mailbox, position.id);
             }
@@ -106,9 +109,10 @@ impl Connections {
     ) -> Result<Stored, BlobRefusal> {
         let mailbox = blob.mailbox;
         let rank = blob.rank;
-        let traced = Timer::start().map(|timer| (timer, blob.body.clone()));
-        let put = self.put_in_turn(from, blob, quota, turn).await;
-        if let Some((timer, body)) = traced {
+        let (header, body) = (blob.header.clone(), blob.body.clone());
+        let timer = Timer::start();
+        let (put, tail) = self.put_in_turn(from, blob, quota, turn).await;
+        if let Some(timer) = timer {
             span::store(timer, &body, &put);
         }
         if let Some(outcome) = outcome_for_node(&put) {
@@ -120,12 +124,14 @@ impl Connections {
             Ok(Put::Stored(blob)) => {
                 self.context.count_blobs(1, 0);
                 metrics.stored.inc();
-                Ok(Some((mailbox, BlobPosition { rank, id: blob })))
+                let position = BlobPosition { rank, id: blob };
+                let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
+                Ok(Some((mailbox, position, attached)))
             }
             // The first put may have succeeded although its answer was lost, and then nobody has announced the blob.
             Ok(Put::Duplicate(blob)) => {
                 metrics.duplicates.inc();
-                Ok(Some((mailbox, BlobPosition { rank, id: blob })))
+                Ok(Some((mailbox, BlobPosition { rank, id: blob }, None)))
             }
             Ok(Put::Tombstone) => {
                 metrics.duplicates.inc();
@@ -147,20 +153,20 @@ impl Connections {
         blob: NewBlob,
         quota: Quota,
         turn: Turn,
-    ) -> Result<Put, StoreError> {
+    ) -> (Result<Put, StoreError>, Option<Tail>) {
         let context = &self.context;
         let blobs = &self.store.blobs;
         let mailbox = blob.mailbox;
         let charge = charge(blob.body.len());
         let quota = Quota { address: self.shares.begin((from, mailbox), charge), ..quota };
         // Nothing may wait before this put, except in `Turn::prepare`: the store keeps the order in which puts start.
-        let put = blobs.put_in_order(&blob, quota, context.moment(), turn.is_held()).await.transpose();
-        let put = match put {
-            Some(put) => put,
-            None => {
+        let (put, tail) = match blobs.put_in_order(&blob, quota, context.moment(), turn.is_held()).await {
+            Ok(Some((put, tail))) => (Ok(put), tail),
+            Ok(None) => {
                 turn.wait().await;
-                blobs.put(blob, quota, context.moment()).await
+                (blobs.put(blob, quota, context.moment()).await, None)
             }
+            Err(error) => (Err(error), None),
         };
         self.shares.end((from, mailbox), charge, matches!(put, Ok(Put::Stored(_))));
         if is_recount_due(&quota, charge)
@@ -168,7 +174,7 @@ impl Connections {
         {
             self.shares.limit((from, mailbox), held);
         }
-        put
+        (put, tail)
     }
 }
 

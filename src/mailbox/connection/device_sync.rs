@@ -52,6 +52,8 @@ impl Connections {
                 Ok(()) => this.put(session.address, blob, quota, begun, turn).await,
                 Err(why) => Err(why),
             };
+            // Messages to a device are ordered by their versions, so the newest need not be the next to deliver.
+            let put = put.map(|stored| stored.map(|(mailbox, position, _attached)| (mailbox, position, None)));
             this.outcome_of(&session, &id, put)
         });
     }

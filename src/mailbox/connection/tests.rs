@@ -39,7 +39,8 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
         let parts = Parts::new(context(records.clone()), &blobs, &records);
         let (connections, mailbox) = (connections(&parts), MailboxKey::blobs("r"));
         let from = AddressKey::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-        let put = |blob, quota| connections.put_in_turn(from, blob, quota, Pipeline::default().next_turn());
+        let put =
+            async |blob, quota| connections.put_in_turn(from, blob, quota, Pipeline::default().next_turn()).await.0;
         let blob = |id| blob(mailbox, id);
         let quota = Quota { sender_blobs: Some(1), ..Quota::UNLIMITED };
         assert!(matches!(put(blob("read"), quota).await, Ok(Put::Stored(_))));
@@ -105,7 +106,7 @@ async fn blobs_that_were_read_do_not_count_for_an_address_once_others_fill_the_m
         let put = async |sender: u8, number: u64| {
             let blob = NewBlob { from: SenderKey([sender; 16]), ..blob(mailbox, &format!("{sender} {number}")) };
             let from = AddressKey::from(IpAddr::from([192, 0, 2, sender]));
-            connections.put_in_turn(from, blob, quota, Pipeline::default().next_turn()).await
+            connections.put_in_turn(from, blob, quota, Pipeline::default().next_turn()).await.0
         };
         for number in 0..SHARE {
             assert!(matches!(put(1, number).await, Ok(Put::Stored(_))));

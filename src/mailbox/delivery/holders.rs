@@ -13,12 +13,20 @@ use crate::domain::mailbox::{BlobId, MessageKey};
 use crate::mailbox::acks::KnownMessages;
 use crate::mailbox::session::{Holder, MailboxKind, PendingAck, PendingAcks, Receipts, Session};
 use crate::runtime::time;
-use crate::store::{StoreError, StoredBlob};
+use crate::store::{MAX_MESSAGES, StoreError, StoredBlob};
 use crate::wire::vauchi::payload::Status;
 
 /// Age from which a stored copy may belong to a message that was acknowledged on another node: the other nodes are
 /// asked before it is delivered. Blobs that came since the connection began are delivered without that delay.
 const OLD: Duration = Duration::from_secs(1);
+
+/// Whether other nodes are asked to answer the delivery marks of a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Marks {
+    Answered,
+    /// The blobs were attached, so their holders keep receipts in order by themselves. Older releases do not.
+    MayBeUnanswered,
+}
 
 impl Delivery {
     /// Looks up tombstones and other copies of the blobs in the batch that may have been acknowledged on another
@@ -58,7 +66,12 @@ impl Delivery {
     }
 
     /// Marks blobs as delivered at the nodes that store them. Each node then sends receipts to the senders.
-    pub(super) async fn mark_delivered(self: &Arc<Self>, to: Recipient<'_>, mut sent: Vec<(Holder, MessageKey)>) {
+    pub(super) async fn mark_delivered(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        mut sent: Vec<(Holder, MessageKey)>,
+        marks: Marks,
+    ) {
         // The sort is stable: blobs of one holder keep their order.
         sent.sort_by_key(|(holder, _)| *holder);
         // Acknowledgments wait for this lock, so that a sender gets `Delivered` before `ReceivedByRecipient`.
@@ -74,7 +87,7 @@ impl Delivery {
                     Err(error) => self.context.store_failed("delivered", &error),
                 },
                 Some((holder, _)) => {
-                    let is_marked = self.mark_at(to.session, *holder, &messages).await;
+                    let is_marked = self.mark_next(to.session, *holder, &messages, marks).await;
                     if !is_marked {
                         self.leave_out(to, *holder);
                     }
@@ -83,6 +96,21 @@ impl Delivery {
             }
         }))
         .await;
+    }
+
+    /// Like [`Delivery::mark_at`], but needs no answer if all earlier marks are confirmed: the acknowledgment usually
+    /// makes one needless. Until that comes the marks count as not confirmed, so they cannot pile up at the holder.
+    async fn mark_next(&self, session: &Session, holder: Holder, messages: &[MessageKey], marks: Marks) -> bool {
+        let earlier = session.delivery.lock().pending_acks(holder).map(PendingAcks::take_marks).unwrap_or_default();
+        if marks == Marks::Answered || !earlier.is_empty() {
+            let all = [&earlier, messages].concat();
+            // Any that do not fit are marked with their acknowledgments.
+            return self.mark_at(session, holder, &all[all.len().saturating_sub(MAX_MESSAGES)..]).await;
+        }
+        if let Some(pending) = session.delivery.lock().pending_acks(holder) {
+            pending.add_marks(messages);
+        }
+        self.nodes.send_marks(session, holder, messages).is_ok()
     }
 
     /// Retries the delivery marks that a holder has not confirmed; false if it did not answer.
@@ -144,8 +172,12 @@ impl Delivery {
 /// second, or has waited for over a second. A blob whose time is over a second ahead counts too: its node's clock
 /// differs, so its age is unknown.
 fn is_old(id: BlobId, opened: Millis, now: Millis) -> bool {
-    let stored = id.time();
-    stored <= opened.plus(OLD) || now.since(stored) > OLD || stored.since(now) > OLD
+    id.time() <= opened.plus(OLD) || !is_fresh(id, now)
+}
+
+/// Whether a blob was stored within a second of now, by the clocks of its node and of this one.
+pub(super) fn is_fresh(id: BlobId, now: Millis) -> bool {
+    now.since(id.time()) <= OLD && id.time().since(now) <= OLD
 }
 
 #[cfg(test)]

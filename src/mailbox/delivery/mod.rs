@@ -4,6 +4,7 @@
 //! with blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
 //! order, and again only on the next connection, until it is acknowledged.
 
+mod attached;
 mod caught_up;
 mod hints;
 mod holders;
@@ -33,6 +34,7 @@ use crate::store::{PageLimit, StoreError, StoredBlob};
 use crate::wire::vauchi::extensions::Reason;
 use crate::wire::vauchi::outgoing::RelayPayload;
 
+use holders::Marks;
 use merge::Merge;
 
 /// Maximum bytes of deliveries queued for the socket; one larger blob may exceed it alone.
@@ -196,6 +198,9 @@ impl Delivery {
         }
         let out_of_order = session.delivery.lock().take_out_of_order(kind);
         self.deliver_arrivals(to, &out_of_order).await?;
+        if kind == MailboxKind::Blobs {
+            self.deliver_attached(to).await?;
+        }
         let mut merge = Merge::new(&session.delivery.lock().take_holders(kind));
         let delivered = self.deliver_pages(to, &mut merge).await;
         if delivered.is_err() {
@@ -242,7 +247,7 @@ impl Delivery {
             Holder::Other(_) => self.nodes.pull_at(session, holder, mailbox, position).await,
         };
         match found {
-            Ok(Some(blob)) => self.send_batch(to, &[(holder, blob)]).await?,
+            Ok(Some(blob)) => self.send_batch(to, &[(holder, blob)], Marks::Answered).await?,
             Ok(None) => {}
             Err(Unreadable) => {
                 session.delivery.lock().add_out_of_order(kind, holder, position);
@@ -265,7 +270,7 @@ impl Delivery {
             if batch.is_empty() {
                 break;
             }
-            self.send_batch(to, &batch).await?;
+            self.send_batch(to, &batch, Marks::Answered).await?;
             let mut state = to.session.delivery.lock();
             batch.iter().for_each(|(holder, blob)| state.advance(to.kind, *holder, blob.position));
         }
@@ -274,7 +279,12 @@ impl Delivery {
 
     /// Sends a batch of blobs, waits until it is written to the socket, and marks the blobs as delivered, which sends
     /// receipts to their senders.
-    async fn send_batch(self: &Arc<Self>, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
+    async fn send_batch(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        batch: &[(Holder, StoredBlob)],
+        marks: Marks,
+    ) -> Result<(), Stop> {
         let Recipient { session, kind, .. } = to;
         let timer = Timer::start();
         let trace = |sent: &[(Holder, MessageKey)], is_written| {
@@ -338,7 +348,7 @@ impl Delivery {
         session.touch();
         self.context.metrics.mailbox.delivered.inc_by(sent.len() as u64);
         if kind == MailboxKind::Blobs && !session.who.suppress_presence {
-            self.mark_delivered(to, sent).await;
+            self.mark_delivered(to, sent, marks).await;
         }
         Ok(())
     }

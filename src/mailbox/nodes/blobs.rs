@@ -1,5 +1,5 @@
 //! Blobs whose recipient is connected to another node: the node that stores them announces them, and that of the
-//! recipient reads them page by page.
+//! recipient reads them page by page, unless they have come attached to the announcement.
 
 use std::sync::Arc;
 
@@ -9,12 +9,19 @@ use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
 use crate::cluster::proto::{MailMove, MailWaiting, PullPage, PullRequest, frame::Body};
 use crate::domain::clock::Millis;
-use crate::domain::ids::StoreId;
+use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::mailbox::session::{Holder, Session};
+use crate::mailbox::session::{Attached, Holder, Session};
 use crate::mailbox::span::{self, Timer};
 use crate::runtime::time;
 use crate::store::{Page, PageLimit, StoredBlob};
+
+/// A blob is attached for this many nodes at most. A look-up that returns more has usually returned unsettled ones, which
+/// would drop it.
+const MAX_ATTACHED_COPIES: usize = 3;
+
+/// Most bytes of blobs that wait for the look-up of their subscribers. Further blobs are announced without their body.
+pub(super) const MAX_ATTACHING_BYTES: usize = 16 << 20;
 
 /// A holder cannot be read now: it is gone, has not answered, or has not confirmed all purges.
 #[derive(Debug)]
@@ -32,20 +39,47 @@ impl Nodes {
         if out_of_order || position.rank > 0 {
             self.store.add_out_of_order(mailbox, position);
         }
+        self.announce_with(mailbox, position, out_of_order, None);
+    }
+
+    /// Like [`Nodes::announce_blob`], and sends the blob along to nodes of this cluster.
+    pub fn announce_attached(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
+        self.announce_with(mailbox, attached.blob.position, false, Some(attached));
+    }
+
+    fn announce_with(self: &Arc<Self>, mailbox: MailboxKey, at: BlobPosition, late: bool, attached: Option<Attached>) {
         self.store.list(Topic::Blobs, mailbox);
+        let waiting = move || MailWaiting {
+            mailbox: convert::mailbox(&mailbox),
+            place: Some(convert::position(at)),
+            late,
+            attached: None,
+        };
         let notify = move |this: &Self, subscriber: Remote| {
-            let waiting = MailWaiting {
-                mailbox: convert::mailbox(&mailbox),
-                place: Some(convert::position(position)),
-                late: out_of_order,
-            };
-            this.notify_once(&subscriber, &this.context.cluster.store, mailbox, waiting);
+            this.notify_once(&subscriber, &this.context.cluster.store, mailbox, waiting());
         };
         self.subscriptions.of(&mailbox).into_iter().for_each(|run| notify(self, Remote::Node(run)));
         self.callers.of(&mailbox).into_iter().for_each(|caller| notify(self, Remote::Caller(caller)));
-        self.tell_subscribers(mailbox, move |this, runs| {
-            runs.into_iter().for_each(|run| notify(this, Remote::Node(run)));
+        let attached = attached.and_then(|attached| {
+            let bytes = u32::try_from(attached.blob.body.len()).ok()?;
+            Some((attached, self.attaching.clone().try_acquire_many_owned(bytes).ok()?))
         });
+        self.tell_subscribers(mailbox, move |this, runs| {
+            let attached = attached.filter(|_| runs.len() <= MAX_ATTACHED_COPIES);
+            for run in runs {
+                if !attached.as_ref().is_some_and(|(blob, _permit)| this.send_attached(&run, waiting(), blob)) {
+                    notify(this, Remote::Node(run));
+                }
+            }
+        });
+    }
+
+    /// Returns false if the node is of an older release, or its link has too little room left for other frames.
+    fn send_attached(&self, to: &NodeRun, mut waiting: MailWaiting, attached: &Attached) -> bool {
+        let cluster = &self.context.cluster;
+        let takes_it = cluster.view.borrow().members.get(&to.node).is_some_and(|member| member.info.has_live_mail);
+        waiting.attached = Some(Box::new(convert::attached(attached.clone())));
+        takes_it && cluster.links.queue_if_room(to, Body::MailWaiting(waiting)).is_ok()
     }
 
     /// Notifies the callers that subscribed to a mailbox which store has blobs of it.
@@ -112,10 +146,14 @@ impl Nodes {
         Ok(pulled.page.blobs.into_iter().next())
     }
 
+    /// Like [`Nodes::holder`], for one that has confirmed all purges. Until then it may store blobs that were purged
+    /// while it was away.
+    pub fn readable_holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
+        self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from))
+    }
+
     async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {
-        // Until the holder has confirmed all purges, it may store blobs that were purged while it was away.
-        let ready = self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from));
-        let (from, store) = ready.ok_or(Unreadable)?;
+        let (from, store) = self.readable_holder(session, holder).ok_or(Unreadable)?;
         let (timer, sent) = (Timer::start(), time::now());
         let page = match &from {
             Remote::Node(run) => self.context.cluster.links.pull(run, request, NODE_TIMEOUT).await,

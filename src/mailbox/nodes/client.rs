@@ -74,8 +74,13 @@ impl Nodes {
         holder: Holder,
         messages: &[MessageKey],
     ) -> Result<(), AskError> {
-        let mark = MailMark { mailbox: convert::mailbox(&session.blobs), messages: convert::messages(messages) };
-        self.ask_holder(session, holder, Body::MailMark(mark)).await.map(drop)
+        self.ask_holder(session, holder, marks(session, messages)).await.map(drop)
+    }
+
+    /// Like [`Nodes::mark_delivered`] at a node of this cluster, without asking for an answer.
+    pub fn send_marks(&self, session: &Session, holder: Holder, messages: &[MessageKey]) -> Result<(), LinkRefused> {
+        let (to, _) = self.holder(session, holder).ok_or(LinkRefused::Gone)?;
+        self.send(&to, marks(session, messages))
     }
 
     /// Deletes a message at another holder, and returns the result; `None` if it does not answer.
@@ -178,6 +183,10 @@ impl Confirmed {
             self.error = Some(error);
         }
     }
+}
+
+fn marks(session: &Session, messages: &[MessageKey]) -> Body {
+    Body::MailMark(MailMark { mailbox: convert::mailbox(&session.blobs), messages: convert::messages(messages) })
 }
 
 pub fn ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, author: Option<&MailAuthor>) -> Body {

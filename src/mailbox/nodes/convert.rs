@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 
-use crate::cluster::proto::{MailBlob, MailPlace};
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey};
+use crate::cluster::proto::{MailAttached, MailBlob, MailPlace};
+use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
 use crate::mailbox::ClusterName;
+use crate::mailbox::session::Attached;
 use crate::store::StoredBlob;
 
 const MAILBOX_BYTES: usize = 32;
@@ -59,6 +60,18 @@ pub fn blob(blob: StoredBlob) -> MailBlob {
 
 pub fn blob_from(blob: MailBlob) -> Option<StoredBlob> {
     Some(StoredBlob { position: position_from(blob.place.as_ref()?)?, header: blob.header, body: blob.body })
+}
+
+pub fn attached(Attached { blob, follows }: Attached) -> MailAttached {
+    MailAttached { header: blob.header, body: blob.body, follows: follows.get() }
+}
+
+/// The bytes are slices of a whole batch, which a slow recipient would keep in memory. So short blobs are copied.
+pub fn attached_from(MailAttached { header, body, follows }: MailAttached, place: &MailPlace) -> Option<Attached> {
+    const SHORT_BYTES: usize = 128 << 10;
+    let body = if body.len() < SHORT_BYTES { Bytes::copy_from_slice(&body) } else { body };
+    let blob = StoredBlob { position: position_from(place)?, header: Bytes::copy_from_slice(&header), body };
+    Some(Attached { blob, follows: Stamp::new(follows)? })
 }
 
 /// Returns the federated cluster to which a blob was moved; `None` if it was moved within this cluster.

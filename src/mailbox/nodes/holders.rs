@@ -1,6 +1,7 @@
 //! Finds the stores that hold blobs of a mailbox, and tells whether all stores could be asked.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
@@ -9,7 +10,7 @@ use smallvec::SmallVec;
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
 use crate::cluster::index::Topic;
 use crate::cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
-use crate::domain::ids::{NodeId, StoreId};
+use crate::domain::ids::{NodeId, NodeRun, StoreId};
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::ClusterName;
 use crate::mailbox::session::{Location, Session};
@@ -31,8 +32,10 @@ impl Nodes {
 
     /// Finds out which other stores of this cluster have blobs for a new session, so that these are delivered in one
     /// order with those of this node's store. Nodes that do not answer in time report their blobs later.
-    pub async fn find_holders(&self, session: &Session) {
-        for (store, held) in self.ask_other_stores(&mailboxes_of(session)).await {
+    pub async fn find_holders(self: &Arc<Self>, session: &Arc<Session>) {
+        let (for_blobs, for_device) =
+            tokio::join!(self.look_up_and_report(session), self.listed_for(session.device.as_slice()));
+        for (store, held) in self.ask_other_stores(&mailboxes_of(session), &[for_blobs, for_device].concat()).await {
             add_holder(session, &Location::Store(store), &held);
         }
     }
@@ -61,7 +64,8 @@ impl Nodes {
     /// Answers that question of a federated cluster.
     pub async fn holders_in_cluster(&self, mailboxes: &[MailboxKey]) -> MailHeld {
         let saw_all = self.sees_all_stores();
-        let (mut stores, here) = tokio::join!(self.ask_other_stores(mailboxes), self.store.with_blobs(mailboxes));
+        let others = async { self.ask_other_stores(mailboxes, &self.listed_for(mailboxes).await).await };
+        let (mut stores, here) = tokio::join!(others, self.store.with_blobs(mailboxes));
         stores.push((self.context.cluster.store.clone(), convert::mailboxes(here.as_deref().unwrap_or(mailboxes))));
         let holders = stores.into_iter().filter(|(_, held)| !held.is_empty());
         MailHeld {
@@ -71,17 +75,20 @@ impl Nodes {
         }
     }
 
+    /// Returns the nodes that are listed for blobs of these mailboxes.
+    async fn listed_for(&self, mailboxes: &[MailboxKey]) -> Vec<NodeRun> {
+        let index = &self.context.cluster.index;
+        join_all(mailboxes.iter().map(|mailbox| index.nodes_with(Topic::Blobs, (*mailbox).into()))).await.concat()
+    }
+
     /// Returns other stores of this cluster, each with those of the mailboxes that it may have blobs of.
-    async fn ask_other_stores(&self, mailboxes: &[MailboxKey]) -> Vec<(StoreId, Bytes)> {
+    async fn ask_other_stores(&self, mailboxes: &[MailboxKey], listed: &[NodeRun]) -> Vec<(StoreId, Bytes)> {
         let all = convert::mailboxes(mailboxes);
         let question = Body::MailHolds(MailHolds { mailboxes: all.clone() });
 
         // All nodes that write to a store must find the subscription before that store is asked or read.
-        let cluster = &self.context.cluster;
-        let listed =
-            join_all(mailboxes.iter().map(|mailbox| cluster.index.nodes_with(Topic::Blobs, (*mailbox).into()))).await;
         self.confirm_subscriptions().await;
-        let replies = cluster.ask_stores_of(&listed.concat(), &question, NODE_TIMEOUT).await;
+        let replies = self.context.cluster.ask_stores_of(listed, &question, NODE_TIMEOUT).await;
         let held = replies.into_iter().map(|(store, reply)| match reply {
             Ok(reply::Body::MailHeld(held)) => (store, held.mailboxes),
             // The store may have blobs: reading from it will show.

@@ -28,9 +28,10 @@ mod subscriptions;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use super::context::Context;
 use super::local_store::LocalStore;
@@ -61,6 +62,10 @@ pub struct Nodes {
     has_void_listings: AtomicBool,
     /// The nodes on whose disks blobs may be.
     expected: Mutex<BTreeSet<NodeId>>,
+    /// Permits for the bytes of attached blobs that wait for a look-up.
+    attaching: Arc<Semaphore>,
+    /// How often the view has changed.
+    views: AtomicU64,
     lookups: Lookups,
     readings: Readings,
     /// Resyncs and notifications that wait to be sent.
@@ -77,6 +82,8 @@ impl Nodes {
             callers: Subscriptions::new(),
             has_void_listings: AtomicBool::new(false),
             expected: Mutex::default(),
+            attaching: Arc::new(Semaphore::new(blobs::MAX_ATTACHING_BYTES)),
+            views: AtomicU64::default(),
             lookups: Lookups::default(),
             readings: Readings::default(),
             pending: Pending::default(),

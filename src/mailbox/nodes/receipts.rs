@@ -1,15 +1,20 @@
 //! Tells the senders of blobs what became of them, on whichever node they are connected.
+//!
+//! Usually a sender is connected only to the node that stores its blobs. That node then needs no look-up for a receipt:
+//! it has looked for other subscribers when the session began, and each later one has found it and reported itself.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::Nodes;
-use crate::cluster::proto::{MailNotice, frame::Body};
+use super::{Nodes, Remote};
+use crate::cluster::index::Topic;
+use crate::cluster::proto::{MailInterest, MailNotice, frame::Body};
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::local_store::Receipt;
-use crate::mailbox::session::acknowledgment;
+use crate::mailbox::session::{Session, acknowledgment};
 use crate::wire::vauchi::payload::Status;
 
 impl Nodes {
@@ -22,12 +27,66 @@ impl Nodes {
             let mut sent = self.send_receipt_here(&notice) + self.send_receipt_to_callers(&notice);
             let mailbox = MailboxKey::blobs(&notice.routing_id);
             sent += self.send_receipt_to(&self.subscriptions.of(&mailbox), &notice);
-            self.tell_subscribers(mailbox, move |this, runs| {
+            self.tell_other_sessions(mailbox, move |this, runs| {
                 if sent + this.send_receipt_to(&runs, &notice) == 0 {
                     this.context.metrics.mailbox.receipts_dropped.inc();
                 }
             });
         }
+    }
+
+    /// Like [`Nodes::tell_subscribers`], without a look-up if a session here knows that there are none.
+    fn tell_other_sessions(
+        self: &Arc<Self>,
+        mailbox: MailboxKey,
+        tell: impl FnOnce(&Self, Vec<NodeRun>) + Send + 'static,
+    ) {
+        let session = self.sessions.of(&mailbox).into_iter().next().filter(|_| self.all_report_sessions());
+        let Some(session) = session else { return self.tell_subscribers(mailbox, tell) };
+        if session.elsewhere.is_nobody(self.views.load(Ordering::SeqCst)) {
+            return tell(self, Vec::new());
+        }
+        let record = self.begin_look_up(session);
+        self.tell_subscribers(mailbox, move |this, runs| {
+            record(&runs);
+            tell(this, runs);
+        });
+    }
+
+    /// Returns the nodes that are listed for blobs of a new session. The same look-up finds the other subscribers of
+    /// its mailbox, to which the session is reported.
+    pub(super) async fn look_up_and_report(self: &Arc<Self>, session: &Arc<Session>) -> Vec<NodeRun> {
+        let (this, mailbox) = (self.clone(), session.blobs);
+        let record = self.begin_look_up(session.clone());
+        let report = move |runs: Vec<NodeRun>| {
+            record(&runs);
+            this.report_session(runs, &mailbox);
+        };
+        let topics = [Topic::Blobs, Topic::Subscriptions];
+        self.context.cluster.index.nodes_with_and_tell(topics, mailbox.into(), report).await
+    }
+
+    /// Returns the function that records the result of a look-up of subscribers which begins now.
+    fn begin_look_up(&self, session: Arc<Session>) -> impl FnOnce(&[NodeRun]) + use<> {
+        let version = session.elsewhere.version(self.views.load(Ordering::SeqCst));
+        move |runs| {
+            if runs.is_empty() {
+                session.elsewhere.found_nobody(version);
+            }
+        }
+    }
+
+    /// Tells other subscribers of a mailbox that this node is one too. A lost report is repeated by the next resync.
+    pub(super) fn report_session(&self, to: Vec<NodeRun>, mailbox: &MailboxKey) {
+        if self.all_report_sessions() {
+            let report = MailInterest { once: true, asks: true, ..MailInterest::default() };
+            self.announce_to(to.into_iter().map(Remote::Node), mailbox, report);
+        }
+    }
+
+    /// Beside a node of an older release, which reports no sessions, every receipt takes a look-up.
+    fn all_report_sessions(&self) -> bool {
+        self.context.cluster.view.borrow().others().all(|member| member.info.has_live_mail)
     }
 
     /// Returns how many of the nodes' links have taken the receipt.

@@ -76,7 +76,12 @@ impl Nodes {
     }
 
     /// Sends a change, or queues a resync where the link is full.
-    fn announce_to(&self, remotes: impl Iterator<Item = Remote>, mailbox: &MailboxKey, change: MailInterest) {
+    pub(super) fn announce_to(
+        &self,
+        remotes: impl Iterator<Item = Remote>,
+        mailbox: &MailboxKey,
+        change: MailInterest,
+    ) {
         let interest = MailInterest { mailboxes: convert::mailbox(mailbox), ..change };
         for to in remotes {
             if self.send(&to, Body::MailInterest(interest.clone())) == Err(LinkRefused::Full) {
@@ -142,6 +147,9 @@ impl Nodes {
         if interest.again {
             self.pending.resync.request(Remote::Node(from.clone()));
         }
+        for mailbox in convert::mailboxes_from(&interest.mailboxes) {
+            self.sessions.of(&mailbox).iter().for_each(|session| session.elsewhere.reported());
+        }
         for mailbox in convert::mailboxes_from(&interest.mailboxes).filter(|_| !interest.once) {
             if interest.over {
                 self.subscriptions.remove(from, &mailbox);
@@ -174,6 +182,7 @@ impl Nodes {
                 if is_kept {
                     self.announce(&mailbox, MailInterest { fresh: interest.fresh, ..MailInterest::default() });
                     self.find_holders_for(caller, mailbox, interest.fresh);
+                    self.tell_subscribers(mailbox, move |this, runs| this.report_session(runs, &mailbox));
                 }
                 is_kept
             });
@@ -207,6 +216,7 @@ impl Nodes {
     }
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
+        self.views.fetch_add(1, Ordering::SeqCst);
         self.subscriptions.keep(&is_live);
         self.pending.keep(is_live);
     }

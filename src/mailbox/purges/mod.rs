@@ -84,6 +84,8 @@ pub struct Purges {
     steps: Mutex<Steps>,
     /// Mailboxes that were purged here recently.
     recent: Mutex<HashMap<MailboxKey, Instant>>,
+    /// When a purge last found no room among those.
+    overflowed: Mutex<Option<Instant>>,
     /// Purges of a key whose token this store binds to another. After a partition, the binding that wins may arrive
     /// later than its purge.
     contested: Mutex<HashMap<Principal, MailPurge>>,
@@ -103,6 +105,7 @@ impl Purges {
             nodes: nodes.clone(),
             steps: Mutex::new(Steps::new(Clocks::read())),
             recent: Mutex::default(),
+            overflowed: Mutex::default(),
             contested: Mutex::default(),
         })
     }
@@ -231,6 +234,8 @@ impl Purges {
         recent.retain(|_, since| now.duration_since(*since) < RECENT);
         if recent.len() < MAX_RECENT {
             recent.insert(mailbox, now);
+        } else {
+            *self.overflowed.lock() = Some(now);
         }
     }
 
@@ -238,6 +243,11 @@ impl Purges {
     /// them for the client.
     pub fn is_recent(&self, mailbox: &MailboxKey) -> bool {
         self.recent.lock().get(mailbox).is_some_and(|since| since.elapsed() < RECENT)
+    }
+
+    /// Like [`Purges::is_recent`], and also true while there are too many recent purges to remember them all.
+    pub fn may_be_recent(&self, mailbox: &MailboxKey) -> bool {
+        self.is_recent(mailbox) || self.overflowed.lock().is_some_and(|since| since.elapsed() < RECENT)
     }
 
     /// Returns the latest purge of these mailboxes that `matters` and is not void. It reads one record, and keys only

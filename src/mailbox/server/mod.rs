@@ -33,7 +33,6 @@ use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::observe::work::Work;
 use crate::runtime::time;
 use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
-use crate::wire::vauchi::payload::Status;
 
 /// Maximum number of requests from other nodes that use the disk at a time; more are refused as busy.
 const MAX_REQUESTS: usize = 4096;
@@ -64,11 +63,17 @@ impl FrameHandler for Arc<Server> {
                 self.nodes.node_subscribes(from, interest);
                 links.reply(from, ask, done(0));
             }
-            Body::MailWaiting(waiting) => {
+            Body::MailWaiting(mut waiting) => {
                 // A node that is not in the view yet reports its blobs again once it is.
                 let Some(store) = self.nodes.store_of(&from.node) else { return };
                 let location = (store != self.context.cluster.store).then(|| Location::Store(store.clone()));
-                if let Some(mailbox) = self.blob_waits(location.as_ref(), &waiting) {
+                let attached = waiting.attached.take().zip(waiting.place.as_ref());
+                let mailbox = match attached.and_then(|(blob, place)| convert::attached_from(*blob, place)) {
+                    Some(attached) => convert::mailbox_from(&waiting.mailbox)
+                        .inspect(|mailbox| self.delivery.wake_all_with(*mailbox, location.as_ref(), &attached)),
+                    None => self.blob_waits(location.as_ref(), &waiting),
+                };
+                if let Some(mailbox) = mailbox {
                     self.nodes.notify_callers(&store, mailbox, &waiting);
                 }
             }
@@ -265,8 +270,7 @@ impl Server {
 
     async fn answer_mark(&self, mark: MailMark) -> Result<reply::Body, StoreError> {
         let Some(mailbox) = convert::mailbox_from(&mark.mailbox) else { return Ok(malformed()) };
-        let receipts = self.store.mark_delivered(mailbox, convert::messages_from(&mark.messages)).await?;
-        self.nodes.send_receipts(&receipts, Status::Delivered);
+        self.acks.mark_delivered(mailbox, convert::messages_from(&mark.messages)).await?;
         Ok(done(0))
     }
 

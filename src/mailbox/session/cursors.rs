@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use smallvec::SmallVec;
 
+use super::attached::{Attached, AttachedBlobs};
 use super::backlog::Backlog;
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
@@ -11,6 +12,7 @@ use super::{Holder, Holders, Location, MailboxKind};
 use crate::domain::clock::Millis;
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey};
+use crate::store::StoredBlob;
 
 /// Maximum number of out-of-order arrivals that wait for delivery. Beyond it, a holder of blobs is read again from the
 /// front; a message to a device is delivered on its next connection.
@@ -29,6 +31,7 @@ pub struct DeliveryState {
     /// Blobs that arrived and may sort before the cursor: messages to the device with a lower version than one already
     /// delivered, and blobs that were moved from another store.
     out_of_order: Vec<(MailboxKind, Holder, BlobPosition)>,
+    attached: AttachedBlobs,
     sent: RecentlySent,
     /// Messages stored in federated clusters that the client fetches there itself.
     left_to_client: HashSet<MessageKey>,
@@ -94,10 +97,31 @@ impl DeliveryState {
 
     /// Records that a store, or that of this node (`None`), may have blobs for the session.
     pub fn add_holder(&mut self, location: Option<&Location>, kind: MailboxKind) -> Holder {
-        let Some(location) = location else {
-            self.here[kind as usize].has_more = true;
-            return Holder::Here;
-        };
+        let holder = self.heard_from(location);
+        self.interrupted(kind, holder);
+        holder
+    }
+
+    /// Like [`DeliveryState::add_holder`], for a store that has sent its new blob along.
+    pub fn add_attached(&mut self, location: Option<&Location>, attached: &Attached) {
+        let holder = self.heard_from(location);
+        if !self.attached.push(holder, attached) {
+            self.interrupted(MailboxKind::Blobs, holder);
+        }
+    }
+
+    /// Takes the attached blobs that no page has had. Also returns whether they are next: nothing lies between them and
+    /// the cursors, and no holder has to be read or sent acknowledgments first.
+    pub fn take_attached(&mut self) -> (Vec<(Holder, StoredBlob)>, bool) {
+        let kind = MailboxKind::Blobs;
+        let (batch, is_gapless) = std::mem::take(&mut self.attached).after(|holder| self.cursor(kind, holder));
+        let is_due = |other: &RemoteHolder| other.cursors[kind as usize].has_more || other.pending.has_acks();
+        (batch, is_gapless && !self.here[kind as usize].has_more && !self.others.iter().any(is_due))
+    }
+
+    /// Returns the holder that has just reported blobs.
+    fn heard_from(&mut self, location: Option<&Location>) -> Holder {
+        let Some(location) = location else { return Holder::Here };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
             self.others.push(RemoteHolder {
                 location: location.clone(),
@@ -113,7 +137,6 @@ impl DeliveryState {
         });
         // The node has just reported blobs, so it needs no retry delay.
         self.others[at].is_paused = false;
-        self.others[at].cursors[kind as usize].has_more = true;
         Holder::other(at)
     }
 
@@ -330,6 +353,7 @@ impl DeliveryState {
 
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message.
     pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
+        self.others.iter_mut().for_each(|other| other.pending.remove_mark(message));
         self.sent.acknowledge(kind, message)
     }
 

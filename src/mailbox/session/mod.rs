@@ -1,9 +1,11 @@
 //! State of a client connection after its handshake.
 
 mod access_state;
+mod attached;
 mod backlog;
 mod channel;
 mod cursors;
+mod elsewhere;
 mod holder;
 mod pending_acks;
 mod pipeline;
@@ -30,8 +32,10 @@ use crate::security::subject::Subject;
 use crate::wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
+pub use attached::Attached;
 pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, random_id};
 pub use cursors::DeliveryState;
+use elsewhere::Elsewhere;
 pub use holder::{Holder, Holders, Location};
 pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Stored, Turn};
@@ -127,6 +131,8 @@ pub struct Session {
     pub queries: ConnectionLimiter,
     /// Lists this node for the client's id, if the session has a routing token and no proof.
     pub listing: OnceLock<Listing>,
+    /// Whether other nodes have sessions of its mailbox for blobs.
+    pub elsewhere: Elsewhere,
     access: Mutex<AccessState>,
     decided: Notify,
     /// Monotonic time of the last message in either direction.
@@ -153,6 +159,7 @@ impl Session {
             listing: OnceLock::new(),
             delivered: tokio::sync::Mutex::default(),
             queries: ConnectionLimiter::new(QUERIES),
+            elsewhere: Elsewhere::default(),
             access: Mutex::default(),
             decided: Notify::new(),
             active: AtomicU64::new(time::monotonic().0),

@@ -30,10 +30,19 @@ impl PendingAcks {
         }
     }
 
-    /// Adds delivered messages that the node could not mark as delivered.
+    /// Adds delivered messages whose marks the node has not confirmed.
     pub fn add_marks(&mut self, messages: &[MessageKey]) {
         let room = MAX.saturating_sub(self.marks.len());
         self.marks.extend(messages.iter().take(room));
+    }
+
+    /// Drops the mark of a message that is being acknowledged, which marks it too.
+    pub fn remove_mark(&mut self, message: MessageKey) {
+        self.marks.retain(|marked| *marked != message);
+    }
+
+    pub fn has_acks(&self) -> bool {
+        !self.acks.is_empty()
     }
 
     pub fn has_marks(&self) -> bool {

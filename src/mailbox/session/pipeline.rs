@@ -19,6 +19,7 @@ use futures::future::{MaybeDone, maybe_done};
 use futures::{FutureExt, Stream};
 use tokio::sync::Notify;
 
+use super::Attached;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Maximum number of requests in progress on one connection; at the limit it stops reading.
@@ -27,8 +28,8 @@ const WINDOW: usize = 64;
 /// Maximum bytes of the frames of these requests.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The blob that a request has stored, if any.
-pub type Stored = Option<(MailboxKey, BlobPosition)>;
+/// The blob that a request has stored, if any, and what may be attached to its announcement.
+pub type Stored = Option<(MailboxKey, BlobPosition, Option<Attached>)>;
 
 #[derive(Debug, Default)]
 pub struct Outcome {

@@ -62,6 +62,8 @@ metrics! {
     undeliverable: Counter = "mailbox_undeliverable",
         "Blobs not delivered because they are too large for a send queue or a Noise message";
     pulled: Counter = "mailbox_pulled", "Blobs fetched from other nodes for sessions of this node";
+    attached: Counter = "mailbox_attached",
+        "Blobs that reached sessions of this node with their announcement, so that no store was read";
     failed_pulls: Counter = "mailbox_left_out", "Reads of a mailbox at another node that failed or timed out";
     copies_deleted: Counter = "mailbox_copies_deleted",
         "Copies deleted instead of delivered, because their message has a tombstone";

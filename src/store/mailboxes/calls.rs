@@ -15,7 +15,7 @@ use super::moves::ImportAttempt;
 use super::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_PAGE_BLOBS, MAX_TOMBSTONES,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoredBlob, Sweep,
-    TombstonePage, TransferBlob, UsageCursor, UsagePage, check_destination, check_mailboxes, check_messages,
+    Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage, check_destination, check_mailboxes, check_messages,
     check_sizes, imported_entries, is_clock_behind, moves, reads,
 };
 use crate::domain::clock::Millis;
@@ -45,7 +45,7 @@ type Tombstone = (MailboxKey, MessageKey, Millis);
 #[async_trait]
 impl<B: Backend> Mailboxes for B {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
-        if let Some(put) = self.put_in_order(&blob, quota, at, Arc::default()).await? {
+        if let Some((put, _)) = self.put_in_order(&blob, quota, at, Arc::default()).await? {
             return Ok(put);
         }
         // Expired blobs make room for the new one.
@@ -60,7 +60,7 @@ impl<B: Backend> Mailboxes for B {
         quota: Quota,
         at: Moment,
         is_held: Arc<AtomicBool>,
-    ) -> Result<Option<Put>, StoreError> {
+    ) -> Result<Option<(Put, Option<Tail>)>, StoreError> {
         let (encoded, expires, size) = encode(self, blob, at)?;
         self.commit(size, move |stage| {
             // Changes are staged one after the other, so no later put misses the flag.
@@ -68,8 +68,8 @@ impl<B: Backend> Mailboxes for B {
                 return Ok(Outcome::Rollback(None));
             }
             Ok(match changes::put(stage, &encoded, expires, &quota, at)? {
-                Outcome::Commit(attempt) => Outcome::Commit(Some(attempt.put)),
-                Outcome::Rollback(PutAttempt { put, may_reclaim: false }) => Outcome::Rollback(Some(put)),
+                Outcome::Commit(attempt) => Outcome::Commit(Some((attempt.put, attempt.tail))),
+                Outcome::Rollback(PutAttempt { put, may_reclaim: false, .. }) => Outcome::Rollback(Some((put, None))),
                 Outcome::Rollback(PutAttempt { may_reclaim: true, .. }) => {
                     is_held.store(true, Ordering::Relaxed);
                     Outcome::Rollback(None)
@@ -263,7 +263,9 @@ impl<B: Backend> Mailboxes for B {
         let message = position.id.message();
         let rank = position.rank;
         let body_bytes = body.len();
-        let encoded = Arc::new(EncodedBlob { mailbox, message, rank, from, receipt, value, body_bytes, has_room });
+        let tails = self.tails().clone();
+        let encoded =
+            Arc::new(EncodedBlob { mailbox, message, rank, from, receipt, value, body_bytes, has_room, tails });
         let retry = encoded.clone();
         let attributes = BlobAttributes { position, delivered, hops, expires };
         let attempt = move |stage: &mut Stage<'_>| moves::import(stage, &encoded, attributes, &quota, at, hold);
@@ -365,6 +367,7 @@ fn encode<B: Backend>(
     let encoded = EncodedBlob {
         mailbox: *mailbox,
         message: *message,
+        tails: backend.tails().clone(),
         rank: *rank,
         from: *from,
         receipt: receipt.clone(),

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use super::counts::{Counts, set_oldest, set_totals, totals};
 use super::entries::{ForwardingEntry, LiveEntry, Message, decode_message, encode_message, expiry_of};
 use super::layout::{age_key, blob_expiry_key, blob_key, corrupt, encode_age, message_key, tombstone_expiry_key};
-use super::{Acked, Moment, Put};
+use super::{Acked, Moment, Put, Tail, Tails};
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, charge};
+use crate::domain::mailbox::{
+    BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage, charge,
+};
 use crate::store::StoreError;
 use crate::store::backend::Outcome;
 use crate::store::stage::{Family, Stage};
@@ -27,11 +29,13 @@ pub(super) struct EncodedBlob {
     pub(super) body_bytes: usize,
     /// Whether the disk has room for it above its reserve.
     pub(super) has_room: bool,
+    pub(super) tails: Tails,
 }
 
 /// The result of a put, and whether to try again.
 pub(super) struct PutAttempt {
     pub(super) put: Put,
+    pub(super) tail: Option<Tail>,
     /// Whether the mailbox may hold expired blobs.
     pub(super) may_reclaim: bool,
 }
@@ -44,7 +48,7 @@ pub(super) fn put(
     quota: &Quota,
     at: Moment,
 ) -> Result<Outcome<PutAttempt>, StoreError> {
-    let answer = |put| Ok(Outcome::Rollback(PutAttempt { put, may_reclaim: false }));
+    let answer = |put| Ok(Outcome::Rollback(PutAttempt { put, tail: None, may_reclaim: false }));
     match message(stage, blob.mailbox, blob.message)? {
         Some(Message::Live(live)) if !live.is_expired(&at) => return answer(Put::Duplicate(live.position.id)),
         Some(Message::Forwarded(entry)) if at.now < entry.expires => return answer(Put::Duplicate(entry.id)),
@@ -57,9 +61,12 @@ pub(super) fn put(
     let id = BlobId::new(stamp, blob.message);
     let position = BlobPosition { rank: blob.rank, id };
     match insert(stage, blob, BlobAttributes { position, delivered: false, hops: 0, expires }, quota, at)? {
-        Ok(()) => Ok(Outcome::Commit(PutAttempt { put: Put::Stored(id), may_reclaim: false })),
+        Ok(usage) => {
+            let tail = blob.tails.append(blob.mailbox, usage, stamp);
+            Ok(Outcome::Commit(PutAttempt { put: Put::Stored(id), tail, may_reclaim: false }))
+        }
         Err(InsertRefused { reason, may_reclaim }) => {
-            Ok(Outcome::Rollback(PutAttempt { put: Put::Refused(reason), may_reclaim }))
+            Ok(Outcome::Rollback(PutAttempt { put: Put::Refused(reason), tail: None, may_reclaim }))
         }
     }
 }
@@ -87,14 +94,14 @@ pub(super) struct InsertRefused {
     pub(super) may_reclaim: bool,
 }
 
-/// Writes a blob whose message has no entry, if there is room.
+/// Writes a blob whose message has no entry, if there is room. Returns what its mailbox held before.
 pub(super) fn insert(
     stage: &mut Stage<'_>,
     blob: &EncodedBlob,
     attributes: BlobAttributes,
     quota: &Quota,
     at: Moment,
-) -> Result<Result<(), InsertRefused>, StoreError> {
+) -> Result<Result<Usage, InsertRefused>, StoreError> {
     if !blob.has_room {
         return Ok(Err(InsertRefused { reason: QuotaExceeded::Disk, may_reclaim: false }));
     }
@@ -119,9 +126,10 @@ pub(super) fn insert(
     if let Some(expires) = expires {
         stage.put(Family::BlobsByExpiry, &blob_expiry_key(expires, blob.mailbox, position), &[]);
     }
+    let before = counts.mailbox_usage();
     counts.add(stage, charge, position.id.time());
     set_totals(stage, &totals);
-    Ok(Ok(()))
+    Ok(Ok(before))
 }
 
 /// Deletes the blobs of messages, and writes a tombstone that expires at `until` for each message that had one.

@@ -5,6 +5,7 @@
 //! | `layout` | encoding of keys and values |
 //! | `changes` | the changes of puts, acknowledgments, purges and sweeps |
 //! | `counts` | blobs and bytes in all, by mailbox and by sender |
+//! | `tails` | where mailboxes have ended before their last put |
 //! | `reads` | pages, counts, and the lists that purges and sweeps delete |
 //! | `damage` | reads past damaged blobs |
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
@@ -26,6 +27,7 @@ mod layout;
 mod limits;
 mod moves;
 mod reads;
+mod tails;
 #[cfg(test)]
 mod tests;
 mod upgrade;
@@ -48,6 +50,8 @@ pub(super) use limits::{check_destination, check_mailboxes, check_messages, chec
 pub use moves::{
     AgeCursor, CopyState, ForwardResult, ForwardedBlob, Import, MAX_DESTINATION_BYTES, OldestPage, TransferBlob,
 };
+pub use tails::Tail;
+pub(super) use tails::Tails;
 pub(super) use upgrade::{REBUILDS, Rebuild};
 
 /// Largest body, in bytes.
@@ -238,13 +242,15 @@ pub trait Mailboxes: Send + Sync {
     /// Like [`Mailboxes::put`], for a caller that has several puts in progress and needs their blobs in order. If
     /// expired blobs must make room first, it sets `is_held`. While that is set, it stores nothing and returns `None`:
     /// the caller repeats such puts with [`Mailboxes::put`], one after the other, and then clears `is_held`.
+    ///
+    /// For a blob that it has stored, it also returns the former tail of the mailbox, if that is known without a read.
     async fn put_in_order(
         &self,
         blob: &NewBlob,
         quota: Quota,
         at: Moment,
         is_held: Arc<AtomicBool>,
-    ) -> Result<Option<Put>, StoreError>;
+    ) -> Result<Option<(Put, Option<Tail>)>, StoreError>;
 
     /// Returns the blobs of a mailbox after a position (`None`: from the front), without damaged ones.
     async fn page(

@@ -157,8 +157,9 @@ pub(super) fn import(
             if let Some(old) = old {
                 delete_message(stage, blob.mailbox, blob.message, &old)?;
             }
+            blob.tails.forget(blob.mailbox);
             match insert(stage, blob, attributes, quota, at)? {
-                Ok(()) => (Outcome::Commit(Import::Stored), false),
+                Ok(_) => (Outcome::Commit(Import::Stored), false),
                 Err(InsertRefused { reason, may_reclaim }) => (Outcome::Rollback(Import::Refused(reason)), may_reclaim),
             }
         }

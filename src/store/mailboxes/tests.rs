@@ -1,6 +1,6 @@
 use futures::future::BoxFuture;
 
-use crate::store::backend::{Backend, Outcome, Size, SweepState};
+use crate::store::backend::{Backend, Outcome, Size, SweepState, Tails};
 use crate::store::stage::{Scan, Stage};
 use crate::store::{MemoryMailboxes, StoreError};
 
@@ -33,5 +33,9 @@ impl<D: Fn() -> BoxFuture<'static, ()> + Send + Sync> Backend for (MemoryMailbox
 
     fn sweep_state(&self) -> &SweepState {
         self.0.sweep_state()
+    }
+
+    fn tails(&self) -> &Tails {
+        self.0.tails()
     }
 }

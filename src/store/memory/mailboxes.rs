@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::store::StoreError;
-use crate::store::backend::{Backend, Outcome, Size, SweepState};
+use crate::store::backend::{Backend, Outcome, Size, SweepState, Tails};
 use crate::store::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit, Stage};
 
 /// Mailboxes that live as long as the process.
@@ -19,6 +19,7 @@ use crate::store::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit, Sta
 pub struct MemoryMailboxes {
     maps: Mutex<Maps>,
     sweep_state: SweepState,
+    tails: Tails,
 }
 
 impl MemoryMailboxes {
@@ -61,6 +62,10 @@ impl Backend for MemoryMailboxes {
 
     fn sweep_state(&self) -> &SweepState {
         &self.sweep_state
+    }
+
+    fn tails(&self) -> &Tails {
+        &self.tails
     }
 }
 

@@ -17,8 +17,8 @@ use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, Usage}
 use crate::store::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
 use crate::store::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_USAGE_ENTRIES, Mailboxes,
-    MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoreError, StoredBlob, Sweep, TombstonePage,
-    TransferBlob, UsageCursor, UsagePage,
+    MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoreError, StoredBlob, Sweep, Tail,
+    TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 
 #[async_trait]
@@ -28,15 +28,15 @@ impl Mailboxes for PostgresStore {
         self.database.write(Lane::Of(put.blob.mailbox), put).await
     }
 
-    /// Expired blobs make room within the put, so no put is ever held.
+    /// Expired blobs make room within the put, so no put is ever held. Other nodes write too, so no tail is known.
     async fn put_in_order(
         &self,
         blob: &NewBlob,
         quota: Quota,
         at: Moment,
         _is_held: Arc<AtomicBool>,
-    ) -> Result<Option<Put>, StoreError> {
-        self.put(blob.clone(), quota, at).await.map(Some)
+    ) -> Result<Option<(Put, Option<Tail>)>, StoreError> {
+        self.put(blob.clone(), quota, at).await.map(|put| Some((put, None)))
     }
 
     async fn page(

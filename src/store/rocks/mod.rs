@@ -45,7 +45,7 @@ use self::database::Database;
 use self::engine::RocksEngine;
 use self::reserve::Reserve;
 use super::StoreError;
-use super::backend::{Backend, Outcome, Size, SweepState};
+use super::backend::{Backend, Outcome, Size, SweepState, Tails};
 use super::stage::{Scan, Stage};
 use crate::observe::metrics::StoreMetrics;
 
@@ -67,6 +67,7 @@ pub struct RocksStore {
     engine: Arc<RocksEngine>,
     reserve: Reserve,
     sweep_state: SweepState,
+    tails: Tails,
 }
 
 impl RocksStore {
@@ -90,7 +91,7 @@ impl RocksStore {
         let engine = Arc::new(RocksEngine::open(path, options, metrics.clone())?);
         let committer = Committer::start(engine.clone(), metrics)
             .map_err(|error| StoreError::Open { path: path.to_owned(), detail: error.to_string() })?;
-        Ok(Self { committer, engine, reserve, sweep_state: SweepState::default() })
+        Ok(Self { committer, engine, reserve, sweep_state: SweepState::default(), tails: Tails::default() })
     }
 
     /// Free bytes on its disk that this process may use.
@@ -213,5 +214,9 @@ impl Backend for RocksStore {
 
     fn sweep_state(&self) -> &SweepState {
         &self.sweep_state
+    }
+
+    fn tails(&self) -> &Tails {
+        &self.tails
     }
 }

@@ -1,0 +1,61 @@
+//! Delivers blobs that have come [attached](Attached) to their announcement, in place of a page of their holder.
+
+use std::sync::Arc;
+
+use super::holders::{Marks, is_fresh};
+use super::{Delivery, Recipient, Stop};
+use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::session::{Attached, Holder, Location, MailboxKind};
+use crate::runtime::time;
+use crate::store::StoredBlob;
+
+impl Delivery {
+    /// Like [`Delivery::blob_stored`], and gives the sessions the blob itself.
+    pub fn attach(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
+        // Earlier blobs of the mailbox may have moved away, and only a page tells its reader where to.
+        if !self.store.moves.recent(&mailbox).is_empty() {
+            return self.blob_stored(mailbox, attached.blob.position, false);
+        }
+        self.wake_all_with(mailbox, None, &attached);
+        self.nodes.announce_attached(mailbox, attached);
+    }
+
+    /// Wakes this node's sessions of a mailbox with a new blob of another store, or of its own (`None`).
+    pub fn wake_all_with(self: &Arc<Self>, mailbox: MailboxKey, location: Option<&Location>, attached: &Attached) {
+        for session in self.sessions.of(&mailbox) {
+            // A session without access would keep the blob in memory.
+            match session.may_read_now(MailboxKind::Blobs) {
+                true => session.delivery.lock().add_attached(location, attached),
+                false => drop(session.delivery.lock().add_holder(location, MailboxKind::Blobs)),
+            }
+            self.wake(&session);
+        }
+    }
+
+    /// Delivers the attached blobs if they are all that the session lacks. Otherwise their holders are read next.
+    pub(super) async fn deliver_attached(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
+        let (batch, is_next) = to.session.delivery.lock().take_attached();
+        if batch.is_empty() {
+            return Ok(());
+        }
+        let is_usable = is_next && self.is_as_good_as_a_page(to, &batch);
+        let sent = if is_usable { self.send_batch(to, &batch, Marks::MayBeUnanswered).await } else { Ok(()) };
+        let mut state = to.session.delivery.lock();
+        if is_usable && sent.is_ok() {
+            self.context.metrics.mailbox.attached.inc_by(batch.len() as u64);
+            batch.iter().for_each(|(holder, blob)| state.advance(to.kind, *holder, blob.position));
+        } else {
+            batch.iter().for_each(|(holder, _)| state.interrupted(to.kind, *holder));
+        }
+        sent
+    }
+
+    /// A blob may have been purged, or have expired, since it was announced. So it must be younger than the time for
+    /// which this node remembers recent purges, and its holder must be one that may be read.
+    fn is_as_good_as_a_page(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
+        let now = time::now();
+        let is_readable = |holder| holder == Holder::Here || self.nodes.readable_holder(to.session, holder).is_some();
+        batch.iter().all(|(holder, blob)| is_fresh(blob.position.id, now) && is_readable(*holder))
+            && !self.purges.may_be_recent(&to.mailbox)
+    }
+}

@@ -1,0 +1,115 @@
+//! New blobs that have come attached to their announcement, and wait for the delivery task of a session.
+//!
+//! An attached blob only saves a read. Whenever one is dropped, its holder is read instead.
+
+use super::Holder;
+use crate::domain::mailbox::{BlobPosition, Stamp};
+use crate::store::{PageLimit, StoredBlob, Tail};
+
+/// A recipient for whom this much waits has not caught up, and reads further blobs page by page. No larger blob is
+/// attached, because it would hold up the other frames of a link.
+pub const MAX_ATTACHED: PageLimit = PageLimit { blobs: 64, bytes: 512 << 10 };
+
+/// A blob that has just been stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Attached {
+    pub blob: StoredBlob,
+    /// No blob before it, in its mailbox and store, has a later stamp than this.
+    pub follows: Stamp,
+}
+
+impl Attached {
+    /// Returns `None` if the blob, or what the mailbox held before it, exceeds [`MAX_ATTACHED`].
+    pub fn behind(tail: Tail, blob: StoredBlob) -> Option<Self> {
+        let has_caught_up =
+            tail.usage.blobs < MAX_ATTACHED.blobs as u64 && tail.usage.bytes < MAX_ATTACHED.bytes as u64;
+        (has_caught_up && blob.body.len() <= MAX_ATTACHED.bytes).then_some(Self { blob, follows: tail.stamp })
+    }
+}
+
+/// The attached blobs of a session, each with its holder.
+#[derive(Debug, Default)]
+pub struct AttachedBlobs(Vec<(Holder, Attached)>);
+
+impl AttachedBlobs {
+    /// Adds a blob. Returns false if too much waits already.
+    #[must_use]
+    pub fn push(&mut self, holder: Holder, attached: &Attached) -> bool {
+        let bytes: usize = self.0.iter().map(|(_, waiting)| waiting.blob.body.len()).sum();
+        let has_room = self.0.len() < MAX_ATTACHED.blobs && bytes < MAX_ATTACHED.bytes;
+        if has_room {
+            self.0.push((holder, attached.clone()));
+        }
+        has_room
+    }
+
+    /// Returns the blobs that lie after the cursors of their holders, in order, and whether they follow these cursors
+    /// without a gap.
+    pub fn after(mut self, cursor_of: impl Fn(Holder) -> Option<BlobPosition>) -> (Vec<(Holder, StoredBlob)>, bool) {
+        // Each connection announces its own blobs, so those of two senders may arrive in either order.
+        self.0.sort_by_key(|(_, attached)| attached.blob.position);
+        let mut batch: Vec<(Holder, StoredBlob)> = Vec::with_capacity(self.0.len());
+        let mut is_gapless = true;
+        for (holder, Attached { blob, follows }) in self.0 {
+            let last = batch.iter().rfind(|(other, _)| *other == holder).map(|(_, last)| last.position);
+            let cursor = last.or_else(|| cursor_of(holder));
+            if cursor < Some(blob.position) {
+                is_gapless &= follows <= cursor.map(|cursor| cursor.id.stamp()).unwrap_or_default();
+                batch.push((holder, blob));
+            }
+        }
+        (batch, is_gapless)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::domain::mailbox::{BlobId, MessageKey, Usage};
+
+    fn attached(follows: u64, stamp: u64, bytes: usize) -> Attached {
+        let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", "m"));
+        let blob =
+            StoredBlob { position: BlobPosition { rank: 0, id }, header: "".into(), body: vec![0; bytes].into() };
+        Attached { blob, follows: Stamp::new(follows).unwrap() }
+    }
+
+    /// Takes blobs, each given as the stamp that it follows and its own, after a cursor at stamp 2.
+    fn after_cursor(arrivals: &[(u64, u64)]) -> (Vec<u64>, bool) {
+        let mut waiting = AttachedBlobs::default();
+        assert!(arrivals.iter().all(|(follows, stamp)| waiting.push(Holder::Here, &attached(*follows, *stamp, 0))));
+        let (batch, is_gapless) = waiting.after(|_| Some(attached(0, 2, 0).blob.position));
+        (batch.iter().map(|(_, blob)| blob.position.id.stamp().get()).collect(), is_gapless)
+    }
+
+    #[test]
+    fn blobs_are_sorted_and_those_that_a_page_has_had_are_dropped() {
+        assert_eq!(after_cursor(&[(3, 4), (1, 2), (2, 3)]), (vec![3, 4], true));
+        assert_eq!(after_cursor(&[(0, 9)]), (vec![9], true), "its mailbox was empty");
+    }
+
+    #[test]
+    fn a_missing_blob_is_noticed_at_the_front_and_in_the_middle() {
+        assert!(!after_cursor(&[(3, 4)]).1);
+        assert!(!after_cursor(&[(2, 3), (4, 5)]).1);
+    }
+
+    #[test]
+    fn a_session_keeps_no_more_than_the_limits() {
+        for (bytes, most) in [(0, MAX_ATTACHED.blobs), (MAX_ATTACHED.bytes / 2, 2)] {
+            let mut waiting = AttachedBlobs::default();
+            assert_eq!((1..100).filter(|stamp| waiting.push(Holder::Here, &attached(0, *stamp, bytes))).count(), most);
+        }
+    }
+
+    #[test]
+    fn no_blob_is_attached_that_is_large_or_behind_a_backlog() {
+        let is_attached = |blobs: usize, bytes: usize, own_bytes| {
+            let tail = Tail { usage: Usage { blobs: blobs as u64, bytes: bytes as u64 }, ..Tail::default() };
+            Attached::behind(tail, attached(0, 1, own_bytes).blob).is_some()
+        };
+        let PageLimit { blobs, bytes } = MAX_ATTACHED;
+        assert!(is_attached(blobs - 1, bytes - 1, bytes));
+        assert!(!is_attached(blobs, 0, 0) && !is_attached(1, bytes, 0) && !is_attached(0, 0, bytes + 1));
+    }
+}

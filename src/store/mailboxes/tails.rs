@@ -1,0 +1,105 @@
+//! Remembers where mailboxes end, so that a put can say what comes before its blob without reading the mailbox.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use crate::domain::mailbox::{MailboxKey, Stamp, Usage};
+
+/// The number of slots, which mailboxes share. A slot matters only while its mailbox's last blob is on its way.
+const SLOTS: usize = 4096;
+
+/// What a mailbox held when a blob was put behind it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct Tail {
+    /// None of those blobs has a later stamp. It is zero if there were none.
+    pub stamp: Stamp,
+    /// Their number and their bytes.
+    pub usage: Usage,
+}
+
+/// The mailbox and the stamp of the last put in a slot.
+type Slot = Option<(MailboxKey, Stamp)>;
+
+/// The last puts of a store. Only changes use it, so it has their order. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Tails(Arc<Mutex<Vec<Slot>>>);
+
+impl Default for Tails {
+    fn default() -> Self {
+        Self(Arc::new(Mutex::new(vec![None; SLOTS])))
+    }
+}
+
+impl Tails {
+    /// Records a put into a mailbox that had this usage, and returns its former tail if that is known. A put whose
+    /// write fails does no harm here, because its stamp is still later than those that are stored.
+    pub(super) fn append(&self, mailbox: MailboxKey, usage: Usage, stamp: Stamp) -> Option<Tail> {
+        let last = self.0.lock()[slot_of(mailbox)].replace((mailbox, stamp));
+        if usage.blobs == 0 {
+            return Some(Tail::default());
+        }
+        last.filter(|(of, _)| *of == mailbox).map(|(_, stamp)| Tail { stamp, usage })
+    }
+
+    /// Forgets the tail of a mailbox, because it gets a blob with the stamp of another store.
+    pub(super) fn forget(&self, mailbox: MailboxKey) {
+        self.0.lock()[slot_of(mailbox)] = None;
+    }
+}
+
+/// Keys of mailboxes are hashes, so their first bytes are evenly distributed.
+fn slot_of(MailboxKey([first, second, ..]): MailboxKey) -> usize {
+    usize::from(u16::from_le_bytes([first, second])) % SLOTS
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::domain::clock::Millis;
+    use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey, Quota, SenderKey};
+    use crate::store::{Mailboxes, MemoryMailboxes, Moment, NewBlob, Put};
+
+    const AT: Moment = Moment { now: Millis(1_000), horizon: Millis(0) };
+    const MAILBOX: MailboxKey = MailboxKey([0; 32]);
+
+    /// Returns the id of the new blob, and the stamp of the tail before it.
+    async fn put(store: &MemoryMailboxes, mailbox: MailboxKey, id: &str) -> (BlobId, Option<Stamp>) {
+        let (message, [header, receipt, body]) = (MessageKey::of("s", "r", id), <[Bytes; 3]>::default());
+        let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+        match store.put_in_order(&blob, Quota::UNLIMITED, AT, Arc::default()).await {
+            Ok(Some((Put::Stored(id), tail))) => (id, tail.map(|tail| tail.stamp)),
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_put_names_the_blob_before_it_unless_the_mailbox_was_empty() {
+        let store = MemoryMailboxes::new();
+        let (first, before_first) = put(&store, MAILBOX, "first").await;
+        let (second, before_second) = put(&store, MAILBOX, "second").await;
+        assert_eq!((before_first, before_second), (Some(Stamp::default()), Some(first.stamp())));
+        store.ack(MAILBOX, vec![first.message(), second.message()], AT, Duration::ZERO).await.unwrap();
+        assert_eq!(put(&store, MAILBOX, "third").await.1, Some(Stamp::default()));
+    }
+
+    #[tokio::test]
+    async fn the_tail_is_unknown_after_an_import_and_after_another_mailbox_has_taken_the_slot() {
+        let (store, other_store) = (MemoryMailboxes::new(), MemoryMailboxes::new());
+        put(&store, MAILBOX, "first").await;
+        let position = BlobPosition { rank: 0, id: put(&other_store, MAILBOX, "moved").await.0 };
+        let moved = other_store.get_for_transfer(MAILBOX, position, AT).await.unwrap().unwrap();
+        store.import(moved, Quota::UNLIMITED, AT).await.unwrap();
+        assert_eq!(put(&store, MAILBOX, "second").await.1, None);
+
+        let mut neighbour = MAILBOX;
+        neighbour.0[31] = 1;
+        put(&store, neighbour, "first").await;
+        assert_eq!(put(&store, MAILBOX, "third").await.1, None);
+    }
+}

@@ -1,0 +1,178 @@
+//! Blobs that travel with their announcement to a connected recipient.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use waystation::cluster::proto::frame::Body;
+
+use crate::support::backends::{apply, on_both_backends};
+use crate::support::cluster::{all_settle, others_know};
+use crate::support::intercept::{Verdict, mailbox_frames};
+use crate::support::{TestMailbox, TestNode, id, until};
+
+/// How long a test tries to get a blob through the usual way. A node also looks for tombstones in the first second of a
+/// session, and one that is late on a busy machine has all nodes asked for a moment.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A sender at the first node, and a recipient at the second.
+struct Pair {
+    sender: TestMailbox,
+    recipient: TestMailbox,
+    mailbox: String,
+    blobs: usize,
+}
+
+impl Pair {
+    async fn connect(nodes: &[TestNode], sender: &str, mailbox: &str) -> Self {
+        all_settle(nodes).await;
+        let sender = TestMailbox::plain(nodes[0].public, sender).await;
+        let recipient = TestMailbox::plain(nodes[1].public, mailbox).await;
+        Self { sender, recipient, mailbox: mailbox.to_owned(), blobs: 0 }
+    }
+
+    /// Connects, and sends blobs until one has come attached.
+    async fn caught_up(nodes: &[TestNode]) -> Self {
+        let (mut pair, begun) = (Self::connect(nodes, &id('a'), &id('b')).await, Instant::now());
+        while nodes[1].node().metrics.mailbox.attached.get() == 0 {
+            assert!(begun.elapsed() < PATIENCE, "no blob comes attached");
+            pair.life(true).await;
+        }
+        pair
+    }
+
+    /// Takes a blob from its store to its deletion. A recipient that `is_slow` acknowledges only after the first receipt.
+    async fn life(&mut self, is_slow: bool) {
+        self.blobs += 1;
+        let message = self.blobs.to_string();
+        self.sender.store(&message, &self.mailbox, message.as_bytes()).await;
+        let blob = self.recipient.expect_blob(message.as_bytes()).await;
+        if is_slow {
+            self.sender.expect_status(&message, "Delivered").await;
+        }
+        self.recipient.acknowledge(&blob, "ReceivedByRecipient").await;
+        if !is_slow {
+            self.sender.expect_status(&message, "Delivered").await;
+        }
+        self.sender.expect_status(&message, "ReceivedByRecipient").await;
+        self.recipient.settle().await;
+    }
+}
+
+async fn cluster(count: usize) -> Vec<TestNode> {
+    let rates = ["RELAY_RATE_LIMIT", "RELAY_ADDRESS_RATE_LIMIT", "RELAY_CONNECTION_RATE_LIMIT"];
+    TestNode::cluster(count, &rates.map(|rate| (rate, "10000000"))).await
+}
+
+/// Keeps the next frame of a kind from a node's mailbox service. The future resolves to that frame.
+fn withhold(node: &TestNode, is_it: fn(&Body) -> bool) -> impl Future<Output = Body> + use<> {
+    let withheld = Arc::new(Mutex::new(None));
+    let slot = withheld.clone();
+    mailbox_frames(node, move |_, body| {
+        let mut slot = slot.lock();
+        if slot.is_some() || !is_it(body) {
+            return Verdict::Pass;
+        }
+        *slot = Some(body.clone());
+        Verdict::Lose
+    });
+    async move {
+        until("the frame has come", || withheld.lock().is_some()).await;
+        withheld.lock().clone().unwrap()
+    }
+}
+
+fn has_blob(body: &Body) -> bool {
+    matches!(body, Body::MailWaiting(waiting) if waiting.attached.is_some())
+}
+
+#[tokio::test]
+async fn a_blobs_life_takes_at_most_six_frames_and_no_pull_whichever_nodes_own_the_names() {
+    let nodes = cluster(5).await;
+    let frames = || nodes.iter().map(|node| node.node().metrics.cluster.frames_sent.get()).sum::<u64>();
+    let pulled = || nodes[1].node().metrics.mailbox.pulled.get();
+    let mut pairs = Vec::new();
+    for number in 0..12 {
+        pairs.push(Pair::connect(&nodes, &format!("a{number:063x}"), &format!("b{number:063x}")).await);
+    }
+    let begun = Instant::now();
+    for pair in &mut pairs {
+        let mut in_a_row = 0;
+        while in_a_row < 3 {
+            let before = (frames(), pulled());
+            pair.life(true).await;
+            let (frames, pulled) = (frames() - before.0, pulled() - before.1);
+            in_a_row = if frames <= 6 && pulled == 0 { in_a_row + 1 } else { 0 };
+            assert!(begun.elapsed() < PATIENCE, "a life takes {frames} frames and {pulled} pulls");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receipts_keep_their_order_when_the_acknowledgment_follows_the_mark_at_once() {
+    let nodes = cluster(2).await;
+    let mut pair = Pair::caught_up(&nodes).await;
+    for _ in 0..100 {
+        pair.life(false).await;
+    }
+    pair.sender.settle().await;
+}
+
+#[tokio::test]
+async fn a_blob_does_not_overtake_one_whose_announcement_is_late_and_that_one_comes_once() {
+    let nodes = cluster(2).await;
+    let Pair { mut sender, mut recipient, .. } = Pair::caught_up(&nodes).await;
+    let late = withhold(&nodes[1], has_blob);
+    let bodies = [b"first".to_vec(), b"second".to_vec()];
+    sender.store("first", &id('b'), &bodies[0]).await;
+    sender.update("second", &id('b'), &bodies[1]).await;
+    recipient.expect_blobs(&bodies).await;
+
+    nodes[0].node().cluster.links.send(&nodes[1].node().cluster.me, late.await).unwrap();
+    sender.update("third", &id('b'), b"third").await;
+    recipient.expect_blob(b"third").await;
+}
+
+#[tokio::test]
+async fn a_blob_that_is_purged_on_its_way_is_not_delivered() {
+    let nodes = cluster(2).await;
+    let Pair { mut sender, mut recipient, .. } = Pair::caught_up(&nodes).await;
+    let late = withhold(&nodes[1], has_blob);
+    sender.store("purged", &id('b'), b"purged").await;
+    let late = late.await;
+    assert_eq!(recipient.purge().await, 1);
+
+    nodes[0].node().cluster.links.send(&nodes[1].node().cluster.me, late).unwrap();
+    sender.store("kept", &id('b'), b"kept").await;
+    recipient.expect_blob(b"kept").await;
+}
+
+#[tokio::test]
+async fn a_delivery_mark_that_is_lost_is_repeated_with_the_next() {
+    let nodes = cluster(2).await;
+    let Pair { mut sender, recipient: _connected, .. } = Pair::caught_up(&nodes).await;
+    let lost = withhold(&nodes[0], |body| matches!(body, Body::MailMark(_)));
+    sender.store("first", &id('b'), b"first").await;
+    lost.await;
+    sender.store("second", &id('b'), b"second").await;
+    sender.expect_status("first", "Delivered").await;
+    sender.expect_status("second", "Delivered").await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_sender_that_connects_to_a_further_node_gets_receipts_at_both() {
+    let nodes = cluster(3).await;
+    let mut pair = Pair::connect(&nodes, &id('a'), &id('b')).await;
+    pair.life(true).await;
+    let mut further = TestMailbox::plain(nodes[2].public, &id('a')).await;
+    // A session gets blobs only after its look-up, which also reports it.
+    TestMailbox::plain(nodes[2].public, &id('c')).await.store("m", &id('a'), b"hello").await;
+    further.expect_blob(b"hello").await;
+    pair.sender.expect_blob(b"hello").await;
+    others_know(&nodes[2]).await;
+
+    pair.life(true).await;
+    further.expect_status("2", "Delivered").await;
+    further.expect_status("2", "ReceivedByRecipient").await;
+}
