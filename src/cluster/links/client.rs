@@ -39,6 +39,10 @@ pub const MAX_CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 /// HTTP/2 window of one stream: most bytes in flight that the receiver has not read.
 const STREAM_WINDOW: u32 = 1 << 20;
 
+/// Largest HTTP/2 frame that this node accepts. Each frame takes a write, so the default of 16 KiB makes large blobs
+/// expensive.
+pub const HTTP2_FRAME_BYTES: u32 = 256 << 10;
+
 /// HTTP/2 window of one connection.
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
@@ -177,6 +181,7 @@ fn endpoint() -> Endpoint {
     Endpoint::from_static("http://node.waystation.internal")
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
+        .max_frame_size(HTTP2_FRAME_BYTES)
         .http2_max_local_error_reset_streams(None)
         .http2_keep_alive_interval(Duration::from_secs(5))
         .keep_alive_timeout(Duration::from_secs(5))

@@ -15,7 +15,7 @@ use crate::domain::ids::{Generation, NodeRun};
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::count;
 
-use super::client::CIRCUITS_WINDOW;
+use super::client::{CIRCUITS_WINDOW, HTTP2_FRAME_BYTES};
 use super::response_permit::WithPermits;
 use super::stream::Origin;
 use super::{BATCH_LIMIT, Inner, accept};
@@ -54,6 +54,7 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
     let serving = tonic::transport::Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CIRCUITS_WINDOW)
+        .max_frame_size(HTTP2_FRAME_BYTES)
         // Frames for streams that have just ended count towards this limit for as long as the connection lives, and
         // connections between nodes live long.
         .http2_max_local_error_reset_streams(None)
