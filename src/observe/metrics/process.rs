@@ -1,5 +1,5 @@
 //! Metrics of the process, under the standard names of Prometheus client libraries (`process_…`). They are read from
-//! `/proc` at each scrape.
+//! `/proc` at each scrape. The number of tasks, which has no such name, comes from the runtime.
 
 use std::fmt;
 use std::fs;
@@ -71,6 +71,10 @@ impl Collector for Process {
         write("process_resident_memory_bytes", "Resident memory", &gauge(now.resident_bytes))?;
         write("process_threads", "Threads", &gauge(now.threads))?;
         write("process_open_fds", "Open files, connections included", &gauge(open_files))?;
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let tasks = gauge(runtime.metrics().num_alive_tasks() as u64);
+            write("waystation_runtime_tasks", "Asynchronous tasks that have not ended", &tasks)?;
+        }
         let max_files = getrlimit(Resource::Nofile).current;
         max_files.map_or(Ok(()), |most| write("process_max_fds", "Files that may be open", &gauge(most)))
     }
