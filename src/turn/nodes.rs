@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
-use crate::domain::ids::NodeRun;
+use crate::domain::ids::{Generation, NodeId, NodeRun};
 use crate::wire::turn_link::{self, KeyId, Kind, LinkKey, Opened, Rejected, ReplayWindow};
 
 use super::server_info::ServerInfo;
@@ -142,9 +142,7 @@ impl Nodes {
                 nodes.add_link(&view.me, &member.run, link_info, link, windows);
             }
         }
-        if windows.len() > MAX_WINDOWS {
-            windows.retain(|run, _| view.is_live(run));
-        }
+        prune(windows, |node| view.members.get(node).map(|member| member.run.generation));
         nodes
     }
 
@@ -255,9 +253,27 @@ pub async fn follow(
     }
 }
 
+/// Drops the windows of runs that a later one has replaced, which never return. Beyond [`MAX_WINDOWS`] it drops those of
+/// all runs that are not live. `live` returns the live generation of a node.
+fn prune(windows: &mut Windows, live: impl Fn(&NodeId) -> Option<Generation>) {
+    windows.retain(|run, _| live(&run.node) <= Some(run.generation));
+    if windows.len() > MAX_WINDOWS {
+        windows.retain(|run, _| live(&run.node) == Some(run.generation));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_replay_window_outlasts_a_pause_of_its_node_but_not_a_restart() {
+        let run = |node: &str, generation| NodeRun { node: node.parse().unwrap(), generation: Generation(generation) };
+        let runs = [run("paused", 1), run("restarted", 1), run("restarted", 2)];
+        let mut windows: Windows = runs.iter().map(|run| (run.clone(), Arc::default())).collect();
+        prune(&mut windows, |node| (node.as_str() == "restarted").then_some(Generation(2)));
+        assert_eq!(runs.map(|run| windows.contains_key(&run)), [true, false, true]);
+    }
 
     #[test]
     fn published_links_are_read_also_with_words_of_later_releases() {
