@@ -63,7 +63,7 @@ mod tests {
     use super::*;
     use crate::domain::clock::Millis;
     use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey, Quota, SenderKey};
-    use crate::store::{Mailboxes, MemoryMailboxes, Moment, NewBlob, Put};
+    use crate::store::{Import, Mailboxes, MemoryMailboxes, Moment, NewBlob, Put};
 
     const AT: Moment = Moment { now: Millis(1_000), horizon: Millis(0) };
     const MAILBOX: MailboxKey = MailboxKey([0; 32]);
@@ -94,7 +94,7 @@ mod tests {
         put(&store, MAILBOX, "first").await;
         let position = BlobPosition { rank: 0, id: put(&other_store, MAILBOX, "moved").await.0 };
         let moved = other_store.get_for_transfer(MAILBOX, position, AT).await.unwrap().unwrap();
-        store.import(moved, Quota::UNLIMITED, AT).await.unwrap();
+        assert_eq!(store.import(moved, Quota::UNLIMITED, AT).await, Ok(Import::Stored));
         assert_eq!(put(&store, MAILBOX, "second").await.1, None);
 
         let mut neighbour = MAILBOX;
