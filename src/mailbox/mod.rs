@@ -57,3 +57,6 @@ pub const MAX_NAME_BYTES: usize = 256;
 /// The connection is closed for a message of more than this many times `max_message_size`. Smaller messages over that
 /// size are refused one by one.
 pub const OVERSIZE_FACTOR: usize = 8;
+
+/// Most purges that are kept of one mailbox: without an author, without a proof, and by two keys that claim one token.
+const MAX_PURGE_AUTHORS: usize = 4;

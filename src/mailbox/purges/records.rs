@@ -14,6 +14,7 @@ use super::steps::Clocks;
 use crate::cluster::proto::MailPurge;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::MAX_PURGE_AUTHORS;
 use crate::mailbox::context::Context;
 use crate::mailbox::nodes::convert;
 use crate::runtime::time;
@@ -25,9 +26,6 @@ const PAGE: usize = 64;
 
 /// Maximum number of records: some 40 MiB. Beyond it, a purge fails unless all stores confirm it.
 pub const MAX_KEPT: usize = 1 << 17;
-
-/// Maximum number of purges in one record: without an author, without a proof, and by two keys that claim one token.
-const MAX_AUTHORS: usize = 4;
 
 pub const PREFIX: &[u8] = RecordKind::Purge.prefix().as_bytes();
 
@@ -112,7 +110,7 @@ impl PurgeRecords {
             purges.retain(|known| known.author != purge.author);
             // A purge without an author is never void, so it is the last one to make room.
             purges.sort_by_key(|known| known.author.is_some());
-            purges.truncate(MAX_AUTHORS - 1);
+            purges.truncate(MAX_PURGE_AUTHORS - 1);
             purges.insert(0, MailPurge { your_until_ms: 0, pass_on: false, ..purge.clone() });
             let write = Write::PutIf { key: key.clone(), expected, record: self.encode(purges) };
             if self.records.apply(vec![write], time::now()).await? == Applied::Done {
@@ -147,7 +145,7 @@ impl PurgeRecords {
 /// Returns the purges in the value of a record, the latest first, with their times by the present clock.
 pub fn decode(value: &Bytes) -> Vec<MailPurge> {
     let earlier = Earlier::decode(value.clone()).unwrap_or_default().purges;
-    let purges = MailPurge::decode(value.clone()).into_iter().chain(earlier).take(MAX_AUTHORS);
+    let purges = MailPurge::decode(value.clone()).into_iter().chain(earlier).take(MAX_PURGE_AUTHORS);
     let clocks = Clocks::read();
     let correct = |purge: MailPurge| {
         let until_ms = clocks.correct(Millis(purge.until_ms), Millis(purge.clock_origin_ms)).0;

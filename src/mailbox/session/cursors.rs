@@ -12,6 +12,7 @@ use super::{Holder, Holders, Location, MailboxKind};
 use crate::domain::clock::Millis;
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey};
+use crate::mailbox::MAX_PURGE_AUTHORS;
 use crate::store::StoredBlob;
 
 /// Maximum number of out-of-order arrivals that wait for delivery. Beyond it, a holder of blobs is read again from the
@@ -65,8 +66,8 @@ struct RemoteHolder {
     pending: PendingAcks,
     /// The most by which its clock was ahead at the last page, in milliseconds; `None` if it does not tell its time.
     clock_lead: Option<i64>,
-    /// The epoch of the last purge that it has confirmed for this session, by [`MailboxKind`].
-    purges: [Option<u64>; 2],
+    /// The epochs of the last purges that it has confirmed for this session, the latest first, by [`MailboxKind`].
+    purges: [Vec<u64>; 2],
 }
 
 impl DeliveryState {
@@ -131,7 +132,7 @@ impl DeliveryState {
                 pause: 0,
                 pending: PendingAcks::default(),
                 clock_lead: None,
-                purges: [None; 2],
+                purges: Default::default(),
             });
             self.others.len() - 1
         });
@@ -220,12 +221,15 @@ impl DeliveryState {
         (until, epoch): (Millis, u64),
     ) -> bool {
         let Some(other) = holder.index().and_then(|at| self.others.get(at)) else { return false };
-        other.purges[kind as usize] != Some(epoch) && other.clock_lead.is_none_or(|lead| time <= until.shifted(lead))
+        !other.purges[kind as usize].contains(&epoch) && other.clock_lead.is_none_or(|lead| time <= until.shifted(lead))
     }
 
     pub fn purge_applied(&mut self, kind: MailboxKind, holder: Holder, epoch: u64) {
         if let Some(other) = self.other_mut(holder) {
-            other.purges[kind as usize] = Some(epoch);
+            // With room for fewer than a mailbox may have, its purges would be sent in turn for ever.
+            let confirmed = &mut other.purges[kind as usize];
+            confirmed.insert(0, epoch);
+            confirmed.truncate(MAX_PURGE_AUTHORS);
         }
     }
 

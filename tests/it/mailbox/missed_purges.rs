@@ -76,6 +76,18 @@ async fn a_node_that_knows_a_purge_delivers_only_later_blobs_of_one_that_has_mis
 }
 
 #[tokio::test]
+async fn a_blob_of_an_older_release_is_delivered_after_purges_by_two_authors() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    pages(&nodes[1], true, |_| async {}.boxed());
+    let mut client = TestMailbox::plain(nodes[0].public, &id('b')).await;
+    client.purge().await;
+    client.close().await;
+    purge(&nodes[0]).await;
+    store(&nodes[1], "later").await;
+    TestMailbox::plain(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
+}
+
+#[tokio::test]
 async fn a_node_that_knows_a_purge_of_devices_delivers_no_purged_message() {
     let nodes = without_a_relay().await;
     let mut sender = TestMailbox::device(nodes[2].public, &id('b'), &id('1')).await;
