@@ -32,6 +32,7 @@ COPY waystation /usr/local/bin/waystation
 
 FROM ${RUST} AS build
 ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols CARGO_INCREMENTAL=0
+ENV CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 WORKDIR /source
 # RocksDB takes about half of the time, and needs no more than this: it is compiled again only if dependencies change.
 COPY Cargo.toml Cargo.lock ./

@@ -62,7 +62,8 @@ choose_base() {
     # Compose makes its secrets with this one.
     import_packages busybox:1.37 busybox-static
     [ -z "${BINARY:-}" ] || return 0
-    CARGO_INCREMENTAL=0 scripts/prepare.sh cargo build --release
+    CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
+        scripts/prepare.sh cargo build --release
     BINARY=$(make -s where)/waystation
 }
 
