@@ -46,7 +46,7 @@ impl Nodes {
         if session.elsewhere.is_nobody(self.views.load(Ordering::SeqCst)) {
             return tell(self, Vec::new());
         }
-        let record = self.begin_look_up(session);
+        let record = self.begin_look_up(&session);
         self.tell_subscribers(mailbox, move |this, runs| {
             record(&runs);
             tell(this, runs);
@@ -57,7 +57,7 @@ impl Nodes {
     /// its mailbox, to which the session is reported.
     pub(super) async fn look_up_and_report(self: &Arc<Self>, session: &Arc<Session>) -> Vec<NodeRun> {
         let (this, mailbox) = (self.clone(), session.blobs);
-        let record = self.begin_look_up(session.clone());
+        let record = self.begin_look_up(session);
         let report = move |runs: Vec<NodeRun>| {
             record(&runs);
             this.report_session(runs, &mailbox);
@@ -67,11 +67,13 @@ impl Nodes {
     }
 
     /// Returns the function that records the result of a look-up of subscribers which begins now.
-    fn begin_look_up(&self, session: Arc<Session>) -> impl FnOnce(&[NodeRun]) + use<> {
-        let version = session.elsewhere.version(self.views.load(Ordering::SeqCst));
+    fn begin_look_up(&self, session: &Session) -> impl FnOnce(&[NodeRun]) + use<> {
+        // The function runs under the lock of the index. It must not own the session, whose drop may take that lock.
+        let elsewhere = session.elsewhere.clone();
+        let version = elsewhere.version(self.views.load(Ordering::SeqCst));
         move |runs| {
             if runs.is_empty() {
-                session.elsewhere.found_nobody(version);
+                elsewhere.found_nobody(version);
             }
         }
     }

@@ -14,8 +14,8 @@ mod registry;
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -132,7 +132,7 @@ pub struct Session {
     /// Lists this node for the client's id, if the session has a routing token and no proof.
     pub listing: OnceLock<Listing>,
     /// Whether other nodes have sessions of its mailbox for blobs.
-    pub elsewhere: Elsewhere,
+    pub elsewhere: Arc<Elsewhere>,
     access: Mutex<AccessState>,
     decided: Notify,
     /// Monotonic time of the last message in either direction.
@@ -159,7 +159,7 @@ impl Session {
             listing: OnceLock::new(),
             delivered: tokio::sync::Mutex::default(),
             queries: ConnectionLimiter::new(QUERIES),
-            elsewhere: Elsewhere::default(),
+            elsewhere: Arc::default(),
             access: Mutex::default(),
             decided: Notify::new(),
             active: AtomicU64::new(time::monotonic().0),
