@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use serde_json::Value;
-use waystation::cluster::proto::{Find, frame::Body};
+use waystation::cluster::convert;
+use waystation::cluster::proto::{BindingQuery, Find, frame::Body, reply};
+use waystation::domain::principal::Principal;
 
 use super::metrics::metric_is;
 use super::{CHECK_INTERVAL, TIMEOUT, TestNode, TestVault, get, in_time, until_async};
@@ -30,6 +32,18 @@ pub async fn all_meet(nodes: &[TestNode]) {
     }
     for node in nodes {
         node.links_are(nodes.len() - 1).await;
+    }
+}
+
+/// Waits until each node has the key bindings of its cluster. One that is cut off earlier lets no vault register.
+pub async fn all_catch_up(nodes: &[TestNode]) {
+    let query = BindingQuery { principal: Some(convert::principal(&Principal::vault("never bound"))) };
+    for node in nodes {
+        let has_caught_up = async || {
+            let answer = node.node().cluster.claims.clone().answer_query(query.clone()).await;
+            matches!(answer, Ok(reply::Body::Binding(found)) if !found.is_new)
+        };
+        until_async("the node has the key bindings", has_caught_up).await;
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Runtime};
 use waystation::config::Config;
 use waystation::node::{Node, StartError};
 
-use super::cluster::all_meet;
+use super::cluster::{all_catch_up, all_meet};
 use super::tls::choose_provider;
 use super::{LONG_TIMEOUT, as_settings, backends, until, within};
 
@@ -67,6 +67,7 @@ impl TestNode {
         let others = join_all((0..count).map(|_| self.join(settings))).await;
         let nodes: Vec<_> = iter::once(self).chain(others).collect();
         all_meet(&nodes).await;
+        all_catch_up(&nodes).await;
         nodes
     }
 
