@@ -3,6 +3,7 @@
 use futures::future::{join_all, try_join_all};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
+use waystation::cluster::index::Topic;
 use waystation::cluster::presence::Located;
 use waystation::cluster::proto::reply;
 use waystation::domain::clock::Epoch;
@@ -53,9 +54,11 @@ struct Model {
 
 impl Model {
     async fn new() -> Self {
-        let nodes = TestNode::cluster(3, &[]).await;
+        let nodes = TestNode::cluster(3, &[LONG_GRACE]).await;
         let this = Self { nodes, stays: Principal::vault("stays"), wanders: Principal::vault("wanders"), home: None };
         this.announce(0, &this.stays, Epoch::default());
+        // A vault is told that it is registered only after this look-up, by which the index has listed it.
+        this.nodes[0].node().cluster.index.nodes_with(Topic::Presence, this.stays.hash()).await;
         this
     }
 
@@ -87,7 +90,7 @@ impl Model {
             }
             Event::Leave => drop(self.leave()),
             Event::Join if self.nodes.len() < NODES => {
-                let fresh = self.nodes[0].join(&[]).await;
+                let fresh = self.nodes[0].join(&[LONG_GRACE]).await;
                 self.nodes.push(fresh);
             }
             Event::Die(which) if self.nodes.len() > 2 => {
@@ -168,6 +171,11 @@ fn a_connected_vault_is_never_reported_absent_and_its_owners_agree_in_the_end() 
     if let Err(failure) = ran {
         panic!("{failure}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_loses_its_links_right_after_a_registration_does_not_report_the_vault_absent() {
+    run(vec![Event::Block(1, 0), Event::Move(1), Event::Block(2, 1), Event::Move(2)]).await.unwrap();
 }
 
 #[tokio::test]
