@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::changes::{self, BlobAttributes, EncodedBlob, PutAttempt};
 use super::entries::Message;
+use super::expiry;
 use super::layout::encode_blob;
 use super::moves::ImportAttempt;
 use super::{
@@ -203,7 +204,7 @@ impl<B: Backend> Mailboxes for B {
             let found = expired.len();
             let last_stamp = last.id.stamp().get();
             sweep.blobs +=
-                self.commit(deletion_size(found), move |stage| changes::delete_expired(stage, &expired)).await?;
+                self.commit(deletion_size(found), move |stage| expiry::delete_expired(stage, &expired)).await?;
             state.by_age.end_step(begun, last_stamp);
         }
         sweep.blobs += sweep_by_expiry(
@@ -211,7 +212,7 @@ impl<B: Backend> Mailboxes for B {
             &state.blobs_by_expiry,
             limit - sweep.blobs,
             move |database, from, limit| moves::expired_early(database, from, limit, at),
-            changes::delete_expired_early,
+            expiry::delete_expired_early,
         )
         .await?;
         sweep.tombstones = sweep_by_expiry(
@@ -219,7 +220,7 @@ impl<B: Backend> Mailboxes for B {
             &state.tombstones_by_expiry,
             limit - sweep.blobs,
             move |database, from, limit| reads::expired_tombstones(database, from, at.now, limit, MAX_TOMBSTONES),
-            changes::delete_tombstones,
+            expiry::delete_tombstones,
         )
         .await?;
         Ok(sweep)
@@ -418,11 +419,11 @@ async fn reclaim<B: Backend>(backend: &B, mailbox: MailboxKey, at: Moment) -> Re
         backend.read(move |database| reads::stored_until(database, mailbox, None, at.horizon, MAX_SCANNED)).await?;
     for expired in part.positions.chunks(SWEEP_STEP) {
         let expired: Vec<_> = expired.iter().map(|position| (mailbox, *position)).collect();
-        backend.commit(deletion_size(expired.len()), move |stage| changes::delete_expired(stage, &expired)).await?;
+        backend.commit(deletion_size(expired.len()), move |stage| expiry::delete_expired(stage, &expired)).await?;
     }
     match part.oldest_other {
         Some(oldest) if part.next.is_none() => {
-            backend.commit(deletion_size(1), move |stage| changes::update_oldest(stage, mailbox, oldest)).await
+            backend.commit(deletion_size(1), move |stage| expiry::update_oldest(stage, mailbox, oldest)).await
         }
         _ => Ok(()),
     }

@@ -1,10 +1,10 @@
-//! The changes of the mailboxes: put, acknowledge, mark as delivered, purge, expire. All entries of a blob and the
+//! The changes of the mailboxes: put, acknowledge, mark as delivered, and purge. All entries of a blob and the
 //! counts change together, in [`insert`] and [`delete_blob`] only, except when a blob's expiry is
 //! [extended](super::moves::import).
 
 use bytes::Bytes;
 
-use super::counts::{Counts, set_oldest, set_totals, totals};
+use super::counts::{Counts, set_totals, totals};
 use super::entries::{ForwardingEntry, LiveEntry, Message, decode_message, encode_message, expiry_of};
 use super::layout::{age_key, blob_expiry_key, blob_key, corrupt, encode_age, message_key, tombstone_expiry_key};
 use super::{Acked, Moment, Put, Tail, Tails};
@@ -202,79 +202,12 @@ pub(super) fn purge(
     Ok(Outcome::Commit(purged))
 }
 
-/// Deletes expired blobs from a list, if they are still there; returns how many.
-pub(super) fn delete_expired(
-    stage: &mut Stage<'_>,
-    expired: &[(MailboxKey, BlobPosition)],
-) -> Result<Outcome<usize>, StoreError> {
-    let mut deleted = 0;
-    for (mailbox, position) in expired {
-        match live(stage, *mailbox, position.id.message())? {
-            Some(live) if live.position == *position => {
-                delete_blob(stage, *mailbox, &live, Replacement::None)?;
-                deleted += 1;
-            }
-            // Deleted since the list was made.
-            _ => stage.delete(Family::BlobsByAge, &age_key(position.id, *mailbox)),
-        }
-    }
-    Ok(Outcome::Commit(deleted))
-}
-
-/// Deletes blobs that have reached an expiry time of their own, if they are still there and expire at the listed time;
-/// returns how many.
-pub(super) fn delete_expired_early(
-    stage: &mut Stage<'_>,
-    expired: &[(Millis, MailboxKey, BlobPosition)],
-) -> Result<Outcome<usize>, StoreError> {
-    let mut deleted = 0;
-    for (expires, mailbox, position) in expired {
-        match live(stage, *mailbox, position.id.message())? {
-            Some(live) if live.position == *position && live.expires == Some(*expires) => {
-                delete_blob(stage, *mailbox, &live, Replacement::None)?;
-                deleted += 1;
-            }
-            // Deleted or extended since the list was made.
-            _ => stage.delete(Family::BlobsByExpiry, &blob_expiry_key(*expires, *mailbox, *position)),
-        }
-    }
-    Ok(Outcome::Commit(deleted))
-}
-
-/// Records that no blob in a mailbox was stored before `oldest`.
-pub(super) fn update_oldest(
-    stage: &mut Stage<'_>,
-    mailbox: MailboxKey,
-    oldest: Millis,
-) -> Result<Outcome<()>, StoreError> {
-    set_oldest(stage, mailbox, oldest)?;
-    Ok(Outcome::Commit(()))
-}
-
 /// Has later puts date their blobs after all that are stored. Returns the time of the last of these.
 pub(super) fn close_time(stage: &mut Stage<'_>) -> Result<Outcome<Millis>, StoreError> {
     let mut totals = totals(stage)?;
     totals.last_stamp = totals.last_stamp.last_of_millisecond();
     set_totals(stage, &totals);
     Ok(Outcome::Commit(totals.last_stamp.time()))
-}
-
-/// Deletes tombstones and forwarding entries from a list, if they are still there; returns how many.
-pub(super) fn delete_tombstones(
-    stage: &mut Stage<'_>,
-    expired: &[(Millis, MailboxKey, MessageKey)],
-) -> Result<Outcome<usize>, StoreError> {
-    let mut deleted = 0;
-    for (until, mailbox, key) in expired {
-        match message(stage, *mailbox, *key)? {
-            Some(old @ (Message::Tombstone(_) | Message::Forwarded(_))) if old.expiry() == Some(*until) => {
-                delete_message(stage, *mailbox, *key, &old)?;
-                deleted += 1;
-            }
-            _ => stage.delete(Family::TombstonesByExpiry, &tombstone_expiry_key(*until, *mailbox, *key)),
-        }
-    }
-    Ok(Outcome::Commit(deleted))
 }
 
 /// The entry that a message has after its blob is deleted.
@@ -395,7 +328,7 @@ pub(super) fn message(stage: &Stage<'_>, mailbox: MailboxKey, key: MessageKey) -
     stage.get(Family::Messages, &message_key(mailbox, key))?.map(|value| decode_message(&value)).transpose()
 }
 
-fn live(stage: &Stage<'_>, mailbox: MailboxKey, key: MessageKey) -> Result<Option<LiveEntry>, StoreError> {
+pub(super) fn live(stage: &Stage<'_>, mailbox: MailboxKey, key: MessageKey) -> Result<Option<LiveEntry>, StoreError> {
     Ok(match message(stage, mailbox, key)? {
         Some(Message::Live(live)) => Some(live),
         Some(Message::Tombstone(_) | Message::Forwarded(_)) | None => None,

@@ -22,6 +22,7 @@ mod check;
 mod counts;
 mod damage;
 mod entries;
+mod expiry;
 mod imported_entries;
 mod layout;
 mod limits;

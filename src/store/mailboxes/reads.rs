@@ -298,7 +298,7 @@ mod tests {
     use super::*;
     use crate::domain::mailbox::{Quota, SenderKey, Stamp};
     use crate::store::backend::{Backend, Size};
-    use crate::store::mailboxes::{changes, moves};
+    use crate::store::mailboxes::{expiry, moves};
     use crate::store::stage::SeekingVisit;
     use crate::store::{Import, Mailboxes, MemoryMailboxes, NewBlob, Put, RocksStore, TransferBlob};
 
@@ -405,7 +405,7 @@ mod tests {
         assert_eq!(listed.len(), 1);
         assert_eq!(import(140).await, Ok(Import::Duplicate(id)));
         let size = Size { writes: 1, bytes: 0 };
-        let deleted = store.commit(size, move |stage| changes::delete_expired_early(stage, &listed)).await;
+        let deleted = store.commit(size, move |stage| expiry::delete_expired_early(stage, &listed)).await;
         assert_eq!(deleted, Ok(0));
     }
 

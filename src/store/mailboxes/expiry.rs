@@ -1,0 +1,78 @@
+//! The changes that delete what has expired. Each takes a list that was read earlier, and so checks every entry again.
+
+use super::changes::{Replacement, delete_blob, delete_message, live, message};
+use super::counts::set_oldest;
+use super::entries::Message;
+use super::layout::{age_key, blob_expiry_key, tombstone_expiry_key};
+use crate::domain::clock::Millis;
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use crate::store::StoreError;
+use crate::store::backend::Outcome;
+use crate::store::stage::{Family, Stage};
+
+/// Deletes expired blobs from a list, if they are still there; returns how many.
+pub(super) fn delete_expired(
+    stage: &mut Stage<'_>,
+    expired: &[(MailboxKey, BlobPosition)],
+) -> Result<Outcome<usize>, StoreError> {
+    let mut deleted = 0;
+    for (mailbox, position) in expired {
+        match live(stage, *mailbox, position.id.message())? {
+            Some(live) if live.position == *position => {
+                delete_blob(stage, *mailbox, &live, Replacement::None)?;
+                deleted += 1;
+            }
+            // Deleted since the list was made.
+            _ => stage.delete(Family::BlobsByAge, &age_key(position.id, *mailbox)),
+        }
+    }
+    Ok(Outcome::Commit(deleted))
+}
+
+/// Deletes blobs that have reached an expiry time of their own, if they are still there and expire at the listed time;
+/// returns how many.
+pub(super) fn delete_expired_early(
+    stage: &mut Stage<'_>,
+    expired: &[(Millis, MailboxKey, BlobPosition)],
+) -> Result<Outcome<usize>, StoreError> {
+    let mut deleted = 0;
+    for (expires, mailbox, position) in expired {
+        match live(stage, *mailbox, position.id.message())? {
+            Some(live) if live.position == *position && live.expires == Some(*expires) => {
+                delete_blob(stage, *mailbox, &live, Replacement::None)?;
+                deleted += 1;
+            }
+            // Deleted or extended since the list was made.
+            _ => stage.delete(Family::BlobsByExpiry, &blob_expiry_key(*expires, *mailbox, *position)),
+        }
+    }
+    Ok(Outcome::Commit(deleted))
+}
+
+/// Records that no blob in a mailbox was stored before `oldest`.
+pub(super) fn update_oldest(
+    stage: &mut Stage<'_>,
+    mailbox: MailboxKey,
+    oldest: Millis,
+) -> Result<Outcome<()>, StoreError> {
+    set_oldest(stage, mailbox, oldest)?;
+    Ok(Outcome::Commit(()))
+}
+
+/// Deletes tombstones and forwarding entries from a list, if they are still there; returns how many.
+pub(super) fn delete_tombstones(
+    stage: &mut Stage<'_>,
+    expired: &[(Millis, MailboxKey, MessageKey)],
+) -> Result<Outcome<usize>, StoreError> {
+    let mut deleted = 0;
+    for (until, mailbox, key) in expired {
+        match message(stage, *mailbox, *key)? {
+            Some(old @ (Message::Tombstone(_) | Message::Forwarded(_))) if old.expiry() == Some(*until) => {
+                delete_message(stage, *mailbox, *key, &old)?;
+                deleted += 1;
+            }
+            _ => stage.delete(Family::TombstonesByExpiry, &tombstone_expiry_key(*until, *mailbox, *key)),
+        }
+    }
+    Ok(Outcome::Commit(deleted))
+}
