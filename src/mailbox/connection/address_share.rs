@@ -7,6 +7,7 @@
 
 use std::collections::HashMap;
 use std::mem;
+use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
@@ -34,8 +35,18 @@ pub fn is_recount_due(quota: &Quota, charge: u64) -> bool {
 
 /// Blobs stored lately, by address and mailbox, in two generations. A count that is not used while the younger
 /// generation grows is dropped with the older one.
-#[derive(Default)]
-pub struct AddressShare(Mutex<[Counts; 2]>);
+pub struct AddressShare {
+    generations: Mutex<Generations>,
+    /// The time after which blobs expire. No generation grows for longer, because the older one then counts only blobs
+    /// that are gone.
+    ttl: Duration,
+}
+
+struct Generations {
+    young: Counts,
+    old: Counts,
+    young_since: Instant,
+}
 
 /// An address, and a mailbox that it fills.
 type Key = (AddressKey, MailboxKey);
@@ -52,6 +63,11 @@ struct Count {
 }
 
 impl AddressShare {
+    pub fn new(ttl: Duration) -> Self {
+        let generations = Generations { young: Counts::default(), old: Counts::default(), young_since: Instant::now() };
+        Self { generations: Mutex::new(generations), ttl }
+    }
+
     /// Counts a blob that is about to be stored. Returns the new count.
     pub fn begin(&self, of: Key, charge: u64) -> Usage {
         self.update(of, |count| {
@@ -77,9 +93,10 @@ impl AddressShare {
     }
 
     fn update<T>(&self, of: Key, change: impl FnOnce(&mut Count) -> T) -> T {
-        let mut generations = self.0.lock();
-        let [young, old] = &mut *generations;
-        if young.len() >= GENERATION_COUNTS {
+        let mut generations = self.generations.lock();
+        let Generations { young, old, young_since } = &mut *generations;
+        if young.len() >= GENERATION_COUNTS || young_since.elapsed() >= self.ttl {
+            *young_since = Instant::now();
             mem::swap(young, old);
             young.clear();
         }
@@ -93,6 +110,8 @@ mod tests {
 
     use super::*;
 
+    const TTL: Duration = Duration::from_secs(3600);
+
     fn of(address: u8, mailbox: u64) -> Key {
         let mut key = [0; 32];
         key[..8].copy_from_slice(&mailbox.to_be_bytes());
@@ -105,7 +124,7 @@ mod tests {
 
     #[test]
     fn a_count_grows_with_what_is_stored_and_is_at_most_what_the_mailbox_holds() {
-        let (shares, first) = (AddressShare::default(), of(1, 0));
+        let (shares, first) = (AddressShare::new(TTL), of(1, 0));
         assert_eq!([shares.begin(first, 10), shares.begin(first, 5)], [held(1, 10), held(2, 15)]);
         assert_eq!([shares.begin(of(2, 0), 7), shares.begin(of(1, 1), 8)], [held(1, 7), held(1, 8)]);
         shares.end(first, 10, true);
@@ -119,13 +138,24 @@ mod tests {
 
     #[test]
     fn of_too_many_counts_those_in_use_are_kept() {
-        let (shares, used, unused) = (AddressShare::default(), of(1, 0), of(1, 1));
+        let (shares, used, unused) = (AddressShare::new(TTL), of(1, 0), of(1, 1));
         [used, unused].into_iter().for_each(|of| shares.end(of, 5, true));
         for mailbox in 2..3 * GENERATION_COUNTS as u64 {
             shares.end(of(1, mailbox), 5, true);
             shares.limit(used, held(9, 99));
         }
         assert_eq!([shares.begin(used, 5), shares.begin(unused, 5)], [held(2, 10), held(1, 5)]);
-        assert!(shares.0.lock().iter().all(|generation| generation.len() <= GENERATION_COUNTS));
+        let generations = shares.generations.lock();
+        assert!(generations.young.len().max(generations.old.len()) <= GENERATION_COUNTS);
+    }
+
+    #[test]
+    fn a_count_is_dropped_once_its_blobs_have_expired_and_not_earlier() {
+        let (shares, expired, live) = (AddressShare::new(TTL), of(1, 0), of(1, 1));
+        for of in [expired, of(1, 2), of(1, 2), live] {
+            shares.end(of, 5, true);
+            shares.generations.lock().young_since -= TTL / 2;
+        }
+        assert_eq!([shares.begin(expired, 5), shares.begin(live, 5)], [held(1, 5), held(2, 10)]);
     }
 }

@@ -209,7 +209,7 @@ impl Connections {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
         let access = access.clone();
         let rates = Rates::new(&context);
-        let shares = AddressShare::default();
+        let shares = AddressShare::new(context.config.ttl);
         Arc::new(Self {
             access,
             noise,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use self::recent::{Recent, Slot, Small};
 use super::StoreError;
+use crate::runtime::time;
 
 pub(super) use self::changes::{Changes, Value};
 
@@ -281,7 +282,7 @@ impl<'a> Stage<'a> {
         written_group.clear();
         self.committed = 0;
         self.group += 1;
-        self.recent.age();
+        self.recent.age(time::monotonic());
         std::mem::replace(&mut self.changes, written_group)
     }
 

@@ -5,14 +5,20 @@
 
 use std::collections::HashMap;
 use std::mem;
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::Family;
+use crate::domain::clock::Millis;
 
 /// Counts in one generation before it becomes the older one: some 6 MiB.
 const GENERATION_COUNTS: usize = 32 << 10;
+
+/// The age at which a generation of counts becomes the older one, however small it is. Otherwise a quiet node would grow
+/// for days, by the counts of mailboxes that nobody uses any more.
+const GENERATION_TIME: Duration = Duration::from_secs(120);
 
 /// A key. Those of mailbox entries that are looked up have at most 48 bytes, and need no allocation.
 type Key = SmallVec<[u8; 48]>;
@@ -36,6 +42,8 @@ pub(super) struct Slot {
 #[derive(Debug, Default)]
 pub(super) struct Recent {
     families: [[Slots; 2]; Family::ALL.len()],
+    /// When the younger generation of counts began, by the monotonic clock.
+    counts_since: Millis,
 }
 
 type Slots = HashMap<Key, Slot, RandomState>;
@@ -64,9 +72,14 @@ impl Recent {
     }
 
     /// Drops entries that were not staged recently. All groups but the last must be in the database.
-    pub(super) fn age(&mut self) {
+    pub(super) fn age(&mut self, now: Millis) {
+        let [counts, _] = &self.families[Family::Usage as usize];
+        let are_counts_due = counts.len() >= GENERATION_COUNTS || now.since(self.counts_since) >= GENERATION_TIME;
+        if are_counts_due {
+            self.counts_since = now;
+        }
         for (family, [young, old]) in Family::ALL.iter().zip(&mut self.families) {
-            if *family != Family::Usage || young.len() >= GENERATION_COUNTS {
+            if *family != Family::Usage || are_counts_due {
                 mem::swap(young, old);
                 young.clear();
             }
@@ -76,5 +89,21 @@ impl Recent {
     /// Removes everything.
     pub(super) fn clear(&mut self) {
         self.families.iter_mut().flatten().for_each(HashMap::clear);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_count_that_is_not_staged_again_is_dropped_after_two_generations() {
+        let mut recent = Recent::default();
+        recent.set(Family::Usage, b"mailbox", Slot { value: None, group: 0, index: 0 });
+        let is_cached = [1, 2, 3, 4].map(|halves| {
+            recent.age(Millis(0).plus(GENERATION_TIME / 2 * halves));
+            recent.get(Family::Usage, b"mailbox").is_some()
+        });
+        assert_eq!(is_cached, [true, true, true, false]);
     }
 }
