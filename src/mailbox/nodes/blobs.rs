@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use tokio::sync::OwnedSemaphorePermit;
+
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
 use super::{ClockOffset, Nodes, Remote, convert};
 use crate::cluster::index::Topic;
@@ -60,18 +62,21 @@ impl Nodes {
         };
         self.subscriptions.of(&mailbox).into_iter().for_each(|run| notify(self, Remote::Node(run)));
         self.callers.of(&mailbox).into_iter().for_each(|caller| notify(self, Remote::Caller(caller)));
-        let attached = attached.and_then(|attached| {
-            let bytes = u32::try_from(attached.blob.body.len()).ok()?;
-            Some((attached, self.attaching.clone().try_acquire_many_owned(bytes).ok()?))
-        });
+        let attached =
+            attached.and_then(|attached| self.reserve(attached.blob.body.len()).map(|room| (attached, room)));
         self.tell_subscribers(mailbox, move |this, runs| {
             let attached = attached.filter(|_| runs.len() <= MAX_ATTACHED_COPIES);
             for run in runs {
-                if !attached.as_ref().is_some_and(|(blob, _permit)| this.send_attached(&run, waiting(), blob)) {
+                if !attached.as_ref().is_some_and(|(blob, _room)| this.send_attached(&run, waiting(), blob)) {
                     notify(this, Remote::Node(run));
                 }
             }
         });
+    }
+
+    /// Reserves room for a blob that waits for the look-up of its subscribers.
+    fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        self.attaching.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
     /// Returns false if the node is of an older release, or its link has too little room left for other frames.
@@ -176,5 +181,24 @@ impl Nodes {
                 Err(Unreadable)
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mailbox::context::tests::context;
+    use crate::mailbox::parts::Parts;
+    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+
+    #[tokio::test]
+    async fn blobs_that_wait_for_a_look_up_have_limited_room() {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let Parts { nodes, .. } = Parts::new(context(records.clone()), &blobs, &records);
+        let waiting = nodes.reserve(MAX_ATTACHING_BYTES).unwrap();
+        assert!(nodes.reserve(1).is_none());
+        drop(waiting);
+        assert!(nodes.reserve(1).is_some());
     }
 }

@@ -207,3 +207,16 @@ async fn purges_that_cannot_be_read_stay_owed() {
     let node = Node::with(Arc::new((MemoryRecords::new(1 << 20), before_scan)));
     assert_eq!(node.parts.purges.repeat(&Remote::Cluster(ClusterName("eu".into()))).await, Err(LinkRefused::Full));
 }
+
+#[tokio::test]
+async fn every_mailbox_may_be_purged_while_there_are_more_recent_purges_than_are_remembered() {
+    let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+    let purges = purges(&blobs, |_| async {}.boxed());
+    let (further, untouched) = (MailboxKey::blobs("further"), MailboxKey::blobs("untouched"));
+    let earlier = (0..MAX_RECENT).map(|number| (MailboxKey::blobs(&number.to_string()), Instant::now()));
+    purges.recent.lock().extend(earlier);
+    assert!(!purges.may_be_recent(&untouched));
+    purges.purge(Subject::Mailbox(further), None).await.unwrap();
+    assert_eq!(purges.recent.lock().len(), MAX_RECENT);
+    assert!(purges.may_be_recent(&further) && purges.may_be_recent(&untouched));
+}
