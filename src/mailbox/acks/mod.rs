@@ -68,7 +68,7 @@ impl Acks {
         author::is_void(&self.context, author).await
     }
 
-    /// Marks messages in this node's store as delivered for another node, and sends receipts to their senders.
+    /// Marks messages in this node's store as delivered, and sends receipts to their senders.
     pub async fn mark_delivered(&self, mailbox: MailboxKey, messages: Vec<MessageKey>) -> Result<(), StoreError> {
         let _marking = self.marking[usize::from(mailbox.0[0])].read().await;
         let receipts = self.store.mark_delivered(mailbox, messages).await?;

@@ -39,7 +39,7 @@ impl Delivery {
             return Ok(());
         }
         let is_usable = is_next && self.is_as_good_as_a_page(to, &batch);
-        let sent = if is_usable { self.send_batch(to, &batch, Marks::MayBeUnanswered).await } else { Ok(()) };
+        let sent = if is_usable { self.send_attached(to, &batch).await } else { Ok(()) };
         let mut state = to.session.delivery.lock();
         if is_usable && sent.is_ok() {
             self.context.metrics.mailbox.attached.inc_by(batch.len() as u64);
@@ -48,6 +48,14 @@ impl Delivery {
             batch.iter().for_each(|(holder, _)| state.interrupted(to.kind, *holder));
         }
         sent
+    }
+
+    async fn send_attached(self: &Arc<Self>, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
+        let ack = match batch {
+            [(_, lone)] => to.session.delivery.lock().expect_ack(lone.position.id.message()),
+            _ => None,
+        };
+        self.send_batch(to, batch, ack.map_or(Marks::MayBeUnanswered, Marks::Delayed)).await
     }
 
     /// A blob may have been purged, or have expired, since it was announced. So it must be younger than the time for

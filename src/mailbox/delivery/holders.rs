@@ -11,21 +11,21 @@ use crate::cluster::links::AskError;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, MessageKey};
 use crate::mailbox::acks::KnownMessages;
-use crate::mailbox::session::{Holder, MailboxKind, PendingAck, PendingAcks, Receipts, Session};
+use crate::mailbox::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, Receipts, Session};
 use crate::runtime::time;
 use crate::store::{MAX_MESSAGES, StoreError, StoredBlob};
-use crate::wire::vauchi::payload::Status;
 
 /// Age from which a stored copy may belong to a message that was acknowledged on another node: the other nodes are
 /// asked before it is delivered. Blobs that came since the connection began are delivered without that delay.
 const OLD: Duration = Duration::from_secs(1);
 
-/// Whether other nodes are asked to answer the delivery marks of a batch.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// How the delivery marks of a batch are sent.
 pub(super) enum Marks {
     Answered,
     /// The blobs were attached, so their holders keep receipts in order by themselves. Older releases do not.
     MayBeUnanswered,
+    /// The same, unless this acknowledgment comes first.
+    Delayed(ExpectedAck),
 }
 
 impl Delivery {
@@ -72,6 +72,12 @@ impl Delivery {
         mut sent: Vec<(Holder, MessageKey)>,
         marks: Marks,
     ) {
+        let needs_answer = matches!(marks, Marks::Answered);
+        if let Marks::Delayed(ack) = marks
+            && ack.arrives().await
+        {
+            return;
+        }
         // The sort is stable: blobs of one holder keep their order.
         sent.sort_by_key(|(holder, _)| *holder);
         // Acknowledgments wait for this lock, so that a sender gets `Delivered` before `ReceivedByRecipient`.
@@ -80,14 +86,15 @@ impl Delivery {
         join_all(of_holder.map(async |part| {
             let messages: Vec<_> = part.iter().map(|(_, message)| *message).collect();
             match part.first() {
-                Some((Holder::Here, _)) => match self.store.mark_delivered(to.mailbox, messages).await {
-                    Ok(receipts) => self.nodes.send_receipts(&receipts, Status::Delivered),
+                Some((Holder::Here, _)) => {
                     // The blob is marked with its acknowledgment, or when it is sent again. While the disk is full, the
                     // blobs behind it are still delivered, and none is delivered twice.
-                    Err(error) => self.context.store_failed("delivered", &error),
-                },
+                    if let Err(error) = self.acks.mark_delivered(to.mailbox, messages).await {
+                        self.context.store_failed("delivered", &error);
+                    }
+                }
                 Some((holder, _)) => {
-                    let is_marked = self.mark_next(to.session, *holder, &messages, marks).await;
+                    let is_marked = self.mark_next(to.session, *holder, &messages, needs_answer).await;
                     if !is_marked {
                         self.leave_out(to, *holder);
                     }
@@ -100,9 +107,9 @@ impl Delivery {
 
     /// Like [`Delivery::mark_at`], but needs no answer if all earlier marks are confirmed: the acknowledgment usually
     /// makes one needless. Until that comes the marks count as not confirmed, so they cannot pile up at the holder.
-    async fn mark_next(&self, session: &Session, holder: Holder, messages: &[MessageKey], marks: Marks) -> bool {
+    async fn mark_next(&self, session: &Session, holder: Holder, messages: &[MessageKey], needs_answer: bool) -> bool {
         let earlier = session.delivery.lock().pending_acks(holder).map(PendingAcks::take_marks).unwrap_or_default();
-        if marks == Marks::Answered || !earlier.is_empty() {
+        if needs_answer || !earlier.is_empty() {
             let all = [&earlier, messages].concat();
             // Any that do not fit are marked with their acknowledgments.
             return self.mark_at(session, holder, &all[all.len().saturating_sub(MAX_MESSAGES)..]).await;

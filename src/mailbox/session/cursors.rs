@@ -3,9 +3,11 @@
 use std::collections::HashSet;
 
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::attached::{Attached, AttachedBlobs};
 use super::backlog::Backlog;
+use super::mark_delay::{ExpectedAck, MarkDelay};
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
 use super::{Holder, Holders, Location, MailboxKind};
@@ -33,6 +35,7 @@ pub struct DeliveryState {
     /// delivered, and blobs that were moved from another store.
     out_of_order: Vec<(MailboxKind, Holder, BlobPosition)>,
     attached: AttachedBlobs,
+    mark_delay: MarkDelay,
     sent: RecentlySent,
     /// Messages stored in federated clusters that the client fetches there itself.
     left_to_client: HashSet<MessageKey>,
@@ -75,6 +78,7 @@ impl DeliveryState {
     #[must_use]
     pub fn wake(&mut self) -> bool {
         self.woken = true;
+        self.mark_delay.release();
         !std::mem::replace(&mut self.running, true)
     }
 
@@ -118,6 +122,11 @@ impl DeliveryState {
         let (batch, is_gapless) = std::mem::take(&mut self.attached).after(|holder| self.cursor(kind, holder));
         let is_due = |other: &RemoteHolder| other.cursors[kind as usize].has_more || other.pending.has_acks();
         (batch, is_gapless && !self.here[kind as usize].has_more && !self.others.iter().any(is_due))
+    }
+
+    /// Records that a lone blob is about to be sent. Returns its acknowledgment if its mark should wait for that.
+    pub fn expect_ack(&mut self, message: MessageKey) -> Option<ExpectedAck> {
+        self.mark_delay.begin(message, Instant::now()).filter(|_| !self.woken)
     }
 
     /// Returns the holder that has just reported blobs.
@@ -358,6 +367,9 @@ impl DeliveryState {
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message.
     pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
         self.others.iter_mut().for_each(|other| other.pending.remove_mark(message));
+        if kind == MailboxKind::Blobs {
+            self.mark_delay.acknowledged(message, Instant::now());
+        }
         self.sent.acknowledge(kind, message)
     }
 

@@ -7,6 +7,7 @@ mod channel;
 mod cursors;
 mod elsewhere;
 mod holder;
+mod mark_delay;
 mod pending_acks;
 mod pipeline;
 mod recently_sent;
@@ -37,6 +38,7 @@ pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, rando
 pub use cursors::DeliveryState;
 use elsewhere::Elsewhere;
 pub use holder::{Holder, Holders, Location};
+pub use mark_delay::ExpectedAck;
 pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Stored, Turn};
 pub use recently_sent::DedupResult;

@@ -1,12 +1,13 @@
 //! Blobs that travel with their announcement to a connected recipient.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use waystation::cluster::proto::frame::Body;
 
-use crate::support::backends::{apply, on_both_backends};
+use crate::support::backends::{apply, is_store_shared, on_both_backends};
 use crate::support::cluster::{all_settle, others_know};
 use crate::support::intercept::{Verdict, mailbox_frames};
 use crate::support::{TestMailbox, TestNode, id, until};
@@ -82,12 +83,26 @@ fn withhold(node: &TestNode, is_it: fn(&Body) -> bool) -> impl Future<Output = B
     }
 }
 
+/// Counts the frames of a kind that a node's mailbox service gets.
+fn count(node: &TestNode, is_it: fn(&Body) -> bool) -> Arc<AtomicUsize> {
+    let frames = Arc::new(AtomicUsize::default());
+    let counted = frames.clone();
+    mailbox_frames(node, move |_, body| {
+        counted.fetch_add(is_it(body).into(), Ordering::Relaxed);
+        Verdict::Pass
+    });
+    frames
+}
+
 fn has_blob(body: &Body) -> bool {
     matches!(body, Body::MailWaiting(waiting) if waiting.attached.is_some())
 }
 
+#[apply(on_both_backends)]
 #[tokio::test]
-async fn a_blobs_life_takes_at_most_six_frames_and_no_pull_whichever_nodes_own_the_names() {
+async fn a_blobs_life_takes_few_frames_and_no_pull_whichever_nodes_own_the_names() {
+    // With a shared store the recipient's node sends both receipts, and has to look the sender up for each.
+    let most = if is_store_shared() { 9 } else { 6 };
     let nodes = cluster(5).await;
     let frames = || nodes.iter().map(|node| node.node().metrics.cluster.frames_sent.get()).sum::<u64>();
     let pulled = || nodes[1].node().metrics.mailbox.pulled.get();
@@ -102,8 +117,43 @@ async fn a_blobs_life_takes_at_most_six_frames_and_no_pull_whichever_nodes_own_t
             let before = (frames(), pulled());
             pair.life(true).await;
             let (frames, pulled) = (frames() - before.0, pulled() - before.1);
-            in_a_row = if frames <= 6 && pulled == 0 { in_a_row + 1 } else { 0 };
+            in_a_row = if frames <= most && pulled == 0 { in_a_row + 1 } else { 0 };
             assert!(begun.elapsed() < PATIENCE, "a life takes {frames} frames and {pulled} pulls");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_recipient_that_acknowledges_promptly_needs_no_marks_until_it_stops() {
+    let nodes = cluster(2).await;
+    let (mut pair, begun) = (Pair::caught_up(&nodes).await, Instant::now());
+    let marks = count(&nodes[0], |body| matches!(body, Body::MailMark(_)));
+    pair.life(true).await;
+    while marks.swap(0, Ordering::Relaxed) > 0 {
+        assert!(begun.elapsed() < PATIENCE, "every blob is marked");
+        pair.life(false).await;
+    }
+    pair.life(true).await;
+}
+
+#[tokio::test]
+async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
+    let nodes = cluster(5).await;
+    let (mut pair, begun) = (Pair::connect(&nodes, &id('a'), &id('b')).await, Instant::now());
+    let copies = count(&nodes[1], has_blob);
+    let mut devices = Vec::new();
+    for (node, expected) in nodes[2..].iter().zip([1, 1, 0]) {
+        devices.push(TestMailbox::plain(node.public, &id('b')).await);
+        others_know(node).await;
+        loop {
+            pair.blobs += 1;
+            pair.sender.update(&pair.blobs.to_string(), &id('b'), b"blob").await;
+            let blob = pair.recipient.expect_blob(b"blob").await;
+            pair.recipient.acknowledge(&blob, "ReceivedByRecipient").await;
+            if copies.swap(0, Ordering::Relaxed) == expected {
+                break;
+            }
+            assert!(begun.elapsed() < PATIENCE, "with {} further devices", devices.len());
         }
     }
 }
@@ -111,11 +161,14 @@ async fn a_blobs_life_takes_at_most_six_frames_and_no_pull_whichever_nodes_own_t
 #[tokio::test(flavor = "multi_thread")]
 async fn receipts_keep_their_order_when_the_acknowledgment_follows_the_mark_at_once() {
     let nodes = cluster(2).await;
-    let mut pair = Pair::caught_up(&nodes).await;
-    for _ in 0..100 {
-        pair.life(false).await;
+    for round in 0..25 {
+        // Only the first marks of a prompt recipient are sent at all.
+        let mut pair = Pair::connect(&nodes, &format!("a{round:063x}"), &format!("b{round:063x}")).await;
+        for _ in 0..4 {
+            pair.life(false).await;
+        }
+        pair.sender.settle().await;
     }
-    pair.sender.settle().await;
 }
 
 #[tokio::test]

@@ -1,0 +1,124 @@
+//! Lets the delivery mark of a lone blob wait for its acknowledgment, which sends the receipt `Delivered` too. That
+//! saves one of the three syncs in a blob's life, and a frame between nodes.
+//!
+//! Waiting pays only if the acknowledgment comes soon, so a mark waits only after several in a row did.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
+
+use crate::domain::mailbox::MessageKey;
+
+/// The longest time for which a mark waits, and with it the sender's receipt.
+const MAX_DELAY: Duration = Duration::from_millis(50);
+
+/// The number of lone blobs in a row that the client must have acknowledged in that time, before the next mark waits.
+const PROMPT_STREAK: u8 = 4;
+
+/// Knows how promptly the client of a session acknowledges lone blobs.
+#[derive(Debug, Default)]
+pub struct MarkDelay {
+    /// The last lone blob until it is acknowledged, and when the wait of its mark ends, or would end.
+    open: Option<(MessageKey, Instant)>,
+    streak: u8,
+    waiting: Option<oneshot::Sender<()>>,
+}
+
+/// The acknowledgment for which a mark waits.
+pub struct ExpectedAck {
+    deadline: Instant,
+    arrival: oneshot::Receiver<()>,
+}
+
+impl MarkDelay {
+    /// Records that a lone blob is about to be sent. Returns `None` if its mark should not wait.
+    pub fn begin(&mut self, message: MessageKey, now: Instant) -> Option<ExpectedAck> {
+        let deadline = now + MAX_DELAY;
+        if self.open.replace((message, deadline)).is_some() {
+            self.streak = 0;
+        }
+        (self.streak >= PROMPT_STREAK).then(|| {
+            let (waiting, arrival) = oneshot::channel();
+            self.waiting = Some(waiting);
+            ExpectedAck { deadline, arrival }
+        })
+    }
+
+    pub fn acknowledged(&mut self, message: MessageKey, now: Instant) {
+        let Some((_, deadline)) = self.open.take_if(|(open, _)| *open == message) else { return };
+        self.streak = if now < deadline { self.streak.saturating_add(1) } else { 0 };
+        if let Some(waiting) = self.waiting.take() {
+            waiting.send(()).unwrap_or_default();
+        }
+    }
+
+    /// Ends the wait of a mark, so that it does not hold up further blobs.
+    pub fn release(&mut self) {
+        self.waiting = None;
+    }
+}
+
+impl ExpectedAck {
+    /// Waits for the acknowledgment. Returns false if the blob has to be marked after all.
+    pub async fn arrives(self) -> bool {
+        matches!(timeout_at(self.deadline, self.arrival).await, Ok(Ok(())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+    use crate::mailbox::session::{DeliveryState, MailboxKind};
+
+    fn message(id: &str) -> MessageKey {
+        MessageKey::of("s", "r", id)
+    }
+
+    /// The delay of a prompt client, and the wait for the acknowledgment of its blob `lone`.
+    fn waiting(since: Instant) -> (MarkDelay, ExpectedAck) {
+        let mut delay = MarkDelay::default();
+        for _ in 0..PROMPT_STREAK {
+            assert!(delay.begin(message("earlier"), since).is_none());
+            delay.acknowledged(message("earlier"), since);
+        }
+        let ack = delay.begin(message("lone"), since).unwrap();
+        (delay, ack)
+    }
+
+    #[tokio::test]
+    async fn a_prompt_acknowledgment_replaces_the_mark() {
+        let now = Instant::now();
+        let (mut delay, ack) = waiting(now);
+        delay.acknowledged(message("lone"), now);
+        assert!(ack.arrives().await);
+        assert!(delay.begin(message("next"), now).is_some());
+    }
+
+    #[tokio::test]
+    async fn a_mark_that_waits_in_vain_is_sent_at_the_limit_and_the_next_does_not_wait() {
+        let now = Instant::now();
+        for acknowledged_late in ["lone", "another"] {
+            let (mut delay, ack) = waiting(now - MAX_DELAY);
+            delay.acknowledged(message("another"), now);
+            assert_eq!((ack.deadline, ack.arrives().await), (now, false));
+            delay.acknowledged(message(acknowledged_late), now);
+            assert!(delay.begin(message("next"), now).is_none());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_mark_holds_up_no_further_blob() {
+        let mut state = DeliveryState::default();
+        let next_blob = |state: &mut DeliveryState| {
+            state.acknowledge(MailboxKind::Blobs, message("lone"));
+            state.expect_ack(message("lone"))
+        };
+        let ack = (0..100).find_map(|_| next_blob(&mut state)).unwrap();
+        assert!(state.wake());
+        assert_eq!(ack.arrives().now_or_never(), Some(false));
+        assert!(next_blob(&mut state).is_none(), "the task has not looked for the further blob yet");
+    }
+}
