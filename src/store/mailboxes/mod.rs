@@ -3,7 +3,7 @@
 //! | file | holds |
 //! |---|---|
 //! | `layout` | encoding of keys and values |
-//! | `changes` | the changes of puts, acknowledgments, purges and sweeps |
+//! | `changes`, `expiry` | the changes of puts, acknowledgments and purges; those of sweeps |
 //! | `counts` | blobs and bytes in all, by mailbox and by sender |
 //! | `tails` | where mailboxes have ended before their last put |
 //! | `reads` | pages, counts, and the lists that purges and sweeps delete |
