@@ -64,10 +64,11 @@ impl KeyServer {
         self.state.borrow().has_failed
     }
 
-    /// Waits for a fetch, which all callers share. Returns at once during the [`COOLDOWN`].
-    pub async fn refresh(&self) {
+    /// Waits for a fetch, which all callers share. None begins during the [`COOLDOWN`], or if the set that the caller
+    /// has `tried` was replaced since: that would use up the cooldown, and keep a new key out for so long.
+    pub async fn refresh(&self, tried: &Arc<JwkSet>) {
         self.state.send_if_modified(|state| {
-            let begins = !state.is_awaited && self.cooldown.check();
+            let begins = !state.is_awaited && Arc::ptr_eq(&state.keys, tried) && self.cooldown.check();
             state.is_awaited |= begins;
             begins
         });
@@ -114,5 +115,23 @@ impl KeyServer {
         let body = Limited::new(response.into_body(), MAX_BYTES).collect().await;
         let body = body.map_err(|error| format!("cannot read an answer of at most {MAX_BYTES} bytes: {error}"))?;
         JwkSet::parse(&body.to_bytes()).map_err(|error| format!("the answer {error}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use rustls::RootCertStore;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_token_that_has_just_missed_a_fetch_causes_no_other() {
+        let client = outbound::client(Arc::new(RootCertStore::empty()), TIMEOUT).unwrap();
+        let server = KeyServer::new(Uri::default(), client);
+        let tried = server.keys();
+        server.state.send_replace(State { keys: Arc::default(), is_awaited: false, has_failed: false });
+        assert!(server.refresh(&tried).now_or_never().is_some());
+        assert!(server.refresh(&server.keys()).now_or_never().is_none(), "the next fetch is not held back");
     }
 }

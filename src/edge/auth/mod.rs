@@ -102,14 +102,15 @@ impl Auth {
 
     /// Verifies a token, and asks the key server first if the token's key may be new.
     async fn verify(&self, token: &str) -> Result<Verified, AuthRefusal> {
-        let verify = || token::verify(token, &self.config, self.public_keys().as_deref(), time::now());
-        let server = match (verify(), &self.key_server) {
+        let verify = |keys: Option<&JwkSet>| token::verify(token, &self.config, keys, time::now());
+        let keys = self.public_keys();
+        let (server, tried) = match (verify(keys.as_deref()), self.key_server.as_ref().zip(keys)) {
             // A new key may have no id, or that of the key which it replaces.
-            (Err(AuthRefusal::UnknownKey | AuthRefusal::Signature), Some(server)) => server,
+            (Err(AuthRefusal::UnknownKey | AuthRefusal::Signature), Some(fetched)) => fetched,
             (verified, _) => return verified,
         };
-        server.refresh().await;
-        match verify() {
+        server.refresh(&tried).await;
+        match verify(Some(&server.keys())) {
             Err(AuthRefusal::UnknownKey) if server.has_failed() => {
                 // A node that has keys serves most users, and must not look unfit because somebody makes up ids.
                 if server.keys().is_empty() {
