@@ -57,7 +57,8 @@ def parse_options() -> argparse.Namespace:
     add = parser.add_argument
     add("binary", type=Path)
     add("--seconds", type=positive, default=3600, help="duration of the load [3600]")
-    add("--rate", type=positive, default=1, help="multiplies the speed of all clients [1]")
+    # At a lower rate RocksDB's smallest cache is still filling after the warm-up, which looks like a leak.
+    add("--rate", type=positive, default=3, help="multiplies the speed of all clients [3]")
     add("--out", type=Path, help="a new folder for samples, logs and data directories [a temporary one]")
     add("--set", type=setting, action="append", default=[], metavar="NAME=VALUE", help="a setting of all nodes")
     add("--postgres-programs", type=Path, help="the folder of initdb; with it, the store is PostgreSQL")
