@@ -22,7 +22,7 @@ use waystation::bench::process::{require_open_files, usage};
 
 /// The relay has the same allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Circuits at once.
 const CIRCUITS: [usize; 2] = [1, 100];

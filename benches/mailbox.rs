@@ -31,7 +31,7 @@ use waystation::wire::vauchi::payload::{ClientPayload, EncryptedUpdate, Status};
 
 /// The relay has the same allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Clients, and callers.
 const CLIENTS: [usize; 2] = [64, 256];

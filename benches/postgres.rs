@@ -26,7 +26,7 @@ use waystation::store::{Mailboxes, Moment, NewBlob, PageLimit, PostgresStore, Pu
 
 /// The relay has the same allocator.
 #[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Connections that write at once.
 const WRITERS: usize = 4;

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Make sure of what compiling needs, then run a command that compiles.
 #
-# Needed: cargo, g++, libclang (for RocksDB's bindings), and RocksDB itself (see rocksdb.sh). Missing
+# Needed: cargo, g++, make (for jemalloc), libclang (for RocksDB's bindings), and RocksDB itself (see rocksdb.sh). Missing
 # packages are installed with apt-get if the user may do that; otherwise one line says what to type.
 #
 # Sets CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and ROCKSDB_STATIC, unless they are set; WAYSTATION_CACHE for the command.
@@ -57,6 +57,7 @@ has_libclang() {
 
 missing_packages() {
     command -v g++ >/dev/null || echo g++
+    command -v make >/dev/null || echo make
     has_libclang && return
     # Debian 12's pair is 7 MB, where libclang-dev is 31.
     if apt-cache show libclang1-14 >/dev/null 2>&1; then
@@ -71,7 +72,7 @@ install_packages() {
     packages=$(missing_packages | xargs)
     [ -n "$packages" ] || return 0
     command -v apt-get >/dev/null ||
-        fail "g++ or libclang is missing; install both with this system's package manager, then repeat"
+        fail "g++, make or libclang is missing; install them with this system's package manager, then repeat"
     if [ "$(id -u)" != 0 ]; then
         sudo -n true 2>/dev/null ||
             fail "missing: $packages; type: sudo apt-get update && sudo apt-get install -y --no-install-recommends $packages"

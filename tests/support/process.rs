@@ -148,6 +148,11 @@ impl Process {
         within(LONG_TIMEOUT, "the process ends", self.child.wait()).await.unwrap()
     }
 
+    /// What the kernel says of it in `/proc/PID/status`.
+    pub fn kernel_status(&self) -> String {
+        std::fs::read_to_string(format!("/proc/{}/status", self.child.id().unwrap())).unwrap()
+    }
+
     fn signal(&self, name: &str) {
         let pid = self.child.id().unwrap().to_string();
         let sent = std::process::Command::new("kill").args(["-s", name, &pid]).status().unwrap();

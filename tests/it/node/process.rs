@@ -1,4 +1,4 @@
-//! The process that runs a node: its output, log, signals and open files.
+//! The process that runs a node: its output, log, signals, memory and open files.
 
 use crate::support::{Process, SEED, TestMailbox, TestVault, VAULT, envelope, free_address, get, id, on_disk, post};
 
@@ -167,6 +167,12 @@ async fn the_log_names_limits_that_do_not_fit_the_machine() {
     for setting in [connections, reserve] {
         while !process.log_line().await.expect("there is a warning").contains(setting) {}
     }
+}
+
+#[tokio::test]
+async fn the_process_uses_no_transparent_huge_pages() {
+    let status = Process::start(&[]).await.kernel_status();
+    assert!(status.lines().any(|line| line == "THP_enabled:\t0"), "{status}");
 }
 
 /// The hard limit of open files of this process, which its children inherit.
