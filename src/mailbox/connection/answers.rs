@@ -105,6 +105,9 @@ impl Connections {
         {
             self.context.metrics.mailbox.sent.inc();
         }
+        if outcome.holds_receipts {
+            session.release_receipts();
+        }
         self.announce(outcome.stored);
     }
 }

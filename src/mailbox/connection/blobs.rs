@@ -67,13 +67,14 @@ impl Connections {
             body: update.ciphertext,
         };
         let this = self.clone();
-        let id = request.id.to_owned();
+        let id = Arc::<str>::from(request.id);
+        session.hold_receipts(id.clone());
         let begun = Instant::now();
         let session = session.clone();
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
             let put = this.put(session.address, blob, quota, begun, turn).await;
-            this.outcome_of(&session, &id, put)
+            Outcome { holds_receipts: true, ..this.outcome_of(&session, &id, put) }
         });
     }
 

@@ -18,7 +18,7 @@ use crate::domain::clock::Millis;
 use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey, charge};
 use crate::mailbox::context::tests::context;
 use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::Identity;
+use crate::mailbox::session::{Identity, Receipts};
 use crate::runtime::outbox::{Next, Outgoing};
 use crate::security::address::AddressKey;
 use crate::security::noise::StaticKey;
@@ -133,6 +133,41 @@ async fn a_client_may_fill_the_mailbox_of_its_device_alone() {
     }
     while pipeline.next().await.is_some() {}
     assert_eq!(blobs.usage().await.unwrap().blobs, 4);
+}
+
+#[tokio::test]
+async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before_it() {
+    let (blobs, records) = memory();
+    let parts = Parts::new(context(records.clone()), &blobs, &records);
+    let (connections, sender, mut pipeline) = (connections(&parts), session("sender"), Pipeline::default());
+    sender.grant(MailboxKind::Blobs);
+    parts.sessions.insert(&sender, |_| {});
+    for id in ["first", "second"] {
+        let update = EncryptedUpdate { recipient_id: "r".into(), sender_id: None, ciphertext: Bytes::new() };
+        connections.update(Request { session: &sender, pipeline: &mut pipeline, id, bytes: 1 }, update);
+    }
+    let (first, second) = (pipeline.next().await.unwrap(), pipeline.next().await.unwrap());
+
+    connections.answer(&sender, first);
+    for id in ["second", "first"] {
+        let message = MessageKey::of("client", "r", id);
+        parts.acks.acknowledge(MailboxKey::blobs("r"), message, Receipts::Received, None).await.unwrap();
+    }
+    assert_eq!(statuses(&sender).await, ["first Stored", "first Delivered", "first ReceivedByRecipient"]);
+    connections.answer(&sender, second);
+    assert_eq!(statuses(&sender).await, ["second Stored", "second Delivered", "second ReceivedByRecipient"]);
+}
+
+/// Takes the acknowledgments that are queued for a session, each as its message id and its status.
+async fn statuses(session: &Session) -> Vec<String> {
+    let (outbox, mut statuses) = (&session.channel.outbox, Vec::new());
+    while let Poll::Ready(Next::Write(Outgoing::Binary(frame))) = poll!(poll_fn(|task| outbox.poll_next(task))) {
+        match Message::decode(&frame).unwrap().payload {
+            ClientPayload::Acknowledgment(ack) => statuses.push(format!("{} {:?}", ack.message_id, ack.status)),
+            other => panic!("{other:?}"),
+        }
+    }
+    statuses
 }
 
 /// A message to the device `recipient`.

@@ -105,7 +105,8 @@ impl Nodes {
         }
         let status = if notice.received { Status::ReceivedByRecipient } else { Status::Delivered };
         let receipt = acknowledgment(&notice.message_id, status);
-        let sent = sessions.iter().filter(|session| session.send_receipt(receipt.clone())).count();
+        let send = |session: &Session| session.send_receipt_after_answer(&notice.message_id, receipt.clone());
+        let sent = sessions.iter().filter(|session| send(session)).count();
         self.context.metrics.mailbox.sent.inc_by(sent as u64);
         sent
     }

@@ -80,7 +80,7 @@ impl Session {
 
     /// Sends the session a receipt for a message of its own, or queues it until access is decided. False if the receipt
     /// is dropped.
-    pub fn send_receipt(&self, receipt: Bytes) -> bool {
+    pub(super) fn send_receipt(&self, receipt: Bytes) -> bool {
         let mut state = self.access.lock();
         match state.blobs {
             Access::Granted => self.send_if_room(receipt),

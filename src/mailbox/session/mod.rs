@@ -12,6 +12,7 @@ mod pending_acks;
 mod pipeline;
 mod recently_sent;
 mod registry;
+mod unanswered;
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
@@ -43,6 +44,7 @@ pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Stored, Turn};
 pub use recently_sent::DedupResult;
 pub use registry::{Registry, SHARDS};
+use unanswered::Unanswered;
 
 /// Identity of the client, taken from its handshake.
 #[derive(Debug, Clone)]
@@ -135,6 +137,8 @@ pub struct Session {
     pub listing: OnceLock<Listing>,
     /// Whether other nodes have sessions of its mailbox for blobs.
     pub elsewhere: Arc<Elsewhere>,
+    /// Locked before `access`.
+    unanswered: Mutex<Unanswered>,
     access: Mutex<AccessState>,
     decided: Notify,
     /// Monotonic time of the last message in either direction.
@@ -162,6 +166,7 @@ impl Session {
             delivered: tokio::sync::Mutex::default(),
             queries: ConnectionLimiter::new(QUERIES),
             elsewhere: Arc::default(),
+            unanswered: Mutex::default(),
             access: Mutex::default(),
             decided: Notify::new(),
             active: AtomicU64::new(time::monotonic().0),

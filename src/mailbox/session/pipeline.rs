@@ -37,6 +37,8 @@ pub struct Outcome {
     pub answer: Option<Bytes>,
     /// Whether the answer is a refusal with a reason.
     pub has_reason: bool,
+    /// Whether the session holds receipts back until this answer is queued.
+    pub holds_receipts: bool,
     /// The blob's recipients are notified after the answer is queued.
     pub stored: Stored,
 }
