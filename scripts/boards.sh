@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Test the alert rules and the Grafana boards: with promtool, and with a Prometheus that scrapes two running regions.
+# Test the alert rules and the Grafana dashboards: with promtool, and with a Prometheus that scrapes two running regions.
 #
 # usage: [BINARY=FILE] boards.sh [--write]
 #   BINARY    the waystation to run [default: the one that was built last]
-#   --write   write the tables of docs/monitoring.md anew instead of comparing them
+#   --write   write the tables of docs/metrics.md anew instead of comparing them
 set -euo pipefail
 
 cd "$(dirname "$0")/.."
@@ -24,4 +24,5 @@ make -s tests/interop/node_modules/.package-lock.json >&2 || say "npm is missing
 make -s library >&2 || say "the library cannot be built, so no devices are woken"
 turnutils=$(scripts/tools/turnutils.sh) || say "coturn's clients are missing, so no calls are relayed"
 postgres=$(scripts/tools/postgres-programs.sh)
+export PYTHONPATH=tests/harness
 exec python3 -B tests/boards/main.py "$binary" "$tools" "$postgres" --turnutils "$turnutils" "$@"

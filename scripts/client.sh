@@ -33,5 +33,5 @@ command -v firefox-esr >/dev/null || deploy/debian/require.sh firefox-esr || tru
 postgres=$(scripts/tools/postgres-programs.sh)
 modules=$(scripts/tools/python.sh tests/console/requirements.txt)
 # Nodes and reports are those of the dashboards' test, and the browser is that of the console's.
-export PYTHONPATH=$modules:tests/boards:tests/console PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$modules:tests/harness:tests/console PYTHONDONTWRITEBYTECODE=1
 exec python3 tests/client/main.py "$binary" "$postgres" "$@"

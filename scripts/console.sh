@@ -18,8 +18,7 @@ fail() { say "$*"; exit 1; }
 
 command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo apt-get install -y python3 python3-pip"
 binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
-# Nodes, processes that end with their `with` block, and reports are those of the dashboards' test.
-export PYTHONPATH=tests/boards PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=tests/harness PYTHONDONTWRITEBYTECODE=1
 
 case ${1:-} in
     cost) exec python3 tests/console/cost.py "$binary" "${@:2}" ;;

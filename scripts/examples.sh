@@ -18,8 +18,8 @@ fail() { say "$*"; exit 1; }
 
 command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo apt-get install -y python3 python3-venv"
 command -v npm >/dev/null || fail "npm is missing; install Node.js 20 or newer, then repeat"
-# Processes and reports are those of the dashboards' test, and Firefox is driven as in the library's.
-export PYTHONPATH=tests/boards:tests/client PYTHONDONTWRITEBYTECODE=1
+# Firefox is driven as in the library's test.
+export PYTHONPATH=tests/harness:tests/client PYTHONDONTWRITEBYTECODE=1
 broken_links=0
 python3 tests/examples/links.py || broken_links=1
 

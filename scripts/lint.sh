@@ -53,15 +53,15 @@ check_python() {
     # These import older helpers, which are not checked.
     playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
     files 'tests/client/*.py' 'tests/nemesis/*library*.py' |
-        MYPYPATH=tests/client:tests/nemesis:tests/boards:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \
+        MYPYPATH=tests/client:tests/nemesis:tests/harness:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \
             python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls
     jwt=$(scripts/tools/python.sh tests/examples/requirements.txt)
     files 'tests/examples/chat*.py' tests/examples/tokens.py |
-        MYPYPATH=tests/examples:tests/boards:tests/client PYTHONPATH=$modules:$libraries:$playwright:$jwt \
+        MYPYPATH=tests/examples:tests/harness:tests/client PYTHONPATH=$modules:$libraries:$playwright:$jwt \
             xargs -d '\n' python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent
     aioice=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
     files 'tests/soak/*.py' |
-        MYPYPATH=tests/soak:tests/boards:tests/webrtc:tests/nemesis PYTHONPATH=$modules:$aioice xargs -d '\n' \
+        MYPYPATH=tests/soak:tests/harness:tests/webrtc:tests/nemesis PYTHONPATH=$modules:$aioice xargs -d '\n' \
             python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls
 }
 

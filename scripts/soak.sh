@@ -28,7 +28,7 @@ binary=$(BINARY=${BINARY:-$CARGO_TARGET_DIR/release/waystation} scripts/tools/bi
 make -s tests/interop/node_modules/.package-lock.json
 modules=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
 # Nodes and the database are those of the dashboards' test, and the clients those of the other two.
-export PYTHONPATH=$modules:tests/boards:tests/webrtc:tests/nemesis PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$modules:tests/harness:tests/webrtc:tests/nemesis PYTHONDONTWRITEBYTECODE=1
 
 python3 -m unittest discover --quiet --start-directory tests/soak
 say "testing $binary"

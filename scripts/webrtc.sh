@@ -30,8 +30,7 @@ fi
 command -v chromium >/dev/null || deploy/debian/require.sh chromium ||
     say "Chromium is missing, so only aioice is tested"
 modules=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
-# Processes that end with their `with` block, and reports, are those of the boards' test.
-export PYTHONPATH=$modules:tests/boards PYTHONDONTWRITEBYTECODE=1
+export PYTHONPATH=$modules:tests/harness PYTHONDONTWRITEBYTECODE=1
 
 # WebRTC clients do not use addresses of the loopback interface for themselves, so the nodes have those. Chromium takes
 # the address of the default route, which leads nowhere.
