@@ -2,6 +2,7 @@
 //! of a key), name claims (which key owns which name), replicated records, and the links between nodes.
 
 pub mod claims;
+mod context;
 pub mod convert;
 mod dispatch;
 pub mod federation_api;
@@ -13,6 +14,7 @@ pub mod membership;
 pub mod negative_cache;
 pub mod node_info;
 pub mod partition;
+pub mod pauses;
 pub mod presence;
 pub mod proto;
 pub mod quota;
@@ -38,11 +40,13 @@ use crate::runtime::supervisor::Supervisor;
 use crate::store::{Record, Records, StoreError};
 
 use claims::Claims;
+use context::Context;
 use federation_api::FederationApi;
 use handover::ReplacedViews;
 use index::{Index, Topics};
 use links::{Answer, AskError, Links};
 pub use links::{FrameHandler, Services};
+use pauses::Pauses;
 use presence::Presence;
 use proto::{frame::Body, reply};
 use replicated_records::ReplicatedRecords;
@@ -73,6 +77,8 @@ pub struct Cluster {
     pub view: watch::Receiver<Arc<View>>,
     /// Links to the other nodes.
     pub links: Links,
+    /// Detects pauses of this process.
+    pub pauses: Arc<Pauses>,
     /// Directory of which node serves which client.
     pub presence: Presence,
     /// Which nodes have something of a key.
@@ -108,17 +114,11 @@ impl Cluster {
         let services = Arc::<Services>::default();
         let store = view.borrow().mine().map_or_else(|| (&me.node).into(), |mine| mine.store.clone());
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
-        let presence = Presence::new(me.clone(), view.clone(), links.clone(), grace, metrics.clone());
-        let index = presence.index().clone();
-        let claims = Claims::new(
-            view.clone(),
-            links.clone(),
-            presence.clone(),
-            records.clone(),
-            metrics.clone(),
-            supervisor.clone(),
-        );
-        let records = ReplicatedRecords::new(me.clone(), view.clone(), links.clone(), presence.clone(), records);
+        let context = Context::new(view, links, metrics.clone());
+        let presence = Presence::new(me.clone(), context.clone(), grace);
+        let claims = Claims::new(context.clone(), presence.clone(), records.clone(), supervisor.clone());
+        let records = ReplicatedRecords::new(me.clone(), context.clone(), records);
+        let Context { view, links, pauses, index, .. } = context;
         let federation = Arc::default();
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
@@ -126,6 +126,7 @@ impl Cluster {
             store,
             view,
             links,
+            pauses,
             presence,
             index,
             claims,
@@ -138,6 +139,8 @@ impl Cluster {
         };
         this.services.cluster.fill(Arc::new(this.clone()));
         this.presence.start(&this.supervisor);
+        let (pauses, view) = (this.pauses.clone(), this.view.clone());
+        this.supervisor.spawn_until_stopped("pauses", async move { pauses.run(view).await });
         this.claims.start();
         let index = this.index.clone();
         let records = this.records.clone();

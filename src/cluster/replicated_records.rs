@@ -18,10 +18,11 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
+use crate::cluster::context::Context;
 use crate::cluster::handover::LaggingNodes;
-use crate::cluster::index::Topic;
+use crate::cluster::index::{Index, Topic};
 use crate::cluster::links::{Answer, Links};
-use crate::cluster::presence::Presence;
+use crate::cluster::pauses::Pauses;
 use crate::cluster::proto::{FetchShared, SharedFound, SharedRecord, StoreShared, frame::Body, reply};
 use crate::cluster::view::{Member, View};
 use crate::domain::clock::Millis;
@@ -58,7 +59,8 @@ pub struct ReplicatedRecords {
     me: NodeRun,
     view: watch::Receiver<Arc<View>>,
     links: Links,
-    presence: Presence,
+    pauses: Arc<Pauses>,
+    index: Index,
     records: Arc<dyn Records>,
     /// Nodes that did not answer when records were sent to them.
     lagging: Arc<Mutex<LaggingNodes>>,
@@ -68,14 +70,9 @@ pub struct ReplicatedRecords {
 impl ReplicatedRecords {
     /// Keeps this node's copies in `records`.
     #[must_use]
-    pub fn new(
-        me: NodeRun,
-        view: watch::Receiver<Arc<View>>,
-        links: Links,
-        presence: Presence,
-        records: Arc<dyn Records>,
-    ) -> Self {
-        Self { me, view, links, presence, records, lagging: Arc::default(), subscribers: Arc::default() }
+    pub(super) fn new(me: NodeRun, context: Context, records: Arc<dyn Records>) -> Self {
+        let Context { view, links, pauses, index, .. } = context;
+        Self { me, view, links, pauses, index, records, lagging: Arc::default(), subscribers: Arc::default() }
     }
 
     /// Stores a record. When this returns it is durable here, and on the owners that answered.
@@ -176,7 +173,7 @@ impl ReplicatedRecords {
         let view = self.view.borrow().clone();
         let (found, all_answered) =
             collect(self.links.ask_each(view.other_stores(), &by_id(kind, id), NODE_TIMEOUT)).await;
-        let is_complete = all_answered && !self.presence.misses_nodes(&view);
+        let is_complete = all_answered && !self.pauses.misses(&view, time::monotonic());
         for record in found.iter().filter(|record| record.kind == kind && record.id == id) {
             self.merge(record).await?;
         }
@@ -318,7 +315,7 @@ impl ReplicatedRecords {
             // The write was refused because another version was written meanwhile: compare again.
             if self.records.apply(writes, time::now()).await? == Applied::Done {
                 if !record.tag.is_empty() && !self.is_store_shared() {
-                    self.presence.index().insert_now(Topic::Tags, tags::hash(&tag_prefix(&record.kind, &record.tag)));
+                    self.index.insert_now(Topic::Tags, tags::hash(&tag_prefix(&record.kind, &record.tag)));
                 }
                 return Ok(());
             }
@@ -343,7 +340,7 @@ impl ReplicatedRecords {
     /// Whether to repeat a look-up, because this process was paused a moment ago: some nodes did not answer, or are
     /// missing in `view`. Counts that in `retries`, and returns after the time between two attempts.
     async fn must_retry(&self, retries: &mut u32, view: &View, all_answered: bool) -> bool {
-        let must_retry = *retries < MAX_RETRIES && self.presence.must_retry(view, !all_answered);
+        let must_retry = *retries < MAX_RETRIES && self.pauses.must_retry(view, !all_answered, time::monotonic());
         if must_retry {
             *retries += 1;
             tokio::time::sleep(RETRY_PAUSE).await;

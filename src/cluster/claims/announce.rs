@@ -123,7 +123,7 @@ impl Claims {
 
     /// The nodes whose sessions a name's first key may end. Such a session is listed before it asks who owns the name.
     pub(super) async fn nodes_with_sessions(&self, principal: &Principal) -> Vec<NodeRun> {
-        let index = self.inner.presence.index();
+        let index = &self.inner.index;
         if principal.kind != Kind::Mailbox {
             return index.nodes_with(Topic::Presence, Principal::session(&principal.name).hash()).await;
         }

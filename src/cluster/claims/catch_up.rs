@@ -92,7 +92,7 @@ impl Claims {
     }
 
     pub(super) fn record_progress(&self, change: impl FnOnce(&mut Progress)) {
-        let index = self.inner.presence.index();
+        let index = &self.inner.index;
         let mut progress = self.inner.progress.lock();
         change(&mut progress);
         match (&progress.caught_up, &progress.handed_over) {

@@ -20,6 +20,7 @@ use crate::domain::clock::Epoch;
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
 use crate::observe::work::Work;
+use crate::runtime::time;
 use crate::store::StoreError;
 
 /// Timeout for the store when a federated cluster asks who owns a name. A database that is down keeps reads waiting for
@@ -97,14 +98,14 @@ impl Claims {
         // Older releases keep a new binding at its owners only.
         let is_hidden =
             view.owners(principal.hash()).all(|owner| !has_all(owner) && replies.silent.contains(&owner.run));
-        let is_certain = is_vouched_for && !is_hidden && !self.inner.presence.misses_nodes(&view);
+        let is_certain = is_vouched_for && !is_hidden && !self.inner.pauses.misses(&view, time::monotonic());
         if is_certain { Ok(None) } else { Err(ClaimError::Unavailable) }
     }
 
     /// Asks the other stores that may have a binding which this one lacks. Also returns the view in which it has asked.
     async fn ask_for(&self, principal: &Principal) -> (Arc<View>, Replies) {
         let query = Body::BindingQuery(proto::BindingQuery { principal: Some(convert::principal(principal)) });
-        let index = self.inner.presence.index();
+        let index = &self.inner.index;
         let (view, mut nodes) = index.owners_and_unsettled(Topic::Bindings, principal.hash());
         if index.is_settled(Topic::Bindings, &view.me) {
             let owners: Vec<_> = view.owners(principal.hash()).collect();

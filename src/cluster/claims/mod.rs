@@ -42,8 +42,11 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore, watch};
 
+use crate::cluster::context::Context;
 use crate::cluster::handover::LaggingNodes;
+use crate::cluster::index::Index;
 use crate::cluster::links::Links;
+use crate::cluster::pauses::Pauses;
 use crate::cluster::presence::Presence;
 use crate::cluster::resync::Resync;
 use crate::cluster::view::View;
@@ -88,6 +91,8 @@ struct Inner {
     me: NodeRun,
     view: watch::Receiver<Arc<View>>,
     links: Links,
+    pauses: Arc<Pauses>,
+    index: Index,
     presence: Presence,
     bindings: Bindings,
     standing: Standing,
@@ -124,19 +129,15 @@ struct Inner {
 impl Claims {
     /// Keeps bindings in `records`.
     #[must_use]
-    pub fn new(
-        view: watch::Receiver<Arc<View>>,
-        links: Links,
-        presence: Presence,
-        records: Arc<dyn Records>,
-        metrics: Arc<Metrics>,
-        supervisor: Supervisor,
-    ) -> Self {
+    pub(super) fn new(context: Context, presence: Presence, records: Arc<dyn Records>, supervisor: Supervisor) -> Self {
+        let Context { view, links, pauses, index, metrics } = context;
         let first = view.borrow().clone();
         let inner = Inner {
             me: first.me.clone(),
             view,
             links,
+            pauses,
+            index,
             presence,
             bindings: Bindings::new(records.clone()),
             standing: Standing::new(records, first.is_store_shared()),

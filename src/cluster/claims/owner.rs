@@ -93,7 +93,7 @@ impl Claims {
         self.notify(principal, &binding);
         self.pass_on(principal, &binding, None);
         let mut nodes = self.nodes_with_sessions(principal).await;
-        let (view, owners) = self.inner.presence.index().owners_and_unsettled(Topic::Bindings, principal.hash());
+        let (view, owners) = self.inner.index.owners_and_unsettled(Topic::Bindings, principal.hash());
         nodes.extend(owners);
         let told = view.others().filter(|other| nodes.contains(&other.run));
         let replies = self.ask_all(told, &Body::Bound(bound(principal, &binding))).await;

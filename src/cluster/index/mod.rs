@@ -32,6 +32,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
 use super::links::Links;
+use super::pauses::Pauses;
 use super::proto::{IndexReply, IndexUpdate, frame::Body};
 use super::view::{Member, View};
 use crate::domain::ids::NodeRun;
@@ -58,8 +59,7 @@ pub struct Index {
 struct Inner {
     locked: Mutex<Locked>,
     links: Links,
-    /// Counts the pauses of this process.
-    pauses: Box<dyn Fn() -> u64 + Send + Sync>,
+    pauses: Arc<Pauses>,
     work: Notify,
     metrics: Arc<Metrics>,
 }
@@ -84,18 +84,19 @@ pub struct Listing {
 pub struct Stamp(u64);
 
 impl Index {
-    /// Starts without entries. `pauses` returns how often this process has been paused. [`Index::run`] has to run.
+    /// Starts without entries. [`Index::run`] has to run.
     pub fn new(
         mut views: watch::Receiver<Arc<View>>,
         links: Links,
-        pauses: impl Fn() -> u64 + Send + Sync + 'static,
+        pauses: Arc<Pauses>,
         metrics: Arc<Metrics>,
     ) -> Self {
         // There are no links yet. Each new one begins a handover.
         let mut io = Io { now: time::monotonic(), send: &mut |_, _| false };
         let state = State::new(views.borrow_and_update().clone(), &mut io);
-        let locked = Mutex::new(Locked { state, views, pauses: pauses(), stamp: 0, is_timer_running: false });
-        Self { inner: Arc::new(Inner { locked, links, pauses: Box::new(pauses), work: Notify::new(), metrics }) }
+        let locked =
+            Mutex::new(Locked { state, views, pauses: pauses.count(io.now), stamp: 0, is_timer_running: false });
+        Self { inner: Arc::new(Inner { locked, links, pauses, work: Notify::new(), metrics }) }
     }
 
     /// Lists this node for a key, until all guards of it are dropped. A topic has either guards or insertions.
@@ -306,7 +307,7 @@ impl Index {
     /// Calls `action` with the state, which has the present view and knows of any pause, and carries out what follows.
     fn with<R>(&self, action: impl FnOnce(&mut Locked, &mut Io<'_>) -> R) -> R {
         let Inner { locked, links, pauses, .. } = &*self.inner;
-        let pauses = pauses();
+        let pauses = pauses.count(time::monotonic());
         let mut locked = locked.lock();
         let mut io = Io { now: time::monotonic(), send: &mut |to, body| links.queue(to, body).is_ok() };
         locked.catch_up(pauses, &mut io);

@@ -10,7 +10,7 @@
 //! An owner's word is not enough to report a principal absent: first, every live node that may serve the principal is
 //! asked itself; for vaults, the [index](super::index) says which those are. So nodes that come and go can make a
 //! look-up slower, but never wrong. Nor is a principal reported absent while all its owners have just been lost
-//! ([`lost`]), or before a node whose process was paused has seen the other nodes again (`pauses`).
+//! ([`lost`]), or before a node whose process was paused has seen the other nodes again ([`Pauses`]).
 //!
 //! A node at which a vault registers notifies the nodes that know the vault. One that it could not reach learns it from
 //! the owners, when it announces the older session that it still has.
@@ -18,7 +18,6 @@
 pub mod directory;
 mod lookup;
 pub mod lost;
-mod pauses;
 
 use std::collections::{HashMap, HashSet};
 use std::slice::from_ref;
@@ -29,9 +28,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
+use crate::cluster::context::Context;
 use crate::cluster::convert;
 use crate::cluster::index::{Index, Listing, Topic};
 use crate::cluster::links::Links;
+use crate::cluster::pauses::Pauses;
 use crate::cluster::proto::{self, Located as LocatedReply, frame::Body, reply};
 use crate::cluster::resync::Resync;
 use crate::cluster::view::{Member, View};
@@ -45,7 +46,6 @@ use crate::runtime::time;
 use directory::{Directory, Found, VIEW_LAG};
 pub use lookup::Located;
 use lost::LostNodes;
-use pauses::Pauses;
 
 /// Announcements between two pauses when many are repeated, to leave the links free for other traffic, and the length
 /// of such a pause.
@@ -99,19 +99,12 @@ struct Served {
 impl Presence {
     /// Starts with an empty directory. `grace` is how long vault requests wait for a principal whose node has died.
     #[must_use]
-    pub fn new(
-        me: NodeRun,
-        view: watch::Receiver<Arc<View>>,
-        links: Links,
-        grace: Duration,
-        metrics: Arc<Metrics>,
-    ) -> Self {
+    pub(super) fn new(me: NodeRun, context: Context, grace: Duration) -> Self {
+        let Context { view, links, pauses, index, metrics } = context;
         let seen = view.borrow().clone();
         let now = time::monotonic();
-        let pauses = Arc::new(Pauses::new(seen.clone(), now, metrics.cluster.pauses.clone()));
-        let counted = pauses.clone();
         let inner = Inner {
-            index: Index::new(view.clone(), links.clone(), move || counted.count(time::monotonic()), metrics.clone()),
+            index,
             sessions: Mutex::default(),
             directory: Mutex::default(),
             lost: Mutex::default(),
@@ -130,27 +123,13 @@ impl Presence {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Starts the tasks that follow the view and detect pauses of this process, until the node stops.
+    /// Starts the tasks that follow the view and repeat announcements, until the node stops.
     pub fn start(&self, supervisor: &Supervisor) {
         let this = self.clone();
         supervisor.spawn_until_stopped("presence", async move { this.follow().await });
         let this = self.clone();
         let resync = async move { this.inner.resync.run(RETRY, |node| this.announce_backlog(node)).await };
         supervisor.spawn_until_stopped("presence", resync);
-        let this = self.clone();
-        supervisor.spawn_until_stopped("pauses", async move { this.inner.pauses.run(this.inner.view.clone()).await });
-    }
-
-    /// The index, which knows of the pauses that are detected here.
-    pub(super) fn index(&self) -> &Index {
-        &self.inner.index
-    }
-
-    /// How often this process was paused for a second or longer while the cluster had other nodes. Its knowledge of
-    /// sessions on other nodes may be older than the last pause. `now` is from the monotonic clock.
-    #[must_use]
-    pub fn pauses(&self, now: Millis) -> u64 {
-        self.inner.pauses.count(now)
     }
 
     /// Announces to the owner nodes that this node serves `principal` since `epoch`.

@@ -19,7 +19,7 @@ fn presence(view: watch::Receiver<Arc<View>>) -> Presence {
     let settings = ClusterSettings { me: me.clone(), cluster, tls: None, grace: GRACE, partition };
     let metrics = Metrics::new();
     let links = Links::new(settings, Arc::default(), metrics.clone(), Supervisor::new());
-    Presence::new(me, view, links, GRACE, metrics)
+    Presence::new(me, Context::new(view, links, metrics), GRACE)
 }
 
 /// The task that follows the view runs so late that it sees neither change.

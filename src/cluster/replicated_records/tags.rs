@@ -24,13 +24,13 @@ impl ReplicatedRecords {
         if self.view.borrow().other_stores().next().is_none() {
             return Vec::new();
         }
-        self.presence.index().nodes_with(Topic::Tags, hash(&tag_prefix(kind, tag))).await
+        self.index.nodes_with(Topic::Tags, hash(&tag_prefix(kind, tag))).await
     }
 
     /// Reads the tags of the store into the index, now and at each [`INTERVAL`].
     pub(in crate::cluster) async fn list_tags(&self) {
         if self.is_store_shared() {
-            return self.presence.index().set_loaded(Topic::Tags);
+            return self.index.set_loaded(Topic::Tags);
         }
         let mut backoff = Backoff::new(RETRY, INTERVAL);
         loop {
@@ -46,7 +46,7 @@ impl ReplicatedRecords {
     }
 
     async fn read_tags(&self) -> Result<(), StoreError> {
-        let index = self.presence.index();
+        let index = &self.index;
         let begun = index.stamp();
         let mut after = None::<Bytes>;
         loop {

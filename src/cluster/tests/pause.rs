@@ -13,7 +13,7 @@ use crate::runtime::time;
 async fn names_and_records_are_in_doubt_until_a_paused_node_sees_all_others_again() {
     let [a, b, _c] = three(Arc::new(memory()), Arc::new(memory())).await;
     // The process has not recorded that it runs at that time.
-    assert!(a.cluster.presence.pauses(time::monotonic().plus(TIMEOUT)) > 0);
+    assert!(a.cluster.pauses.count(time::monotonic().plus(TIMEOUT)) > 0);
     for seen in [a.view(&[&b]), a.view(&[])] {
         a.views.send_replace(seen);
         assert_eq!(a.cluster.claims.is_owned(&Principal::vault("v")).await, Err(ClaimError::Unavailable));
@@ -28,7 +28,7 @@ async fn paused() -> ([Node; 2], Arc<MemoryRecords>) {
     b.views.send_replace(b.view(&[&a]));
     let has_link = |node: &&Node| node.cluster.metrics.cluster.links_up.get() == 1;
     until("a link in each direction", || [&a, &b].iter().all(has_link)).await;
-    assert!(a.cluster.presence.pauses(time::monotonic().plus(TIMEOUT)) > 0);
+    assert!(a.cluster.pauses.count(time::monotonic().plus(TIMEOUT)) > 0);
     a.views.send_replace(a.view(&[]));
     ([a, b], records)
 }

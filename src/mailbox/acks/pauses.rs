@@ -65,7 +65,7 @@ impl Acks {
             let count = pauses(cluster);
             let nodes = || {
                 // A node that is missing for longer is gone, and so is one that was draining.
-                let may_return = cluster.presence.since_pause(time::monotonic()) < RETRY.timeout;
+                let may_return = cluster.pauses.since_last(time::monotonic()) < RETRY.timeout;
                 let run = |member: &Member| {
                     // A node may have been restarted since.
                     let run = self.nodes.node_of(&member.store);
@@ -96,5 +96,5 @@ fn ping() -> Body {
 }
 
 fn pauses(cluster: &Cluster) -> u64 {
-    cluster.presence.pauses(time::monotonic())
+    cluster.pauses.count(time::monotonic())
 }

@@ -23,7 +23,7 @@ impl Vaults {
             now: time::now(),
             monotonic,
             me: &cluster.me,
-            pauses: cluster.presence.pauses(monotonic),
+            pauses: cluster.pauses.count(monotonic),
             alone: self.context.is_alone(),
             federated: cluster.federation.is_federated(),
             bounds: &self.bounds,

@@ -45,9 +45,9 @@ async fn acknowledged_at_first_only() -> Vec<TestNode> {
 
 /// Has a node find that its process was paused until now. It still sees the others, as after a real pause.
 async fn pause(node: &TestNode) {
-    let presence = &node.node().cluster.presence;
-    let before = presence.pauses(monotonic());
-    until("the pause is noticed", || presence.pauses(monotonic().plus(Duration::from_secs(1))) > before).await;
+    let pauses = &node.node().cluster.pauses;
+    let before = pauses.count(monotonic());
+    until("the pause is noticed", || pauses.count(monotonic().plus(Duration::from_secs(1))) > before).await;
 }
 
 /// How many tombstones a node has for the recipient of [`deliver_from_second`].

@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 
-use super::Presence;
 use crate::cluster::view::View;
 use crate::domain::clock::Millis;
 use crate::runtime::time;
@@ -54,7 +53,7 @@ impl Pauses {
     }
 
     /// Number of pauses, including one that has just ended. A pause without other nodes in the view does not count,
-    /// because nothing was missed.
+    /// because nothing was missed. What this node knows of sessions on other nodes may be older than the last pause.
     pub fn count(&self, now: Millis) -> u64 {
         if self.has_paused(now) {
             let mut before = self.before.lock();
@@ -71,8 +70,13 @@ impl Pauses {
         self.count.get()
     }
 
+    /// Time since the end of the last pause that was counted.
+    pub fn since_last(&self, now: Millis) -> Duration {
+        now.plus(RETURN_TIMEOUT).since(self.before.lock().until)
+    }
+
     /// Whether `view` lacks nodes that were in it before a pause which has just ended.
-    fn misses(&self, view: &View, now: Millis) -> bool {
+    pub fn misses(&self, view: &View, now: Millis) -> bool {
         self.count(now);
         let before = self.before.lock();
         now < before.until && before.view.others().any(|member| !view.is_live(&member.run))
@@ -106,27 +110,6 @@ impl Pauses {
 
     fn has_paused(&self, now: Millis) -> bool {
         now.since(Millis(self.beat.load(Ordering::Acquire))) >= MIN_PAUSE
-    }
-}
-
-impl Presence {
-    /// Whether `view` lacks nodes that may return in a moment, because this process was paused.
-    #[must_use]
-    pub fn misses_nodes(&self, view: &View) -> bool {
-        self.inner.pauses.misses(view, time::monotonic())
-    }
-
-    /// Whether to ask other nodes again, because this process was paused a moment ago: `view` lacks some that may
-    /// return, or one did not answer (`is_silent`).
-    #[must_use]
-    pub fn must_retry(&self, view: &View, is_silent: bool) -> bool {
-        self.inner.pauses.must_retry(view, is_silent, time::monotonic())
-    }
-
-    /// Time since the end of the last pause that [`Presence::pauses`] has counted.
-    #[must_use]
-    pub fn since_pause(&self, now: Millis) -> Duration {
-        now.plus(RETURN_TIMEOUT).since(self.inner.pauses.before.lock().until)
     }
 }
 

@@ -1,0 +1,31 @@
+//! What presence, name claims and replicated records are all built on.
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::index::Index;
+use super::links::Links;
+use super::pauses::Pauses;
+use super::view::View;
+use crate::observe::metrics::Metrics;
+use crate::runtime::time;
+
+/// The parts of a cluster that the others share. Each of those keeps only the ones that it uses.
+#[derive(Clone)]
+pub(super) struct Context {
+    pub view: watch::Receiver<Arc<View>>,
+    pub links: Links,
+    pub pauses: Arc<Pauses>,
+    pub index: Index,
+    pub metrics: Arc<Metrics>,
+}
+
+impl Context {
+    /// Builds the pause detector and an empty index. The caller runs their tasks.
+    pub fn new(view: watch::Receiver<Arc<View>>, links: Links, metrics: Arc<Metrics>) -> Self {
+        let pauses = Arc::new(Pauses::new(view.borrow().clone(), time::monotonic(), metrics.cluster.pauses.clone()));
+        let index = Index::new(view.clone(), links.clone(), pauses.clone(), metrics.clone());
+        Self { view, links, pauses, index, metrics }
+    }
+}
