@@ -188,7 +188,7 @@ impl FrameHandler for Parts {
             }
             body => match SessionMessage::read(body) {
                 Some(message) => self.session_mode.with(|table, context| table.handle(from, message, context)),
-                // A frame of another service, or of a newer version.
+                // Frames of other services are not routed here, so this is a session frame that cannot be read.
                 None => metrics.drop_one("vault", "unknown_frame"),
             },
         }

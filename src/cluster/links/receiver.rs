@@ -132,19 +132,20 @@ impl Links {
     }
 
     fn receive(&self, from: &NodeRun, Frame { ask, body }: Frame) {
-        match body {
-            Some(Body::Reply(reply)) => {
-                if let Some(body) = reply.body {
-                    self.inner.pending.complete(reply.ask, body);
-                }
+        if let Some(Body::Reply(reply)) = body {
+            if let Some(body) = reply.body {
+                self.inner.pending.complete(reply.ask, body);
             }
-            Some(body) => match self.inner.services.of(&body) {
-                Some(service) => service.frame(from, ask, body),
-                // Without a service the request fails; an empty reply would look like success.
-                None => self.reply(from, ask, reply::Body::Failed("this node is starting or has stopped".to_owned())),
-            },
-            // The kind of this frame is unknown to this version.
-            None => self.inner.metrics.drop_one("link", "unknown_frame"),
+            return;
+        }
+        let (Some(slot), Some(body)) = (body.as_ref().and_then(|body| self.inner.services.of(body)), body) else {
+            // This version does not know the frame, or does not expect it from a node of its own cluster.
+            return self.inner.metrics.drop_one("link", "unknown_frame");
+        };
+        match slot.get() {
+            Some(service) => service.frame(from, ask, body),
+            // Without a service the request fails; an empty reply would look like success.
+            None => self.reply(from, ask, reply::Body::Failed("this node is starting or has stopped".to_owned())),
         }
     }
 }

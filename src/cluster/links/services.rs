@@ -84,8 +84,10 @@ pub struct Services {
 }
 
 impl Services {
-    /// The handler of a frame, once it has started.
-    pub(super) fn of(&self, body: &Body) -> Option<Arc<dyn FrameHandler>> {
+    /// The slot of the service that handles a frame. Every frame is listed, so that a new one does not compile until it
+    /// has been given to a service.
+    #[deny(clippy::wildcard_enum_match_arm)]
+    pub(super) fn of(&self, body: &Body) -> Option<&Slot<dyn FrameHandler>> {
         match body {
             Body::Announce(_)
             | Body::Withdraw(_)
@@ -102,7 +104,7 @@ impl Services {
             | Body::MoveRows(_)
             | Body::AdminQuery(_)
             | Body::PushSlots(_)
-            | Body::FetchShared(_) => self.cluster.get(),
+            | Body::FetchShared(_) => Some(&self.cluster),
             Body::MailInterest(_)
             | Body::MailWaiting(_)
             | Body::MailMark(_)
@@ -112,13 +114,30 @@ impl Services {
             | Body::MailNotice(_)
             | Body::MailHints(_)
             | Body::MailCopies(_)
-            | Body::MailHolds(_) => self.mailbox.get(),
-            Body::RendezvousPut(_) | Body::RendezvousPull(_) => self.rendezvous.get(),
-            Body::RendezvousCheck(_) | Body::RendezvousDiscover(_) => self.rendezvous_owner.get(),
-            Body::PeerGossip(_) => self.gossip.get(),
-            Body::DirectoryPut(_) | Body::DirectoryPull(_) => self.directory.get(),
-            Body::TurnClients(_) | Body::TurnQuery(_) => self.turn.get(),
-            _ => self.vault.get(),
+            | Body::MailHolds(_) => Some(&self.mailbox),
+            Body::RendezvousPut(_) | Body::RendezvousPull(_) => Some(&self.rendezvous),
+            Body::RendezvousCheck(_) | Body::RendezvousDiscover(_) => Some(&self.rendezvous_owner),
+            Body::PeerGossip(_) => Some(&self.gossip),
+            Body::DirectoryPut(_) | Body::DirectoryPull(_) => Some(&self.directory),
+            Body::TurnClients(_) | Body::TurnQuery(_) => Some(&self.turn),
+            Body::Outranked(_)
+            | Body::Deliver(_)
+            | Body::Accepted(_)
+            | Body::Refused(_)
+            | Body::Answer(_)
+            | Body::Adopt(_)
+            | Body::Find(_)
+            | Body::Poll(_)
+            | Body::ForwardAnswer(_)
+            | Body::Notify(_)
+            | Body::FetchRequests(_)
+            | Body::SessionOpen(_)
+            | Body::SessionVerdict(_)
+            | Body::SessionData(_)
+            | Body::SessionClose(_)
+            | Body::SessionSync(_) => Some(&self.vault),
+            // The link handles replies itself, and the other three travel only between federated clusters.
+            Body::Reply(_) | Body::OwnersQuery(_) | Body::PairingClaim(_) | Body::PairingQuery(_) => None,
         }
     }
 
