@@ -33,7 +33,7 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::links::Links;
 use super::pauses::Pauses;
-use super::proto::{IndexReply, IndexUpdate, frame::Body};
+use super::proto::{IndexReply, IndexUpdate};
 use super::view::{Member, View};
 use crate::domain::ids::NodeRun;
 use crate::domain::placement::KeyHash;
@@ -194,8 +194,7 @@ impl Index {
         let waiter = Box::new(move |found| sender.send(found).unwrap_or_default());
         self.with(|locked, io| locked.state.look_up_both(key, (topics, waiter), second, io));
         let Ok(Found { nodes, older, uninformed }) = found.await else { return Vec::new() };
-        // The reply to an empty update shows that the node has handled all earlier ones.
-        let confirm = |node| self.inner.links.ask(node, Body::IndexUpdate(IndexUpdate::default()), TIMEOUT);
+        let confirm = |node| self.inner.links.ask(node, IndexUpdate::barrier(), TIMEOUT);
         join_all(uninformed.iter().map(confirm)).await;
         [nodes, older].concat()
     }

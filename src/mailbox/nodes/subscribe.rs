@@ -100,8 +100,8 @@ impl Nodes {
         }
         let unsettled = self.context.cluster.index.unsettled(Topic::Subscriptions);
         let sharing = view.others().filter(|m| m.info.shared_store.is_some() && unsettled.contains(&m.run));
-        let question = Body::MailInterest(MailInterest::default());
-        let mut answers = self.context.cluster.links.ask_each(sharing, &question, NODE_TIMEOUT);
+        let barrier = MailInterest::barrier();
+        let mut answers = self.context.cluster.links.ask_each(sharing, &barrier, NODE_TIMEOUT);
         while let Some((run, answer)) = answers.next().await {
             if answer.is_err() {
                 // A resync ends with look-ups by that node.
@@ -132,7 +132,7 @@ impl Nodes {
             })?;
             if sent >= UNCONFIRMED {
                 sent = 0;
-                confirmed(self.ask(to, Body::MailInterest(MailInterest::default())).await)?;
+                confirmed(self.ask(to, MailInterest::barrier()).await)?;
             }
             tokio::task::yield_now().await;
         }

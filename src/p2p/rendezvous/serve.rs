@@ -248,10 +248,10 @@ mod tests {
     async fn registrations_are_fetched_from_a_node_that_announces_its_start() {
         let (table, other) = (rendezvous().await.inner.table.clone(), Member::test("b", 1).run);
         assert!(!table.is_fetching(&other));
-        table.frame(&other, 0, Registration::put(Vec::new()));
+        table.frame(&other, 0, Registration::invitation());
         assert!(table.is_fetching(&other));
         // It says so again when the first attempt is about to fail.
-        table.frame(&other, 0, Registration::put(Vec::new()));
+        table.frame(&other, 0, Registration::invitation());
         assert!(table.begins_anew(&other) && table.is_fetching(&other));
         assert!(!table.begins_anew(&other) && !table.is_fetching(&other));
     }

@@ -72,6 +72,13 @@ pub trait Replicated: Entry + Sized {
     /// A frame that sends entries to another node.
     fn put(entries: Vec<Self::Encoded>) -> Body;
 
+    /// A frame that invites another node to fetch its share from this one, whose table has started or has other owners.
+    /// On the wire it is a put without entries.
+    #[must_use]
+    fn invitation() -> Body {
+        Self::put(Vec::new())
+    }
+
     /// A request for the entries of a share after this stamp.
     fn pull(after: Epoch, share: &Share) -> Body;
 
@@ -90,10 +97,17 @@ pub trait Replicated: Entry + Sized {
 
 /// A frame from another node.
 pub enum TableFrame<T> {
-    /// Entries to store. An empty list asks to fetch: the table of the other node has started, or has other owners.
+    /// Entries to store.
     Put(Vec<T>),
     /// A request for the entries of a share after this stamp.
     Pull(Epoch, Share),
+}
+
+impl<T> TableFrame<T> {
+    /// Whether this is a [`Replicated::invitation`].
+    pub fn is_invitation(&self) -> bool {
+        matches!(self, Self::Put(entries) if entries.is_empty())
+    }
 }
 
 /// The write that stores an entry.

@@ -123,7 +123,7 @@ impl<E: Replicated> ReplicatedTable<E> {
         for other in view.others() {
             self.fetch(&mut fetching, &other.run);
             if has_entries {
-                cluster.links.send(&other.run, E::put(Vec::new())).unwrap_or_default();
+                cluster.links.send(&other.run, E::invitation()).unwrap_or_default();
             }
         }
         self.settle(&fetching);
@@ -201,7 +201,7 @@ impl<E: Replicated> ReplicatedTable<E> {
 impl<E: Replicated> FrameHandler for ReplicatedTable<E> {
     fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
         match E::decode_frame(body) {
-            Some(TableFrame::Put(entries)) if entries.is_empty() => self.link_up(from),
+            Some(frame) if frame.is_invitation() => self.fetch(&mut self.inner.fetching.lock(), from),
             Some(TableFrame::Put(entries)) => self.store(from, entries),
             Some(TableFrame::Pull(after, share)) => {
                 let page = self.lock().page(after, PAGE_LENGTH, |entry| entry.is_in(&share));
