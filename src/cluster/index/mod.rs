@@ -300,7 +300,7 @@ impl Index {
     }
 
     fn report(&self, state: &State<Waiter>) {
-        self.inner.metrics.cluster.unsettled_nodes.set(state.unsettled(Topics::ALL).count() as i64);
+        self.inner.metrics.cluster.unsettled_nodes.set(state.unsettled(Topics::ON_EVERY_NODE).count() as i64);
     }
 
     /// Calls `action` with the state, which has the present view and knows of any pause, and carries out what follows.

@@ -75,7 +75,7 @@ impl<W> State<W> {
             own: OwnEntries::default(),
             tables: Tables::default(),
             outgoing: Vec::new(),
-            ready: Topics::ALL.without(Topics::STORED),
+            ready: Topics::ON_EVERY_NODE.without(Topics::STORED),
             is_stale: true,
             settled: Topics::NONE,
             last_number: 0,

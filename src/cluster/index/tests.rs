@@ -329,7 +329,7 @@ fn a_million_entries_are_handed_over_in_bounded_pages_and_take_less_than_100_byt
     let sum = |model: &mut Model, of: fn(&super::State<Lookup>) -> usize| -> usize {
         (0..NODES).map(|node| model.network.with(node, |state, _| of(state))).sum()
     };
-    assert_eq!(sum(&mut model, |state| state.unsettled(Topics::ALL).count()), 0);
+    assert_eq!(sum(&mut model, |state| state.unsettled(Topics::ON_EVERY_NODE).count()), 0);
     assert!(sum(&mut model, |state| state.len()) > ENTRIES * 3 / 2);
     assert!(model.network.most_queued <= 9 * 2 * super::state::PAGE, "{} entries at once", model.network.most_queued);
     let bytes = sum(&mut model, |state| state.bytes()) / ENTRIES;

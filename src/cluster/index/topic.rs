@@ -47,8 +47,9 @@ impl Topics {
     /// Topics whose data is itself sent to the owner nodes. They are ready for one view at a time.
     pub const HANDED_OVER: Self = Self::of(Topic::Bindings).with(Self::of(Topic::Registrations));
 
-    /// The topics that every node of this release has. A later one finds this node unsettled for those that it adds.
-    pub const ALL: Self = Self::of(Topic::Presence)
+    /// The topics that every node of this release settles. [`Topic::Registrations`] is not among them, because only nodes
+    /// that serve libp2p peers have it. A later release finds this node unsettled for the topics that it adds.
+    pub const ON_EVERY_NODE: Self = Self::of(Topic::Presence)
         .with(Self::of(Topic::Vault))
         .with(Self::of(Topic::Answers))
         .with(Self::of(Topic::Watchers))

@@ -12,7 +12,7 @@ use crate::domain::clock::Millis;
 
 #[test]
 fn a_node_with_too_many_entries_is_named_for_every_key() {
-    let (mut tables, node, settled) = (Tables::default(), Member::test("b", 1).run, Topics::ALL.0.into());
+    let (mut tables, node, settled) = (Tables::default(), Member::test("b", 1).run, Topics::ON_EVERY_NODE.0.into());
     assert!(tables.apply(&node, &IndexUpdate { anew: true, number: 1, settled, ..IndexUpdate::default() }));
     assert!(!tables.may_have(&node, 0, Topic::Blobs.into(), hash(1)));
     let added = vec![0; MAX_ENTRIES + 1];
