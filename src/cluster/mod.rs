@@ -1,5 +1,19 @@
-//! The nodes of one cluster: membership, presence (which node serves which client), the index (which nodes have something
-//! of a key), name claims (which key owns which name), replicated records, and the links between nodes.
+//! The nodes of one cluster, the links between them, and the state that they share.
+//!
+//! A service that has something new to share picks one of these ways. The *owner nodes* of a key are chosen by its hash.
+//!
+//! | way | use it for | where it is kept | what it survives | who wins |
+//! |---|---|---|---|---|
+//! | gossip ([`node_info`]) | a few short facts about a node itself | in the memory of every node | nothing: a node publishes them anew when it starts | only that node writes them |
+//! | [`presence`] | finding the one node that serves a client | in the memory of two owner nodes | the loss of the owners, but not of the serving node | the better liveness, then the newer epoch |
+//! | [`index`] | finding all nodes that have something of a key, so as not to ask every node | in the memory of one owner node | the loss of the owner, because nodes list their keys again | nobody: the answer is a set, which may hold too many nodes |
+//! | [`claims`] | a fact whose absence must be certain, even in a partition | in every store, for ever | the loss of all stores but one | the older binding |
+//! | [`replicated_records`] | small durable values that are looked up by id or tag | in the stores of two owner nodes and of the writer | restarts, and the loss of one store | the larger version |
+//! | tables (`p2p::replicated`) | expiring entries that are listed or searched | in memory and in the store, at every node or at the owners | restarts, and the loss of a store once the entry has spread | the larger stamp |
+//!
+//! If the data can stay on the node that received it, as blobs do, list its key in the index and ask that node over its
+//! [link](links). If it must outlive that node, begin with a replicated record. Whatever goes to every node costs more
+//! with each node that joins.
 
 pub mod claims;
 mod context;

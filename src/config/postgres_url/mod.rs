@@ -2,6 +2,9 @@
 //!
 //! `syntax` splits it into names and values, `names` knows which parameters exist, and `parameters`, `hosts` and `tls`
 //! give them libpq's meaning.
+//!
+//! The parser of tokio-postgres would not do, because it refuses URLs that providers hand out: it knows neither
+//! `sslmode=verify-full` nor `sslrootcert`.
 
 mod error;
 mod hosts;

@@ -1,5 +1,5 @@
-//! Implements [`Mailboxes`] for every backend: checks the limits, commits changes, and works through long lists in
-//! steps.
+//! Implements [`Mailboxes`] for memory and RocksDB: checks the limits, commits changes, and works through long lists
+//! in steps.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,4 +1,5 @@
-//! Types, limits and rules of [`Mailboxes`], for every backend. The contract is in [`super`].
+//! The types and limits of [`Mailboxes`], and its rules for the two key-value backends, memory and RocksDB. PostgreSQL
+//! shares the types and limits, but has the rules in SQL. The contract is in [`super`].
 //!
 //! | file | holds |
 //! |---|---|
@@ -11,7 +12,7 @@
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
 //! | `moves` | blobs that move from one store to another |
 //! | `imported_entries` | tombstones and forwarding entries that come from another store |
-//! | `calls` | implements [`Mailboxes`] for every backend |
+//! | `calls` | implements [`Mailboxes`] for memory and RocksDB |
 //! | `limits` | checks the arguments of calls against the limits, and the clock against the ids |
 //! | `check` | consistency check, for verifying a backup |
 //! | `upgrade` | rebuilds the entries that older formats wrote differently |

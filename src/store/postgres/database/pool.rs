@@ -2,6 +2,9 @@
 //!
 //! A worker takes one for each batch, and opens a further one only while it waits. So a node does all its work on as many
 //! connections as the server grants, and a connection that takes longer than a call may wait serves the next call.
+//!
+//! A general pool would not do, because it decides by itself when to connect and to which server. Here only the monitor
+//! may connect during an outage, and each connection must reach the copy of the store that the monitor has chosen.
 
 use std::ops::Deref;
 use std::sync::Arc;
