@@ -1,4 +1,4 @@
-"""The tables of docs/monitoring.md that are made from the rules and from what nodes expose."""
+"""The tables of docs/monitoring.md and docs/metrics.md that are made from the rules and from what nodes expose."""
 
 import re
 from collections.abc import Iterable
@@ -9,14 +9,19 @@ from metrics import Metric
 from report import CheckError
 
 
-def update_tables(page: Path, rules: list[dict[str, Any]], metrics: list[Metric], write: bool) -> None:
-    """Writes both tables into the page, or raises an error if they are not what the page has."""
+def update_tables(docs: Path, rules: list[dict[str, Any]], metrics: list[Metric], write: bool) -> None:
+    """Writes each table into its page in the folder `docs`, or raises an error if the page has another."""
+    _update(docs / "monitoring.md", "alerts", _alert_rows(rules), write)
+    _update(docs / "metrics.md", "metrics", _metric_rows(metrics), write)
+
+
+def _update(page: Path, name: str, rows: Iterable[str], write: bool) -> None:
     old = page.read_text()
-    new = _replace(_replace(old, "alerts", _alert_rows(rules)), "metrics", _metric_rows(metrics))
+    new = _replace(old, name, rows)
     if write:
         page.write_text(new)
     elif new != old:
-        raise CheckError(f"the tables of {page.name} are out of date; type: scripts/boards.sh --write")
+        raise CheckError(f"the table of {page.name} is out of date; type: scripts/boards.sh --write")
 
 
 def _replace(text: str, name: str, rows: Iterable[str]) -> str:
@@ -29,7 +34,7 @@ def _replace(text: str, name: str, rows: Iterable[str]) -> str:
 
 
 def _alert_rows(rules: list[dict[str, Any]]) -> Iterable[str]:
-    yield "| alert | severity | after | meaning | what to do |"
+    yield "| Alert | Severity | After | Meaning | What to do |"
     yield "| --- | --- | --- | --- | --- |"
     for rule in rules:
         notes, wait = rule["annotations"], f"{rule['duration'] / 60:g} min" if rule["duration"] else "at once"
@@ -37,7 +42,7 @@ def _alert_rows(rules: list[dict[str, Any]]) -> Iterable[str]:
 
 
 def _metric_rows(metrics: list[Metric]) -> Iterable[str]:
-    yield "| metric | kind | labels | meaning |"
+    yield "| Metric | Type | Labels | Meaning |"
     yield "| --- | --- | --- | --- |"
     for metric in metrics:
         labels = ", ".join(f"`{label}`" for label in metric.labels)

@@ -100,8 +100,8 @@ fn failures_that_another_node_may_have_caused_leave_this_one_fit() {
 
 #[test]
 fn the_manual_has_every_kind_of_work() {
-    let manual = include_str!("../../../docs/administration.md");
+    let manual = include_str!("../../../docs/troubleshooting.md");
     for work in Work::ALL {
-        assert!(manual.contains(&format!("| `{}` |", work.name())), "docs/administration.md lacks {}", work.name());
+        assert!(manual.contains(&format!("| `{}` |", work.name())), "docs/troubleshooting.md lacks {}", work.name());
     }
 }

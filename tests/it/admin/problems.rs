@@ -247,8 +247,8 @@ async fn a_certificate_is_listed_while_it_is_at_its_end_or_cannot_be_read() {
 
 #[test]
 fn the_manual_has_every_kind() {
-    let manual = include_str!("../../../docs/administration.md");
+    let manual = include_str!("../../../docs/troubleshooting.md");
     for kind in Kind::ALL {
-        assert!(manual.contains(&format!("| `{}` |", kind.name())), "docs/administration.md lacks {}", kind.name());
+        assert!(manual.contains(&format!("| `{}` |", kind.name())), "docs/troubleshooting.md lacks {}", kind.name());
     }
 }
