@@ -6,13 +6,13 @@
 # outside the source tree, keyed by everything that shapes it, and is linked through the crate's own
 # ROCKSDB_LIB_DIR and ROCKSDB_STATIC. A plain `cargo build` does not need this script: it is only slower.
 #
-# usage: rocksdb.sh CACHE_DIR
+# usage: rocksdb.sh CACHE_DIR | --name
+#   --name   build nothing, and print the name of the archive's folder, which CI takes as the key of its cache
 set -euo pipefail
 
 UNITS=14
 OPTIMISE=-O2
-cache=$(realpath -m "${1:?usage: rocksdb.sh CACHE_DIR}")
-mkdir -p "$cache"
+cache=$(realpath -m -- "${1:?usage: rocksdb.sh CACHE_DIR | --name}")
 cd "$(dirname "$0")/.."
 
 say() { printf 'rocksdb: %s\n' "$*" >&2; }
@@ -41,6 +41,8 @@ flags=(
 [ "$(uname -m)" = x86_64 ] && flags+=(-m64 -march=x86-64-v2)
 
 key=$(printf '%s\n' "$(basename "$sys")" "$(g++ -dumpfullversion)" "$UNITS" "${flags[@]##*/}" | sha256sum | cut -c1-16)
+[ "$1" != --name ] || { printf 'rocksdb-%s\n' "$key"; exit 0; }
+mkdir -p "$cache"
 out="$cache/rocksdb-$key"
 [ -f "$out/librocksdb.a" ] && { printf '%s\n' "$out"; exit 0; }
 

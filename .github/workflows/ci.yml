@@ -29,5 +29,16 @@ jobs:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           post-cleanup: none
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      # RocksDB is nearly half of a first build. Its folder's name is a hash of its version, the compiler and the flags.
+      - id: rocksdb
+        run: |
+          # Otherwise the next command would update an outdated Cargo.lock before .ci/run has checked it.
+          cargo fetch --locked
+          folder=$(scripts/rocksdb.sh --name)
+          echo "folder=$folder" >>"$GITHUB_OUTPUT"
+      - uses: actions/cache@v5
+        with:
+          path: ${{ runner.temp }}/cache/waystation/${{ steps.rocksdb.outputs.folder }}
+          key: ubuntu-24.04-${{ runner.arch }}-${{ steps.rocksdb.outputs.folder }}
       # Tests mount disks and make network namespaces.
-      - run: sudo --preserve-env env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run
+      - run: sudo --preserve-env env "PATH=$RUNNER_TEMP/bin:$PATH" "XDG_CACHE_HOME=$RUNNER_TEMP/cache" .ci/run
