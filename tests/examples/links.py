@@ -1,4 +1,7 @@
-"""Checks that each relative link in the repository's Markdown leads to a file, and its anchor to a heading."""
+"""Checks that the file and the heading of each relative link in the repository's Markdown exist.
+
+Other files, such as source code, alerts and scripts, mention pages of the manual by their path. These are checked too.
+"""
 
 import re
 import subprocess
@@ -9,6 +12,7 @@ from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
 ROOT = Path(__file__).parents[2]
+MENTION = re.compile(r"\b(docs/[\w/-]+\.md)\b(?:#([\w-]+))?")
 
 
 def prose(page: Path) -> str:
@@ -32,11 +36,21 @@ def broken_links(page: Path) -> Iterator[str]:
             yield f"{page.relative_to(ROOT)}: {link} leads nowhere"
 
 
+def broken_mentions(file: Path) -> Iterator[str]:
+    text = file.read_text(encoding="utf-8", errors="replace")
+    for mention in MENTION.finditer(text):
+        page, anchor = ROOT / mention[1], mention[2]
+        if not page.exists() or (anchor and anchor not in anchors(page)):
+            line = text.count("\n", 0, mention.start()) + 1
+            yield f"{file.relative_to(ROOT)}:{line}: {mention[0]} leads nowhere"
+
+
 def main() -> int:
-    listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
-    pages = [ROOT / name for name in subprocess.check_output(listing, cwd=ROOT, text=True).splitlines()]
-    broken = [link for page in pages if page.exists() for link in broken_links(page)]
-    print(*broken or [f"ok  the links of {len(pages)} pages lead somewhere"], sep="\n")
+    listing = ["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"]
+    names = subprocess.check_output(listing, cwd=ROOT, text=True).split("\0")
+    files = [ROOT / name for name in names if (ROOT / name).is_file()]
+    broken = [link for file in files for link in (broken_links if file.suffix == ".md" else broken_mentions)(file)]
+    print(*broken or [f"ok  the links in {len(files)} files resolve"], sep="\n")
     return 1 if broken else 0
 
 
