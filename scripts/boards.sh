@@ -3,7 +3,7 @@
 #
 # usage: [BINARY=FILE] boards.sh [--write]
 #   BINARY    the waystation to run [default: the one that was built last]
-#   --write   write the tables of docs/metrics.md anew instead of comparing them
+#   --write   regenerate the tables of docs/metrics.md and docs/monitoring.md instead of comparing them
 set -euo pipefail
 
 cd "$(dirname "$0")/.."

@@ -32,6 +32,6 @@ fi
 command -v firefox-esr >/dev/null || deploy/debian/require.sh firefox-esr || true
 postgres=$(scripts/tools/postgres-programs.sh)
 modules=$(scripts/tools/python.sh tests/console/requirements.txt)
-# Nodes and reports are those of the dashboards' test, and the browser is that of the console's.
+# The browser comes from the console's test.
 export PYTHONPATH=$modules:tests/harness:tests/console PYTHONDONTWRITEBYTECODE=1
 exec python3 tests/client/main.py "$binary" "$postgres" "$@"

@@ -27,7 +27,7 @@ command -v openssl >/dev/null || deploy/debian/require.sh openssl
 binary=$(BINARY=${BINARY:-$CARGO_TARGET_DIR/release/waystation} scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 make -s tests/interop/node_modules/.package-lock.json
 modules=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
-# Nodes and the database are those of the dashboards' test, and the clients those of the other two.
+# The clients come from the WebRTC and nemesis tests.
 export PYTHONPATH=$modules:tests/harness:tests/webrtc:tests/nemesis PYTHONDONTWRITEBYTECODE=1
 
 python3 -m unittest discover --quiet --start-directory tests/soak

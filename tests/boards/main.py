@@ -27,7 +27,7 @@ RULES = ROOT / "helm/waystation/alerts.yaml"
 RULE_TESTS = sorted((ROOT / "tests/boards/rules").glob("*.yaml"))
 BOARDS = sorted((ROOT / "helm/waystation/dashboards").glob("*.json"))
 SOURCE = ROOT / "src/observe/metrics"
-PAGE = ROOT / "docs/monitoring.md"
+DOCS = ROOT / "docs"
 REFUSALS = [
     "waystation_gossip_rejected_total",
     "waystation_peer_rejected_total",
@@ -51,7 +51,7 @@ def main() -> int:
     parser.add_argument("tools", type=Path, help="the folder of prometheus and promtool")
     parser.add_argument("postgres", type=Path, help="the folder of initdb and postgres")
     parser.add_argument("--turnutils", help="the folder of coturn's clients; without it TURN has none")
-    parser.add_argument("--write", action="store_true", help="write the tables of docs/monitoring.md anew")
+    parser.add_argument("--write", action="store_true", help="regenerate the manual's tables of alerts and metrics")
     arguments = parser.parse_args()
     # By default the signal would end this process and leave those that it has started.
     signal.signal(signal.SIGTERM, _exit)
@@ -156,9 +156,9 @@ def _check_boards(report: Report, prometheus: Prometheus, period: Period) -> Non
 
 
 def _check_tables(report: Report, regions: Regions, prometheus: Prometheus, write: bool) -> None:
-    with report.check(f"the tables of {PAGE.name} are current"):
+    with report.check("the tables of alerts and metrics are current"):
         metrics = all_metrics(SOURCE, [node.metrics() for node in regions.nodes])
-        update_tables(PAGE, prometheus.alert_rules(), metrics, write)
+        update_tables(DOCS, prometheus.alert_rules(), metrics, write)
 
 
 def _share_database(report: Report, regions: Regions, prometheus: Prometheus, database: Database) -> None:
