@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The steps that turn a tag into a release. .github/workflows/release.yml runs them in this order, and CONTRIBUTING.md
+# The steps that turn a tag into a release. .github/workflows/release.yml runs them in this order, and docs/releasing.md
 # says how. Each refuses a tag that differs from the version.
 #
 # usage: TAG=v1.2.3 REPOSITORY=OWNER/NAME release.sh STEP
