@@ -19,152 +19,172 @@ SOAK_STORE ?= rocksdb
 SOAK_SECONDS ?= 3600
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo build where test torture evacuation failovers moves upgrade interop webrtc image containers kubernetes chart boards deb packages bench fuzz clean
-.PHONY: chat library client nemesis soak console screenshot examples lint lint-scripts deny doc format-check version settings
-.PHONY: release-check release-packages release-library release-image release-publish release-announce release-test
-
-help: ## list what can be made
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
-	@echo
-	@echo "  CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and LIBCLANG_PATH are respected if set."
-
-run: ## build the relay quickly and start it on its defaults
-	$(PREPARE) cargo run -- serve
-
-demo: ## build the relay quickly and watch it do what it is for
-	$(PREPARE) cargo run -- demo
-
-chat: ## start the chat of examples/chat on two nodes; needs Node 20.19 or newer and npm; BINARY saves compiling
-	@scripts/chat.sh
-
-build: ## build the relay for speed
-	CARGO_INCREMENTAL=0 $(PREPARE) cargo build --release
-
-where: ## print the folder into which `make build` puts the binary
-	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/release"'
-
-test: ## build and pass every test; fetches PostgreSQL, PgBouncer, pebble and coturn's clients, and names the tests that lack root
-	scripts/test.sh
-
-torture: ## kill a relay, and two of a cluster's three in turn, and have nodes join and leave, TORTURE_ROUNDS (50) times and miss no blob; TORTURE_SEED repeats
-	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
-
-nemesis: ## cut and kill nodes for NEMESIS_SECONDS (60), and check what clients saw; NEMESIS_SEED, NEMESIS_SETUP, NEMESIS_LOAD: see tests/nemesis/README.md
-	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
-		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
-
-soak: $(if $(BINARY),,build) ## use three nodes for SOAK_SECONDS (3600), and fail if anything grows; SOAK_STORE, BINARY: see tests/soak/README.md
-	SOAK_STORE=$(SOAK_STORE) $(PREPARE) --only-paths scripts/soak.sh --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)
-
-evacuation: ## evacuate a node with EVACUATION_BINDINGS (100000) key bindings and every other kind of record, also with kills
-	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) scripts/test.sh --test it cluster::evacuation -- --nocapture --test-threads 1
-
-moves: ## move data directories of the last release into PostgreSQL under load, and out again; builds that release once
-	$(POSTGRES)
-	$(PREPARE) --only-paths scripts/with-release.sh postgres::round_trip
-
-upgrade: ## roll three nodes from the last release to this version and back, under load, on both stores; builds that release once
-	$(POSTGRES)
-	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade::
-
-failovers: ## lose PostgreSQL's primary under load FAILOVER_ROUNDS (30) times and miss no blob; FAILOVER_SEED repeats
-	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) scripts/test.sh --test it postgres::failover -- --nocapture --test-threads 1
-
-interop: tests/interop/node_modules/.package-lock.json ## have js-libp2p and kubo dial through a cluster; needs Node 20 or newer, npm and micromamba
-	$(PREPARE) sh -c 'cargo build && exec node tests/interop/main.js "$$CARGO_TARGET_DIR/debug/waystation"'
 
 # npm writes this file last.
 %/node_modules/.package-lock.json: %/package-lock.json
 	cd $* && npm ci && touch node_modules/.package-lock.json
 
-library: clients/js/node_modules/.package-lock.json ## build the JavaScript library into clients/js/dist; needs Node 20.19 or newer and npm
+##@ Build and run
+.PHONY: run demo chat build where library image deb clean help
+
+run: ## build without optimisation, and start one node with default settings
+	$(PREPARE) cargo run -- serve
+
+demo: ## start a cluster of three nodes with traffic and the console
+	$(PREPARE) cargo run -- demo
+
+chat: ## start the example chat on two nodes (needs Node.js)
+	@scripts/chat.sh
+
+build: ## build the optimised binary
+	CARGO_INCREMENTAL=0 $(PREPARE) cargo build --release
+
+where: ## print the folder of the optimised binary
+	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/release"'
+
+library: clients/js/node_modules/.package-lock.json ## build the JavaScript library into clients/js/dist (needs Node.js)
 	cd clients/js && npm run --silent build
 
-client: ## lint and test the JavaScript library: in Node, in browsers, and packed; CLIENT_OPTIONS=--help lists options
-	$(PREPARE) --only-paths scripts/client.sh $(CLIENT_OPTIONS)
-
-webrtc: ## have aioice and Chromium connect through the TURN servers of a cluster, also after a node has died
-	$(PREPARE) --only-paths scripts/webrtc.sh
-
-examples: ## type the commands of examples/README.md against two nodes; check the chat, tokens, and the manual's frames and links
-	$(PREPARE) --only-paths scripts/examples.sh
-
-console: ## have Chromium watch a cluster in the console, while nodes die and come back
-	$(PREPARE) --only-paths scripts/console.sh test
-
-screenshot: ## take docs/console.png of the demo, and docs/console-problems.png of a sick cluster
-	$(PREPARE) --only-paths scripts/console.sh screenshot docs/console.png
-
-image: ## build the container image waystation:latest; BASE names another base, BINARY a binary to take instead of compiling
+image: ## build the container image waystation:latest (BASE, BINARY)
 	scripts/image.sh
 
-containers: ## start the image and the Compose cluster on a real engine, and test them under load
-	$(PREPARE) --only-paths scripts/containers.sh
-
-kubernetes: ## type the commands of the chart's README on a real Kubernetes, under load; needs root; SCENARIOS names some
-	$(PREPARE) --only-paths scripts/kubernetes.sh $(SCENARIOS)
-
-chart: ## lint the Helm chart, check what it renders, and install, upgrade and uninstall it against a stand-in
-	$(PREPARE) --only-paths scripts/chart.sh
-
-boards: ## test the alert rules, and ask a running cluster every query of the Grafana boards
-	$(PREPARE) --only-paths scripts/boards.sh
-
-deb: ## build a Debian package with a systemd unit
+deb: ## build the Debian package
 	$(PREPARE) scripts/deb.sh
 
-packages: ## install the Debian package on a clean Debian, and check what the packed crate holds; needs root
-	$(PREPARE) scripts/packages.sh
+clean: ## delete what cargo built, but keep RocksDB and the fetched tools
+	$(PREPARE) --only-paths cargo clean
 
-format-check: ## check that the code is formatted
+help: ## print this list
+	@echo "Usage: make TARGET [VARIABLE=value]"
+	@awk -F ':.*## ' '/^##@ / { printf "\n%s\n", substr($$0, 5) } \
+		/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@echo
+	@echo "CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and LIBCLANG_PATH are respected if set."
+
+##@ Check the source
+.PHONY: format-check lint lint-scripts deny doc
+
+format-check: ## check the formatting of the Rust code
 	cargo fmt --check
 
-lint: format-check ## check formatting, and that the compiler and clippy have nothing to say
+lint: format-check ## check the formatting, and run clippy
 	$(PREPARE) cargo clippy --all-targets -- -D warnings
 
-lint-scripts: ## check shell, Python, JavaScript, TypeScript and the workflows; fetches the linters with micromamba, pip and npm
+lint-scripts: ## lint shell, Python, JavaScript, TypeScript and the workflows
 	$(PREPARE) --only-paths scripts/lint.sh shell python javascript typescript workflows
 
-deny: ## check the dependencies' licences, bans and sources, and advisories where they can be fetched
+deny: ## check the licences, sources and advisories of dependencies
 	$(PREPARE) --only-paths scripts/lint.sh dependencies advisories
 
-doc: ## build the documentation of the crate; a warning fails
+doc: ## build the crate's documentation, and fail on a warning
 	RUSTDOCFLAGS="-D warnings" $(PREPARE) cargo doc --no-deps --lib
 
-settings: ## write the tables of docs/settings.md and the chart's schema anew; BINARY names a relay to ask instead of compiling
-	$(PREPARE) scripts/settings.sh
+##@ Tests (tests/README.md says what each one needs)
+.PHONY: test client interop webrtc console examples contributing boards chart kubernetes containers packages release-test
 
-version: ## copy the version of Cargo.toml into Cargo.lock, the chart and the JavaScript library
-	@scripts/version.sh --write
+test: ## run the Rust unit and integration tests
+	scripts/test.sh
 
-# The steps of a release take TAG and REPOSITORY. scripts/release.sh lists their other variables.
-release-check: ## fail unless TAG is that of the version
-	scripts/release.sh check
+client: ## test the JavaScript library in Node and in browsers (CLIENT_OPTIONS)
+	$(PREPARE) --only-paths scripts/client.sh $(CLIENT_OPTIONS)
 
-release-packages: ## write the tarball and the Debian package of this architecture into dist/
-	scripts/release.sh packages
+interop: tests/interop/node_modules/.package-lock.json ## test circuits and rendezvous with js-libp2p and kubo
+	$(PREPARE) sh -c 'cargo build && exec node tests/interop/main.js "$$CARGO_TARGET_DIR/debug/waystation"'
 
-release-library: ## write the packed JavaScript library into dist/
-	scripts/release.sh library
+webrtc: ## test calls through TURN with aioice and Chromium
+	$(PREPARE) --only-paths scripts/webrtc.sh
 
-release-image: ## build the image of this architecture from its tarball, and push it
-	scripts/release.sh image
+console: ## test the console in Chromium
+	$(PREPARE) --only-paths scripts/console.sh test
 
-release-publish: ## push the image for all architectures and the chart, and write the checksums
-	scripts/release.sh publish
+examples: ## test the guides, the examples, the chat and the manual's links (PAGES)
+	$(PREPARE) --only-paths scripts/examples.sh $(PAGES)
 
-release-announce: ## make a release on GitHub of the files in dist/
-	scripts/release.sh announce
+contributing: ## test the walkthrough in CONTRIBUTING.md, in a copy of the repository
+	$(PREPARE) scripts/contributing.sh
 
-release-test: ## run the steps of a release against a registry on loopback, with the binary that was built last
+boards: ## test the alert rules and the Grafana dashboards
+	$(PREPARE) --only-paths scripts/boards.sh
+
+chart: ## test the Helm chart without a Kubernetes cluster
+	$(PREPARE) --only-paths scripts/chart.sh
+
+kubernetes: ## test the chart's README on a real Kubernetes (needs root; SCENARIOS)
+	$(PREPARE) --only-paths scripts/kubernetes.sh $(SCENARIOS)
+
+containers: ## test the image and the Compose cluster under load
+	$(PREPARE) --only-paths scripts/containers.sh
+
+packages: ## test the Debian package and the packed crate (needs root)
+	$(PREPARE) scripts/packages.sh
+
+release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
-bench: ## measure the relay against the bare work
+##@ Long tests and benchmarks
+.PHONY: nemesis soak torture failovers evacuation moves upgrade fuzz bench
+
+nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
+	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
+		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
+
+soak: $(if $(BINARY),,build) ## test for leaks under an hour of load (see tests/soak/README.md)
+	SOAK_STORE=$(SOAK_STORE) $(PREPARE) --only-paths scripts/soak.sh --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)
+
+torture: ## test that no blob is lost as nodes crash, join and leave (TORTURE_ROUNDS)
+	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
+
+failovers: ## test that no blob is lost when PostgreSQL fails over (FAILOVER_ROUNDS)
+	FAILOVER_ROUNDS=$(FAILOVER_ROUNDS) scripts/test.sh --test it postgres::failover -- --nocapture --test-threads 1
+
+evacuation: ## test the evacuation of a node with many records (EVACUATION_BINDINGS)
+	EVACUATION_BINDINGS=$(EVACUATION_BINDINGS) scripts/test.sh --test it cluster::evacuation -- --nocapture --test-threads 1
+
+moves: ## test moving the last release's data into PostgreSQL and out again
+	$(POSTGRES)
+	$(PREPARE) --only-paths scripts/with-release.sh postgres::round_trip
+
+upgrade: ## test a rolling upgrade from the last release, and the rollback
+	$(POSTGRES)
+	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade::
+
+fuzz: ## test every parser with libFuzzer (FUZZ_SECONDS)
+	$(PREPARE) scripts/fuzz.sh $(FUZZ_SECONDS)
+
+bench: ## run the benchmarks
 	$(POSTGRES)
 	$(PREPARE) cargo bench
 
-fuzz: ## fuzz every parser with libFuzzer for FUZZ_SECONDS (60) each
-	$(PREPARE) scripts/fuzz.sh $(FUZZ_SECONDS)
+##@ Regenerate files
+.PHONY: settings screenshot version
 
-clean: ## delete what cargo built; RocksDB and tools stay in the cache
-	$(PREPARE) --only-paths cargo clean
+settings: ## regenerate the tables of docs/settings.md and the chart's schema
+	$(PREPARE) scripts/settings.sh
+
+screenshot: ## retake the manual's pictures of the console
+	$(PREPARE) --only-paths scripts/console.sh screenshot docs/console.png
+
+version: ## copy the version from Cargo.toml to Cargo.lock, the chart and the library
+	@scripts/version.sh --write
+
+##@ Release steps (see docs/releasing.md)
+# They take TAG and REPOSITORY. scripts/release.sh lists their other variables.
+.PHONY: release-check release-packages release-library release-image release-publish release-announce
+
+release-check: ## check that TAG matches the version
+	scripts/release.sh check
+
+release-packages: ## build this architecture's tarball and Debian package into dist/
+	scripts/release.sh packages
+
+release-library: ## pack the JavaScript library into dist/
+	scripts/release.sh library
+
+release-image: ## build and push this architecture's image
+	scripts/release.sh image
+
+release-publish: ## push the multi-architecture image and the chart, and write checksums
+	scripts/release.sh publish
+
+release-announce: ## create the GitHub release from the files in dist/
+	scripts/release.sh announce

@@ -17,10 +17,11 @@ import loopback
 import refusals
 import tokens
 from browser import TIMEOUT_SECONDS, Browser, running_browser
-from readme import README, Shell, running_shell
+from readme import ROOT, Shell, bare_environment, running_shell
 from report import Report
 from until import until
 
+README = ROOT / "examples/README.md"
 NODES = ["ws://127.0.0.1:8081", "ws://127.0.0.1:8082"]
 MAX_LINES = 79
 # Of each log, after a failure.
@@ -39,7 +40,10 @@ def main() -> int:
         assert not [file for file in files if len(file.read_bytes().splitlines()) > MAX_LINES]
     with report.check("the Python client waits as long as it is told, and gives the reason of a refusal"):
         refusals.fill_a_mailbox(work)
-    with report.check("two nodes start, and stop"), running_shell(work) as shell:
+    with (
+        report.check("two nodes start, and stop"),
+        running_shell(README, work / "examples", bare_environment(work)) as shell,
+    ):
         try:
             [(_, start)] = shell.untyped["Start two nodes"]
             shell.follow("Start two nodes")

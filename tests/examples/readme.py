@@ -1,6 +1,9 @@
-"""The commands of examples/README.md, and a shell into which they are typed.
+"""Reads the code blocks of a Markdown page, and types them into a shell.
 
-usage: readme.py DIRECTORY HEADING   runs the commands below one heading
+Each `sh` block is typed and must succeed. Each line of a `text` block must appear in the output of its section, where
+`…` stands for any text. Blocks in other languages are only shown to the reader.
+
+usage: readme.py PAGE DIRECTORY HEADING   runs the commands below one heading, if the page has it
 """
 
 import os
@@ -8,32 +11,44 @@ import re
 import signal
 import subprocess
 import sys
+import textwrap
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from until import until
 
-README = Path(__file__).parents[2] / "examples/README.md"
+ROOT = Path(__file__).parents[2]
 TIMEOUT_SECONDS = 120
+HEADING_OR_BLOCK = re.compile(r"^## ([^\n]*)|^ *```(\w*)[^\n]*\n(.*?)^ *```", re.MULTILINE | re.DOTALL)
 
 
-def sections() -> dict[str, list[tuple[str, str]]]:
-    """The language and the text of the blocks below each heading."""
-    _, *parts = re.split(r"^## (.*)\n", README.read_text(encoding="utf-8"), flags=re.MULTILINE)
-    block = re.compile(r"^```(\w+)\n(.*?)^```", re.MULTILINE | re.DOTALL)
-    return {heading: block.findall(text) for heading, text in zip(parts[::2], parts[1::2], strict=True)}
+def sections(page: Path) -> dict[str, list[tuple[str, str]]]:
+    """The language and the text of the `sh` and `text` blocks, by their `##` heading. The introduction's is empty."""
+    blocks: dict[str, list[tuple[str, str]]] = {}
+    current = ""
+    for heading, language, text in HEADING_OR_BLOCK.findall(page.read_text(encoding="utf-8")):
+        current = heading or current
+        if language in ("sh", "text"):
+            blocks.setdefault(current, []).append((language, textwrap.dedent(text)))
+    return blocks
+
+
+def bare_environment(work: Path) -> dict[str, str]:
+    """An environment without the developer's settings, in which commands keep their files in `work`."""
+    return {"PATH": os.environ["PATH"], "HOME": str(work), "TMPDIR": str(work), "LANG": "C.UTF-8"}
 
 
 class Shell:
     """One Bash. Its output, and that of its jobs, is in a file."""
 
-    def __init__(self, bash: subprocess.Popen, output: Path) -> None:
+    def __init__(self, bash: subprocess.Popen, output: Path, page: Path, timeout: float) -> None:
         self._bash = bash
         self._output = output
         self._start = 0
-        self.untyped = sections()
+        self._timeout = timeout
+        self.untyped = sections(page)
 
     def follow(self, heading: str) -> None:
         """Types the commands below a heading, and waits for the output that is shown there."""
@@ -48,36 +63,39 @@ class Shell:
     def type(self, commands: str) -> None:
         """Returns when the commands have ended. Raises an error if one has failed."""
         done = f"typed {os.urandom(8).hex()}"
-        self._bash.stdin.write(f"failed=0\n{{\n{commands}\n}} </dev/null\necho {done} $failed\n")
+        # The trap misses a failure on the left of `&&`, so the last status counts too.
+        self._bash.stdin.write(f"failed=0\n{{\n{commands}\n}} </dev/null\necho {done} $(($? + failed))\n")
         self._bash.stdin.flush()
-        [ended] = self.expect(f"…{done} …")
+        [ended] = self.expect(f"…{done} …", seconds=self._timeout)
         assert ended.endswith(" 0"), f"one of these has failed:\n{commands}"
 
-    def expect(self, line: str, times: int = 1) -> list[str]:
+    def expect(self, line: str, times: int = 1, seconds: float = TIMEOUT_SECONDS) -> list[str]:
         """Waits for such lines in the output of this section, and returns them. `…` stands for any text."""
         pattern = re.compile("^" + ".*".join(map(re.escape, line.split("…"))) + "$", re.MULTILINE)
 
         def printed() -> list[str]:
+            assert self._bash.poll() is None, "the shell has exited"
             lines = pattern.findall(self.all_output()[self._start :])
             return lines if len(lines) >= times else []
 
-        return until(f"the shell prints `{line}`", printed, TIMEOUT_SECONDS)
+        return until(f"the shell prints `{line}`", printed, seconds)
 
     def all_output(self) -> str:
         return self._output.read_text(encoding="utf-8", errors="replace")
 
 
 @contextmanager
-def running_shell(work: Path) -> Iterator[Shell]:
-    """A shell in the copy of examples/. It ends with the `with` block, and so do its jobs."""
-    output = work / "shell.log"
-    environment = {"PATH": os.environ["PATH"], "TMPDIR": str(work), "LANG": "C.UTF-8"}
+def running_shell(
+    page: Path, directory: Path, environment: Mapping[str, str], timeout: float = TIMEOUT_SECONDS
+) -> Iterator[Shell]:
+    """A shell in `directory`, with its log beside it. It ends with the `with` block, and so do its jobs."""
+    output = directory.with_name("shell.log")
     with output.open("ab") as file:
         streams = {"stdin": subprocess.PIPE, "stdout": file, "stderr": file}
-        bash = subprocess.Popen(["bash"], cwd=work / "examples", env=environment, text=True, process_group=0, **streams)
+        bash = subprocess.Popen(["bash"], cwd=directory, env=environment, text=True, process_group=0, **streams)
     try:
         bash.stdin.write("trap failed=1 ERR\n")
-        yield Shell(bash, output)
+        yield Shell(bash, output, page, timeout)
     finally:
         with suppress(ProcessLookupError):
             os.killpg(bash.pid, signal.SIGKILL)
@@ -85,5 +103,6 @@ def running_shell(work: Path) -> Iterator[Shell]:
 
 
 if __name__ == "__main__":
-    for _, commands in sections()[sys.argv[2]]:
-        subprocess.run(["bash", "-ec", commands], cwd=sys.argv[1], check=True)
+    section = sections(Path(sys.argv[1])).get(sys.argv[3], [])
+    script = "".join(text for language, text in section if language == "sh")
+    subprocess.run(["bash", "-ec", script], cwd=sys.argv[2], stdin=subprocess.DEVNULL, check=True)
