@@ -21,13 +21,13 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A node does not answer Prometheus
+          summary: Prometheus cannot scrape a node
           description: >-
             {{ or $labels.pod $labels.instance }} of job {{ $labels.job }} has not been scraped for 5 minutes. Clients
-            can use the other nodes; blobs on the disk of this one wait until it is back.
+            can use the other nodes, but blobs on this node's disk are not delivered until it is back.
           action: >-
-            Look at the last log lines of the process. If it runs, see that Prometheus reaches its port and shows
-            `RELAY_METRICS_TOKEN`, if that is set.
+            Read the end of the node's log. If the node is running, check that Prometheus can reach its port and sends
+            `RELAY_METRICS_TOKEN`, if you have set one.
 
       - alert: WaystationClusterIncomplete
         expr: |
@@ -46,13 +46,13 @@ groups:
         annotations:
           summary: A node does not see all nodes of its cluster
           description: >-
-            {{ or $labels.pod $labels.instance }} counts itself and the nodes that it sees as {{ $value }}, but
-            Prometheus scrapes more of cluster {{ $labels.cluster }} in region {{ $labels.region }}. Clients of this
-            node do not reach vaults, mailboxes and libp2p peers at the others.
+            {{ or $labels.pod $labels.instance }} sees {{ $value }} nodes including itself, but Prometheus scrapes more
+            in cluster {{ $labels.cluster }} of region {{ $labels.region }}. Its clients cannot reach vaults, mailboxes
+            and libp2p peers on the missing nodes.
           action: >-
-            Compare `RELAY_CLUSTER_ID`, `RELAY_CLUSTER_SEEDS` and the cluster secret of the nodes, and let UDP through
-            to the port of `RELAY_GOSSIP_ADDR`. `waystation admin members` prints what a node sees. Clusters of their
-            own that share a job need different values of `RELAY_CLUSTER_ID`.
+            Run `waystation admin members` to find out which nodes are missing. Compare their `RELAY_CLUSTER_ID`,
+            `RELAY_CLUSTER_SEEDS` and cluster secret, and allow UDP to `RELAY_GOSSIP_ADDR`. If one job scrapes separate
+            clusters, give each its own `RELAY_CLUSTER_ID`.
 
       - alert: WaystationNodeLost
         expr: max by (namespace, job) (waystation_cluster_members{state="dead"}) > 0
@@ -60,13 +60,14 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A node has gone without leaving its cluster
+          summary: A node has disappeared from its cluster
           description: >-
-            Nodes of job {{ $labels.job }} that are silent and did not say that they leave: {{ $value }}. Blobs on
-            their disks are not delivered until they are back.
+            In job {{ $labels.job }}, {{ $value }} node(s) stopped responding without a clean shutdown. Blobs on their
+            disks are not delivered until they are back.
           action: >-
-            Start the node again on its data directory. If it is gone for good, `waystation admin dismiss NODE` ends its
-            entry in the list of problems; this alert ends an hour after it died.
+            Restart the node with its data directory. If it is gone for good, run `waystation admin dismiss NODE`. This
+            alert clears an hour after the node died, but a node that held blobs stays on the list of problems until it
+            returns, you dismiss it or its blobs expire.
 
       - alert: WaystationDataLost
         expr: max by (namespace, job) (waystation_data_losses) > 0
@@ -79,8 +80,8 @@ groups:
             Nodes of job {{ $labels.job }} have come back without their data, or have found damaged files. Blobs that
             were stored there are not delivered. Losses that nobody has dismissed: {{ $value }}.
           action: >-
-            `waystation admin status` lists the node. Start it on its former data directory, or restore its backup. To
-            accept the loss, type `waystation admin dismiss NODE`.
+            Find the node with `waystation admin status`. Restart it with its original data directory, or restore its
+            backup. To accept the loss, run `waystation admin dismiss NODE`.
 
       # Work that fails for few clients is listed with gaps, and a failed order has a slower alert of its own.
       - alert: WaystationProblem
@@ -90,11 +91,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A node has listed a problem for 5 minutes
+          summary: A node has been reporting a problem for 5 minutes
           description: >-
-            Nodes of job {{ $labels.job }} list the problem `{{ $labels.kind }}`.
+            Nodes of job {{ $labels.job }} report the problem `{{ $labels.kind }}`.
           action: >-
-            `waystation admin status` at any node says which nodes have it, what is wrong, and what to do.
+            Run `waystation admin status` on any node. It shows the affected nodes, the cause and what to do.
 
       - alert: WaystationLinksMissing
         expr: |
@@ -105,13 +106,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A node has no link to another that it sees
+          summary: A node cannot connect to another live node
           description: >-
-            {{ or $labels.pod $labels.instance }} has {{ $value }} links, fewer than there are other nodes in service.
-            Requests for vaults at the others end with `RELAY_UNAVAILABLE`.
+            {{ or $labels.pod $labels.instance }} is connected to only {{ $value }} of the other live nodes. Requests to
+            vaults on the remaining nodes fail with `RELAY_UNAVAILABLE`.
           action: >-
-            Let TCP through between the nodes to the port of `RELAY_GRPC_ADDR`, and see that `RELAY_ADVERTISE_HOST` of
-            each node is an address that the others reach.
+            Allow TCP to `RELAY_GRPC_ADDR` between the nodes, and check that each node's `RELAY_ADVERTISE_HOST` is
+            reachable from the others.
 
       # With one comparison for both, `or` would hide refused links behind a gossip counter of that reason that stays 0.
       - alert: WaystationNodeRefused
@@ -124,13 +125,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Nodes are kept out of a cluster
+          summary: A cluster refuses nodes that try to join
           description: >-
-            Nodes of job {{ $labels.job }} refuse others, for the reason `{{ $labels.reason }}`. A node that is
-            refused serves its clients alone.
+            Nodes of job {{ $labels.job }} are refusing other nodes (reason: `{{ $labels.reason }}`). A refused node
+            serves its clients on its own.
           action: >-
-            `seal` and `tls`: the cluster secrets differ. `version`: finish the upgrade. `cluster_id`: the seeds name
-            a node of another cluster. The log of the nodes that refuse says more.
+            If the reason is `seal` or `tls`, give all nodes the same cluster secret. For `version`, finish the upgrade.
+            For `cluster_id`, remove seeds that point to another cluster. The refusing nodes log the details.
 
       # A rolling upgrade takes many hours if nodes drain for long, one after the other.
       - alert: WaystationVersionsDiffer
@@ -159,10 +160,11 @@ groups:
         annotations:
           summary: A node has been draining for a long time
           description: >-
-            {{ or $labels.pod $labels.instance }} takes no new clients and has not ended.
+            {{ or $labels.pod $labels.instance }} has been refusing new clients for 30 minutes, but has not exited.
           action: >-
-            Its log says what it waits for. `waystation admin --addr ADDRESS undrain`, with the admin
-            port of that node, puts it back into service, unless a signal has told it to end.
+            The node's log says what it is waiting for. To put it back into service, run
+            `waystation admin --addr ADDRESS undrain` with its admin address. A drain started by a signal cannot be
+            undone.
 
       # Kubernetes waits for up to 5 minutes before it starts a container again, and the node is not scraped meanwhile.
       - alert: WaystationNodeRestarts
@@ -172,12 +174,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A node restarts again and again
+          summary: A node keeps restarting
           description: >-
             {{ or $labels.pod $labels.instance }} has started {{ $value }} times in 30 minutes.
           action: >-
-            Look at the last log lines before it ended. Exit code 64 is a wrong configuration, 137 in a container
-            mostly a memory limit that is too low, or a liveness probe that failed.
+            Read the log from just before the last exit. Exit code 64 means an invalid configuration. In a container,
+            137 usually means that the memory limit is too low or a liveness probe failed.
 
   - name: waystation-clients
     rules:
@@ -192,10 +194,11 @@ groups:
         annotations:
           summary: A node is full and turns clients away
           description: >-
-            {{ or $labels.pod $labels.instance }} has refused connections for 5 minutes, for the reason
-            `{{ $labels.reason }}`.
+            {{ or $labels.pod $labels.instance }} has been refusing connections for 5 minutes (reason:
+            `{{ $labels.reason }}`).
           action: >-
-            `connections`: raise `RELAY_MAX_CONNECTIONS` or add nodes. `accept_error`: raise the limit of open files.
+            If the reason is `connections`, raise `RELAY_MAX_CONNECTIONS` or add nodes. For `accept_error`, raise the
+            limit of open files.
 
       - alert: WaystationRequestsFail
         expr: |
@@ -211,8 +214,8 @@ groups:
             Nodes of job {{ $labels.job }} answer {{ $value | humanize }} requests a second with `RELAY_UNAVAILABLE`,
             more than 5 % of those that they accept.
           action: >-
-            Look first at alerts on links and on nodes that are not seen. Without those, a node may have no memory
-            left for requests: compare `waystation_vault_record_bytes` with `RELAY_VAULT_RECORDS_BYTES`.
+            Check first for alerts about missing links or nodes. If there are none, a node may have run out of memory
+            for requests: compare `waystation_vault_record_bytes` with `RELAY_VAULT_RECORDS_BYTES`.
 
       # Strangers have no token, and a device that wakes has an expired one, so neither counts.
       - alert: WaystationTokensRefused
@@ -226,12 +229,12 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: More tokens are invalid than are admitted
+          summary: Most tokens are refused as invalid
           description: >-
             Nodes of job {{ $labels.job }} refuse {{ $value | humanize }} tokens a second with `{{ $labels.reason }}`.
           action: >-
-            If your users cannot connect, compare the key, `aud` and `iss` of their tokens with the settings
-            `RELAY_AUTH_…`, and the signer's clock with the nodes'. Otherwise a stranger tries tokens.
+            If your users cannot connect, compare the key, `aud` and `iss` of their tokens with the `RELAY_AUTH_…`
+            settings, and check the clocks of the issuer and the nodes. If they can, somebody may be guessing tokens.
 
       # Clients choose their push service, so some pushes always fail.
       - alert: WaystationPushesFail
@@ -248,8 +251,8 @@ groups:
             At nodes of job {{ $labels.job }}, {{ $value | humanize }} pushes a second fail. Blobs are still stored, and
             wait until their recipients connect.
           action: >-
-            The panel Pushes has the reason. For `failed` and `dropped`, see that nodes reach port 443 on the internet.
-            For `rejected`, check their clocks and `RELAY_WEB_PUSH_CONTACT`.
+            Look up the reason in the dashboard's Pushes panel. For `failed` and `dropped`, check that the nodes can
+            reach port 443 on the internet. For `rejected`, check their clocks and `RELAY_WEB_PUSH_CONTACT`.
 
       # Each libp2p peer has a queue `gossip` of its own, which fills up when a phone falls asleep.
       - alert: WaystationQueuesOverflow
@@ -261,13 +264,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A queue is full and loses messages
+          summary: A queue is full and drops messages
           description: >-
-            Queue `{{ $labels.queue }}` of {{ or $labels.pod $labels.instance }} has lost {{ $value | humanize }}
-            messages a second for 10 minutes. Requests and blobs come late or are repeated by clients; gossip and push
-            notifications are gone.
+            Queue `{{ $labels.queue }}` of {{ or $labels.pod $labels.instance }} has been dropping
+            {{ $value | humanize }} messages a second for 10 minutes. Requests and blobs arrive late or are retried by
+            clients. Gossip and push notifications are lost.
           action: >-
-            See whether the node, or the one that it sends to, is short of CPU or network, and add nodes.
+            Check whether the sending or the receiving node is short of CPU or bandwidth. If so, add nodes.
 
   - name: waystation-storage
     rules:
@@ -280,13 +283,13 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A node does not store blobs
+          summary: A node cannot store blobs
           description: >-
-            {{ or $labels.pod $labels.instance }} has answered senders with `Failed` for 5 minutes, for the reason
-            `{{ $labels.reason }}`.
+            {{ or $labels.pod $labels.instance }} has been answering senders with `Failed` for 5 minutes (reason:
+            `{{ $labels.reason }}`).
           action: >-
-            `store`: the disk or the database fails; the log says how. `store_full`: raise `RELAY_MAX_STORAGE_BYTES`
-            or, without PostgreSQL, add nodes. `disk_full`: enlarge the volume.
+            If the reason is `store`, look for disk or database errors in the log. For `store_full`, raise
+            `RELAY_MAX_STORAGE_BYTES`, or add nodes unless you use PostgreSQL. For `disk_full`, enlarge the volume.
 
       - alert: WaystationStorageNearlyFull
         expr: |
@@ -302,8 +305,8 @@ groups:
             {{ or $labels.pod $labels.instance }} stores {{ $value | humanizePercentage }} of
             `RELAY_MAX_STORAGE_BYTES`. At 100 % senders are answered with `Failed`.
           action: >-
-            Raise `RELAY_MAX_STORAGE_BYTES` if the disk has room, add nodes, or give the cluster another one that
-            takes blobs from it (`RELAY_FEDERATION_PEERS`).
+            Raise `RELAY_MAX_STORAGE_BYTES` if the disk has room, add nodes, or offload blobs to a federated cluster
+            (`RELAY_FEDERATION_PEERS`).
 
       - alert: WaystationDiskFull
         expr: |
@@ -314,13 +317,13 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A disk is full and takes no new blobs
+          summary: A disk is full, so new blobs are refused
           description: >-
-            The disk of {{ or $labels.pod $labels.instance }} has {{ $value | humanize1024 }}B free, less than the
-            reserve that new blobs must leave. Acknowledgments and purges go on.
+            The disk of {{ or $labels.pod $labels.instance }} has {{ $value | humanize1024 }}B free, which is less than
+            `RELAY_DISK_RESERVE_BYTES`. Acknowledgments and purges still work.
           action: >-
-            Enlarge the volume, or delete old backups on it. `waystation admin --addr ADDRESS offload`, with the admin
-            port of that node, moves blobs to another cluster.
+            Enlarge the volume, or delete old backups on it. To move blobs to a federated cluster, run
+            `waystation admin --addr ADDRESS offload` with the node's admin address.
 
       - alert: WaystationDiskFillsUp
         expr: |
@@ -333,10 +336,10 @@ groups:
         annotations:
           summary: A disk will be full within a day
           description: >-
-            If the disk of {{ or $labels.pod $labels.instance }} fills as it did in the last 6 hours, it takes no new
-            blobs in a day.
+            At the rate of the last 6 hours, the disk of {{ or $labels.pod $labels.instance }} will have no room for new
+            blobs within a day.
           action: >-
-            Enlarge the volume, or lower `RELAY_MAX_STORAGE_BYTES` so that the store ends before the disk does.
+            Enlarge the volume, or lower `RELAY_MAX_STORAGE_BYTES` so that the blobs cannot fill the disk.
 
       - alert: WaystationVolumeNearlyFull
         expr: |
@@ -352,7 +355,8 @@ groups:
           summary: The volume of a pod is nearly full
           description: >-
             Claim {{ $labels.persistentvolumeclaim }} has {{ $value | humanizePercentage }} of its volume left.
-          action: Enlarge the claim; the chart's README says how.
+          action: >-
+            Enlarge the PersistentVolumeClaim, as described in the chart's README.
 
       - alert: WaystationDiskSlow
         expr: |
@@ -369,8 +373,8 @@ groups:
             One in 100 synced writes of {{ or $labels.pod $labels.instance }} takes {{ $value | humanizeDuration }} or
             longer. Senders wait that long until their blobs are stored.
           action: >-
-            See what else writes to the disk, or move the data directory to a faster one. Network volumes often have a
-            limit on operations a second.
+            Check what else writes to the disk, or move the data directory to a faster one. Network volumes often have
+            an IOPS limit.
 
   - name: waystation-postgres
     rules:
@@ -385,11 +389,11 @@ groups:
         annotations:
           summary: A node cannot use its database
           description: >-
-            {{ or $labels.pod $labels.instance }} has not been able to write to PostgreSQL for 2 minutes. It stores no
-            blobs, and vaults cannot register at it.
+            {{ or $labels.pod $labels.instance }} has not been able to write to PostgreSQL for 2 minutes. Until it
+            reconnects, it refuses new blobs and vault registrations.
           action: >-
-            The node's log names the cause. See that the database has a primary, a synchronous standby if it waits for
-            one, room on its disk, and the right time. Nodes reconnect by themselves.
+            Look for the cause in the node's log. Check that the database has a primary, a synchronous standby if it
+            requires one, free disk space and a correct clock. Nodes reconnect automatically.
 
       # A single server is a choice; one that had a synchronous standby yesterday has lost it.
       - alert: WaystationPostgresMayLoseBlobs
@@ -409,11 +413,11 @@ groups:
         annotations:
           summary: A failover or a crash of the database could lose blobs
           description: >-
-            The durability of store {{ $labels.store }} is `{{ $labels.level }}`. Blobs whose senders were told
-            `Stored` can be lost, and acknowledged ones can come again.
+            The durability of store {{ $labels.store }} is `{{ $labels.level }}`. Blobs that were confirmed as `Stored`
+            could be lost, and acknowledged blobs could be delivered again.
           action: >-
-            `asynchronous`: turn on synchronous replication. `local`: bring back the standby that the database had.
-            `none`: turn on `fsync`. Silence this alert if your provider replicates the database's disk.
+            If the level is `asynchronous`, turn on synchronous replication. For `local`, bring back the lost standby.
+            For `none`, turn on `fsync`. Silence this alert if your provider replicates the database's disk.
 
       - alert: WaystationPostgresNearlyFull
         expr: |
@@ -430,8 +434,8 @@ groups:
             Store {{ $labels.store }} holds {{ $value | humanizePercentage }} of `RELAY_MAX_STORAGE_BYTES`. At 100 %
             all its nodes answer senders with `Failed`.
           action: >-
-            Raise `RELAY_MAX_STORAGE_BYTES` on all nodes if the database's disk has room, or give the cluster another
-            one that takes blobs from it (`RELAY_FEDERATION_PEERS`). More nodes add no room.
+            Raise `RELAY_MAX_STORAGE_BYTES` on all nodes if the database's disk has room, or offload blobs to a
+            federated cluster (`RELAY_FEDERATION_PEERS`). Adding nodes does not help, because they share the database.
 
       - alert: WaystationPostgresOldSnapshot
         expr: |
@@ -469,8 +473,8 @@ groups:
             One in 100 writes to store {{ $labels.store }} takes {{ $value | humanizeDuration }} or longer. Senders
             wait that long until their blobs are stored.
           action: >-
-            See whether the primary is short of CPU or disk, whether its synchronous standby lags, and whether dead
-            rows pile up.
+            Check whether the primary is short of CPU or disk throughput, its synchronous standby is lagging, or dead
+            rows are piling up.
 
   - name: waystation-regions
     rules:
@@ -482,11 +486,11 @@ groups:
         annotations:
           summary: A node has no link to another region
           description: >-
-            {{ or $labels.pod $labels.instance }} has not reached {{ $labels.peer }} for 5 minutes. Its clients do not
-            reach vaults, mailboxes and libp2p peers there.
+            {{ or $labels.pod $labels.instance }} has been unable to reach {{ $labels.peer }} for 5 minutes. Its clients
+            cannot reach vaults, mailboxes and libp2p peers in that region.
           action: >-
-            `waystation admin peers` prints the last error. See whether the other region serves, and let TCP through
-            to the port of its `RELAY_FEDERATION_ADDR`.
+            Run `waystation admin peers` to see the last error. Check that the other region is up, and allow TCP to its
+            `RELAY_FEDERATION_ADDR`.
 
       - alert: WaystationRegionRefused
         expr: |
@@ -499,12 +503,13 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Another region is refused
+          summary: Connections from another region are refused
           description: >-
-            Nodes of job {{ $labels.job }} refuse nodes of another cluster, for the reason `{{ $labels.reason }}`.
+            Nodes of job {{ $labels.job }} are refusing nodes of another cluster (reason: `{{ $labels.reason }}`).
           action: >-
-            The log of the nodes that refuse says more. Renew or replace the other side's certificate, or list its new
-            key in `RELAY_FEDERATION_PINS`. `unfit`: it runs another version, or both clusters have one name.
+            The refusing nodes log the details. Renew or replace the other side's certificate, or add its new key to
+            `RELAY_FEDERATION_PINS`. The reason `unfit` means that it runs an incompatible version, or that both
+            clusters have the same name.
 
   - name: waystation-process
     rules:
@@ -518,8 +523,8 @@ groups:
         annotations:
           summary: A node is about to run out of open files
           description: >-
-            {{ or $labels.pod $labels.instance }} has {{ $value | humanizePercentage }} of the files open that it may
-            have. At 100 % it takes no connections.
+            {{ or $labels.pod $labels.instance }} is at {{ $value | humanizePercentage }} of its limit of open files. At
+            100 % it cannot accept connections.
           action: Raise the limit of open files (`LimitNOFILE`, `ulimits`), or add nodes.
 
       - alert: WaystationCertificateExpires
@@ -531,10 +536,10 @@ groups:
           summary: A certificate expires within a week
           description: >-
             The certificate `{{ $labels.certificate }}` of {{ or $labels.pod $labels.instance }} has
-            {{ $value | humanizeDuration }} left. `federation`: links to other regions end when it expires. `admin`:
-            operators are locked out. `clients`, `turn`: clients cannot use TLS.
+            {{ $value | humanizeDuration }} left. Its expiry will lock out other regions (`federation`), operators
+            (`admin`) or TLS clients (`clients`, `turn`).
           action: >-
-            Renew it. The node takes new files within two seconds, without a restart.
+            Renew the certificate and replace its files. The node loads them within two seconds, without a restart.
 
       - alert: WaystationCertificateOrderFails
         expr: max by (namespace, job) (waystation_problems{kind="certificate_order_failed"}) > 0
@@ -542,12 +547,12 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A certificate cannot be ordered by ACME
+          summary: Ordering an ACME certificate keeps failing
           description: >-
             Nodes of job {{ $labels.job }} have failed for an hour to get or renew a certificate. The old one, if
             there is one, stays in effect until it expires.
           action: >-
-            `waystation admin certificates` shows the authority's error. Fix the cause, then type
+            `waystation admin certificates` shows the certificate authority's error. Fix the cause, then run
             `waystation admin certificates --renew NAME`.
 
       # The shortest certificates last 160 hours, and are renewed with more than two days left. Zero means that there
@@ -559,12 +564,12 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A certificate by ACME expires within a day
+          summary: An ACME certificate expires within a day
           description: >-
             The certificate for {{ $labels.name }} has {{ $value | humanizeDuration }} left at a node of job
             {{ $labels.job }}. Clients cannot use TLS after that.
           action: >-
-            `waystation admin certificates` shows why it was not renewed. Fix the cause, then type
+            `waystation admin certificates` shows why it was not renewed. Fix the cause, then run
             `waystation admin certificates --renew NAME`.
 
       # The counter has no series before its first step, and increase() does not see that step.
@@ -579,10 +584,10 @@ groups:
         annotations:
           summary: New certificates or tokens cannot be used
           description: >-
-            {{ or $labels.pod $labels.instance }} could not use the changed files of `{{ $labels.files }}`, and goes
-            on with what it had.
+            {{ or $labels.pod $labels.instance }} could not load the changed files of `{{ $labels.files }}`, and keeps
+            using their previous contents.
           action: >-
-            The log says what is wrong with them. Write the certificate and its key together.
+            The node's log says what is wrong with the files. Always replace a certificate and its key together.
 
   - name: waystation-turn
     rules:
@@ -596,15 +601,15 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A node makes no TURN allocations
+          summary: A node refuses new TURN allocations
           description: >-
-            {{ or $labels.pod $labels.instance }} has refused clients with good credentials for 5 minutes, for the
-            reason `{{ $labels.reason }}`. Their calls fail unless they reach their peers directly.
+            {{ or $labels.pod $labels.instance }} has been refusing clients with valid credentials for 5 minutes
+            (reason: `{{ $labels.reason }}`). Their calls fail unless they can connect directly.
           action: >-
-            `full`: raise `RELAY_TURN_MAX_ALLOCATIONS` or add nodes. `capacity`: set `RELAY_TURN_PUBLIC_IP` if the log
-            says that the machine has no public address. If it says `cannot open ports for TURN allocations`, the same
-            line has the reason. Otherwise widen the range from `RELAY_TURN_PORT_RANGE_START` to
-            `RELAY_TURN_PORT_RANGE_END`.
+            If the reason is `full`, raise `RELAY_TURN_MAX_ALLOCATIONS` or add nodes. For `capacity`, read the log. If
+            the machine has no public address, set `RELAY_TURN_PUBLIC_IP`. If you find
+            `cannot open ports for TURN allocations`, that line gives the cause. Otherwise widen the range from
+            `RELAY_TURN_PORT_RANGE_START` to `RELAY_TURN_PORT_RANGE_END`.
 
       - alert: WaystationTurnCredentialsRefused
         expr: |
@@ -617,11 +622,11 @@ groups:
         annotations:
           summary: Most TURN clients have wrong credentials
           description: >-
-            Nodes of job {{ $labels.job }} refuse {{ $value | humanize }} requests a second because they are signed with
-            another secret, and make fewer allocations than that.
+            Nodes of job {{ $labels.job }} refuse {{ $value | humanize }} requests a second for wrong credentials, which
+            is more than the allocations that they grant.
           action: >-
-            Give all nodes, and every program that makes credentials for them, the same `RELAY_TURN_SECRET`. If they
-            have it, somebody guesses.
+            Use the same `RELAY_TURN_SECRET` on all nodes and in every program that issues credentials. If you already
+            do, somebody may be guessing passwords.
 
       - alert: WaystationTurnLosesData
         expr: |
@@ -639,4 +644,4 @@ groups:
             {{ or $labels.pod $labels.instance }} loses {{ $value | humanize }} datagrams a second, more than 1 % of
             those that it relays. Voice and video stutter.
           action: >-
-            See whether the node is short of CPU or network. Raise `net.core.wmem_max` of the machine, or add nodes.
+            Check whether the node is short of CPU or bandwidth. Raise `net.core.wmem_max` on the machine, or add nodes.

@@ -74,90 +74,93 @@ macro_rules! kinds {
 kinds! {
     /// Writes to the data directory fail or hang.
     DiskFailing = "disk_failing", AT_ONCE,
-        "Make room on the disk, or repair it. The node tries again by itself.";
+        "Free some space on the disk, or repair it. The node retries automatically.";
     /// Less than the reserve is free.
     DiskFull = "disk_full", AT_ONCE,
         "Enlarge the disk, delete old backups on it, or lower RELAY_DISK_RESERVE_BYTES.";
     /// PostgreSQL cannot be used.
     DatabaseAway = "database_away", AT_ONCE,
-        "Check that the database runs, has a primary and can be reached. The node reconnects by itself.";
+        "Check that PostgreSQL is running, has a primary and is reachable. The node reconnects automatically.";
     /// Another host of the URL accepts writes to a copy of the store.
     DatabaseSplit = "database_split", AT_ONCE.with_warning(),
-        "Stop that server, and make it a standby of the one in use, or take it out of RELAY_POSTGRES_URL.";
+        "Stop the second server. Then make it a standby of the primary in use, or remove it from RELAY_POSTGRES_URL.";
     /// A node that is not in the cluster uses the store. The subject is its id.
     DatabaseShared = "database_shared", AT_ONCE.with_warning(),
-        "If that node belongs to this cluster, check RELAY_CLUSTER_SEEDS and the network. If not, stop it before it \
-         deletes blobs, and give it its own RELAY_CLUSTER_ID and database.";
+        "If the other node belongs to this cluster, check RELAY_CLUSTER_SEEDS and the network. If not, stop it before \
+         it deletes blobs, and give it its own RELAY_CLUSTER_ID and database.";
     /// Work for clients keeps failing, and no other problem says why. The subject is the kind of work.
     ServiceFailing = "service_failing", AT_ONCE.with_warning(),
-        "Remove the cause that the last error names; the log of that node has the errors before it. The entry ends once \
-         the work succeeds again.";
+        "Fix the cause of the error shown here. Earlier errors are in the node's log. The problem clears once the \
+         operation succeeds again.";
     /// The blobs are near their quota.
     StorageFull = "storage_full", AT_ONCE,
         "Raise RELAY_MAX_STORAGE_BYTES if the disk has room, or move blobs to another cluster with `waystation admin \
          --addr ADDRESS offload`, where ADDRESS is the admin port of the node that reports this.";
     /// A node has come back without its data. The subject is its id.
     DataLost = "data_lost", AT_ONCE,
-        "If its volume was not mounted, start that node again on its former data directory, or restore its backup. To \
-         accept the loss, type `waystation admin dismiss NODE` with its id.";
+        "If the node's volume was not mounted, restart it with its original data directory. Otherwise restore its \
+         backup, or accept the loss with `waystation admin dismiss NODE`, where NODE is its id.";
     /// A node has found damaged files in its store. The subject is its id.
     DataDamaged = "data_damaged", AT_ONCE,
-        "Check the disk of that node, and keep jobs that cut or delete files away from its data directory. Then \
-         restore its backup or, to accept the loss, type `waystation admin dismiss NODE` with its id.";
+        "Check the node's disk, and make sure that no cleanup job truncates or deletes files in its data directory. \
+         Then restore its backup, or accept the loss with `waystation admin dismiss NODE`, where NODE is its id.";
     /// A node has died, or has left with blobs. The subject is its id.
     NodeLost = "node_lost", LASTING,
-        "Start it again on its data directory, or restore its backup. If it is gone for good, type `waystation admin \
-         dismiss NODE` with its id.";
+        "Start it again with its data directory, or restore its backup. If it is gone for good, run `waystation \
+         admin dismiss NODE` with its id.";
     /// The seeds lead to other addresses, and no node answers there.
     NodeAlone = "node_alone", LASTING,
-        "Start the other nodes, let UDP through to the port of their RELAY_GOSSIP_ADDR, and compare \
-         RELAY_CLUSTER_SEEDS, RELAY_CLUSTER_ID and the cluster secret.";
+        "Check that the other nodes are running, and that the firewall allows UDP to their RELAY_GOSSIP_ADDR. Then \
+         check RELAY_CLUSTER_SEEDS, and that all nodes have the same RELAY_CLUSTER_ID and cluster secret.";
     /// Gossip of another node is refused. The subject is the reason.
     NodeRefused = "node_refused", REPEATED,
-        "Give all nodes the same RELAY_CLUSTER_ID and cluster secret, and no seeds of another cluster.";
+        "Give all nodes the same RELAY_CLUSTER_ID and cluster secret, and check that RELAY_CLUSTER_SEEDS does not \
+         point to another cluster on any of them.";
     /// The metadata of a live node cannot be used. The subject is its id.
     NodeIncompatible = "node_incompatible", AT_ONCE,
-        "Run releases that work together on all nodes.";
+        "Finish the upgrade or roll it back, so that all nodes run compatible releases. See docs/upgrades.md.";
     /// There is no link to a live node. The subject is its id.
     LinkDown = "link_down", LASTING,
-        "Let TCP through to the port of its RELAY_GRPC_ADDR, and check its RELAY_ADVERTISE_HOST.";
+        "Allow TCP to the other node's RELAY_GRPC_ADDR, and check that its RELAY_ADVERTISE_HOST is reachable.";
     /// The store is new or has lost data, and cannot catch up with the key bindings of the cluster.
     BindingsUnknown = "bindings_unknown", LASTING.with_warning(),
-        "Start the other nodes, and let this one reach them. If no other node has the cluster's data, start this one \
-         once without RELAY_CLUSTER_SEEDS.";
+        "Start the other nodes and make sure that this node can reach them, so that it can copy their key bindings. If \
+         no other node has the cluster's data, start this node once without RELAY_CLUSTER_SEEDS.";
     /// The clock differs from those of most other nodes.
     ClockWrong = "clock_wrong", AT_ONCE,
-        "Check the time synchronization of all nodes. The entry ends with the next sweep after the clocks agree.";
+        "Check time synchronisation (NTP) on all nodes. Once the clocks agree, the problem clears at the next cleanup \
+         of expired data.";
     /// Another node announces a libp2p address of this one with another peer id.
     PeerIdsDiffer = "peer_ids_differ", LASTING.with_warning(),
-        "Give all nodes the same RELAY_P2P_KEY, or each an address of its own in RELAY_P2P_EXTERNAL_ADDRS and \
-         RELAY_TLS_PUBLIC_ADDR. If no libp2p peer uses the cluster, set RELAY_P2P_ENABLED=false.";
+        "Give all nodes the same RELAY_P2P_KEY, or give each node its own address in RELAY_P2P_EXTERNAL_ADDRS and \
+         RELAY_TLS_PUBLIC_ADDR. If you do not use libp2p, set RELAY_P2P_ENABLED=false.";
     /// There is no link to a federated cluster. The subject is its URL.
     FederationDown = "federation_down", LASTING,
-        "Check that the cluster runs, that TCP gets through to its RELAY_FEDERATION_ADDR, and that both sides have the \
-         same secret or accept each other's certificates.";
+        "Check that the other cluster is running, that the firewall allows TCP to its RELAY_FEDERATION_ADDR, and that \
+         both sides have the same secret or accept each other's certificates.";
     /// Nodes of another cluster are refused. The subject is the reason.
     FederationRefused = "federation_refused", REPEATED,
-        "If the cluster is welcome, compare RELAY_FEDERATION_SECRET, or the certificates and RELAY_FEDERATION_PINS.";
+        "If you want to federate with that cluster, check that both sides have the same RELAY_FEDERATION_SECRET, or \
+         that its certificates are valid and match RELAY_FEDERATION_PINS.";
     /// A cluster calls that this node does not call. The subject is its id and region.
     FederationOneSided = "federation_one_sided", LASTING.with_warning(),
-        "Add its URL to RELAY_FEDERATION_PEERS on all nodes of this cluster; `waystation admin --addr ADDRESS peers \
-         add URL` does so at the node with that admin port, until it restarts.";
+        "Add the other cluster's URL to RELAY_FEDERATION_PEERS on all nodes of this cluster. To connect one node right \
+         away, until its next restart, run `waystation admin --addr ADDRESS peers add URL` with its admin address.";
     /// A certificate expires within a week, or has expired. The subject is its port.
     CertificateExpires = "certificate_expires", AT_ONCE.with_warning(),
-        "Renew it. The node takes new files without a restart.";
+        "Renew the certificate and replace its files. The node loads them without a restart.";
     /// The last order of a certificate by ACME has failed. The subject is the name.
     CertificateOrderFailed = "certificate_order_failed", AT_ONCE,
-        "Check that the name resolves to this cluster, and that its port 443 reaches the TLS port. Port 80 works \
-         instead only if it reaches RELAY_LISTEN_ADDR, which is port 8080 by default. The cluster tries again by \
-         itself; `waystation admin certificates --renew NAME` does so at once.";
+        "Check that the domain resolves to this cluster, and that its port 443 reaches the TLS port. Port 80 works \
+         instead only if it reaches RELAY_LISTEN_ADDR, which is port 8080 by default. The cluster retries \
+         automatically. To retry now, run `waystation admin certificates --renew NAME`.";
     /// Changed files of a certificate or secret cannot be used. The subject is the path of one.
     FilesInvalid = "files_invalid", AT_ONCE,
-        "Correct the files before the node restarts. Until then their old contents stay in effect.";
+        "Fix the files before the next restart. The running node keeps using their previous contents.";
     /// The JWK Set cannot be fetched from its URL.
     AuthKeysUnavailable = "auth_keys_unavailable", AT_ONCE.with_warning(),
-        "Check the URL, and that this node can reach it. The node admits tokens by the last set that it has fetched, \
-         but has none after a restart.";
+        "Check the URL in RELAY_AUTH_JWKS, and that the node can reach it. Avoid restarting the node meanwhile: it \
+         keeps using any keys that it has already fetched, but a restart discards them.";
 }
 
 impl Kind {
