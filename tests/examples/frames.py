@@ -1,4 +1,4 @@
-"""Plays the conversations of docs/mailboxes.md against two nodes, and compares every answer with the page."""
+"""Plays the conversations of docs/mailbox-protocol.md against two nodes, and compares every answer with the page."""
 
 import json
 import os
@@ -10,7 +10,7 @@ from pathlib import Path
 from websockets.sync.client import ClientConnection, connect
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs/mailboxes.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/mailbox-protocol.md").read_text(encoding="utf-8")
 LINE = re.compile(r"^(\w+) +([→←]) (\S+) +(\{.*\})(?: \+ (\w+))?$", re.MULTILINE)
 NAMES = re.compile(r"\b(ALICE|BOB|CAROL|PHONE|LAPTOP|HASH)\b")
 TIMEOUT_SECONDS = 30
