@@ -18,7 +18,7 @@ FROM gcr.io/distroless/cc-debian13
 COPY --from=build /NOTICES /usr/share/doc/waystation/
 COPY --from=build /cache/waystation/target/release/waystation /usr/local/bin/waystation
 ENV RELAY_DATA_DIR=/data
-# Less than drainingSeconds in railway.toml.
+# Less than RAILWAY_DEPLOYMENT_DRAINING_SECONDS in railway.env.
 ENV RELAY_DRAIN_TIMEOUT_SECS=240
 ENV RELAY_LOG_FORMAT=json
 ENTRYPOINT ["waystation"]

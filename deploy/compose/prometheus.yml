@@ -12,7 +12,7 @@ scrape_configs:
       - targets: ["us-1:9090", "us-2:9090"]
         labels: {namespace: us}
     relabel_configs:
-      # The boards tell nodes apart by the label that Kubernetes gives them.
+      # The dashboards tell nodes apart by the label that Kubernetes gives them.
       - source_labels: [__address__]
         regex: (.+):.+
         target_label: pod
