@@ -13,7 +13,7 @@ pub struct Setting {
     pub kind: Kind,
     /// The default value; `None`: unset.
     pub default: Option<&'static str>,
-    /// The help text: one sentence without the final full stop.
+    /// The help text, without the final full stop.
     pub doc: &'static str,
     /// Further environment variables that set it.
     pub aliases: &'static [Alias],

@@ -9,31 +9,36 @@ settings! {
     ADMIN_ADDR = Setting::new(
         "RELAY_ADMIN_ADDR",
         Kind::Address,
-        "Address of the admin port (gRPC); beyond loopback it needs a token or certificates",
+        "Address of the admin port (gRPC). Any address other than loopback requires a token or client certificates",
     )
     .or("127.0.0.1:9091");
     ADMIN_TOKEN_FILE = Setting::new(
         "RELAY_ADMIN_TOKEN_FILE",
         Kind::Path,
-        "File with the bearer token that calls to the admin port need, at least 16 characters; unset: they need none",
+        "File with the bearer token for the admin port, at least 16 characters long. If unset, no token is required",
     );
     ADMIN_SECONDARY_TOKEN_FILE = Setting::new(
         "RELAY_ADMIN_SECONDARY_TOKEN_FILE",
         Kind::Path,
-        "File with a second token that is accepted too, while operators replace theirs; empty: none",
+        "File with a second admin token to accept during a rotation. The file may be empty",
     );
-    ADMIN_TLS_CERT =
-        Setting::new("RELAY_ADMIN_TLS_CERT", Kind::Path, "Certificate of the admin port, in PEM; unset: plain text");
+    ADMIN_TLS_CERT = Setting::new(
+        "RELAY_ADMIN_TLS_CERT",
+        Kind::Path,
+        "PEM file with the certificate of the admin port. If unset, the port does not use TLS",
+    );
     ADMIN_TLS_KEY =
         Setting::new("RELAY_ADMIN_TLS_KEY", Kind::Path, "Private key of the admin port's certificate, in PEM");
     ADMIN_TLS_CA = Setting::new(
         "RELAY_ADMIN_TLS_CA",
         Kind::Path,
-        "Authorities, in PEM, that must have issued the certificates of callers; unset: callers need none",
+        "PEM file with the CAs that issue client certificates for the admin port. If unset, clients need no \
+         certificate",
     );
     BACKUP_DIR = Setting::new(
         "RELAY_BACKUP_DIR",
         Kind::Path,
-        "Folder for backups, best on the disk of the data directory; unset: backups in the data directory",
+        "Directory for backups, ideally on the same disk as the data directory. Defaults to backups/ in the data \
+         directory",
     );
 }

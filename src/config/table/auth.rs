@@ -10,18 +10,23 @@ settings! {
     AUTH_SECRET = Setting::new(
         "RELAY_AUTH_SECRET",
         Kind::SigningSecret,
-        "Secret with which your server signs tokens (HS256); without it and RELAY_AUTH_JWKS, everybody is admitted",
+        "Secret with which your server signs admission tokens (HS256). If neither this nor RELAY_AUTH_JWKS is set, \
+         everybody is admitted",
     );
-    AUTH_SECRET_FILE = Setting::new("RELAY_AUTH_SECRET_FILE", Kind::Path, "File with the secret of tokens");
+    AUTH_SECRET_FILE = Setting::new(
+        "RELAY_AUTH_SECRET_FILE",
+        Kind::Path,
+        "File with the secret that signs admission tokens",
+    );
     AUTH_SECONDARY_SECRET = Setting::new(
         "RELAY_AUTH_SECONDARY_SECRET",
         Kind::SigningSecret,
-        "Another secret whose tokens are admitted, for the time in which you replace the secret",
+        "Second signing secret to accept during a rotation",
     );
     AUTH_SECONDARY_SECRET_FILE = Setting::new(
         "RELAY_AUTH_SECONDARY_SECRET_FILE",
         Kind::Path,
-        "File with the secondary secret of tokens; an empty file means that there is none",
+        "File with the second signing secret. The file may be empty",
     );
     AUTH_JWKS = Setting::new(
         "RELAY_AUTH_JWKS",
@@ -43,13 +48,14 @@ settings! {
     SUBJECT_MAX_CONNECTIONS = Setting::new(
         "RELAY_SUBJECT_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Open WebSockets of one subject (sub) of tokens",
+        "Maximum open WebSockets per user, as identified by the token's subject (sub)",
     )
     .or("100");
     SUBJECT_RATE_LIMIT = Setting::new(
         "RELAY_SUBJECT_RATE_LIMIT",
         per_minute(100_000_000),
-        "HTTP requests, connections and renewed tokens of one subject; and as many messages to mailboxes and vaults",
+        "Rate limit per user for HTTP requests, new connections and token renewals. The same limit applies separately \
+         to messages for mailboxes and vaults",
     )
     .or("600");
 }

@@ -21,27 +21,27 @@ settings! {
     FEDERATION_ADDR = Setting::new(
         "RELAY_FEDERATION_ADDR",
         Kind::Address,
-        "Address to which federated clusters connect",
+        "Address to listen on for federated clusters",
     )
     .or("127.0.0.1:7402")
     .aliases(&[Alias::whole("RELAY_FEDERATION_MTLS_ADDR")]);
     FEDERATION_TLS_CERT = Setting::new(
         "RELAY_FEDERATION_TLS_CERT",
         Kind::Path,
-        "Certificate that this node presents to other clusters, in PEM; beyond loopback, the federation needs \
-         certificates or a secret",
+        "PEM file with the certificate that this node presents to other clusters. Except on loopback, federation \
+         requires certificates or a secret",
     );
     FEDERATION_TLS_KEY =
         Setting::new("RELAY_FEDERATION_TLS_KEY", Kind::Path, "Private key of the federation certificate, in PEM");
     FEDERATION_TLS_CA = Setting::new(
         "RELAY_FEDERATION_TLS_CA",
         Kind::Path,
-        "Authorities, in PEM, that must have issued the certificates of other clusters",
+        "PEM file with the CAs that issue the certificates of other clusters",
     );
     FEDERATION_PINS = Setting::new(
         "RELAY_FEDERATION_PINS",
         Kind::Pins,
-        "Pinned keys of relays of other clusters: the SHA-256 of each public key",
+        "Public keys to pin for nodes of other clusters, each given as its SHA-256 hash",
     );
     FEDERATION_SECRET = Setting::new(
         "RELAY_FEDERATION_SECRET",
@@ -53,35 +53,36 @@ settings! {
     FEDERATION_SECONDARY_SECRET = Setting::new(
         "RELAY_FEDERATION_SECONDARY_SECRET",
         Kind::Secret,
-        "Second federation secret that is accepted too, while the first is replaced in one cluster after the other",
+        "Second federation secret to accept while you rotate the secret cluster by cluster",
     );
     FEDERATION_SECONDARY_SECRET_FILE = Setting::new(
         "RELAY_FEDERATION_SECONDARY_SECRET_FILE",
         Kind::Path,
-        "File with the second federation secret; empty: none",
+        "File with the second federation secret. The file may be empty",
     );
     FEDERATION_INSECURE = Setting::new(
         "RELAY_FEDERATION_INSECURE",
         choice(&["true", "false"]),
-        "Whether clusters need no authentication anywhere: anyone who reaches the port can read and delete blobs",
+        "Whether to allow federation without authentication on any address. Anyone who reaches the port can then read \
+         and delete blobs",
     )
     .or("false");
     FEDERATION_RELAY_ID = Setting::new(
         "RELAY_FEDERATION_RELAY_ID",
         Kind::Name,
-        "Name of this node towards other clusters; unset: taken from its certificate, or generated and kept in the \
-         data directory",
+        "Name by which other clusters know this node. By default, it comes from the certificate, or is generated and \
+         saved in the data directory",
     );
     FEDERATION_PEER_TIMEOUT = Setting::new(
         "RELAY_FEDERATION_PEER_TIMEOUT",
         seconds(1, 3600),
-        "Timeout of a federated cluster's first answer, and of its silence on a link",
+        "How long to wait for a federated cluster's first response, and how long its link may stay silent",
     )
     .or("30");
     FEDERATION_CAPACITY_INTERVAL = Setting::new(
         "RELAY_FEDERATION_CAPACITY_INTERVAL",
         seconds(1, 86_400),
-        "Interval at which federated clusters are told how much is stored",
+        "How often this node reports its storage usage to federated clusters",
     )
     .or("60");
     FEDERATION_OFFLOAD_THRESHOLD = Setting::new(
@@ -93,8 +94,8 @@ settings! {
     FEDERATION_OFFLOAD_REFUSE = Setting::new(
         "RELAY_FEDERATION_OFFLOAD_REFUSE",
         Kind::Ratio,
-        "Share of RELAY_MAX_STORAGE_BYTES above which this node refuses blobs of federated clusters; above the \
-         threshold",
+        "Share of RELAY_MAX_STORAGE_BYTES above which this node refuses blobs from federated clusters. Must be higher \
+         than the offload threshold",
     )
     .or("0.95");
 }

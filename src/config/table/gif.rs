@@ -23,7 +23,7 @@ settings! {
     P2P_GIF_API_KEY = Setting::new(
         "RELAY_P2P_GIF_API_KEY",
         Kind::Token,
-        "API key of the GIF provider; unset: peers are told that there are no GIFs",
+        "API key for the GIF provider. If unset, GIF search is unavailable",
     )
     .aliases(&[Alias::whole("KLIPY_API_KEY")]);
     P2P_GIF_API_KEY_FILE =
@@ -37,32 +37,34 @@ settings! {
     P2P_GIF_CONTENT_FILTER => content_filter: String = Setting::new(
         "RELAY_P2P_GIF_CONTENT_FILTER",
         choice(&["high", "medium", "low", "off"]),
-        "Content filter of the GIF provider: high finds what film ratings call G, medium PG as well, low PG-13 as well",
+        "Content filter for GIF searches. In terms of film ratings, high allows G, medium up to PG, and low up to \
+         PG-13",
     )
     .or("medium");
     P2P_GIF_TIMEOUT_SECS => timeout: Duration = Setting::new(
         "RELAY_P2P_GIF_TIMEOUT_SECS",
         seconds(1, 14),
-        "Timeout of a request to the GIF provider; clients wait for 15 seconds",
+        "Timeout for requests to the GIF provider. Clients give up after 15 seconds",
     )
     .or("10");
     P2P_GIF_RATE_LIMIT => rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_GIF_RATE_LIMIT",
         per_minute(100_000),
-        "Requests of this node to the GIF provider, an eighth of them for one address; the alias stands for 100",
+        "Rate limit for this node's requests to the GIF provider. One IP address may use an eighth of it. \
+         KLIPY_TEST_KEY=true sets it to 100",
     )
     .or("3000")
     .aliases(&[Alias::switch("KLIPY_TEST_KEY", "100")]);
     P2P_GIF_PEER_RATE_LIMIT => peer_rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_GIF_PEER_RATE_LIMIT",
         per_minute(100_000_000),
-        "GIF searches of one libp2p peer",
+        "Rate limit for GIF searches per libp2p peer",
     )
     .or("60");
     P2P_GIF_ADDRESS_RATE_LIMIT => address_rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_GIF_ADDRESS_RATE_LIMIT",
         per_minute(100_000_000),
-        "GIF searches from one address",
+        "Rate limit for GIF searches per IP address",
     )
     .or("600");
     P2P_GIF_CACHE_BYTES => cache_bytes: u64 = Setting::new(

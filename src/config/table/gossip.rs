@@ -35,37 +35,37 @@ settings! {
     P2P_GOSSIP_RATE_LIMIT => rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_GOSSIP_RATE_LIMIT",
         per_minute(100_000_000),
-        "Gossipsub messages that are forwarded from one libp2p peer",
+        "Rate limit for gossipsub messages forwarded from one libp2p peer",
     )
     .or("600");
     P2P_GOSSIP_BYTES = Setting::new(
         "RELAY_P2P_GOSSIP_BYTES",
         bytes(128 * KIB, TIB),
-        "Bytes of gossipsub messages that are forwarded from one libp2p peer in a minute",
+        "Maximum gossipsub traffic per minute forwarded from one libp2p peer",
     )
     .or("8388608");
     P2P_GOSSIP_ADDRESS_RATE_LIMIT => address_rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_GOSSIP_ADDRESS_RATE_LIMIT",
         per_minute(100_000_000),
-        "Gossipsub messages that are forwarded from one address",
+        "Rate limit for gossipsub messages forwarded from one IP address",
     )
     .or("6000");
     P2P_GOSSIP_ADDRESS_BYTES = Setting::new(
         "RELAY_P2P_GOSSIP_ADDRESS_BYTES",
         bytes(128 * KIB, TIB),
-        "Bytes of gossipsub messages that are forwarded from one address in a minute",
+        "Maximum gossipsub traffic per minute forwarded from one IP address",
     )
     .or("67108864");
     P2P_GOSSIP_SEND_BYTES = Setting::new(
         "RELAY_P2P_GOSSIP_SEND_BYTES",
         bytes(128 * KIB, TIB),
-        "Bytes of gossipsub messages that a node sends to all its peers together in a minute; more are dropped",
+        "Maximum gossipsub traffic per minute that this node sends in total. Further messages are dropped",
     )
     .or("8589934592");
     P2P_GOSSIP_QUEUE_BYTES = Setting::new(
         "RELAY_P2P_GOSSIP_QUEUE_BYTES",
         bytes(128 * KIB, 64 * GIB),
-        "Memory for queued gossipsub messages, each counted once; more are dropped",
+        "Memory for queued gossipsub messages, each counted once. When it is full, further messages are dropped",
     )
     .or("67108864");
 }

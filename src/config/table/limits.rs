@@ -17,34 +17,38 @@ settings! {
     MAX_CONNECTIONS => max_connections: usize = Setting::new(
         "RELAY_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Open client connections on this node",
+        "Maximum client connections on this node",
     )
     .or("100000");
     ADDRESS_MAX_CONNECTIONS => address_max_connections: usize = Setting::new(
         "RELAY_ADDRESS_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Open client connections from one address",
+        "Maximum client connections per IP address",
     )
     .or("1000");
     ADDRESS_RATE_LIMIT => address_rate: NonZeroU32 = Setting::new(
         "RELAY_ADDRESS_RATE_LIMIT",
         per_minute(100_000_000),
-        "HTTP requests and connection attempts from one address; and as many mailbox messages, or RELAY_RATE_LIMIT if \
-         that is more",
+        "Rate limit per IP address for HTTP requests and connection attempts. Its mailbox messages are limited \
+         separately, to this value or RELAY_RATE_LIMIT, whichever is higher",
     )
     .or("6000");
-    CONNECTION_RATE_LIMIT => connection_rate: NonZeroU32 =
-        Setting::new("RELAY_CONNECTION_RATE_LIMIT", per_minute(100_000_000), "Frames on one connection").or("60000");
+    CONNECTION_RATE_LIMIT => connection_rate: NonZeroU32 = Setting::new(
+        "RELAY_CONNECTION_RATE_LIMIT",
+        per_minute(100_000_000),
+        "Rate limit for frames on one connection",
+    )
+    .or("60000");
     MAX_MESSAGE_SIZE => max_message_size: usize = Setting::new(
         "RELAY_MAX_MESSAGE_SIZE",
         bytes(KIB, 64 * MIB),
-        "The largest message or request body from a client",
+        "Maximum size of a client's message or request body",
     )
     .or("1048576");
     SEND_QUEUE_BYTES => send_queue_bytes: usize = Setting::new(
         "RELAY_SEND_QUEUE_BYTES",
         bytes(4 * KIB, GIB),
-        "Size of a connection's send queue; must hold the largest message and 1024 bytes",
+        "Size of each connection's send queue. Must be at least RELAY_MAX_MESSAGE_SIZE plus 1024 bytes",
     )
     .or("4194304");
     WRITE_TIMEOUT_SECS => write_timeout: Duration =
@@ -52,14 +56,14 @@ settings! {
     HANDSHAKE_TIMEOUT_SECS => handshake_timeout: Duration = Setting::new(
         "RELAY_HANDSHAKE_TIMEOUT_SECS",
         seconds(1, 300),
-        "Timeout of a client's request, and of its handshake",
+        "Timeout for receiving a client's HTTP request or handshake",
     )
     .or("10");
     IDLE_TIMEOUT_MS => idle_timeout: Duration = Setting::new(
         "RELAY_IDLE_TIMEOUT_MS",
         Kind::integer(1000, 86_400_000, Unit::Milliseconds),
-        "Agent connections without traffic and without pending requests, and mailbox connections without traffic, are \
-         closed after this",
+        "How long an agent or mailbox connection may be idle before it is closed. An agent with pending requests is \
+         not idle",
     )
     .or("300000")
     .aliases(&[Alias::whole("DCP_TIMEOUT"), Alias::seconds("RELAY_IDLE_TIMEOUT")])
@@ -67,20 +71,21 @@ settings! {
     TRACKED_ADDRESSES => tracked_addresses: usize = Setting::new(
         "RELAY_TRACKED_ADDRESSES",
         count(100, 10_000_000),
-        "Addresses whose rates are limited individually; all others share one budget",
+        "Number of IP addresses that get their own rate limits. Any further addresses share one budget",
     )
     .or("100000");
     DRAIN_TIMEOUT_SECS = Setting::new(
         "RELAY_DRAIN_TIMEOUT_SECS",
         seconds(0, 86_400),
-        "Timeout of a drain before the process exits; 0 exits at once",
+        "How long a drain may take before the process exits. With 0, it exits immediately",
     )
     .or("300")
     .aliases(&[Alias::whole("RELAY_FEDERATION_DRAIN_TIMEOUT")]);
     DRAIN_DELAY_SECS = Setting::new(
         "RELAY_DRAIN_DELAY_SECS",
         seconds(0, 3_600),
-        "Time for which a node that an operator drains is not ready and still serves, until load balancers know",
+        "How long a node that you drain keeps serving while it reports not ready, so that load balancers have time to \
+         notice",
     )
     .or("0");
     TRUSTED_PROXIES = Setting::new(
@@ -91,15 +96,18 @@ settings! {
     PROXY_PROTOCOL = Setting::new(
         "RELAY_PROXY_PROTOCOL",
         Kind::ProxiedPorts,
-        "Ports at which trusted proxies must begin each connection with the PROXY protocol, while the others refuse \
-         it; unset: the ports for clients believe it if it is there, libp2p ignores it, and TURN refuses it",
+        "Ports on which trusted proxies must send a PROXY protocol header. The other ports then refuse it. If unset, \
+         the header is optional on client ports, ignored by libp2p and refused by TURN",
     );
     CLIENT_IP_HEADER = Setting::new(
         "RELAY_CLIENT_IP_HEADER",
         Kind::Header,
-        "Header in which trusted proxies report the client's address, such as X-Real-IP or Fly-Client-IP; unset: \
+        "Header in which trusted proxies report the client's address, such as X-Real-IP or Fly-Client-IP. Defaults to \
          X-Forwarded-For and Forwarded",
     );
-    CORS_ORIGINS =
-        Setting::new("RELAY_CORS_ORIGINS", Kind::Origins, "Origins of web pages that may call the HTTP interface");
+    CORS_ORIGINS = Setting::new(
+        "RELAY_CORS_ORIGINS",
+        Kind::Origins,
+        "Origins of web pages that may call the HTTP API. This does not restrict WebSockets, which any origin can open",
+    );
 }

@@ -19,43 +19,45 @@ settings! {
     RATE_LIMIT => rate: NonZeroU32 = Setting::new(
         "RELAY_RATE_LIMIT",
         per_minute(10_000_000),
-        "Mailbox messages of one identity, or of one name at one address; acknowledgments are free",
+        "Rate limit for mailbox messages per proven key or, for clients without one, per client id and IP address. \
+         Acknowledgments do not count",
     )
     .or("60");
     RECOVERY_RATE_LIMIT => recovery_rate: NonZeroU32 = Setting::new(
         "RELAY_RECOVERY_RATE_LIMIT",
         per_minute(10_000_000),
-        "Recovery proofs stored and requested by one identity or address",
+        "Rate limit for storing and fetching recovery proofs, per identity or IP address",
     )
     .or("10");
     MAX_BLOBS_PER_USER => max_blobs: Option<u64> = Setting::new(
         "RELAY_MAX_BLOBS_PER_USER",
         count(0, 1_000_000_000),
-        "Blobs stored in one mailbox; 0 for no limit",
+        "Maximum blobs in one mailbox, or 0 for no limit",
     )
     .or("1000");
     MAX_STORAGE_PER_USER => max_bytes: Option<u64> = Setting::new(
         "RELAY_MAX_STORAGE_PER_USER",
         bytes(0, TIB),
-        "Bytes stored in one mailbox, 512 for each blob included; 0 for no limit",
+        "Maximum size of one mailbox, or 0 for no limit. Each blob counts as its size plus 512 bytes",
     )
     .or("50000000");
     MAX_MESSAGES_PER_DEVICE => max_device_messages: Option<u64> = Setting::new(
         "RELAY_MAX_MESSAGES_PER_DEVICE",
         count(0, 1_000_000_000),
-        "Messages of a client's other devices that are stored for one device; 0 for no limit but those of a mailbox",
+        "Maximum device sync messages waiting for one device. With 0, only the mailbox limits apply",
     )
     .or("0");
     MAX_SENDER_SHARE => sender_share: f64 = Setting::new(
         "RELAY_MAX_SENDER_SHARE",
         Kind::Ratio,
-        "Share of a mailbox that may be filled with one key, and share that may be filled from one address",
+        "Largest share of a mailbox that one sender may fill, counted both per key and per IP address",
     )
     .or("0.5");
     MAX_STORAGE_BYTES => total_bytes: u64 = Setting::new(
         "RELAY_MAX_STORAGE_BYTES",
         bytes(MIB, 1024 * TIB),
-        "Bytes stored in all mailboxes of this node, or of its PostgreSQL database, 512 for each blob included",
+        "Maximum total size of the mailboxes on this node, or in its PostgreSQL database. Each blob counts as its size \
+         plus 512 bytes",
     )
     .or("1073741824");
     BLOB_TTL_SECS => ttl: Duration =
@@ -63,19 +65,19 @@ settings! {
     CLEANUP_INTERVAL => cleanup_interval: Duration = Setting::new(
         "RELAY_CLEANUP_INTERVAL",
         seconds(1, 86_400),
-        "Interval at which the disk space of expired blobs is freed; they are not delivered meanwhile",
+        "How often expired blobs are deleted from disk. Their delivery stops as soon as they expire",
     )
     .or("3600");
     DEDUP_MEMORY_SECS => dedup_memory: Duration = Setting::new(
         "RELAY_DEDUP_MEMORY_SECS",
         seconds(0, 31_536_000),
-        "Time for which an acknowledged or purged message is remembered, so that a duplicate is not stored",
+        "How long an acknowledged or purged message is remembered, so that a retry does not store it again",
     )
     .or("86400");
     REQUIRE_PROOF => require_proof: bool = Setting::new(
         "RELAY_REQUIRE_PROOF",
         Kind::Boolean,
-        "Whether only clients that prove a key may read, acknowledge and purge a mailbox; others can still send",
+        "Whether clients must prove their key to read, acknowledge or purge a mailbox. Sending needs no proof",
     )
     .or("false");
 }
@@ -94,8 +96,8 @@ settings! {
     NOISE_STATIC_KEY = Setting::new(
         "RELAY_NOISE_STATIC_KEY",
         Kind::NoiseKey,
-        "Static Noise key of the relay; unset: derived from the cluster secret, or generated and kept in the data \
-         folder",
+        "The relay's static Noise key. By default, it is derived from the cluster secret, or generated and saved in \
+         the data directory",
     );
     NOISE_STATIC_KEY_FILE = Setting::new("RELAY_NOISE_STATIC_KEY_FILE", Kind::Path, "File with the static Noise key");
     REQUIRE_NOISE_ENCRYPTION => required: bool = Setting::new(
@@ -107,6 +109,6 @@ settings! {
     TLS_VERIFIED = Setting::new(
         "RELAY_TLS_VERIFIED",
         Kind::Boolean,
-        "Accepted because the original relay needs it; has no effect",
+        "Has no effect. Accepted for compatibility with Vauchi's relay",
     );
 }

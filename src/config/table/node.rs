@@ -10,23 +10,28 @@ settings! {
     SERVICES = Setting::new(
         "RELAY_SERVICES",
         Kind::Services,
-        "Services that this node offers to clients; it opens no port for the others, and refuses their clients",
+        "Services that this node offers. It opens no ports for other services, and refuses their clients",
     )
     .or("all");
     LISTEN_ADDR = Setting::new(
         "RELAY_LISTEN_ADDR",
         Kind::Address,
-        "Address to which clients connect; port 0 picks a free one",
+        "Address of the client port (HTTP and WebSocket, without TLS). Port 0 picks a free port",
     )
     .or("0.0.0.0:8080")
     .aliases(&[Alias::host("HOST"), Alias::host("DCP_RELAY_HOST"), Alias::port("PORT"), Alias::port("DCP_RELAY_PORT")])
     .flags(&[Alias::host("--host"), Alias::port("--port")]);
-    DATA_DIR = Setting::new("RELAY_DATA_DIR", Kind::Path, "Folder for all data that must outlive the process")
-        .or("./data");
+    DATA_DIR = Setting::new(
+        "RELAY_DATA_DIR",
+        Kind::Path,
+        "Directory for persistent data, such as blobs, keys and certificates",
+    )
+    .or("./data");
     STORAGE_BACKEND = Setting::new(
         "RELAY_STORAGE_BACKEND",
         Kind::Choice { accepted: &["rocksdb", "memory", "postgres"], replaced: &[("sqlite", "rocksdb")] },
-        "Storage backend; memory loses all data at exit, and postgres is one database for all nodes",
+        "Where to store data: rocksdb uses the data directory, postgres uses one database for all nodes, and memory \
+         loses everything on exit",
     )
     .or("rocksdb");
 }
@@ -43,13 +48,13 @@ settings! {
     ROCKSDB_WRITE_BUFFER_BYTES => write_buffer_bytes: usize = Setting::new(
         "RELAY_ROCKSDB_WRITE_BUFFER_BYTES",
         bytes(MIB, 64 * GIB),
-        "Size of the write buffers of RocksDB: changes that are in the log but not yet in sorted files",
+        "Memory for RocksDB's write buffers (memtables)",
     )
     .or("67108864");
     DISK_RESERVE_BYTES => reserve_bytes: u64 = Setting::new(
         "RELAY_DISK_RESERVE_BYTES",
         bytes(0, 1024 * TIB),
-        "Disk space that new blobs leave free; acknowledgments, purges and compaction may use it",
+        "Free disk space below which new blobs are refused, to leave room for acknowledgments, purges and compaction",
     )
     .or("268435456");
 }
@@ -60,7 +65,7 @@ settings! {
     OUTBOUND_CA_FILE = Setting::new(
         "RELAY_OUTBOUND_CA_FILE",
         Kind::Path,
-        "Authorities, in PEM, that push notifications, JWK Sets, GIF searches and traces over https trust besides the \
-         public ones",
+        "PEM file with additional CAs to trust for outgoing HTTPS, such as push notifications, JWK Sets, GIF searches \
+         and traces",
     );
 }

@@ -17,7 +17,7 @@ settings! {
     LOG_LEVEL => level: String = Setting::new(
         "RELAY_LOG_LEVEL",
         Kind::LogFilter,
-        "Log level, or directives for modules",
+        "Log level, or a filter with levels per module",
     )
     .or("info")
     .aliases(&[Alias::whole("LOG_LEVEL"), Alias::whole("RUST_LOG"), Alias::switch("DCP_RELAY_DEBUG", "debug")])
@@ -50,15 +50,19 @@ settings! {
     METRICS_ADDR = Setting::new(
         "RELAY_METRICS_ADDR",
         Kind::Address,
-        "Address of a separate port for /metrics, /health and /ready, whose connections clients cannot use up; unset \
-         opens none",
+        "Address of an optional separate port for /metrics, /health and /ready, which stays reachable when the client \
+         port is full",
     );
     METRICS_TOKEN = Setting::new(
         "RELAY_METRICS_TOKEN",
         Kind::Token,
-        "Bearer token that readers of /metrics need, on either port; unset: they need none",
+        "Bearer token required for /metrics on either port. If unset, no token is required",
     );
     METRICS_TOKEN_FILE = Setting::new("RELAY_METRICS_TOKEN_FILE", Kind::Path, "File with the token for /metrics");
-    PUBLIC_METRICS => public: bool =
-        Setting::new("RELAY_PUBLIC_METRICS", Kind::Boolean, "Whether /metrics is on the client port").or("true");
+    PUBLIC_METRICS => public: bool = Setting::new(
+        "RELAY_PUBLIC_METRICS",
+        Kind::Boolean,
+        "Whether the client port serves /metrics",
+    )
+    .or("true");
 }

@@ -28,48 +28,54 @@ settings! {
     P2P_PORT = Setting::new(
         "RELAY_P2P_PORT",
         Kind::integer(0, 65_535, Unit::Count),
-        "Port for libp2p peers, over TCP and over QUIC, on all addresses of the machine; 0 picks free ones",
+        "TCP and QUIC port for libp2p peers, on all interfaces. 0 picks free ports",
     )
     .or("4001")
     .aliases(&[Alias::whole("DUSK_RELAY_PORT")]);
     P2P_LISTEN = Setting::new(
         "RELAY_P2P_LISTEN",
         Kind::Multiaddrs,
-        "Addresses for libp2p peers, over TCP, QUIC (/quic-v1) or WebSocket (/ws), instead of RELAY_P2P_PORT",
+        "Multiaddrs to listen on for libp2p peers, over TCP, QUIC (/quic-v1) or WebSocket (/ws). Overrides \
+         RELAY_P2P_PORT",
     );
     P2P_EXTERNAL_ADDRS => external: Vec<Multiaddr> = Setting::new(
         "RELAY_P2P_EXTERNAL_ADDRS",
         Kind::Multiaddrs,
-        "Addresses at which libp2p peers reach this node from outside; unset: those on which it listens, and those \
-         that peers report",
+        "Public multiaddrs to announce to libp2p peers. Defaults to the listen addresses and the addresses that peers \
+         observe",
     )
     .aliases(&[Alias::whole("DUSK_RELAY_EXTERNAL_ADDR")]);
     P2P_KEY = Setting::new(
         "RELAY_P2P_KEY",
         Kind::PeerKey,
-        "The libp2p key; nodes with the same one have one peer id, and may share an address; unset: each node keeps a \
-         key of its own in the data directory",
+        "Private libp2p key. Nodes with the same key share a peer id, so they can share an address. By default, each \
+         node keeps its own key in the data directory",
     );
     P2P_KEY_FILE = Setting::new("RELAY_P2P_KEY_FILE", Kind::Path, "File with the libp2p key, such as the p2p_keypair of a node");
     P2P_MAX_CONNECTIONS => max_connections: usize = Setting::new(
         "RELAY_P2P_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Open connections of libp2p peers on this node",
+        "Maximum libp2p connections on this node",
     )
     .or("10000")
     .aliases(&[Alias::whole("DUSK_MAX_CONNECTIONS")]);
-    P2P_PEER_MAX_CONNECTIONS => peer_max_connections: usize =
-        Setting::new("RELAY_P2P_PEER_MAX_CONNECTIONS", count(1, 10_000), "Open connections of one libp2p peer").or("8");
+    P2P_PEER_MAX_CONNECTIONS => peer_max_connections: usize = Setting::new(
+        "RELAY_P2P_PEER_MAX_CONNECTIONS",
+        count(1, 10_000),
+        "Maximum connections per libp2p peer",
+    )
+    .or("8");
     P2P_ADDRESS_MAX_CONNECTIONS => address_max_connections: usize = Setting::new(
         "RELAY_P2P_ADDRESS_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Open connections of libp2p peers from one address",
+        "Maximum libp2p connections per IP address",
     )
     .or("1000");
     P2P_ADDRESS_RATE_LIMIT => address_rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_ADDRESS_RATE_LIMIT",
         per_minute(100_000_000),
-        "Connections of libp2p peers from one address; and as many requests to each service",
+        "Rate limit per IP address for new libp2p connections. The same limit applies separately to requests to each \
+         service",
     )
     .or("6000");
     P2P_TRUSTED_PEERS => trusted: Vec<PeerId> = Setting::new(
@@ -80,29 +86,30 @@ settings! {
     P2P_RESERVATION_PEERS = Setting::new(
         "RELAY_P2P_RESERVATION_PEERS",
         Kind::PeerIds,
-        "libp2p peers that may take a reservation, besides the trusted ones and those of the file; if both are unset: all",
+        "libp2p peers that may make a reservation, in addition to trusted peers. If neither this nor its file is set, \
+         any peer may",
     );
     P2P_RESERVATION_PEERS_FILE = Setting::new(
         "RELAY_P2P_RESERVATION_PEERS_FILE",
         Kind::Path,
-        "File with more such peers, one id on each line; it is read again when it changes",
+        "File with further peers that may make a reservation, one id per line. It is reloaded when it changes",
     );
     P2P_IDLE_TIMEOUT_SECS => idle_timeout: Duration = Setting::new(
         "RELAY_P2P_IDLE_TIMEOUT_SECS",
         seconds(5, 86_400),
-        "Timeout of a connection that a libp2p peer does not use: no reservation, circuit, registration or gossip subscription, and no requests",
+        "How long a libp2p connection stays open without a reservation, circuit, registration, subscription or request",
     )
     .or("300");
     P2P_MAX_RESERVATIONS => max_reservations: usize = Setting::new(
         "RELAY_P2P_MAX_RESERVATIONS",
         count(1, 10_000_000),
-        "Peers with a reservation at this node; a peer that has one may renew it",
+        "Maximum peers with a reservation on this node. At the limit, existing reservations can still be renewed",
     )
     .or("10000");
     P2P_ADDRESS_MAX_RESERVATIONS => address_max_reservations: usize = Setting::new(
         "RELAY_P2P_ADDRESS_MAX_RESERVATIONS",
         count(1, 10_000_000),
-        "Reservations of peers behind one address",
+        "Maximum reservations per IP address",
     )
     .or("1000");
     P2P_RESERVATION_SECS => reservation_life: Duration = Setting::new(
@@ -114,61 +121,61 @@ settings! {
     P2P_MAX_CIRCUITS => max_circuits: usize = Setting::new(
         "RELAY_P2P_MAX_CIRCUITS",
         count(1, 10_000_000),
-        "Open circuits through this node",
+        "Maximum open circuits through this node",
     )
     .or("10000");
     P2P_PEER_MAX_CIRCUITS => peer_max_circuits: usize = Setting::new(
         "RELAY_P2P_PEER_MAX_CIRCUITS",
         count(1, 1_000),
-        "Circuits from one peer on this node, and as many to it",
+        "Maximum circuits per peer on this node. Incoming and outgoing circuits are counted separately",
     )
     .or("256");
     P2P_ADDRESS_MAX_CIRCUITS => address_max_circuits: usize = Setting::new(
         "RELAY_P2P_ADDRESS_MAX_CIRCUITS",
         count(1, 10_000_000),
-        "Open circuits that peers behind one address have requested",
+        "Maximum open circuits requested from one IP address",
     )
     .or("1000");
     P2P_CIRCUIT_SECS => circuit_duration: Option<Duration> = Setting::new(
         "RELAY_P2P_CIRCUIT_SECS",
         seconds(0, 31_536_000),
-        "Longest duration of a circuit; 0 for no limit",
+        "Maximum duration of a circuit, or 0 for no limit",
     )
     .or("0");
     P2P_CIRCUIT_IDLE_TIMEOUT_SECS => circuit_idle_timeout: Option<Duration> = Setting::new(
         "RELAY_P2P_CIRCUIT_IDLE_TIMEOUT_SECS",
         seconds(0, 31_536_000),
-        "Timeout of a circuit that carries no data; 0 for no limit",
+        "How long a circuit stays open without traffic, or 0 for no limit",
     )
     .or("0");
     P2P_CIRCUIT_BYTES => circuit_bytes: Option<u64> = Setting::new(
         "RELAY_P2P_CIRCUIT_BYTES",
         bytes(0, 1024 * TIB),
-        "Bytes that a circuit may carry in each direction; 0 for no limit",
+        "Maximum data that a circuit may carry in each direction, or 0 for no limit",
     )
     .or("0");
     P2P_CIRCUIT_RATE => circuit_rate: Option<NonZeroU32> = Setting::new(
         "RELAY_P2P_CIRCUIT_RATE",
         bytes(0, 4_095 * MIB),
-        "Bytes that a circuit may carry in each direction in a second, more wait; 0 for no limit",
+        "Bytes per second to which a circuit is throttled in each direction, or 0 for no limit",
     )
     .or("0");
     P2P_PEER_MAX_REGISTRATIONS => peer_max_registrations: usize = Setting::new(
         "RELAY_P2P_PEER_MAX_REGISTRATIONS",
         count(1, 1_000_000),
-        "Rendezvous namespaces in which one libp2p peer may be registered",
+        "Maximum rendezvous namespaces in which one peer may register",
     )
     .or("1000");
     P2P_NAMESPACE_MAX_REGISTRATIONS => namespace_max_registrations: usize = Setting::new(
         "RELAY_P2P_NAMESPACE_MAX_REGISTRATIONS",
         count(1, 10_000_000),
-        "Peers that may be registered in one rendezvous namespace; those that are may register again",
+        "Maximum peers in one rendezvous namespace. At the limit, existing registrations can still be renewed",
     )
     .or("100000");
     P2P_REGISTRATIONS_BYTES => registrations_bytes: usize = Setting::new(
         "RELAY_P2P_REGISTRATIONS_BYTES",
         bytes(4 * KIB, TIB),
-        "Memory for rendezvous registrations, 768 bytes each included",
+        "Memory for rendezvous registrations. Each counts as its size plus 768 bytes",
     )
     .or("67108864");
     P2P_LIST_ALL_NAMESPACES => lists_all: bool = Setting::new(
@@ -180,7 +187,7 @@ settings! {
     P2P_DIRECTORY_BYTES => directory_bytes: usize = Setting::new(
         "RELAY_P2P_DIRECTORY_BYTES",
         bytes(4 * KIB, TIB),
-        "Memory for directory profiles, 768 bytes each and 104 for each part of a name included",
+        "Memory for directory profiles. Each counts as its size plus 768 bytes, and 104 more for each part of its name",
     )
     .or("134217728");
     P2P_DIRECTORY_TTL_SECS => directory_life: Duration = Setting::new(
@@ -192,14 +199,15 @@ settings! {
     P2P_DIRECTORY_RELAYS => directory_relays: Vec<Multiaddr> = Setting::new(
         "RELAY_P2P_DIRECTORY_RELAYS",
         Kind::Multiaddrs,
-        "Relays outside of the cluster through which peers of the directory may be reached, each ending in /p2p/ and \
-         its id",
+        "Relays outside this cluster that directory profiles may refer to. Each address must end in /p2p/ and the \
+         relay's peer id",
     )
     .aliases(&[Alias::whole("DUSK_PEER_RELAYS")]);
     P2P_PEER_RATE_LIMIT => peer_rate: NonZeroU32 = Setting::new(
         "RELAY_P2P_PEER_RATE_LIMIT",
         per_minute(1_000_000),
-        "Directory requests of one libp2p peer; and as many for TURN credentials",
+        "Rate limit per libp2p peer for directory requests. The same limit applies separately to requests for TURN \
+         credentials",
     )
     .or("300");
 }

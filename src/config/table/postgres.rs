@@ -10,7 +10,7 @@ settings! {
     POSTGRES_URL = Setting::new(
         "RELAY_POSTGRES_URL",
         Kind::PostgresUrl,
-        "Database of the backend postgres, the same for all nodes of a cluster",
+        "Connection URL for the postgres backend. All nodes of a cluster must use the same database",
     );
     POSTGRES_URL_FILE = Setting::new("RELAY_POSTGRES_URL_FILE", Kind::Path, "File with the URL of the database");
     POSTGRES_SCHEMA = Setting::new(
@@ -22,7 +22,7 @@ settings! {
     POSTGRES_CONNECTIONS = Setting::new(
         "RELAY_POSTGRES_CONNECTIONS",
         count(3, 256),
-        "Connections that this node opens to the database at most",
+        "Maximum connections from this node to the database",
     )
     .or("8");
 }

@@ -33,8 +33,8 @@ fn table(settings: impl Iterator<Item = &'static Setting>) -> String {
 #[must_use]
 pub fn help() -> String {
     let mut out = String::from(
-        "Settings, as environment variables; in a configuration file, in lower case without RELAY_.\n\
-         Flags win over the environment, the environment over the file:\n",
+        "Settings are environment variables. In a configuration file, write them in lower case without RELAY_.\n\
+         Flags override the environment, which overrides the file. Each setting is shown with its default:\n",
     );
     for setting in SETTINGS {
         let others: Vec<_> = other_names(setting).collect();

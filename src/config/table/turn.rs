@@ -72,13 +72,14 @@ settings! {
     TURN_EXTERNAL = Setting::new(
         "RELAY_TURN_EXTERNAL",
         Kind::Boolean,
-        "Whether another program is the TURN server: then this node gives credentials only",
+        "Whether you run a separate TURN server, for which this node only issues credentials",
     )
     .or("false");
     TURN_SECRET = Setting::new(
         "RELAY_TURN_SECRET",
         Kind::Secret,
-        "The secret that TURN credentials are signed with, the same on all nodes and of another TURN server; unset: derived from the cluster secret, or random if there is none",
+        "Secret that signs TURN credentials. Use the same on all nodes and on any external TURN server. By default, it \
+         is derived from the cluster secret, or random if there is none",
     )
     .aliases(&[Alias::whole("DUSK_TURN_SECRET")]);
     TURN_SECRET_FILE =
@@ -86,17 +87,17 @@ settings! {
     TURN_SECONDARY_SECRET = Setting::new(
         "RELAY_TURN_SECONDARY_SECRET",
         Kind::Secret,
-        "A second secret whose TURN credentials are accepted: that of another application, or the old or new one while the secret is replaced",
+        "Second TURN secret to accept, for another application or during a rotation",
     );
     TURN_SECONDARY_SECRET_FILE = Setting::new(
         "RELAY_TURN_SECONDARY_SECRET_FILE",
         Kind::Path,
-        "File with the second secret for TURN credentials; an empty file: there is none",
+        "File with the second TURN secret. The file may be empty",
     );
     TURN_USERS_FILE = Setting::new(
         "RELAY_TURN_USERS_FILE",
         Kind::Path,
-        "File with fixed TURN users, who are accepted besides credentials of the secret: name:password on each line",
+        "File with static TURN users, one name:password per line. Credentials signed with the secret keep working",
     );
     TURN_P2P_CREDENTIALS = Setting::new(
         "RELAY_TURN_P2P_CREDENTIALS",
@@ -107,33 +108,35 @@ settings! {
     TURN_PUBLIC_HOST = Setting::new(
         "RELAY_TURN_PUBLIC_HOST",
         Kind::Host,
-        "Host name or IP address at which clients reach the TURN server; unset: RELAY_TURN_PUBLIC_IP, or else this machine's public address",
+        "Host name or IP address at which clients reach the TURN server. Defaults to RELAY_TURN_PUBLIC_IP, or else to \
+         this machine's public address",
     )
     .aliases(&[Alias::whole("DUSK_TURN_PUBLIC_HOST")]);
     TURN_PUBLIC_IP = Setting::new(
         "RELAY_TURN_PUBLIC_IP",
         Kind::PublicIps,
-        "The public addresses of the TURN server, to which peers send, or a name that is looked up and followed; unset: this machine's, whenever it has a public one",
+        "Public IP addresses to which peers send relayed traffic, or a host name that is resolved periodically. \
+         Defaults to this machine's public addresses, if it has any",
     )
     .aliases(&[Alias::whole("DUSK_TURN_PUBLIC_IP")]);
     TURN_UDP_PORT = Setting::new(
         "RELAY_TURN_UDP_PORT",
         Kind::integer(1, 65_535, Unit::Count),
-        "The port of the TURN server for UDP",
+        "UDP port of the TURN server",
     )
     .or("3478")
     .aliases(&[Alias::whole("DUSK_TURN_UDP_PORT")]);
     TURN_TCP_PORT = Setting::new(
         "RELAY_TURN_TCP_PORT",
         Kind::integer(1, 65_535, Unit::Count),
-        "The port of the TURN server for TCP",
+        "TCP port of the TURN server",
     )
     .or("3478")
     .aliases(&[Alias::whole("DUSK_TURN_TCP_PORT")]);
     TURN_CREDENTIALS_TTL_SECS = Setting::new(
         "RELAY_TURN_CREDENTIALS_TTL_SECS",
         seconds(60, 31_536_000),
-        "How long new allocations can be made with credentials for the TURN server",
+        "How long the TURN credentials that this node issues are valid for new allocations",
     )
     .or("86400");
     TURN_REALM => realm: String =
@@ -143,66 +146,79 @@ settings! {
     TURN_LISTEN_IPS = Setting::new(
         "RELAY_TURN_LISTEN_IPS",
         Kind::Ips,
-        "The addresses at which the TURN server listens and from which it relays; unset: all",
+        "IP addresses on which the TURN server listens and relays. Defaults to all",
     );
-    TURN_TLS_PORT = Setting::new("RELAY_TURN_TLS_PORT", count(1, 65_535), "The port of the TURN server for TLS").or("5349");
+    TURN_TLS_PORT = Setting::new("RELAY_TURN_TLS_PORT", count(1, 65_535), "TLS port of the TURN server").or("5349");
     TURN_TLS_CERT = Setting::new(
         "RELAY_TURN_TLS_CERT",
         Kind::Path,
-        "The certificate chain of the TURN server, in PEM: with it, the port for TLS is open, and the port for TCP takes TLS too",
+        "PEM file with the TURN server's certificate chain. Setting this opens its TLS port, and lets its TCP port \
+         accept TLS too",
     );
     TURN_TLS_KEY = Setting::new("RELAY_TURN_TLS_KEY", Kind::Path, "Private key of the TURN server's certificate, in PEM");
-    TURN_PORT_RANGE_START =
-        Setting::new("RELAY_TURN_PORT_RANGE_START", count(1024, 65_535), "The first port to which peers send")
-            .or("49152")
-            .aliases(&[Alias::whole("DUSK_TURN_PORT_RANGE_START")]);
-    TURN_PORT_RANGE_END =
-        Setting::new("RELAY_TURN_PORT_RANGE_END", count(1024, 65_535), "The last port to which peers send")
-            .or("65535")
-            .aliases(&[Alias::whole("DUSK_TURN_PORT_RANGE_END")]);
-    TURN_MAX_ALLOCATIONS =
-        Setting::new("RELAY_TURN_MAX_ALLOCATIONS", count(0, 1_000_000), "Most TURN allocations of this node; 0: as many as ports and open files allow")
-            .or("10000")
-            .aliases(&[Alias::whole("DUSK_TURN_MAX_ALLOCATIONS")]);
+    TURN_PORT_RANGE_START = Setting::new(
+        "RELAY_TURN_PORT_RANGE_START",
+        count(1024, 65_535),
+        "First port for relayed addresses",
+    )
+    .or("49152")
+    .aliases(&[Alias::whole("DUSK_TURN_PORT_RANGE_START")]);
+    TURN_PORT_RANGE_END = Setting::new(
+        "RELAY_TURN_PORT_RANGE_END",
+        count(1024, 65_535),
+        "Last port for relayed addresses",
+    )
+    .or("65535")
+    .aliases(&[Alias::whole("DUSK_TURN_PORT_RANGE_END")]);
+    TURN_MAX_ALLOCATIONS = Setting::new(
+        "RELAY_TURN_MAX_ALLOCATIONS",
+        count(0, 1_000_000),
+        "Maximum TURN allocations on this node, or 0 for as many as ports and open files allow",
+    )
+    .or("10000")
+    .aliases(&[Alias::whole("DUSK_TURN_MAX_ALLOCATIONS")]);
     TURN_USER_MAX_ALLOCATIONS = Setting::new(
         "RELAY_TURN_USER_MAX_ALLOCATIONS",
         count(0, 100_000),
-        "Most TURN allocations of one user in the cluster; 0: any number; the default does not apply to the users of RELAY_TURN_USERS_FILE",
+        "Maximum TURN allocations per user across the cluster, or 0 for no limit. Users from RELAY_TURN_USERS_FILE are \
+         limited only if you set this explicitly",
     )
     .or("64")
     .aliases(&[Alias::whole("DUSK_TURN_MAX_PER_USER")]);
     TURN_ADDRESS_MAX_ALLOCATIONS = Setting::new(
         "RELAY_TURN_ADDRESS_MAX_ALLOCATIONS",
         count(0, 1_000_000),
-        "Most TURN allocations from one address at this node, and as many connections; 0: any number",
+        "Maximum TURN allocations per IP address on this node, or 0 for no limit. The same limit applies to \
+         connections",
     )
     .or("1000");
     TURN_ADDRESS_RATE_LIMIT = Setting::new(
         "RELAY_TURN_ADDRESS_RATE_LIMIT",
         Kind::integer(0, 100_000_000, Unit::PerMinute),
-        "STUN and TURN requests without proven credentials that one address gets answers to; 0: any number",
+        "Rate limit per IP address for unauthenticated STUN and TURN requests, or 0 for no limit",
     )
     .or("6000");
     TURN_USER_RATE => user_rate: Option<NonZeroU32> = Setting::new(
         "RELAY_TURN_USER_RATE",
         Kind::integer(0, 4_294_967_295, Unit::Bytes),
-        "Bytes that the TURN server relays for one user in a second, each way; 0: any number",
+        "Maximum bytes per second relayed for one TURN user in each direction, or 0 for no limit",
     )
     .or("0");
     TURN_ALLOWED_PEERS = Setting::new(
         "RELAY_TURN_ALLOWED_PEERS",
         Kind::Networks,
-        "Private and other special networks to which the TURN server relays all the same; an address of this machine must be listed by itself",
+        "Private or reserved networks that TURN clients may reach, which are otherwise blocked. This machine's own \
+         addresses must be listed individually",
     );
     TURN_DENIED_PEERS = Setting::new(
         "RELAY_TURN_DENIED_PEERS",
         Kind::Networks,
-        "Networks to which the TURN server relays nothing, except to narrower entries of RELAY_TURN_ALLOWED_PEERS",
+        "Networks that TURN clients may not reach. A narrower entry in RELAY_TURN_ALLOWED_PEERS takes precedence",
     );
     TURN_LINK_ADDR = Setting::new(
         "RELAY_TURN_LINK_ADDR",
         Kind::Address,
-        "Address to which the TURN servers of other nodes send data for clients of this node, over UDP",
+        "Address to listen on for TURN traffic that other nodes forward to this node's clients (UDP)",
     )
     .or("127.0.0.1:0");
 }

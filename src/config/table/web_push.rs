@@ -30,18 +30,18 @@ settings! {
     WEB_PUSH_CONTACT = Setting::new(
         "RELAY_WEB_PUSH_CONTACT",
         Kind::Contact,
-        "Where the operators of push services can reach you; switches Web Push on",
+        "Where the operators of push services can contact you. Setting this turns on Web Push",
     );
     WEB_PUSH_KEY = Setting::new(
         "RELAY_WEB_PUSH_KEY",
         Kind::VapidKey,
-        "Private VAPID key; unset: the cluster generates one, and keeps it in its stores",
+        "Private VAPID key. By default, the cluster generates and stores one",
     );
     WEB_PUSH_KEY_FILE = Setting::new("RELAY_WEB_PUSH_KEY_FILE", Kind::Path, "File with the private VAPID key");
     WEB_PUSH_ALLOWED_NETWORKS = Setting::new(
         "RELAY_WEB_PUSH_ALLOWED_NETWORKS",
         Kind::Networks,
-        "Private addresses at which clients may have their push service, besides all public ones",
+        "Private networks in which push endpoints are allowed, in addition to all public addresses",
     );
     WEB_PUSH_DELAY_MS => delay: Duration = Setting::new(
         "RELAY_WEB_PUSH_DELAY_MS",
@@ -52,13 +52,14 @@ settings! {
     WEB_PUSH_RATE_LIMIT => rate: NonZeroU32 = Setting::new(
         "RELAY_WEB_PUSH_RATE_LIMIT",
         per_minute(60_000),
-        "Pushes that this node sends for one mailbox, evenly spaced; further blobs share the next push",
+        "Rate limit for this node's pushes per mailbox. Pushes are evenly spaced, and blobs that arrive in between \
+         share the next one",
     )
     .or("6");
     WEB_PUSH_SUBSCRIPTION_TTL_SECS => subscription_ttl: Duration = Setting::new(
         "RELAY_WEB_PUSH_SUBSCRIPTION_TTL_SECS",
         seconds(1, 315_360_000),
-        "Lifetime of a subscription that its device does not repeat",
+        "Lifetime of a push subscription unless the device renews it",
     )
     .or("7776000");
 }
