@@ -13,10 +13,7 @@ use super::load::{Load, MAX_IN_FLIGHT, MAX_VAULTS};
 use super::mailbox::{ANSWER_TIMEOUT, MAX_CLIENTS, MAX_MAILBOXES, MAX_PAYLOAD_BYTES, MailboxLoad, MailboxUrl};
 use super::target::RelayUrl;
 
-/// Measure a relay from outside: this one or any other that speaks the protocol.
-///
-/// A relay with its default limits refuses such a load. Start one that is to be measured with, for instance,
-/// RELAY_VAULT_RATE_LIMIT=10000000 RELAY_CONNECTION_RATE_LIMIT=100000000 RELAY_ADDRESS_RATE_LIMIT=100000000.
+/// The arguments of `waystation bench`.
 #[derive(Debug, Clone, Args)]
 pub struct BenchArgs {
     /// The benchmark to run.
@@ -27,29 +24,39 @@ pub struct BenchArgs {
 /// The benchmarks.
 #[derive(Debug, Clone, Subcommand)]
 pub enum BenchCommand {
-    /// Round trips from agents to vaults and back, with a fixed number in flight.
+    /// Measure round trips between agents and vaults, with a fixed number in flight.
+    ///
+    /// Errors are counted by their code and the run goes on. The relay must be started with raised rate limits (see
+    /// `waystation bench --help`), or most requests end as RELAY_RATE_LIMITED.
     Vault(VaultArgs),
-    /// Many registered vaults that only send heartbeats: memory per connection.
+    /// Measure memory per connection, with many vaults that only send heartbeats.
+    ///
+    /// Each has a key and a name of its own. The relay must allow that many connections in all and per address
+    /// (RELAY_MAX_CONNECTIONS, RELAY_ADDRESS_MAX_CONNECTIONS).
     Idle(IdleArgs),
-    /// Blobs stored in mailboxes, with a fixed number in flight.
+    /// Measure how fast blobs are stored, with a fixed number in flight.
+    ///
+    /// Works with any Vauchi relay. The default limits silently drop most of the load, which shows as TIMED_OUT, so set
+    /// RELAY_RATE_LIMIT to its maximum, and on Waystation also RELAY_CONNECTION_RATE_LIMIT and
+    /// RELAY_ADDRESS_RATE_LIMIT. The blobs are not deleted afterwards: use a separate data directory, and raise
+    /// RELAY_MAX_STORAGE_BYTES for long runs.
     Mailbox(MailboxArgs),
-    /// Run the floor: a bare WebSocket program that carries the same frames without reading them.
+    /// Run a baseline to compare with: a bare WebSocket server that forwards frames without parsing them.
+    ///
+    /// `waystation bench vault` runs against it unchanged; the n-th agent is joined to the n-th vault.
     Floor(FloorArgs),
 }
 
-/// Round trips from agents to vaults and back, with a fixed number in flight.
-///
-/// Errors are counted by their code and the run goes on. The relay must be started with raised rate limits
-/// (see `waystation bench --help`), or most requests end as RELAY_RATE_LIMITED.
+/// The arguments of `waystation bench vault`.
 #[derive(Debug, Clone, Args)]
 pub struct VaultArgs {
     /// Relay that agents connect to, as ws:// or http://, with or without the path.
     #[arg(long, value_name = "URL", default_value = "ws://127.0.0.1:8080")]
     pub agent_url: RelayUrl,
-    /// Relay that vaults connect to, if it is another node [default: that of the agents].
+    /// Relay that vaults connect to, if it is another node [default: same as --agent-url].
     #[arg(long, value_name = "URL")]
     pub vault_url: Option<RelayUrl>,
-    /// Vaults; each has one agent.
+    /// Number of vaults, each with one agent.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = within(1, MAX_VAULTS))]
     pub vaults: u64,
     /// Requests that each agent keeps in flight.
@@ -69,10 +76,7 @@ pub struct VaultArgs {
     pub json: bool,
 }
 
-/// Many registered vaults that only send heartbeats: memory per connection.
-///
-/// Each has a key and a name of its own. The relay must allow that many connections in all and per address
-/// (RELAY_MAX_CONNECTIONS, RELAY_ADDRESS_MAX_CONNECTIONS).
+/// The arguments of `waystation bench idle`.
 #[derive(Debug, Clone, Args)]
 pub struct IdleArgs {
     /// Relay to connect to, as ws:// or http://, with or without the path.
@@ -84,8 +88,8 @@ pub struct IdleArgs {
     /// Seconds to hold them once all are open; heartbeats begin after 30.
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = within(0, 604_800))]
     pub hold_seconds: u64,
-    /// Addresses of this machine to come from, in turn [default: for a relay on loopback one per 800 connections,
-    /// from 127.0.0.1 up].
+    /// Local addresses to connect from, in turn [default: for a relay on loopback, one per 800 connections, starting at
+    /// 127.0.0.1].
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub source_addresses: Vec<IpAddr>,
     /// Processes on this machine whose memory to report.
@@ -96,18 +100,13 @@ pub struct IdleArgs {
     pub json: bool,
 }
 
-/// Blobs stored in mailboxes, with a fixed number in flight.
-///
-/// Speaks to any Vauchi relay as its clients do. A relay with its default limits drops nearly all of such a load
-/// without a word, which is reported as TIMED_OUT: raise RELAY_RATE_LIMIT, and on this relay
-/// RELAY_CONNECTION_RATE_LIMIT and RELAY_ADDRESS_RATE_LIMIT, to the most they take. The blobs stay stored: give
-/// the relay a data folder of its own, and raise RELAY_MAX_STORAGE_BYTES for long runs.
+/// The arguments of `waystation bench mailbox`.
 #[derive(Debug, Clone, Args)]
 pub struct MailboxArgs {
-    /// Relay to connect to, as ws:// or http://; with Noise if # and the relay's key follow.
+    /// Relay to connect to, as ws:// or http://. To use Noise, append # and the relay's key.
     #[arg(long, value_name = "URL", default_value = "ws://127.0.0.1:8080")]
     pub url: MailboxUrl,
-    /// Clients that store.
+    /// Number of senders.
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = within(1, MAX_CLIENTS))]
     pub clients: u64,
     /// Blobs that each client has in flight.
@@ -119,10 +118,10 @@ pub struct MailboxArgs {
     /// Mailboxes that each client writes to, in turn; nobody opens them.
     #[arg(long, value_name = "M", default_value_t = 100, value_parser = within(1, MAX_MAILBOXES))]
     pub mailboxes: u64,
-    /// Give each client one recipient instead, connected, that acknowledges; deliveries are counted too.
+    /// Give each sender one connected recipient that acknowledges its blobs, and count deliveries too.
     #[arg(long, conflicts_with = "mailboxes")]
     pub deliver: bool,
-    /// Relay that recipients connect to, if it is another node [default: that of the clients].
+    /// Relay that recipients connect to, if it is another node [default: same as --url].
     #[arg(long, value_name = "URL", requires = "deliver")]
     pub recipient_url: Option<MailboxUrl>,
     /// Seconds to measure, after a warm-up of one second.
@@ -136,9 +135,7 @@ pub struct MailboxArgs {
     pub json: bool,
 }
 
-/// Run the floor: a bare WebSocket program that carries the same frames without reading them.
-///
-/// `waystation bench vault` runs against it unchanged; the n-th agent is joined to the n-th vault.
+/// The arguments of `waystation bench floor`.
 #[derive(Debug, Clone, Args)]
 pub struct FloorArgs {
     /// Address to listen on; port 0 takes a free one.

@@ -10,7 +10,8 @@ use crate::config::{Sources, table};
 
 /// A relay for end-to-end encrypted traffic between people who cannot reach each other directly.
 ///
-/// Without a command it runs `serve`, and takes its flags; `waystation serve --help` lists all settings.
+/// Without a command, `waystation` runs `serve` and accepts the same flags. Run `waystation serve --help` to list all
+/// settings.
 #[derive(Debug, Parser)]
 #[command(name = "waystation", version, args_conflicts_with_subcommands = true)]
 pub(super) struct Arguments {
@@ -46,27 +47,33 @@ impl Arguments {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(super) enum Command {
-    /// Run a node until it is told to stop (the default).
+    /// Run a node (the default command).
     #[command(after_help = table::help())]
     Serve(SettingFlags),
     /// Run a three-node cluster on this machine, with a little traffic and the console.
     Demo {
-        /// Exit after one request; fails if anything goes wrong.
+        /// Send one request and exit, with an error if anything went wrong.
         #[arg(long)]
         once: bool,
     },
-    /// Check the configuration and exit: prints OK, or all errors with exit code 64.
+    /// Check the configuration without starting a node.
+    ///
+    /// Prints OK, or prints all errors and exits with code 64.
     CheckConfig(SettingFlags),
-    /// Check the health of a node: exit code 0 if it is healthy, else 1 with the reason.
+    /// Check whether a node is healthy.
+    ///
+    /// Exits with code 0 if it is. Otherwise it prints the reason and exits with code 1.
     Health {
-        /// Check whether it is ready for clients instead: it is not while it starts, joins its cluster or drains.
+        /// Check readiness instead. A node is not ready while it is starting, joining its cluster or draining.
         #[arg(long)]
         ready: bool,
-        /// Repeat a check that fails, for so many seconds at most.
+        /// Retry a failed check for up to this many seconds.
         #[arg(long, value_name = "SECONDS", default_value_t = 0)]
         wait: u32,
-        /// The nodes: `http://host:port`, or the whole URL of /health or /problems. By default the node on this machine,
-        /// on RELAY_METRICS_ADDR if that is set: clients cannot use up the connections of that port.
+        /// The nodes to check, each as `http://host:port` or as the full URL of /health or /problems.
+        ///
+        /// Defaults to the node on this machine. RELAY_METRICS_ADDR is used if it is set, because that port stays
+        /// reachable when the client port is full.
         #[arg(value_name = "URL")]
         urls: Vec<String>,
         #[command(flatten)]
@@ -76,34 +83,41 @@ pub(super) enum Command {
     Token(crate::cli::token::TokenArgs),
     /// Inspect and control a node through its admin port.
     Admin(crate::cli::admin::AdminArgs),
-    /// Show the cluster of a node in a browser: serves a page on this machine, and only reads.
+    /// Serve a read-only web console for a cluster, on this machine.
     Console(crate::cli::console::ConsoleArgs),
-    /// Check a backup without a running node: exit code 1 if it is damaged.
+    /// Check a backup without a running node. Exits with code 1 if it is damaged.
     Verify {
         #[command(flatten)]
         backup: crate::cli::backup::BackupArgs,
-        /// Print JSON, one object a line
+        /// Print JSON, one object per line
         #[arg(long)]
         json: bool,
     },
-    /// Check a backup, and put it into the data directory of a stopped node. The former data is moved aside.
+    /// Restore a backup into the data directory of a stopped node.
+    ///
+    /// The backup is verified first. Existing data is moved aside rather than deleted.
     Restore(crate::cli::backup::BackupArgs),
-    /// Print the SQL that creates or upgrades the tables in PostgreSQL. Nodes run it themselves if their role may.
+    /// Print the SQL that creates or upgrades the tables in PostgreSQL.
+    ///
+    /// Nodes run this SQL themselves if their database role has the privileges.
     PostgresSchema {
         /// The schema [default: RELAY_POSTGRES_SCHEMA]
         #[arg(long, value_name = "NAME")]
         schema: Option<String>,
-        /// Also grant this role the rights that a node needs
+        /// Also grant this role the privileges that a node needs
         #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
         role: Option<String>,
-        /// Also give the schema to the next cluster that starts on it, whichever database its nodes used before
+        /// Also let the next cluster that starts take over the schema, even if its nodes used another database before
         #[arg(long)]
         reassign: bool,
         /// Read RELAY_POSTGRES_SCHEMA from this TOML file [env: RELAY_CONFIG]
         #[arg(long, value_name = "FILE")]
         config: Option<PathBuf>,
     },
-    /// Load-test this relay, or another one, from outside.
+    /// Run a load test against Waystation or a compatible relay.
+    ///
+    /// The default rate limits would refuse most of the load, so start the relay with higher ones, such as
+    /// RELAY_VAULT_RATE_LIMIT=10000000 RELAY_CONNECTION_RATE_LIMIT=100000000 RELAY_ADDRESS_RATE_LIMIT=100000000.
     Bench(crate::bench::args::BenchArgs),
     /// Print the table of settings in Markdown.
     #[command(hide = true)]
@@ -126,10 +140,10 @@ pub(super) struct SettingFlags {
     /// Listen on this address (part of RELAY_LISTEN_ADDR); -h ADDRESS does the same
     #[arg(long, value_name = "ADDRESS")]
     host: Option<String>,
-    /// Requests to one vault per minute (RELAY_VAULT_RATE_LIMIT)
+    /// Allow this many requests per minute to each vault (RELAY_VAULT_RATE_LIMIT)
     #[arg(short, long, value_name = "NUMBER")]
     rate_limit: Option<String>,
-    /// Close idle agent connections after this (RELAY_IDLE_TIMEOUT_MS)
+    /// Close agent and mailbox connections that are idle for this long (RELAY_IDLE_TIMEOUT_MS)
     #[arg(long, value_name = "MILLISECONDS")]
     timeout: Option<String>,
     /// Log level or filter (RELAY_LOG_LEVEL)
@@ -138,7 +152,7 @@ pub(super) struct SettingFlags {
     /// Log at level debug
     #[arg(short, long)]
     debug: bool,
-    /// Send no push notifications (unsets RELAY_VAULT_PUSH_URL)
+    /// Do not send push notifications to vaults (unsets RELAY_VAULT_PUSH_URL)
     #[arg(long)]
     no_push: bool,
 }

@@ -20,10 +20,10 @@ const MAX_TTL_SECS: u64 = 36_500 * 86_400;
 /// The arguments of `waystation token`.
 #[derive(Debug, Args)]
 pub(super) struct TokenArgs {
-    /// The user whom the token admits; limits count for this name
+    /// The user to admit. Per-user limits are counted under this name
     #[arg(long, value_name = "NAME", value_parser = subject)]
     subject: String,
-    /// How long the token is valid, such as 15m, 12h or 365d. Only a new secret ends it sooner
+    /// How long the token is valid, such as 15m, 12h or 365d. You can revoke it only by replacing the secret
     #[arg(long, value_name = "TIME", default_value = "30d", value_parser = ttl)]
     ttl: u64,
     /// Read the secret, the audience and the issuer from this TOML file [env: RELAY_CONFIG]

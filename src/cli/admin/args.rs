@@ -15,7 +15,7 @@ const DEFAULT_ADDRESS: &str = "127.0.0.1:9091";
 pub struct AdminArgs {
     #[command(flatten)]
     pub(super) target: Target,
-    /// Print JSON, one object a line, instead of tables
+    /// Print JSON instead of tables, one object per line
     #[arg(long, global = true)]
     pub(super) json: bool,
     #[command(subcommand)]
@@ -25,7 +25,7 @@ pub struct AdminArgs {
 /// Address of the node, and credentials for it.
 #[derive(Debug, Args)]
 pub struct Target {
-    /// The node: host:port, or a URL with http:// or https://
+    /// The node's admin port, as host:port or as a URL with http:// or https://
     #[arg(
         long,
         global = true,
@@ -79,7 +79,7 @@ fn filter(text: &str) -> Result<String, Infallible> {
 /// The commands.
 #[derive(Debug, Subcommand)]
 pub(super) enum Call {
-    /// Show the state of the node and of its cluster.
+    /// Show the state of the node and its cluster, with any problems and how to fix them.
     Status,
     /// List the live nodes of the cluster.
     Members {
@@ -87,12 +87,12 @@ pub(super) enum Call {
         #[arg(long)]
         watch: bool,
     },
-    /// Give up a node that is gone for good, or the data that a live node has lost, on all nodes.
+    /// Tell the cluster to stop reporting a node that is gone for good, or data that a node has lost.
     Dismiss {
         /// The id of the node, as `status` prints it among the problems or losses
         node: String,
     },
-    /// List the federated clusters that the node calls.
+    /// List, add or remove the federated clusters that the node connects to.
     #[command(name = "peers", args_conflicts_with_subcommands = true)]
     Clusters {
         /// Keep running, and print each change
@@ -101,41 +101,41 @@ pub(super) enum Call {
         #[command(subcommand)]
         change: Option<ClustersChange>,
     },
-    /// List the sessions of vaults, mailboxes and libp2p peers at the node.
+    /// List the vaults, mailbox clients and libp2p peers connected to the node.
     Sessions {
         /// Only the sessions of this service
         #[arg(long)]
         service: Option<ServiceName>,
-        /// Show names, not hashes of them, and addresses
+        /// Show real ids instead of hashes, and client addresses
         #[arg(long)]
         reveal_ids: bool,
-        /// Most sessions to list
+        /// Maximum number of sessions to list
         #[arg(long, default_value_t = 100)]
         limit: usize,
     },
-    /// End a session.
+    /// Disconnect a client.
     Disconnect {
         /// The session's id, as `sessions` prints it
         session: String,
-        /// Cut the connection instead of closing it
+        /// Drop the connection instead of closing it cleanly
         #[arg(long)]
         cut: bool,
     },
-    /// List the TURN allocations at the node.
+    /// List or end the node's TURN allocations.
     #[command(args_conflicts_with_subcommands = true)]
     Allocations {
-        /// Show users, not hashes of them, and addresses of clients
+        /// Show user names instead of hashes, and client addresses
         #[arg(long)]
         reveal_ids: bool,
-        /// Most allocations to list
+        /// Maximum number of allocations to list
         #[arg(long, default_value_t = 100)]
         limit: usize,
         #[command(subcommand)]
         change: Option<AllocationsChange>,
     },
-    /// List the mailboxes that hold most at the node.
+    /// List the largest mailboxes on the node.
     Mailboxes {
-        /// Most mailboxes to list
+        /// Maximum number of mailboxes to list
         #[arg(long, default_value_t = 20)]
         limit: u32,
         /// Count again, even if the last count is less than a minute old
@@ -144,7 +144,7 @@ pub(super) enum Call {
     },
     /// Delete the blobs that wait in a mailbox, on all nodes.
     Purge(PurgeArgs),
-    /// Take the node out of service, then end its process.
+    /// Take the node out of service, then shut it down.
     Drain {
         /// How many seconds to wait for open connections and requests [default: RELAY_DRAIN_TIMEOUT_SECS of the node]
         #[arg(long, value_name = "SECONDS")]
@@ -155,7 +155,7 @@ pub(super) enum Call {
         /// First move all blobs and records to other nodes, or to federated clusters
         #[arg(long)]
         evacuate: bool,
-        /// Keep the process running afterwards, out of service: for a process that would be restarted if it ended
+        /// Stay running but out of service afterwards, so that systemd or Kubernetes does not restart the node
         #[arg(long)]
         stay: bool,
     },
@@ -164,7 +164,7 @@ pub(super) enum Call {
         /// Only print how much would move, and to which clusters
         #[arg(long)]
         dry_run: bool,
-        /// The part of RELAY_MAX_STORAGE_BYTES that may stay [default: RELAY_FEDERATION_OFFLOAD_THRESHOLD of the node]
+        /// The share of RELAY_MAX_STORAGE_BYTES to keep [default: RELAY_FEDERATION_OFFLOAD_THRESHOLD of the node]
         #[arg(long, value_name = "RATIO")]
         down_to: Option<f64>,
     },
@@ -178,9 +178,9 @@ pub(super) enum Call {
     },
     /// List the background tasks.
     Tasks,
-    /// Show the log filter, or change it until the process ends.
+    /// Show the log filter, or change it until the node restarts.
     Log {
-        /// A level or directives, as RELAY_LOG_LEVEL takes them
+        /// A level such as debug, or a filter in the format of RELAY_LOG_LEVEL
         #[arg(value_parser = filter)]
         filter: Option<String>,
     },
@@ -190,21 +190,23 @@ pub(super) enum Call {
         #[arg(long)]
         changed: bool,
     },
-    /// Back up the node while it serves.
+    /// Back up the node while it keeps running.
     Backup {
-        /// Name of the backup: its folder below RELAY_BACKUP_DIR of the node
+        /// Name of the backup, which becomes a directory in the node's RELAY_BACKUP_DIR
         name: String,
     },
     /// List the backups.
     Backups,
-    /// Read a whole backup and check it: exit code 1 if it is damaged. `waystation verify` needs no node.
+    /// Check a backup on the node. Exits with code 1 if it is damaged.
+    ///
+    /// To check a backup without a running node, use `waystation verify`.
     Verify {
         /// The backup's name, as `backups` prints it
         name: String,
     },
     /// List the certificates of the TLS port.
     Certificates {
-        /// First order new ones by ACME, for these names or for all; authorities issue only a few a week
+        /// First renew the ACME certificates for these domains, or for all. CAs issue only a few per week
         #[arg(long, value_name = "NAME", num_args = 0..)]
         renew: Option<Vec<String>>,
     },
@@ -213,12 +215,12 @@ pub(super) enum Call {
 /// Changes to the clusters that the node calls.
 #[derive(Debug, Subcommand)]
 pub(super) enum ClustersChange {
-    /// Call one more cluster, until the node's process ends.
+    /// Connect to another cluster, until the node restarts.
     Add {
         /// An http, https, ws or wss URL without a path
         url: String,
     },
-    /// Stop calling a cluster, until the node's process ends.
+    /// Stop connecting to a cluster, until the node restarts.
     Remove {
         /// The cluster's URL, as `peers` prints it
         url: String,

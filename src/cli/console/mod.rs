@@ -37,7 +37,7 @@ pub const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOC
 pub struct ConsoleArgs {
     #[command(flatten)]
     target: Target,
-    /// Serve the page at this port, or address of loopback; port 0 picks a free one
+    /// The port or loopback address to serve the console on. Port 0 picks a free port
     #[arg(long, value_name = "ADDRESS", default_value_t = DEFAULT_ADDRESS, value_parser = loopback)]
     listen: SocketAddr,
 }
