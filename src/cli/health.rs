@@ -93,7 +93,7 @@ async fn check(url: &str, probe: Probe) -> anyhow::Result<String> {
         .map(|status| status.unwrap_or_else(|| probe.default_status().to_owned()))
         .with_context(|| match probe {
             Probe::Health => format!("{uri} is not healthy"),
-            Probe::Ready => format!("{uri} takes no clients"),
+            Probe::Ready => format!("{uri} is not ready for clients"),
             Probe::Problems => format!("{uri} reports a problem"),
         })
 }
@@ -102,7 +102,8 @@ async fn check(url: &str, probe: Probe) -> anyhow::Result<String> {
 async fn request_status(uri: Uri) -> anyhow::Result<Option<String>> {
     // Probes use plain HTTP, so no certificate authority is needed.
     let client = outbound::client(Arc::new(RootCertStore::empty()), TIMEOUT)?;
-    let response = client.get(uri).await?;
+    let advice = "cannot reach the node (check that it is running, or pass its URL as an argument)";
+    let response = client.get(uri).await.context(advice)?;
     let code = response.status();
     let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
     let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();
@@ -121,7 +122,7 @@ fn status_in(body: &[u8]) -> Option<String> {
 
 fn probe_uri(url: &str, probe: Probe) -> anyhow::Result<Uri> {
     let shown = shown_url(url);
-    let uri: Uri = url.trim().parse().with_context(|| format!("{shown:?} is no URL"))?;
+    let uri: Uri = url.trim().parse().with_context(|| format!("{shown:?} is not a URL"))?;
     let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         bail!("{shown:?} must be a plain http:// URL, such as http://127.0.0.1:8080");
     };
@@ -131,7 +132,7 @@ fn probe_uri(url: &str, probe: Probe) -> anyhow::Result<Uri> {
     let path = uri.path().trim_end_matches('/');
     let given = [Probe::Health, Probe::Ready, Probe::Problems].iter().find_map(|probe| path.strip_suffix(probe.path()));
     let base = given.unwrap_or(path);
-    format!("http://{address}{base}{}", probe.path()).parse().with_context(|| format!("{shown:?} is no URL"))
+    format!("http://{address}{base}{}", probe.path()).parse().with_context(|| format!("{shown:?} is not a URL"))
 }
 
 #[cfg(test)]
@@ -170,7 +171,8 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = local_url(listener.local_addr().unwrap());
         drop(listener);
-        assert!(check(&url, Probe::Health).await.is_err());
+        let reason = format!("{:#}", check(&url, Probe::Health).await.unwrap_err());
+        assert!(reason.contains("check that it is running"), "{reason}");
     }
 
     #[test]

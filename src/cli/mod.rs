@@ -102,8 +102,9 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
         Command::CheckConfig(flags) => {
             let config = Config::load(&flags.sources(environment))?;
             for name in &config.unknown_variables {
-                let meant = table::nearest(name).map(|nearest| format!("; is {nearest} meant?")).unwrap_or_default();
-                eprintln!("warning: {name} is no setting and has no effect{meant}");
+                let meant =
+                    table::nearest(name).map(|nearest| format!("; did you mean {nearest}?")).unwrap_or_default();
+                eprintln!("warning: {name} is not a setting and has no effect{meant}");
             }
             for note in &config.notes {
                 eprintln!("warning: {note}");

@@ -138,7 +138,7 @@ mod tests {
             (&[("RELAY_AUTH_SECONDARY_SECRET", SECRET.1)], "set RELAY_AUTH_SECRET as well"),
             (&[("RELAY_AUTH_JWKS", "https://id.example/keys")], "set RELAY_AUTH_AUDIENCE"),
             (&[("RELAY_AUTH_JWKS", "http://id.example/keys"), audience], "https://"),
-            (&[("RELAY_AUTH_JWKS_URL", "https://id.example/keys")], "would be open"),
+            (&[("RELAY_AUTH_JWKS_URL", "https://id.example/keys")], "unprotected"),
             (&[audience], "would be open"),
         ];
         for (pairs, expected) in cases {

@@ -66,7 +66,7 @@ pub enum ConfigError {
         reason: String,
     },
     /// The configuration file has an unknown key.
-    #[error("{key} in {path} is no setting{} `waystation serve --help` lists them all", is_key_meant(key))]
+    #[error("{key} in {path} is not a setting{} `waystation serve --help` lists them all", is_key_meant(key))]
     UnknownKey {
         /// The key.
         key: String,
@@ -75,7 +75,10 @@ pub enum ConfigError {
     },
     /// An environment variable is not a setting, but its name looks like one that protects something, so it is an error
     /// and not a warning.
-    #[error("{name} is no setting, and what it should guard would be open{}", is_meant(*meant))]
+    #[error(
+        "{name} is not a setting, and ignoring it could leave the relay unprotected: correct or unset it{}",
+        is_meant(*meant)
+    )]
     UnknownGuard {
         /// The variable.
         name: String,
@@ -99,7 +102,7 @@ pub enum ConfigError {
         least: u64,
     },
     /// Two ports have one address, so the second cannot be opened.
-    #[error("{one} and {other} name the same address: give one of them another port")]
+    #[error("{one} and {other} have the same address: give one of them another port")]
     SameAddress {
         /// The first setting.
         one: &'static str,
@@ -115,7 +118,7 @@ pub enum ConfigError {
         reason: &'static str,
     },
     /// `RELAY_SERVICES` names a service that its own switch turns off.
-    #[error("RELAY_SERVICES names {service}, but {switch} is false ({origin}): remove one of the two")]
+    #[error("RELAY_SERVICES lists {service}, but {switch} is false ({origin}): remove one of the two")]
     ServiceSwitchedOff {
         /// The service's name.
         service: &'static str,
@@ -133,7 +136,7 @@ pub enum ConfigError {
         file: &'static str,
     },
     /// A secondary secret is set without a primary one.
-    #[error("{secondary} is accepted besides another secret: set {first} as well")]
+    #[error("{secondary} only works together with a primary secret: set {first} as well")]
     SecondaryAlone {
         /// The setting of the secondary secret.
         secondary: &'static str,
@@ -142,8 +145,9 @@ pub enum ConfigError {
     },
     /// The federation reaches beyond this machine without any authentication.
     #[error(
-        "{setting} must stay on loopback, without TLS, or set RELAY_FEDERATION_TLS_CERT, RELAY_FEDERATION_TLS_KEY and \
-         RELAY_FEDERATION_TLS_CA, or RELAY_FEDERATION_SECRET"
+        "{setting} must stay on loopback, without TLS, unless clusters authenticate each other: set \
+         RELAY_FEDERATION_SECRET, or all of RELAY_FEDERATION_TLS_CERT, RELAY_FEDERATION_TLS_KEY and \
+         RELAY_FEDERATION_TLS_CA"
     )]
     FederationNeedsProof {
         /// The setting with the address.
@@ -163,13 +167,13 @@ pub enum ConfigError {
         reason: &'static str,
     },
     /// Certificate keys are pinned, but certificates are not configured.
-    #[error("RELAY_FEDERATION_PINS is about certificates: set RELAY_FEDERATION_TLS_CERT as well")]
+    #[error("RELAY_FEDERATION_PINS only works with certificates: set RELAY_FEDERATION_TLS_CERT as well")]
     PinsWithoutTls,
     /// This node would accept blobs and offload them at once.
     #[error("RELAY_FEDERATION_OFFLOAD_THRESHOLD must be less than RELAY_FEDERATION_OFFLOAD_REFUSE")]
     OffloadRatios,
     /// A file that a setting names cannot be used.
-    #[error("{setting} {path}: {reason}")]
+    #[error("{setting} {path}: {reason}; check the path, and the file's permissions and contents")]
     NamedFile {
         /// The setting's name.
         setting: &'static str,
@@ -179,20 +183,23 @@ pub enum ConfigError {
         reason: String,
     },
     /// An address for other nodes is reachable from other machines, and there is no cluster secret.
-    #[error("{setting} must be a loopback address such as 127.0.0.1, or set RELAY_CLUSTER_SECRET")]
+    #[error(
+        "{setting} must be a loopback address such as 127.0.0.1 unless nodes authenticate each other: set \
+         RELAY_CLUSTER_SECRET to the same value on all nodes"
+    )]
     NeedsSecret {
         /// The setting with the address.
         setting: &'static str,
     },
     /// The admin port is reachable from other machines without authentication.
     #[error(
-        "RELAY_ADMIN_ADDR must be a loopback address such as 127.0.0.1, or set RELAY_ADMIN_TOKEN_FILE, or \
-         RELAY_ADMIN_TLS_CERT, RELAY_ADMIN_TLS_KEY and RELAY_ADMIN_TLS_CA"
+        "RELAY_ADMIN_ADDR must be a loopback address such as 127.0.0.1 unless the port is protected: set \
+         RELAY_ADMIN_TOKEN_FILE, or all of RELAY_ADMIN_TLS_CERT, RELAY_ADMIN_TLS_KEY and RELAY_ADMIN_TLS_CA"
     )]
     NeedsAdminProof,
     /// Only some of the TLS settings of the admin port are set.
     #[error(
-        "set RELAY_ADMIN_TLS_CERT and RELAY_ADMIN_TLS_KEY together; RELAY_ADMIN_TLS_CA comes besides them or not at all"
+        "set RELAY_ADMIN_TLS_CERT and RELAY_ADMIN_TLS_KEY together; RELAY_ADMIN_TLS_CA is optional, and needs both"
     )]
     HalfAdminTls,
     /// Half a certificate.
@@ -202,13 +209,13 @@ pub enum ConfigError {
     #[error("RELAY_TURN_PORT_RANGE_START must not be above RELAY_TURN_PORT_RANGE_END")]
     TurnPortRange,
     /// There is a TURN secret, but no address of the TURN server to give to clients.
-    #[error("set RELAY_TURN_PUBLIC_HOST: clients that get credentials for TURN must be told where it is")]
+    #[error("set RELAY_TURN_PUBLIC_HOST: clients that get TURN credentials also need the server's address")]
     NeedsTurnHost,
     /// The node listens on an unspecified address, and neither a host to advertise nor a seed is set, so other nodes
     /// cannot learn how to reach it.
     #[error(
-        "set RELAY_ADVERTISE_HOST: {setting} is an unspecified address, which other nodes cannot use, and without \
-         RELAY_CLUSTER_SEEDS it cannot be found out"
+        "set RELAY_ADVERTISE_HOST: {setting} is a wildcard address, which other nodes cannot connect to, and without \
+         RELAY_CLUSTER_SEEDS this node cannot detect its own address"
     )]
     NeedsAdvertiseHost {
         /// The setting with the address.
@@ -227,13 +234,13 @@ pub enum ConfigError {
 
 /// The end of the message about an unknown variable: suggests the nearest setting.
 fn is_meant(nearest: Option<&'static str>) -> String {
-    nearest.map(|name| format!("; is {name} meant?")).unwrap_or_default()
+    nearest.map(|name| format!("; did you mean {name}?")).unwrap_or_default()
 }
 
 /// The same for an unknown key of the configuration file.
 fn is_key_meant(key: &str) -> String {
     let nearest = table::nearest_setting(&format!("RELAY_{}", canonical_key(key).to_ascii_uppercase()));
-    nearest.map_or(";".to_owned(), |setting| format!("; is {} meant?", setting.key()))
+    nearest.map_or(";".to_owned(), |setting| format!("; did you mean {}?", setting.key()))
 }
 
 impl ConfigError {

@@ -23,7 +23,7 @@ pub(super) fn reason(alias: Alias, text: &str) -> Option<&'static str> {
         return Some("Kubernetes has set it for a service of that name");
     }
     let is_name = alias.name == "HOST" && !text.is_empty() && parse::ip(text).is_none();
-    is_name.then_some("it is no address to listen on, but what a shell or conda has set")
+    is_name.then_some("it is not an IP address, and was probably set by a shell or by conda")
 }
 
 /// Whether a variable describes a service `NAME` to containers: `NAME_SERVICE_HOST`, `NAME_SERVICE_PORT`,

@@ -142,7 +142,7 @@ fn a_file_with_unknown_keys_or_wrong_types_is_refused() {
     let (_dir, sources) = sources(toml, &[], &[]);
     let shown = Config::load(&sources).unwrap_err().to_string();
     assert_eq!(shown.lines().count(), 4, "{shown}");
-    for part in ["is max_connections meant?", "is listen_addr meant?", "limits", "RELAY_REGION"] {
+    for part in ["did you mean max_connections?", "did you mean listen_addr?", "limits", "RELAY_REGION"] {
         assert!(shown.contains(part), "{shown}");
     }
 }
@@ -193,7 +193,8 @@ fn all_errors_come_at_once() {
         "RELAY_MAX_CONNECTIONS must be 1 to 10000000: environment RELAY_MAX_CONNECTIONS gives \"0\"",
         "RELAY_IDLE_TIMEOUT_MS must be 1000 to 86400000 milliseconds: environment DCP_TIMEOUT gives \"soon\"",
         "RELAY_SEND_QUEUE_BYTES (4096) must be at least RELAY_MAX_MESSAGE_SIZE",
-        "RELAY_GRPC_ADDR must be a loopback address such as 127.0.0.1, or set RELAY_CLUSTER_SECRET",
+        "RELAY_GRPC_ADDR must be a loopback address such as 127.0.0.1 unless nodes authenticate each other: set \
+         RELAY_CLUSTER_SECRET",
     ];
     assert_eq!(shown.len(), parts.len(), "{shown:#?}");
     for (line, part) in shown.iter().zip(parts) {

@@ -36,7 +36,7 @@ pub enum StartError {
     #[error(transparent)]
     Secret(#[from] crate::security::cluster_secret::SecretError),
     /// A name that the program itself has generated is invalid.
-    #[error("a name could not be made ({0}): report this as a bug")]
+    #[error("cannot generate a valid name ({0}): report this as a bug")]
     Names(String),
     /// TLS between nodes could not be set up.
     #[error(transparent)]
@@ -60,7 +60,7 @@ pub enum StartError {
     #[error("the TURN server cannot start its workers: {0}")]
     Turn(#[source] std::io::Error),
     /// The address of the public port is not known.
-    #[error("no address: {0}")]
+    #[error("cannot determine the address of the client port: {0}")]
     Address(#[from] std::io::Error),
 }
 

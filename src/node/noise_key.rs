@@ -26,7 +26,9 @@ pub enum NoiseKeyError {
         source: io::Error,
     },
     /// The file holds no valid key. It is not replaced, because clients know the key that was in it.
-    #[error("{path} {source}; restore it from a copy, or delete it and give clients the new key that is then made")]
+    #[error(
+        "{path} {source}; restore it from a copy, or delete it to generate a new key, which your clients will need"
+    )]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -110,7 +110,12 @@ fn reason(address: &Multiaddr, error: TransportError<std::io::Error>) -> String 
     match error {
         TransportError::MultiaddrNotSupported(_) => "no transport for such an address".to_owned(),
         TransportError::Other(error) => match (ip_of(address), address.iter().nth(1)) {
-            (Some(ip), Some(Protocol::Udp(port))) => bind_error::explain(SocketAddr::new(ip, port), &error),
+            (Some(ip), Some(Protocol::Udp(port))) => {
+                // libp2p wraps the system's error and loses its kind, which selects the advice.
+                let is_taken = error.to_string().contains("in use");
+                let error = if is_taken { std::io::Error::new(std::io::ErrorKind::AddrInUse, error) } else { error };
+                bind_error::explain(SocketAddr::new(ip, port), &error)
+            }
             _ => error.to_string(),
         },
     }

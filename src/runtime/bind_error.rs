@@ -11,7 +11,8 @@ const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 pub fn explain(address: SocketAddr, error: &Error) -> String {
     let advice = match error.kind() {
         ErrorKind::AddrInUse => {
-            "another program, or another setting of this node, has the port: `ss -lntup` shows which program"
+            "another program, or another setting of this node, uses the port: find the program with `ss -lntup` and \
+             stop it, or choose another port"
         }
         ErrorKind::PermissionDenied if address.port() < FIRST_UNPRIVILEGED_PORT => {
             "a port below 1024 needs CAP_NET_BIND_SERVICE, which has no effect inside a user namespace such as that \

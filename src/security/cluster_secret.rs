@@ -31,7 +31,7 @@ const FINGERPRINT: &[u8] = b"fingerprint";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// Fewer than [`MIN_SECRET_BYTES`].
-    #[error("the cluster secret has {0} bytes: give at least 16, best 32 random ones (`openssl rand -hex 32`)")]
+    #[error("the cluster secret has {0} bytes, but needs at least 16: generate one with `openssl rand -hex 32`")]
     Short(usize),
     /// The cryptographic library refused. It does so only for invalid lengths, and these are fixed here.
     #[error("keys could not be derived from the cluster secret: report this as a bug")]

@@ -71,7 +71,9 @@ pub enum StoreError {
         max_bytes: usize,
     },
     /// Another process (or another part of this one) has the directory open.
-    #[error("{path} is in use by another process; stop that one, or choose another data directory")]
+    #[error(
+        "{path} is in use by another process; stop that process, or choose another data directory with RELAY_DATA_DIR"
+    )]
     Locked {
         /// The directory.
         path: PathBuf,
@@ -107,7 +109,7 @@ pub enum StoreError {
     },
     /// The directory was written in another format.
     #[error(
-        "{path} has store format {found}, and this program reads format {supported}; run the program that wrote it"
+        "{path} has store format {found}, but this release reads format {supported}; run the release that wrote it"
     )]
     WrongFormat {
         /// The directory.

@@ -93,7 +93,7 @@ impl Target {
     /// Returns the URL of the admin port.
     ///
     /// # Errors
-    /// If `--addr` is no address, or contradicts the options for TLS.
+    /// If `--addr` is not an address, or contradicts the options for TLS.
     pub(super) fn uri(&self) -> anyhow::Result<Uri> {
         uri(&self.addr, self.ca.is_some() || self.cert.is_some())
     }
@@ -104,12 +104,12 @@ fn uri(address: &str, secure: bool) -> anyhow::Result<Uri> {
     // A node that listens on all addresses is reached over loopback.
     let address = address.parse().map_or_else(|_| address.to_owned(), |listen| reached_from_here(listen).to_string());
     let text = if address.contains("://") { address } else { format!("{scheme}://{address}") };
-    let uri: Uri = text.parse().context("--addr or RELAY_ADMIN_ADDR is no address")?;
+    let uri: Uri = text.parse().context("--addr or RELAY_ADMIN_ADDR is not an address")?;
     if !matches!(uri.scheme_str(), Some("http" | "https")) || uri.port_u16().is_none() {
         bail!("--addr or RELAY_ADMIN_ADDR must be host:port, or such a URL with http:// or https://");
     }
     if secure && uri.scheme_str() == Some("http") {
-        bail!("the address is without TLS, but authorities or a certificate are given: say https://");
+        bail!("--ca and --cert need TLS, but the address begins with http://: use https://");
     }
     Ok(uri)
 }

@@ -53,5 +53,6 @@ fn short_values_and_paths_that_exist_are_shown() {
     let missing = folder.path().join("secret");
     let missing = missing.to_str().unwrap();
     assert!(errors(&[("RELAY_CLUSTER_SECRET_FILE", missing)])[0].contains(missing));
+    assert!(errors(&[("RELAY_CLUSTER_SECRET_FILE", missing)])[0].contains("check the path"));
     assert!(errors(&[("RELAY_REGION", "eu west")])[0].contains("\"eu west\""));
 }

@@ -80,7 +80,7 @@ kinds! {
         "Enlarge the disk, delete old backups on it, or lower RELAY_DISK_RESERVE_BYTES.";
     /// PostgreSQL cannot be used.
     DatabaseAway = "database_away", AT_ONCE,
-        "Check that PostgreSQL is running, has a primary and is reachable. The node reconnects automatically.";
+        "Check that the database runs, has a primary and is reachable. The node reconnects automatically.";
     /// Another host of the URL accepts writes to a copy of the store.
     DatabaseSplit = "database_split", AT_ONCE.with_warning(),
         "Stop the second server. Then make it a standby of the primary in use, or remove it from RELAY_POSTGRES_URL.";

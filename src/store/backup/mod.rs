@@ -67,7 +67,7 @@ pub type Report<'a> = dyn FnMut(Progress<'_>) -> bool + 'a;
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     /// The path leads to no backup.
-    #[error("{path} is no backup: there is no directory {path}/{STORE}{}", hint(found.as_deref()))]
+    #[error("{path} is not a backup: there is no directory {path}/{STORE}{}", hint(found.as_deref()))]
     NoBackup {
         /// The path.
         path: PathBuf,
@@ -84,7 +84,7 @@ pub enum BackupError {
     },
     /// A backup was copied into the data directory, but not all of it, or over other files.
     #[error(
-        "{path} holds a backup that is not whole, or is mixed with the files of another store; put the backup there \
+        "{path} holds a backup that is incomplete, or is mixed with the files of another store; restore the backup \
          with `waystation restore BACKUP`:{}",
         lines(damage)
     )]
@@ -106,13 +106,13 @@ pub enum BackupError {
         found: PathBuf,
     },
     /// A restore runs, or has not ended.
-    #[error("{path} has the file {RESTORING}: a restore has not ended; run `waystation restore BACKUP` again")]
+    #[error("{path} has the file {RESTORING}: a restore has not finished; run `waystation restore BACKUP` again")]
     Interrupted {
         /// The data directory.
         path: PathBuf,
     },
     /// A node, or another restore, uses the directory.
-    #[error("{path} is in use by another process; stop that one first")]
+    #[error("{path} is in use by another process; stop the node first")]
     InUse {
         /// The directory.
         path: PathBuf,
@@ -155,7 +155,7 @@ fn sync_directory(path: &Path) -> Result<(), BackupError> {
 }
 
 fn hint(found: Option<&Path>) -> String {
-    found.map(|found| format!("; is {} meant?", found.display())).unwrap_or_default()
+    found.map(|found| format!("; did you mean {}?", found.display())).unwrap_or_default()
 }
 
 /// Formats problems, one a line. Names of files must not move the terminal's cursor.

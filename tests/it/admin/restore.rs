@@ -218,7 +218,7 @@ async fn no_node_starts_empty_beside_a_backup_that_lies_one_level_down() {
     assert!(refused_start(data).await.contains(monday.to_str().unwrap()));
     assert_eq!(fs::read_dir(data).unwrap().count(), 1, "the node has made ids");
     let (code, said) = waystation("verify", data, data).await;
-    assert!(code == 1 && said.contains(&format!("is {} meant?", monday.display())), "{said}");
+    assert!(code == 1 && said.contains(&format!("did you mean {}?", monday.display())), "{said}");
     assert_eq!(waystation("restore", &monday, data).await.0, 0);
     stopped.expect_monday(data).await;
 }

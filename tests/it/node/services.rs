@@ -113,7 +113,7 @@ async fn check_config_names_a_contradiction() {
     let output = in_time("the command ends", command.output()).await.unwrap();
     let said = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(64));
-    assert!(said.contains("RELAY_SERVICES names turn, but RELAY_TURN_ENABLED is false"), "{said}");
+    assert!(said.contains("RELAY_SERVICES lists turn, but RELAY_TURN_ENABLED is false"), "{said}");
 }
 
 /// Five of six names have an owner node that serves only TURN.

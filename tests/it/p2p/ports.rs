@@ -66,7 +66,7 @@ async fn a_port_that_was_set_up_and_cannot_listen_stops_the_start_with_the_cause
     for (setting, value, cause) in [
         ("RELAY_P2P_PORT", tcp.to_string(), "in use"),
         ("RELAY_P2P_LISTEN", format!("/ip4/127.0.0.1/tcp/{tcp}/ws"), "in use"),
-        ("RELAY_P2P_LISTEN", format!("/ip4/127.0.0.1/udp/{udp}/quic-v1"), "in use"),
+        ("RELAY_P2P_LISTEN", format!("/ip4/127.0.0.1/udp/{udp}/quic-v1"), "choose another port"),
     ] {
         let failure = failure(setting, &value).await;
         assert!(failure.contains(setting) && failure.contains(cause), "{value}: {failure}");
