@@ -3,31 +3,31 @@
 
 ## Nodes
 
-# -- Nodes of the cluster. Without PostgreSQL, before you lower it, empty the nodes that go: see [Remove nodes](#remove-nodes)
+# -- Number of nodes. Without PostgreSQL, [evacuate nodes](#remove-nodes) before you lower it
 replicaCount: 1
 # -- Allow an upgrade or an installation that leaves the blobs of some nodes on claims that no node mounts
 leaveBlobsBehind: false
 # -- Name of the region. Clusters that federate need different ones
 region: default
-# -- Any `RELAY_…` [setting of the relay](../../docs/settings.md) that no other value decides. Lists may be YAML lists, and `$(POD_NAME)`, `$(POD_INDEX)` and `$(POD_IP)` are replaced in each pod
+# -- Any `RELAY_…` [setting of the relay](../../docs/settings.md) that has no value of its own. Lists may be YAML lists, and `$(POD_NAME)`, `$(POD_INDEX)` and `$(POD_IP)` are replaced in each pod
 settings: {}
-# -- Seconds for which a node that stops waits for open requests, circuits and calls
+# -- Seconds that a stopping node waits for open requests, circuits and calls
 drainTimeoutSeconds: 60
-# -- Seconds for which a node that stops still takes clients, until load balancers have heard of it
+# -- Seconds that a stopping node keeps accepting clients, so that load balancers can catch up
 preStopSleepSeconds: 5
-# -- Host on which the ports listen. `0.0.0.0` where the machines' kernel has no IPv6
+# -- Address to listen on. Use `0.0.0.0` if the machines have no IPv6
 listenHost: "[::]"
 # -- Domain of the Kubernetes cluster
 clusterDomain: cluster.local
 
 image:
-  # -- Image without its tag. Set it, unless this chart comes from a release, which names its own image
+  # -- Image without its tag. Required unless you use a released chart
   repository: ghcr.io/waystation-relay/waystation
   # -- Tag; unset: the chart's `appVersion`
   tag: ""
   # -- Digest such as `sha256:…`, instead of a tag
   digest: ""
-  # -- When machines pull the image
+  # -- Image pull policy
   pullPolicy: IfNotPresent
 # -- Secrets for a private registry, as `- name: NAME`
 imagePullSecrets: []
@@ -35,9 +35,9 @@ imagePullSecrets: []
 ## Storage
 
 persistence:
-  # -- Keep data in a volume claim of each node. `false`: the libp2p key is lost with its pod, and so are blobs unless they are in PostgreSQL
+  # -- Give each node a volume claim. Without one, the libp2p key is lost with its pod, and so are blobs unless they are in PostgreSQL
   enabled: true
-  # -- Size of each claim. Without PostgreSQL, 80 % of it, less a reserve, are for blobs. To change it, see [Enlarge volumes](#enlarge-volumes)
+  # -- Size of each claim. Without PostgreSQL, blobs can use 80% of it, less a reserve. To change it, see [Enlarge volumes](#enlarge-volumes)
   size: 10Gi
   # -- Storage class; unset: the cluster's default; `-`: none, for volumes that exist already
   storageClass: ""
@@ -54,7 +54,7 @@ postgres:
   # -- Key of the URL in that Secret
   key: uri
   tls:
-    # -- Secret whose key `ca.crt` has signed the server's certificate. Nodes then verify it and its name, unless the URL has an `sslmode`
+    # -- Secret with the database's `ca.crt`. Nodes then verify the server's certificate and host name, unless the URL has an `sslmode`
     caSecret: ""
     # -- Secret with `tls.crt` and `tls.key`, if the server asks nodes for a certificate
     clientSecret: ""
@@ -64,7 +64,7 @@ postgres:
 ## Secrets
 
 clusterSecret:
-  # -- Secret whose key `cluster-secret` the nodes prove themselves with. Unset: the chart makes one and keeps it. Always set it for [Argo CD](#gitops)
+  # -- Secret with `cluster-secret` (at least 16 bytes), which authenticates the nodes. Unset: the chart generates one. Always set it for [Argo CD](#gitops)
   existingSecret: ""
   # -- Accept `cluster-secondary-secret` of the same Secret as well, [to replace the secret](#replace-a-secret)
   secondary: false
@@ -74,13 +74,13 @@ clusterSecret:
 service:
   # -- Type of the Service for clients: `ClusterIP`, `NodePort` or `LoadBalancer`
   type: ClusterIP
-  # -- Its port
+  # -- Port of the Service
   port: 8080
-  # -- Its port on each machine, for `NodePort`; unset: Kubernetes picks one
+  # -- Port on each machine, for `NodePort`; unset: Kubernetes picks one
   nodePort: null
   # -- Annotations, such as those of a cloud's load balancer
   annotations: {}
-  # -- `Local` lets limits see clients' addresses; `Cluster` has every machine answer. Unset: `Local` for `LoadBalancer`
+  # -- `Local` preserves client addresses for rate limits, and `Cluster` lets every machine answer. Unset: `Local` for `LoadBalancer`
   externalTrafficPolicy: ""
   # -- Class of the load balancer
   loadBalancerClass: ""
@@ -88,19 +88,19 @@ service:
   loadBalancerSourceRanges: []
   # -- `SingleStack`, `PreferDualStack` or `RequireDualStack`; for all Services of the chart
   ipFamilyPolicy: ""
-  # -- Protocol that proxies are told, such as `kubernetes.io/ws` for gateways that ask for it
+  # -- Application protocol of the port, such as `kubernetes.io/ws` for gateways that ask for it
   appProtocol: ""
 
 tls:
-  # -- Names for which the nodes get certificates by ACME, and serve TLS: see [TLS](#tls)
+  # -- Domains for which the nodes get certificates by ACME: see [TLS](#tls)
   domains: []
   # -- Secret with `tls.crt` and `tls.key`, with which the nodes serve TLS, instead of `tls.domains`
   existingSecret: ""
-  # -- Host that TURN clients and libp2p peers are told, with its port unless that is `tls.port`. Unset: the first of `tls.domains`
+  # -- Host advertised to TURN clients and libp2p peers, with its port unless that is `tls.port`. Unset: the first of `tls.domains`
   publicAddress: ""
-  # -- Port for TLS of the Service for clients
+  # -- TLS port of the client Service
   port: 443
-  # -- Its port on each machine, for `NodePort`; unset: Kubernetes picks one
+  # -- Port on each machine, for `NodePort`; unset: Kubernetes picks one
   nodePort: null
   # -- Port on which the pods listen for TLS
   containerPort: 8443
@@ -114,23 +114,23 @@ mailbox:
   enabled: true
 
 ingress:
-  # -- Create an Ingress. Name its pods' networks in `settings.RELAY_TRUSTED_PROXIES`
+  # -- Create an Ingress. List the controller's networks in `settings.RELAY_TRUSTED_PROXIES`
   enabled: false
   # -- Ingress class; unset: the cluster's default
   className: ""
   # -- Annotations for the ingress controller
   annotations: {}
-  # -- Host names; none: any
+  # -- Host names; empty: any
   hosts: []
   # -- Certificates, as `- secretName: NAME` with `hosts`
   tls: []
 
 httpRoute:
-  # -- Create an HTTPRoute of the Gateway API. Name the gateway's networks in `settings.RELAY_TRUSTED_PROXIES`
+  # -- Create an HTTPRoute of the Gateway API. List the gateway's networks in `settings.RELAY_TRUSTED_PROXIES`
   enabled: false
   # -- Gateways, as `- name: NAME` with `namespace` and `sectionName`
   parentRefs: []
-  # -- Host names; none: those of the gateway
+  # -- Host names; empty: those of the gateway
   hostnames: []
   # -- Annotations of the route
   annotations: {}
@@ -140,50 +140,50 @@ httpRoute:
 auth:
   # -- Admit only clients with a token to mailboxes and vaults: see [Admit your users only](#admit-your-users-only)
   enabled: false
-  # -- Secret whose key `auth-secret` signs tokens. Unset, and no `auth.jwks`: the chart makes one and keeps it
+  # -- Secret with `auth-secret` (text of at least 32 bytes), which signs tokens. Without it or `auth.jwks`, the chart generates one
   existingSecret: ""
   # -- Accept `auth-secondary-secret` of the same Secret as well, [to replace the secret](#replace-the-secret-of-tokens)
   secondary: false
   jwks:
     # -- URL of a JWK Set, such as the `jwks_uri` of an OpenID provider
     url: ""
-    # -- Public keys as JWKs, instead of a URL. A change of the keys restarts no node
+    # -- Public keys as JWKs, instead of a URL. Changing them needs no restart
     keys: []
   # -- The `aud` that tokens must have; required with `auth.jwks`
   audience: ""
   # -- The `iss` that tokens must have; unset: any
   issuer: ""
-  # -- Which of `vault` and `mailbox` need a token; none: both
+  # -- Which of `vault` and `mailbox` need a token; empty: both
   services: []
 
 webPush:
   # -- Your `mailto:` or `https:` URL for push services, which switches Web Push on: see [Wake devices](#wake-devices)
   contact: ""
-  # -- Secret whose key `web-push-key` is the private VAPID key. Unset: the nodes make one and keep it in their stores
+  # -- Secret with `web-push-key`, the private VAPID key (32 bytes in base64 or base64url). Unset: the nodes generate and store one
   existingSecret: ""
 
 ## Other regions
 
 federation:
-  # -- Speak to clusters of other regions
+  # -- Federate with clusters in other regions
   enabled: false
-  # -- Where these are called, as `https://HOST:7402`
+  # -- Addresses of the other clusters, as `https://HOST:7402`
   peers: []
-  # -- Secret whose key `federation-secret` all clusters share
+  # -- Secret with `federation-secret`, which must be the same in all regions
   existingSecret: ""
   # -- Accept `federation-secondary-secret` of the same Secret as well, [to replace the secret](#replace-a-secret)
   secondary: false
   tls:
     # -- Secret with `tls.crt`, `tls.key` and `ca.crt`, instead of a shared secret
     existingSecret: ""
-  # -- Id of this cluster's relay, which its certificate names; unset: taken from the certificate if that names exactly one
+  # -- Relay id of this region; unset: the name in its certificate, if there is exactly one
   relayId: ""
   service:
     # -- Type of the Service that other clusters call
     type: ClusterIP
-    # -- Its port
+    # -- Port of the Service
     port: 7402
-    # -- Its port on each machine, for `NodePort`; unset: Kubernetes picks one
+    # -- Port on each machine, for `NodePort`; unset: Kubernetes picks one
     nodePort: null
     # -- Annotations, such as those of a cloud's load balancer
     annotations: {}
@@ -199,20 +199,20 @@ federation:
 p2p:
   # -- Serve libp2p peers
   enabled: true
-  # -- Secret whose key `p2p-key` gives all nodes one peer id; the Service for clients then has `p2p.service.port` too, unless each node has one. Unset: each node has its own id
+  # -- Secret with `p2p-key`, which gives all nodes one peer id. Without `p2p.service.enabled`, the client Service then exposes `p2p.service.port`. Unset: each node has its own id
   existingSecret: ""
-  # -- Where peers outside reach each node, such as `/dns4/$(POD_NAME).relay.example/tcp/4001`
+  # -- Public addresses of each node, such as `/dns4/$(POD_NAME).relay.example/tcp/4001`
   externalAddresses: []
   service:
-    # -- Create a Service for each node: nodes with peer ids of their own need that, and so does QUIC
+    # -- Create a Service for each node. Required for QUIC, and for nodes with separate peer ids
     enabled: false
-    # -- Type of these Services
+    # -- Type of the per-node Services
     type: LoadBalancer
-    # -- Their port, over TCP and UDP
+    # -- TCP and UDP port of the per-node Services
     port: 4001
-    # -- Port of the first node on each machine, for `NodePort`; the others' follow it
+    # -- `NodePort` of the first node. The other nodes use the following ports
     firstNodePort: null
-    # -- Offer QUIC, over UDP. `false` where a load balancer cannot have TCP and UDP
+    # -- Offer QUIC, over UDP. Disable it if your load balancer cannot mix TCP and UDP
     quic: true
     # -- Annotations; `$(POD_NAME)` and `$(POD_INDEX)` are replaced in them
     annotations: {}
@@ -226,17 +226,17 @@ p2p:
 turn:
   # -- Serve TURN on each node. Needs public addresses, so set `hostNetwork` as well: see [TURN](#turn)
   enabled: false
-  # -- Secret whose key `turn-secret` signs credentials. Unset: the nodes derive it from the cluster's. If `turn.enabled` is `false`, it is that of another server, such as coturn, for which peers then get credentials
+  # -- Secret with `turn-secret` (at least 16 bytes), which signs credentials for the nodes or [another TURN server](#turn). Unset: derived from the cluster secret
   existingSecret: ""
-  # -- Where clients reach the TURN server: a host name or an IP address. Unset: each node names its own address
+  # -- Where clients reach the TURN server: a host name or an IP address. Unset: each node advertises its own address
   publicHost: ""
   tls:
-    # -- Secret with `tls.crt` and `tls.key` for `turn.publicHost`: clients can use TLS
+    # -- Secret with `tls.crt` and `tls.key` for `turn.publicHost`, to serve TURN over TLS
     existingSecret: ""
   service:
-    # -- Create a load balancer in front of all nodes, to which `turn.publicHost` leads. Clients reach the nodes without
+    # -- Create an optional load balancer for TURN. `turn.publicHost` must resolve to it
     enabled: false
-    # -- Offer TCP and TLS as well as UDP. `false` where a load balancer cannot have both
+    # -- Offer TCP and TLS as well as UDP. Disable it if your load balancer cannot mix TCP and UDP
     tcp: true
     # -- Annotations, such as those of a cloud's load balancer
     annotations: {}
@@ -250,27 +250,27 @@ turn:
 ## Operators
 
 admin:
-  # -- Open the admin port to other pods. `kubectl exec` reaches it without
+  # -- Open the admin port to other pods. Not needed for `kubectl exec`
   enabled: false
-  # -- Secret whose key `admin-token` operators show. Unset, and no certificates: the chart makes one and keeps it
+  # -- Secret with `admin-token` (at least 16 characters). Without it or certificates, the chart generates one
   existingSecret: ""
   # -- Accept `admin-secondary-token` of the same Secret as well, [to replace the token](#replace-a-secret)
   secondary: false
   tls:
-    # -- Secret with `tls.crt`, `tls.key` and `ca.crt`: operators need a certificate of that authority
+    # -- Secret with `tls.crt`, `tls.key` and `ca.crt`. Operators then need a certificate from that authority
     existingSecret: ""
 
 metrics:
-  # -- Secret whose key `metrics-token` Prometheus shows; unset: no token is asked for
+  # -- Secret with `metrics-token`, which Prometheus must send; unset: metrics need no token
   existingSecret: ""
   serviceMonitor:
     # -- Create a ServiceMonitor for the Prometheus operator
     enabled: false
     # -- Labels by which Prometheus finds it, such as `release: prometheus`
     labels: {}
-    # -- Time between two scrapes; unset: Prometheus' own
+    # -- Scrape interval; unset: the Prometheus default
     interval: ""
-    # -- Time that a scrape may take; unset: Prometheus' own
+    # -- Scrape timeout; unset: the Prometheus default
     scrapeTimeout: ""
     # -- Relabelings of targets
     relabelings: []
@@ -297,19 +297,19 @@ metrics:
 autoscaling:
   # -- Add nodes under load
   enabled: false
-  # -- Remove nodes again, one in five minutes. Needs PostgreSQL, because their blobs would stay behind
+  # -- Also remove nodes, one every five minutes. Needs PostgreSQL, because their blobs would otherwise stay behind
   scaleDown: false
-  # -- Fewest nodes
+  # -- Minimum number of nodes
   minReplicas: 3
-  # -- Most nodes
+  # -- Maximum number of nodes
   maxReplicas: 6
   # -- Average CPU use at which a node is added, in percent of what is requested
   targetCPUUtilizationPercentage: 70
 
 podDisruptionBudget:
-  # -- Let Kubernetes evict only some nodes at a time, if there are several
+  # -- Create a PodDisruptionBudget if there are several nodes
   enabled: true
-  # -- How many
+  # -- Number of nodes that may be evicted at once
   maxUnavailable: 1
 
 # -- How nodes are spread; the chart adds the `labelSelector`
@@ -330,35 +330,35 @@ tolerations: []
 priorityClassName: ""
 
 probes:
-  # -- Times of the startup probe. A store of an older format is upgraded before it succeeds
+  # -- Timing of the startup probe. It must leave time to upgrade the store's format
   startup: {periodSeconds: 1, timeoutSeconds: 2, failureThreshold: 900}
-  # -- Times of the readiness probe
+  # -- Timing of the readiness probe
   readiness: {periodSeconds: 2, timeoutSeconds: 2, failureThreshold: 2}
-  # -- Times of the liveness probe
+  # -- Timing of the liveness probe
   liveness: {periodSeconds: 10, timeoutSeconds: 5, failureThreshold: 6}
 
 ## Security and resources
 
 networkPolicy:
-  # -- Restrict who reaches the pods. Ports between nodes are then for nodes only. Most networks do not apply it with `hostNetwork`
+  # -- Restrict who reaches the pods. Only nodes can then use the cluster ports. Most network plugins ignore it with `hostNetwork`
   enabled: false
-  # -- NetworkPolicy peers that may reach the client port and the TLS port; none: anybody
+  # -- NetworkPolicy peers that may reach the client port and the TLS port; empty: anybody
   clients: []
-  # -- NetworkPolicy peers that may reach the port for other clusters; none: anybody
+  # -- NetworkPolicy peers that may reach the federation port; empty: anybody
   federation: []
-  # -- NetworkPolicy peers that may reach the port for libp2p; none: anybody
+  # -- NetworkPolicy peers that may reach the libp2p port; empty: anybody
   p2p: []
-  # -- NetworkPolicy peers that may reach the ports of the TURN server; none: anybody
+  # -- NetworkPolicy peers that may reach the ports of the TURN server; empty: anybody
   turn: []
-  # -- NetworkPolicy peers that may read metrics; none: anybody
+  # -- NetworkPolicy peers that may read metrics; empty: anybody
   metrics: []
-  # -- NetworkPolicy peers that may reach the admin port; none: anybody
+  # -- NetworkPolicy peers that may reach the admin port; empty: anybody
   admin: []
-  # -- Rules for outgoing traffic. With any, only these, DNS, the other nodes, the database and `networkPolicy.https` are allowed
+  # -- Rules for outgoing traffic. If you set any, only your rules, DNS, the other nodes, the database and `networkPolicy.https` are allowed
   egress: []
-  # -- NetworkPolicy peers at which nodes may reach push services and `auth.jwks.url` if there are rules in `egress`; none: public addresses
+  # -- NetworkPolicy peers for push services and `auth.jwks.url`, if `egress` is restricted; empty: public addresses
   https: []
-  # -- NetworkPolicy peers at which nodes may reach the database if there are rules in `egress`; none: any
+  # -- NetworkPolicy peers for the database, if `egress` is restricted; empty: any
   postgres: []
   # -- Port of the database's pods, or of its pooler
   postgresPort: 5432
@@ -380,14 +380,14 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
-# -- Use the machines' own network, for TURN, and for libp2p without a load balancer. One node a machine; not `restricted`
+# -- Use the machines' own network, for TURN, and for libp2p without a load balancer. Allows one node per machine, and does not meet the `restricted` standard
 hostNetwork: false
 
 ## Names and additions
 
 # -- Name of the chart in labels; cannot be changed by an upgrade
 nameOverride: ""
-# -- Name of all objects; unset: made from the release's
+# -- Name of all objects; unset: derived from the release name
 fullnameOverride: ""
 # -- Labels of all objects
 commonLabels: {}
@@ -395,11 +395,11 @@ commonLabels: {}
 podLabels: {}
 # -- Annotations of the pods
 podAnnotations: {}
-# -- Variables of the container, as in a pod, such as secrets from elsewhere. They replace the chart's
+# -- Extra environment variables, as in a pod spec. They override the chart's
 extraEnv: []
-# -- Volumes of the pods
+# -- Extra volumes of the pods
 extraVolumes: []
-# -- Where the container mounts them
+# -- Mounts for the extra volumes
 extraVolumeMounts: []
 # -- Objects that are created with the release, as YAML or as text; templates in them are rendered
 extraObjects: []
