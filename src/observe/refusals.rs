@@ -141,7 +141,7 @@ impl RefusalLog {
                 setting = text(settings, values),
                 refused,
                 address = address.map(tracing::field::display),
-                "refused clients because of a setting: change it if they are welcome"
+                "refused clients because of a setting: change it only if you want to allow what they tried"
             );
         }
     }
