@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn a_listed_service_that_is_switched_off_is_an_error() {
         let refused = error(&[("RELAY_SERVICES", "p2p,turn"), ("RELAY_P2P_ENABLED", "no"), ("DUSK_TURN_ENABLED", "0")]);
-        let parts = ["names p2p", "RELAY_P2P_ENABLED", "names turn", "RELAY_TURN_ENABLED", "DUSK_TURN_ENABLED"];
+        let parts = ["lists p2p", "RELAY_P2P_ENABLED", "lists turn", "RELAY_TURN_ENABLED", "DUSK_TURN_ENABLED"];
         assert!(parts.iter().all(|part| refused.contains(part)), "{refused}");
     }
 
