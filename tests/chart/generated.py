@@ -28,7 +28,7 @@ def readme() -> str:
 def value_tables() -> str:
     lines = []
     for section, values in groupby(described_values(), key=lambda value: value.section):
-        lines += [f"### {section}", "", "| value | default | meaning |", "| --- | --- | --- |"]
+        lines += [f"### {section}", "", "| Value | Default | Meaning |", "| --- | --- | --- |"]
         lines += [f"| `{value.name}` | {default_cell(value.default_text)} | {value.description} |" for value in values]
         lines.append("")
     return "\n".join(lines)
