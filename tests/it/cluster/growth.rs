@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
 
 use crate::support::agent::envelope;
 use crate::support::cluster::all_settle;
@@ -14,21 +15,44 @@ const NODES: usize = 12;
 /// How often an operation is tried. A node that is late on a busy machine has all nodes asked for a moment.
 const ATTEMPTS: usize = 5;
 
+/// New key bindings go to all nodes in batches, at most once in this time.
+const BATCH_DELAY: Duration = Duration::from_millis(300);
+
+/// A batch takes a request to each other node, and its reply.
+const BATCH_FRAMES: u64 = 2 * (NODES as u64 - 1);
+
 fn name(kind: u8, number: usize) -> String {
     format!("{kind:02x}{number:062x}")
 }
 
 /// Runs an operation once at each node, with a number of its own, and checks the mean of its frames.
 async fn takes_at_most(frames: u64, what: &str, nodes: &[TestNode], operation: impl AsyncFn(&TestNode, usize)) {
+    check_frames(frames, 0, what, nodes, operation).await;
+}
+
+/// The same for an operation that binds a name. A slow machine fits fewer bindings into each batch, so the batches that
+/// the elapsed time allows are not counted.
+async fn binds_in_at_most(frames: u64, what: &str, nodes: &[TestNode], operation: impl AsyncFn(&TestNode, usize)) {
+    check_frames(frames, BATCH_FRAMES, what, nodes, operation).await;
+}
+
+async fn check_frames(
+    frames: u64,
+    batch_frames: u64,
+    what: &str,
+    nodes: &[TestNode],
+    operation: impl AsyncFn(&TestNode, usize),
+) {
     let sent = || nodes.iter().map(|node| node.node().metrics.cluster.frames_sent.get()).sum::<u64>();
     let mut means = Vec::new();
     for attempt in 0..ATTEMPTS {
         all_settle(nodes).await;
-        let before = sent();
+        let (before, start) = (sent(), Instant::now());
         for (at, node) in nodes.iter().enumerate() {
             operation(node, attempt * NODES + at).await;
         }
-        let mean = (sent() - before).div_ceil(NODES as u64);
+        let batches = (start.elapsed().as_millis() / BATCH_DELAY.as_millis()) as u64;
+        let mean = (sent() - before).saturating_sub(batches * batch_frames).div_ceil(NODES as u64);
         println!("{what}: {mean} frames");
         if mean <= frames {
             return;
@@ -53,7 +77,7 @@ async fn visits_to_mailboxes_ask_only_the_nodes_that_have_something() {
     })
     .await;
     let prove = async |node: &TestNode, n: usize| leave(TestMailbox::proven(node.public, n as u8 + 1).await).await;
-    takes_at_most(19, "a first visit with a proof", &nodes, prove).await;
+    binds_in_at_most(19, "a first visit with a proof", &nodes, prove).await;
     takes_at_most(12, "a later one", &nodes, async |node, n| prove(node, n % NODES).await).await;
 
     let sender = tokio::sync::Mutex::new(TestMailbox::plain(nodes[0].public, &name(2, 0)).await);
@@ -83,7 +107,7 @@ async fn vaults_and_requests_for_absent_ones_ask_only_the_nodes_that_have_someth
         agent.expect_response(&id).await;
         vault.close().await;
     };
-    takes_at_most(41, "a first registration", &nodes, come).await;
+    binds_in_at_most(41, "a first registration", &nodes, come).await;
     takes_at_most(50, "a return", &nodes, async |_, n| come(&nodes[(n + 1 + n / NODES) % NODES], n % NODES).await)
         .await;
 
