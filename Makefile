@@ -37,7 +37,7 @@ chat: ## start the example chat on two nodes (needs Node.js)
 	@scripts/chat.sh
 
 build: ## build the optimised binary
-	CARGO_INCREMENTAL=0 $(PREPARE) cargo build --release
+	$(PREPARE) cargo build --release
 
 where: ## print the folder of the optimised binary
 	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/release"'
