@@ -49,7 +49,7 @@ image: ## build the container image waystation:latest (BASE, BINARY)
 	scripts/image.sh
 
 deb: ## build the Debian package
-	$(PREPARE) scripts/deb.sh
+	$(PREPARE) --release scripts/deb.sh
 
 clean: ## delete what cargo built, but keep RocksDB and the fetched tools
 	$(PREPARE) --only-paths cargo clean
@@ -116,7 +116,7 @@ containers: ## test the image and the Compose cluster under load
 	$(PREPARE) --only-paths scripts/containers.sh
 
 packages: ## test the Debian package and the packed crate (needs root)
-	$(PREPARE) scripts/packages.sh
+	$(PREPARE) --release scripts/packages.sh
 
 release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh

@@ -2,11 +2,13 @@
 # Make sure of what compiling needs, then run a command that compiles.
 #
 # Needed: cargo, g++, make (for jemalloc), libclang (for RocksDB's bindings), and RocksDB itself (see rocksdb.sh). Missing
-# packages are installed with apt-get if the user may do that; otherwise one line says what to type.
+# packages are installed with apt-get if the user may do that; otherwise one line says what to type. On macOS, Apple's
+# command line tools have all three.
 #
 # Sets CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and ROCKSDB_STATIC, unless they are set; WAYSTATION_CACHE for the command.
 #
-# usage: prepare.sh [--only-paths] COMMAND [ARGUMENT…]
+# usage: prepare.sh [--only-paths | --release] COMMAND [ARGUMENT…]
+#   --release      provide the optimised RocksDB, as for a cargo command that itself asks for an optimised build
 #   --only-paths   set the paths of cargo and the cache only: nothing will be compiled
 set -euo pipefail
 
@@ -14,6 +16,9 @@ here=$(cd "$(dirname "$0")" && pwd)
 
 say() { printf 'prepare: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
+
+# Waits for an exclusive lock on a file descriptor. macOS has no flock, so builds that run at once are not kept apart there.
+lock() { ! command -v flock >/dev/null || flock "$1"; }
 
 # The cache outside the clone, or ./target where there is no home to write to.
 choose_paths() {
@@ -34,7 +39,7 @@ forget_other_clone() {
     root=$(dirname "$here")
     [ "$(cat "$last" 2>/dev/null)" != "$root" ] || return 0
     for lock in "$CARGO_TARGET_DIR"/*/.cargo-lock; do
-        [ ! -e "$lock" ] || (flock 9 && rm -rf "${lock%/*}"/.fingerprint/waystation-*) 9<"$lock"
+        [ ! -e "$lock" ] || (lock 9 && rm -rf "${lock%/*}"/.fingerprint/waystation-*) 9<"$lock"
     done
     mkdir -p "$CARGO_TARGET_DIR" && printf '%s\n' "$root" >"$last"
 }
@@ -69,6 +74,10 @@ missing_packages() {
 
 install_packages() {
     local packages root=()
+    if [ "$(uname -s)" = Darwin ]; then
+        xcode-select --print-path >/dev/null 2>&1 || fail "the compilers are missing; type: xcode-select --install"
+        return 0
+    fi
     packages=$(missing_packages | xargs)
     [ -n "$packages" ] || return 0
     command -v apt-get >/dev/null ||
@@ -88,21 +97,37 @@ install_packages() {
         fail "apt-get could not install: $packages; install them by hand, then repeat"
 }
 
-[ $# -gt 0 ] || fail "usage: prepare.sh [--only-paths] COMMAND [ARGUMENT…]"
+# Whether a command is a call of cargo that builds with optimisation.
+is_optimised() {
+    local words=" $* "
+    [ "${1##*/}" = cargo ] || return 1
+    # What follows `--` is for the program that cargo runs.
+    case "${words%% -- *} " in
+        *' --profile'[\ =]'dev '* | *' --profile'[\ =]'test '*) return 1 ;;
+        *'cargo bench '* | *'cargo install '* | *' --release '* | *' -r '* | *' --profile'[\ =]*) return 0 ;;
+        *) return 1 ;;
+    esac
+}
+
+[ $# -gt 0 ] || fail "usage: prepare.sh [--only-paths | --release] COMMAND [ARGUMENT…]"
 command -v cargo >/dev/null || fail "cargo is missing; install Rust (https://rustup.rs), open a new shell, then repeat"
 choose_paths
 [ "$1" != --only-paths ] || { shift; exec "$@"; }
+rocksdb=("$here/rocksdb.sh")
+if [ "$1" = --release ] || is_optimised "$@"; then rocksdb+=(--release); fi
+[ "$1" != --release ] || shift
 
 mkdir -p "$WAYSTATION_CACHE" || fail "cannot write to $WAYSTATION_CACHE; set XDG_CACHE_HOME to a folder that can be written"
 # One installer at a time under `make -j`; whoever waited finds nothing missing.
 exec 8>"$WAYSTATION_CACHE/prepare.lock"
-flock 8
+lock 8
 install_packages
 exec 8>&-
 
-if [ -z "${ROCKSDB_LIB_DIR:-}" ]; then
-    ROCKSDB_LIB_DIR=$("$here/rocksdb.sh" "$WAYSTATION_CACHE")
-    export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1
+# A RocksDB that the user has chosen stays. One that an outer prepare.sh has chosen may be for the other profile.
+if [ -z "${ROCKSDB_LIB_DIR:-}" ] || [ "$ROCKSDB_LIB_DIR" = "${WAYSTATION_ROCKSDB:-}" ]; then
+    ROCKSDB_LIB_DIR=$("${rocksdb[@]}" "$WAYSTATION_CACHE")
+    export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1 WAYSTATION_ROCKSDB=$ROCKSDB_LIB_DIR
 fi
 forget_other_clone
 exec "$@"

@@ -1,80 +1,92 @@
 #!/usr/bin/env bash
 # Build librocksdb.a from the sources that the librocksdb-sys crate ships, and print the folder it is in.
 #
-# Compiled one file at a time, RocksDB costs 25 minutes on two cores, nearly all of it spent parsing the same
-# headers 342 times. Included into a few large translation units it costs 4. The archive is kept in a cache
-# outside the source tree, keyed by everything that shapes it, and is linked through the crate's own
-# ROCKSDB_LIB_DIR and ROCKSDB_STATIC. A plain `cargo build` does not need this script: it is only slower.
+# The crate compiles RocksDB one file at a time, and spends nearly all of that time parsing the same headers over 300
+# times. This script includes the files into a few large translation units instead. The archive is kept in a cache
+# outside the source tree, keyed by everything that shapes it, and is linked through the crate's own ROCKSDB_LIB_DIR and
+# ROCKSDB_STATIC. A plain `cargo build` does not need this script: it is only slower.
 #
-# usage: rocksdb.sh CACHE_DIR | --name
-#   --name   build nothing, and print the name of the archive's folder, which CI takes as the key of its cache
+# Like prepare.sh, it has to run on macOS too, which has Bash 3.2 and no GNU tools.
+#
+# usage: rocksdb.sh [--release] CACHE_DIR | [--release] --name
+#   --release   optimise the archive; without it, the archive is compiled as quickly as possible
+#   --name      build nothing, and print the name of the archive's folder, which CI takes as the key of its cache
 set -euo pipefail
 
-UNITS=14
-OPTIMISE=-O2
-cache=$(realpath -m -- "${1:?usage: rocksdb.sh CACHE_DIR | --name}")
-cd "$(dirname "$0")/.."
+# Parts of RocksDB that the relay never calls. If the linker misses a symbol of one, take that part off the list.
+UNUSED='^(tools|test_util|table/(adaptive|external_table|sst_file_dumper)|db/(experimental|repair)|utilities/(agg_merge'
+UNUSED+='|backup|blob_db|cache_dump|cassandra|counted_fs|debug|env_mirror|fault_injection|leveldb_options|option_change'
+UNUSED+='|persistent_cache|secondary_index|simulator_cache|sorted_run_builder|transactions|trie_index|ttl))'
 
 say() { printf 'rocksdb: %s\n' "$*" >&2; }
+fail() { say "$*"; exit 1; }
 
-command -v g++ >/dev/null || { say "g++ is missing; install it with: sudo apt-get install -y g++"; exit 1; }
+if [ "${1:-}" = --release ]; then
+    shift
+    profile=release units=14 optimise=-O2 left_out='^$'
+else
+    profile=debug units=6 optimise=-O0 left_out=$UNUSED
+fi
+cache=${1:?usage: rocksdb.sh [--release] CACHE_DIR | [--release] --name}
+[ "$cache" = --name ] || cache=$(mkdir -p "$cache" && cd "$cache" && pwd)
+cd "$(dirname "$0")/.."
+
+command -v g++ >/dev/null || fail "g++ is missing; run this script through scripts/prepare.sh"
 
 # Where cargo unpacked the crates that this lock file names.
-crate_dir() {
-    cargo metadata --format-version 1 --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
-        grep -o "\"manifest_path\":\"[^\"]*/$1-[0-9][^\"/]*/Cargo.toml\"" | head -n 1 |
-        sed -e 's/^"manifest_path":"//' -e 's,/Cargo.toml"$,,'
-}
+crates=$(cargo metadata --format-version 1 --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
+    grep -o '"manifest_path":"[^"]*"' | sed -e 's/^"manifest_path":"//' -e 's,/Cargo.toml"$,,')
+crate_dir() { grep -m 1 "/$1-[0-9][^/]*\$" <<<"$crates" || fail "cargo has not unpacked the crate $1"; }
 sys=$(crate_dir librocksdb-sys)
 lz4=$(crate_dir lz4-sys)/liblz4/lib
 zstd=$(crate_dir zstd-sys)/zstd/lib
-[ -d "$sys" ] && [ -d "$lz4" ] && [ -d "$zstd" ] || { say "the crate sources are not where cargo says"; exit 1; }
 
 flags=(
     -I "$sys/rocksdb/include" -I "$sys/rocksdb" -I "$sys" -I "$lz4" -I "$zstd"
-    -DLZ4=1 -DZSTD=1 -DNDEBUG=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX
-    -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT
-    -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT
-    -std=c++20 -include cstdint -ffunction-sections -fdata-sections -fPIC -w "$OPTIMISE"
+    -DLZ4=1 -DZSTD=1 -DNDEBUG=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
+    -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
+    -std=c++20 -include cstdint -ffunction-sections -fdata-sections -fPIC -w "$optimise"
 )
+if [ "$(uname -s)" = Darwin ]; then
+    flags+=(-DOS_MACOSX)
+    # RocksDB's C interface refers to the unused parts, and only Linux's linkers are known to ignore those references.
+    left_out='^$'
+else
+    flags+=(-DOS_LINUX -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
+fi
 # RocksDB finds hardware CRC-32C by the instruction set it is compiled for.
-[ "$(uname -m)" = x86_64 ] && flags+=(-m64 -march=x86-64-v2)
+[ "$(uname -m)" != x86_64 ] || flags+=(-m64 -march=x86-64-v2)
 
-key=$(printf '%s\n' "$(basename "$sys")" "$(g++ -dumpfullversion)" "$UNITS" "${flags[@]##*/}" | sha256sum | cut -c1-16)
-[ "$1" != --name ] || { printf 'rocksdb-%s\n' "$key"; exit 0; }
-mkdir -p "$cache"
-out="$cache/rocksdb-$key"
-[ -f "$out/librocksdb.a" ] && { printf '%s\n' "$out"; exit 0; }
+compiler=$(LC_ALL=C g++ --version | sed -n 1p)
+name=rocksdb-$profile-$(printf '%s\n' "$compiler" "$units" "$left_out" "${flags[@]##*/}" | cksum | cut -d ' ' -f 1)
+[ "$cache" != --name ] || { printf '%s\n' "$name"; exit 0; }
+out=$cache/$name
 
-# One builder at a time; whoever waited finds it done.
-exec 9>"$cache/rocksdb.lock"
-flock 9
-[ -f "$out/librocksdb.a" ] && { printf '%s\n' "$out"; exit 0; }
+build() {
+    local part
+    work=$(mktemp -d "$cache/rocksdb-build.XXXXXX")
+    trap 'rm -rf "$work"' EXIT
+    say "compiling $(basename "$sys") for $profile builds, once for this machine, which takes a few minutes"
 
-work=$(mktemp -d "$cache/rocksdb-build.XXXXXX")
-trap 'rm -rf "$work"' EXIT
-say "compiling $(basename "$sys") once for this machine (about 4 minutes on 2 cores)"
+    tr -d '[:blank:]\r' <"$sys/rocksdb_lib_sources.txt" | grep '\.cc$' |
+        grep -Ev -e util/build_version.cc -e "$left_out" >"$work/sources"
+    split -l $((($(wc -l <"$work/sources") + units - 1) / units)) "$work/sources" "$work/unit_"
+    for part in "$work"/unit_*; do sed 's,.*,#include "rocksdb/&",' "$part" >"$part.cc"; done
+    cp "$sys/build_version.cc" "$work/unit_version.cc"
 
-grep '\.cc$' "$sys/rocksdb_lib_sources.txt" | tr -d '[:blank:]\r' | grep -v util/build_version.cc >"$work/sources"
-per_unit=$((($(wc -l <"$work/sources") + UNITS - 1) / UNITS))
-split -l "$per_unit" -d -a 2 "$work/sources" "$work/part"
-for part in "$work"/part*; do
-    sed 's,.*,#include "rocksdb/&",' "$part" >"$work/unit${part##*part}.cc"
-done
-cp "$sys/build_version.cc" "$work/unit_version.cc"
+    cd "$work"
+    printf '%s\n' unit_*.cc | xargs -n 1 -P "$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)" g++ "${flags[@]}" -c ||
+        fail "the compiler failed; a plain 'cargo build' compiles RocksDB file by file instead"
+    ar crs librocksdb.a unit_*.o
+    mkdir -p "$out"
+    mv librocksdb.a "$out/"
+    say "done: $out"
+}
 
-compile() { g++ "${flags[@]}" -c "$1" -o "${1%.cc}.o"; }
-jobs_max=$(nproc)
-failed=0
-for unit in "$work"/unit*.cc; do
-    while [ "$(jobs -rp | wc -l)" -ge "$jobs_max" ]; do wait -n || failed=1; done
-    compile "$unit" &
-done
-while [ -n "$(jobs -p)" ]; do wait -n || failed=1; done
-[ "$failed" = 0 ] || { say "the compiler failed; a plain 'cargo build' compiles RocksDB file by file instead"; exit 1; }
-
-mkdir "$work/out"
-ar crs "$work/out/librocksdb.a" "$work"/unit*.o
-mv -T "$work/out" "$out"
-say "done: $out"
+if [ ! -f "$out/librocksdb.a" ]; then
+    # A second caller waits, and then finds the archive. Without flock both compile it, which only wastes time.
+    exec 9>"$cache/rocksdb-$profile.lock"
+    ! command -v flock >/dev/null || flock 9
+    [ -f "$out/librocksdb.a" ] || build
+fi
 printf '%s\n' "$out"
