@@ -9,31 +9,33 @@ cd "$(dirname "$0")/.."
 
 fail() { printf 'version: %s\n' "$*" >&2; exit 1; }
 
-version=$(sed -n '0,/^version = /s/^version = "\(.*\)"$/\1/p' Cargo.toml)
+version=$(awk -F '"' '/^version = / { print $2; exit }' Cargo.toml)
 # The tag of an image cannot hold the `+` of semantic versions, and Debian takes a second `-` for its own revision.
 [[ $version =~ ^[0-9]+\.[0-9]+\.[0-9]+(-[0-9A-Za-z.]+)?$ ]] ||
     fail "Cargo.toml has '$version'; write it as 1.2.3 or 1.2.3-rc.1"
 
-# npm writes a package's version in the line after its name.
-library="/\"name\": \"waystation-client\",\$/{n;s/\"version\": \"[^\"]*\"/\"version\": \"$version\"/}"
-# Each file with a copy, and the sed script that writes it.
-declare -A copies=(
-    [Cargo.lock]="/^name = \"waystation\"\$/{n;s/.*/version = \"$version\"/}"
-    [helm/waystation/Chart.yaml]="s/^version: .*/version: $version/; s/^appVersion: .*/appVersion: \"$version\"/"
-    [clients/js/package.json]=$library
-    [clients/js/package-lock.json]=$library
-    [examples/package-lock.json]=$library
-)
+mode=${1:-}
 
-for file in "${!copies[@]}"; do
-    case ${1:-} in
+# Writes or checks the copy in the file $1. $2 is the sed script that writes it, in a form that BSD's sed accepts too.
+copy() {
+    local text
+    case $mode in
         '') ;;
-        --write) sed --in-place "${copies[$file]}" "$file" ;;
+        --write)
+            text=$(sed "$2" "$1")
+            printf '%s\n' "$text" >"$1"
+            ;;
         --check)
-            sed "${copies[$file]}" "$file" | cmp --silent - "$file" ||
-                fail "$file does not have the version $version of Cargo.toml; type: make version"
+            sed "$2" "$1" | cmp -s - "$1" || fail "$1 does not have the version $version of Cargo.toml; type: make version"
             ;;
         *) fail "usage: version.sh [--write | --check]" ;;
     esac
+}
+
+copy Cargo.lock "/^name = \"waystation\"\$/{n;s/.*/version = \"$version\"/;}"
+copy helm/waystation/Chart.yaml "s/^version: .*/version: $version/; s/^appVersion: .*/appVersion: \"$version\"/"
+# npm writes a package's version in the line after its name.
+for file in clients/js/package.json {clients/js,examples,examples/chat}/package-lock.json; do
+    copy "$file" "/\"name\": \"waystation-client\",\$/{n;s/\"version\": \"[^\"]*\"/\"version\": \"$version\"/;}"
 done
 printf '%s\n' "$version"

@@ -1,5 +1,5 @@
-//! A program that embeds a node still compiles: this file names all that `cli`, `config` and `node` offered at the
-//! released commits 4313baa and 2491ddf3. A release adds to it, and nothing is taken out.
+//! A program that embeds a node still compiles: this file names all that `cli`, `config` and `node` offered in the
+//! releases 0.1.0 and 0.1.1. A release adds to it, and nothing is taken out.
 //!
 //! `_` stands for a type of an internal module, which may change.
 
@@ -174,7 +174,7 @@ const _: fn(Reach, &PeerUrl) -> bool = Reach::allows;
 const _: fn(&FederationAuth) -> Reach = FederationAuth::reach;
 const _: fn(&Pins) -> usize = Pins::len;
 
-// These are the names of 4313baa.
+// These are the names of 0.1.0.
 const _: fn(FederationProof) -> FederationAuth = std::convert::identity;
 const _: fn(Shown) -> RedactedValue = std::convert::identity;
 

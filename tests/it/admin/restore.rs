@@ -244,7 +244,7 @@ async fn a_backup_without_a_list_is_verified_as_far_as_it_can_be_and_restored() 
 
 #[tokio::test]
 async fn the_data_of_every_released_version_is_restored() {
-    for name in ["format-4", "format-4-of-2491ddf3"] {
+    for name in ["format-4-of-0.1.0", "format-4-of-0.1.1", "format-4-of-0.2.0", "format-4-of-0.2.1"] {
         let (unpacked, data) = (TempDir::new().unwrap(), TempDir::new().unwrap());
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(name);
         let archive = folder.join("data.tar.gz");
