@@ -4,6 +4,7 @@ import itertools
 import unittest
 
 from checks import judge
+from checks.nodes import listed_in
 from checks.run import Run
 
 TOO_LITTLE = "the run did too little to mean anything"
@@ -163,11 +164,23 @@ class Checks(unittest.TestCase):
         self.fault("pause", 52, 58)
         self.expect()
 
-    def test_only_a_wipe_explains_a_listed_loss(self):
-        self.note(90, "problem", node="n1", problem={"kind": "node_lost", "subject": "n2", "node_ids": ["n1"]})
+    def test_only_the_wipe_of_its_own_disk_explains_a_listed_loss(self):
+        self.note(90, "problem", node="n1", problem={"kind": "data_lost", "subject": "n2", "node_ids": ["n1"]})
+        self.note(21, "wiped", node="n1")
         self.expect("a problem is listed after healing")
-        self.note(21, "wiped", node="n2")
+        self.note(22, "wiped", node="n2")
         self.expect()
+        self.expect("a problem is listed after healing", setup="postgres")
+
+    def test_a_wipe_explains_no_other_problem(self):
+        self.note(21, "wiped", node="n2")
+        self.note(90, "problem", node="n1", problem={"kind": "data_damaged", "subject": "n2", "node_ids": ["n1"]})
+        self.expect("a problem is listed after healing")
+
+    def test_losses_are_read_even_if_they_are_not_among_the_problems(self):
+        new, old = ({"kind": "data_lost", "subject": node} for node in ("n1", "n2"))
+        self.assertEqual(listed_in({"problems": {"problems": [new], "losses": [new, old]}}), [new, old])
+        self.assertEqual(listed_in({"problems": {"problems": []}}), [])
 
 
 if __name__ == "__main__":

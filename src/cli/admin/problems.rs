@@ -23,7 +23,8 @@ impl AdminCli {
     }
 }
 
-/// Prints the number of problems, and then each with its advice. The losses that are not among them follow.
+/// Prints the number of problems, and then each with its advice. Release 0.2.1 leaves older losses out of the
+/// problems, so those follow.
 pub(super) fn print(ListProblemsResponse { problems, left_out, unreported_nodes, losses }: &ListProblemsResponse) {
     let mut summary = if problems.is_empty() { "none".to_owned() } else { problems.len().to_string() };
     if *left_out > 0 {

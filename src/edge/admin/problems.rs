@@ -32,6 +32,13 @@ impl Service {
             problem.kind != Kind::NodeLost.name() || !self.parts.dismissals.is_dismissed(&problem.subject)
         });
         let losses = merge(vec![(self.parts.cluster.me.node.clone(), self.parts.metrics.problems.losses())]);
+        // The age of a problem starts again when its node restarts, but the time of a loss is stored.
+        for problem in &mut problems {
+            if let Some(loss) = losses.iter().find(|loss| loss.kind == problem.kind && loss.subject == problem.subject)
+            {
+                problem.since_ms = loss.since_ms;
+            }
+        }
         ListProblemsResponse { problems, losses, ..response }
     }
 }

@@ -93,11 +93,6 @@ pub(super) fn readiness(ready: bool, mut state: Value) -> Response {
 pub async fn problems(State(services): State<Services>) -> Response {
     let problems = &services.edge.metrics.problems;
     let mut kinds: Vec<_> = problems.list().into_iter().map(|problem| problem.kind).collect();
-    for loss in problems.losses() {
-        if !kinds.contains(&loss.kind) {
-            kinds.push(loss.kind);
-        }
-    }
     kinds.dedup();
     if !services.readiness.is_ready() {
         kinds.insert(0, "not_ready".to_owned());

@@ -29,10 +29,6 @@ use crate::runtime::time;
 use crate::store::data_dir::KNOWN_STORES;
 use crate::store::{Opening, RocksStore};
 
-/// Time for which a node that is back without its data counts as a problem. The node itself is healthy, and so the
-/// cluster has no problem for long; the loss stays in the list of losses until it is dismissed.
-const NEW_LOSS: Duration = Duration::from_secs(20);
-
 /// Timeout for the store to forget a dismissed node. The next round tries again.
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -225,7 +221,7 @@ impl LossReport {
             losses.push(Problem { kind: kind.name().to_owned(), subject: node.to_string(), detail, since_ms: since.0 });
         }
         for kind in [Kind::DataLost, Kind::DataDamaged] {
-            let listed = losses.iter().filter(|loss| loss.kind == kind.name() && is_problem(kind, loss, now));
+            let listed = losses.iter().filter(|loss| loss.kind == kind.name());
             problems.replace(kind, listed.map(|loss| (loss.subject.clone(), loss.detail.clone())));
         }
         self.metrics.node.data_losses.set(gauge(losses.len() as u64));
@@ -273,11 +269,6 @@ impl Dismissals for Handle {
     }
 }
 
-/// Whether a loss is in the list of problems too. Its time may be from a clock that is ahead.
-fn is_problem(kind: Kind, loss: &Problem, now: Millis) -> bool {
-    kind == Kind::DataDamaged || Duration::from_millis(now.0.abs_diff(loss.since_ms)) < NEW_LOSS
-}
-
 fn describe_lost(node: &NodeId, has_blobs: bool) -> String {
     match has_blobs {
         true => format!("node {node} is gone, and the blobs that it held are not delivered"),
@@ -298,19 +289,5 @@ fn describe_loss(topic: Topic, node: &NodeId) -> (Kind, String) {
             Kind::DataDamaged,
             format!("node {node} has found damaged files in its store, and has lost blobs or records; see its log"),
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn damage_is_a_problem_until_it_is_dismissed_and_a_return_without_data_while_it_is_new() {
-        let found = Millis(1_000_000);
-        let loss = Problem { kind: String::new(), subject: String::new(), detail: String::new(), since_ms: found.0 };
-        let listed = |after| [Kind::DataLost, Kind::DataDamaged].map(|kind| is_problem(kind, &loss, found.plus(after)));
-        assert_eq!(listed(NEW_LOSS - Duration::from_millis(1)), [true, true]);
-        assert_eq!(listed(NEW_LOSS), [false, true]);
     }
 }

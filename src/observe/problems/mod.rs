@@ -102,7 +102,7 @@ impl Problems {
         self.list_at(Instant::now())
     }
 
-    /// Replaces the losses of data. Unlike problems, they do not end by themselves: an operator dismisses them.
+    /// Replaces the losses of data. Each is a problem too, until an operator repairs or dismisses it.
     pub fn set_losses(&self, losses: Vec<Problem>) {
         *self.losses.lock() = losses;
     }

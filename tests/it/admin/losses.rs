@@ -128,15 +128,16 @@ async fn a_node_that_returns_empty_is_listed_until_it_is_dismissed_though_the_ot
         node.problems_are(&loss).await;
         node.losses_are(&loss).await;
         metric_is(node.public(), "waystation_data_losses", |losses| losses == 1.0).await;
+        assert_eq!(get(node.public(), "/ready").await.status, 200);
     }
 
-    other.problems_are(&[]).await;
     let status = printed(other.admin, &["status"]).await;
-    assert!(status.contains("losses      1 not dismissed\n  data_lost"), "{status}");
+    assert!(status.contains("problems    1\n  data_lost") && !status.contains("not dismissed"), "{status}");
     assert_eq!(get(other.metrics, "/problems").await.expect(503)["status"], "data_lost");
 
     assert!(printed(other.admin, &["dismiss", "node-1"]).await.contains("goes on serving"));
     wiped.losses_are(&[]).await;
+    other.problems_are(&[]).await;
     assert_eq!(get(other.metrics, "/problems").await.status, 200);
 }
 

@@ -1,14 +1,18 @@
 """Healthy nodes serve while links are cut, and after the healing no node has a problem."""
 
 import json
-import re
 
 from checks.run import Finding
 from timing import SERVICE_SECONDS, SPREAD_SECONDS
 
 HALF_FAILURES = ("tcp", "pair")
-# The kinds of problems that report lost data have one of these words.
-LOSS = re.compile("lost|data(?!base)|store")
+
+
+def listed_in(status):
+    """Returns the problems and losses in the output of `status --json`. Releases before 0.2.1 have no `losses`."""
+    problems, losses = status["problems"]["problems"], status["problems"].get("losses", [])
+    known = {(problem["kind"], problem["subject"]) for problem in problems}
+    return problems + [loss for loss in losses if (loss["kind"], loss["subject"]) not in known]
 
 
 def check(run):
@@ -40,5 +44,4 @@ def _meets_one_half_failure(run, since, till):
 
 def _is_about_a_wipe(run, event):
     problem = event["problem"]
-    nodes = re.findall(r"\w+", problem["subject"]) or problem["node_ids"]
-    return bool(LOSS.search(problem["kind"])) and any(wipe["node"] in nodes for wipe in run.of["wiped"])
+    return problem["kind"] == "data_lost" and run.was_wiped(problem["subject"], 0, event["t"])

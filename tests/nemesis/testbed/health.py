@@ -6,6 +6,8 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from checks.nodes import listed_in
+
 WHOLE_SECONDS = 30
 # After this long, the output shows what each node still lacks.
 PROMPT_SECONDS = 10
@@ -104,5 +106,5 @@ def _record_problems(history, node):
     if code:
         history.trouble("a node gives no status after healing", f"{node}: {text[-300:]}")
         return
-    for problem in json.loads(text)["problems"]["problems"]:
+    for problem in listed_in(json.loads(text)):
         history.note("problem", node=node.name, problem=problem)

@@ -66,6 +66,7 @@ export function troublesOf({ problems: list, nodes }) {
   const { problems = [], losses = [] } = list ?? {};
   /** @param {Problem} loss */
   const isListed = (loss) => problems.some((one) => one.kind === loss.kind && one.subject === loss.subject);
+  // Release 0.2.1 leaves older losses out of the problems.
   const reported = [...problems, ...losses.filter((loss) => !isListed(loss))].map(trouble);
   const unexplained = nodes.flatMap(({ id, state }) => {
     const entry = UNEXPLAINED[state];
