@@ -9,11 +9,6 @@
 //! repository, and change without notice. ARCHITECTURE.md says which module may use which, and `tests/it/layers/`
 //! checks it.
 
-#[cfg(not(target_os = "linux"))]
-compile_error!(
-    "Waystation needs Linux: it uses epoll, recvmmsg and /proc. Elsewhere, build and run it in a container."
-);
-
 #[doc(hidden)]
 pub mod acme;
 #[doc(hidden)]
@@ -35,6 +30,8 @@ pub mod node;
 pub mod observe;
 #[doc(hidden)]
 pub mod p2p;
+#[doc(hidden)]
+pub mod platform;
 #[doc(hidden)]
 pub mod runtime;
 #[doc(hidden)]

@@ -4,13 +4,16 @@ use std::process::ExitCode;
 
 /// jemalloc also replaces `malloc`, so RocksDB and the relay reuse each other's freed memory, and its background threads
 /// return what neither needs. `make soak` shows whether an allocator keeps a node's memory level.
+///
+/// macOS keeps its own allocator, because jemalloc has no background threads there. The choice is not in `platform`,
+/// where it would replace `malloc` in every program that embeds a node.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
-    // A huge page of which a few KiB are used is resident as a whole, and idle connections are many and small. If a
-    // sandbox refuses the call, the node only needs more memory.
-    let _ = rustix::thread::disable_transparent_huge_pages(true);
+    // A huge page of which a few KiB are used is resident as a whole, and idle connections are many and small.
+    waystation::platform::disable_huge_pages();
     if rustls::crypto::aws_lc_rs::default_provider().install_default().is_err() {
         eprintln!("a TLS provider is installed already");
         return ExitCode::FAILURE;

@@ -25,7 +25,7 @@ fail() {
 }
 
 # Settings that this shell has for another relay must not reach these nodes.
-unset "${!RELAY_@}" "${!DCP_@}" "${!DUSK_@}" HOST PORT
+for name in ${!RELAY_*} ${!DCP_*} ${!DUSK_*} HOST PORT; do unset "$name"; done
 
 new_secret() { node -p 'crypto.randomBytes(32).toString("hex")'; }
 auth_secret=$(new_secret)
@@ -45,13 +45,16 @@ for n in 1 2; do
     RELAY_TURN_UDP_PORT=$((port + 4 + n)) RELAY_TURN_TCP_PORT=$((port + 4 + n)) \
     RELAY_TURN_PORT_RANGE_START=6${n}000 RELAY_TURN_PORT_RANGE_END=6${n}999 \
         "$waystation" serve >"$data/node-$n.log" 2>&1 &
+    nodes[n]=$!
 done
 
-# `wait -n` returns as soon as any job ends, so a node that cannot start is noticed at once.
+# A node that cannot start is noticed within a second. The Bash of macOS has no `wait -n`.
 one=http://127.0.0.1:$((port + 1)) two=http://127.0.0.1:$((port + 2))
-"$waystation" health --ready --wait 60 "$one" "$two" >/dev/null &
-wait -n || fail "the nodes did not start"
+until "$waystation" health --ready --wait 1 "$one" "$two" >/dev/null 2>&1; do
+    { kill -0 "${nodes[1]}" && kill -0 "${nodes[2]}" && [ $SECONDS -lt 60 ]; } 2>/dev/null || fail "the nodes did not start"
+done
 echo "Two nodes run at $one and $two. Their logs are in $data."
+[ "$(uname)" = Linux ] || echo "Calls will fail on this machine, because the built-in TURN server needs Linux."
 
 PORT=$port RELAY_URLS=$one,$two node "$(dirname "$0")/server.js" &
 wait $! || fail "the server has ended"

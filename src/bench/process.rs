@@ -3,14 +3,14 @@
 use rustix::process::{Resource, getrlimit};
 
 use super::error::BenchError;
-pub use crate::observe::process::Usage;
+pub use crate::platform::usage::Usage;
 
 /// Reads the usage of process `pid`.
 ///
 /// # Errors
 /// [`BenchError::Process`] if the process has ended.
 pub fn usage(pid: u32) -> Result<Usage, BenchError> {
-    let path = format!("/proc/{pid}/stat");
+    let path = Usage::path_of(pid);
     Usage::read(&path).map_err(|cause| BenchError::Process { path, cause })
 }
 

@@ -15,7 +15,6 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::Instant;
 use tokio_util::either::Either;
@@ -32,6 +31,7 @@ use super::refuse::Rejecter;
 use super::tls::{self, Opened, Tls};
 use crate::observe::metrics::count;
 use crate::observe::work::Work;
+use crate::platform;
 use crate::runtime::listener::{Listener, Socket};
 use crate::security::address::AddressKey;
 use crate::security::admission::Refusal;
@@ -112,7 +112,7 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     };
     edge.metrics.work.served(Work::Connections);
     // This frees connections whose client is gone or reads nothing, also while they speak HTTP.
-    if let Err(error) = SockRef::from(&stream).set_tcp_user_timeout(Some(edge.settings.write_timeout)) {
+    if let Err(error) = platform::set_tcp_user_timeout(&stream, edge.settings.write_timeout) {
         tracing::debug!(%error, "cannot set socket options");
     }
     // A port for both families shows IPv4 clients in mapped form, and TURN tells clients their address.

@@ -7,7 +7,6 @@
 mod closing;
 mod tick;
 mod ticker;
-mod unsent;
 
 use std::future::Future;
 use std::io::ErrorKind;

@@ -1,9 +1,10 @@
 //! Raises the process's limit of open files, and divides it between connections and the store.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 
 use super::turn::can_allocate;
 use crate::config::{Config, LayerKind};
+use crate::platform;
 use crate::store::RocksOptions;
 
 /// Files reserved for everything but connections of clients: the store, links to other nodes and clusters, operators
@@ -27,18 +28,16 @@ const DEFAULTS_DIVISOR: u128 = 4;
 /// Connections over TCP that a TURN server without allocations always accepts, for STUN. They use reserved files.
 const STUN_CONNECTIONS: usize = 16;
 
-/// Raises the soft limit of open files to the hard limit, which needs no privileges. Container engines start processes
+/// Raises the soft limit of open files as far as is possible without privileges. Container engines start processes
 /// with a soft limit of 1,024 for old programs that use `select`. Then lowers the limits of connections in `config` to
 /// what fits: a node without a free file for its store can neither store blobs nor answer probes.
 pub fn adjust_limits(config: &mut Config) {
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let raised = current != maximum
-        && setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
-            .inspect_err(|error| tracing::warn!(%error, "cannot raise the soft limit of open files"))
-            .is_ok();
-    let limit = if raised { maximum } else { current };
+    if let Err(error) = platform::raise_open_files_limit() {
+        tracing::warn!(%error, "cannot raise the soft limit of open files");
+    }
+    let limit = getrlimit(Resource::Nofile).current;
     let peers = if config.p2p.enabled { config.p2p.max_connections } else { 0 };
-    let relaying = config.turn.server.as_ref().filter(|_| can_allocate(&config.turn));
+    let relaying = config.turn.server.as_ref().filter(|_| platform::HAS_TURN_SERVER && can_allocate(&config.turn));
     let configured = [config.limits.max_connections, peers, relaying.map_or(0, |turn| turn.allocations)];
     // Whoever sets 0 asks for no limit, and not for the files of the other services.
     let is_set = SETTINGS.map(|name| {

@@ -4,15 +4,14 @@ use std::ffi::c_int;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use nix::libc::{
-    SIGALRM, SIGIO, SIGPROF, SIGPWR, SIGRTMAX, SIGRTMIN, SIGSTKFLT, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ,
-};
+use nix::libc::{SIGALRM, SIGIO, SIGPROF, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::{Node, data_dir, identity, open_files, sighup, startup_warnings};
 use crate::config::{Config, LogFormat, Service, ServiceSet};
 use crate::observe::logs;
 use crate::observe::trace::Traces;
+use crate::platform;
 
 /// Time-out for sending the last traces.
 const TRACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,7 +22,7 @@ const PRINT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Signals that the node ignores although they end a process by default. It also ignores those for real time, and
 /// Rust's runtime ignores SIGPIPE. After SIGXFSZ, a write beyond the limit of file sizes (`LimitFSIZE=`) fails as on a
 /// full disk. No tool has a reason to send the others.
-const IGNORED: [c_int; 8] = [SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGSTKFLT, SIGXFSZ];
+const IGNORED: [c_int; 7] = [SIGUSR1, SIGUSR2, SIGALRM, SIGVTALRM, SIGPROF, SIGIO, SIGXFSZ];
 
 /// The other signals that end a process by default. Those that report a fault of the program, such as SIGSEGV and
 /// SIGABRT, keep their effect.
@@ -32,7 +31,7 @@ struct Signals {
     interrupt: Signal,
     quit: Signal,
     /// Sent when the power fails, and by LXC to stop a container.
-    power: Signal,
+    power: Option<Signal>,
     /// Sent at the soft limit of processor time (`LimitCPU=`), and each second from then on until the hard limit kills
     /// the process. It begins a drain, and cuts none short.
     cpu_limit: Signal,
@@ -45,7 +44,7 @@ struct Signals {
 
 impl Signals {
     fn listen() -> std::io::Result<Self> {
-        for number in IGNORED.into_iter().chain(SIGRTMIN()..=SIGRTMAX()) {
+        for number in IGNORED.into_iter().chain(platform::unused_signals()) {
             // From now on the signal does not end the process, although its listener is dropped. Profilers such as Valgrind
             // keep one for themselves, and refuse it.
             drop(signal(SignalKind::from_raw(number)));
@@ -54,7 +53,7 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             quit: signal(SignalKind::quit())?,
-            power: signal(SignalKind::from_raw(SIGPWR))?,
+            power: platform::POWER_SIGNAL.map(SignalKind::from_raw).map(signal).transpose()?,
             cpu_limit: signal(SignalKind::from_raw(SIGXCPU))?,
             is_draining: false,
             hangup: signal(SignalKind::hangup())?,
@@ -81,7 +80,7 @@ impl Signals {
             _ = self.terminate.recv() => {}
             _ = self.interrupt.recv() => {}
             _ = self.quit.recv() => {}
-            _ = self.power.recv() => {}
+            Some(()) = async { self.power.as_mut()?.recv().await } => {}
             _ = self.cpu_limit.recv(), if !self.is_draining => {
                 tracing::warn!("reached the soft limit of processor time (ulimit -t, LimitCPU=): leaving service");
             }
@@ -207,7 +206,7 @@ mod tests {
     use std::fs::OpenOptions;
     use std::os::unix::fs::OpenOptionsExt;
 
-    use nix::libc::O_NONBLOCK;
+    use nix::libc::{O_NONBLOCK, SIGRTMIN};
     use rustix::fs::{CWD, FileType, Mode, mknodat};
     use rustix::process::{Signal as Number, getpid, kill_process};
 
@@ -259,7 +258,7 @@ mod tests {
             terminate: signal(SignalKind::user_defined1()).unwrap(),
             interrupt: unused(),
             quit: unused(),
-            power: unused(),
+            power: Some(unused()),
             cpu_limit: unused(),
             is_draining: false,
             hangup: signal(SignalKind::user_defined2()).unwrap(),

@@ -4,7 +4,6 @@ pub mod log_limiter;
 pub mod logs;
 pub mod metrics;
 pub mod problems;
-pub mod process;
 pub mod refusals;
 pub mod trace;
 pub mod work;

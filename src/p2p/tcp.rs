@@ -23,6 +23,7 @@ use libp2p::tcp::tokio::{TcpStream, Transport as TcpTransport};
 
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
+use crate::platform;
 use crate::security::proxies::TrustedProxies;
 use crate::security::proxy_protocol::{self, HeaderError, Policy, Source};
 
@@ -177,9 +178,8 @@ pub async fn detect_websocket(stream: TcpStream, metrics: &Metrics) -> io::Resul
 /// Has the kernel end the connection if the peer acknowledges nothing for [`SILENCE_TIMEOUT`]. By default that takes a
 /// quarter of an hour.
 fn end_if_silent(opened: io::Result<TcpStream>) -> io::Result<TcpStream> {
-    #[cfg(target_os = "linux")]
     if let Ok(stream) = &opened
-        && let Err(error) = socket2::SockRef::from(&stream.0).set_tcp_user_timeout(Some(SILENCE_TIMEOUT))
+        && let Err(error) = platform::set_tcp_user_timeout(&stream.0, SILENCE_TIMEOUT)
     {
         tracing::debug!(%error, "cannot set socket options");
     }

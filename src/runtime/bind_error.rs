@@ -3,6 +3,8 @@
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
 
+use crate::platform::LIST_PORTS_COMMAND;
+
 /// Opening a port below this one needs a privilege, unless `net.ipv4.ip_unprivileged_port_start` is lowered.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 
@@ -11,8 +13,10 @@ const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 pub fn explain(address: SocketAddr, error: &Error) -> String {
     let advice = match error.kind() {
         ErrorKind::AddrInUse => {
-            "another program, or another setting of this node, uses the port: find the program with `ss -lntup` and \
-             stop it, or choose another port"
+            return format!(
+                "{error}; another program, or another setting of this node, uses the port: find the program with \
+                 `{LIST_PORTS_COMMAND}` and stop it, or choose another port"
+            );
         }
         ErrorKind::PermissionDenied if address.port() < FIRST_UNPRIVILEGED_PORT => {
             "a port below 1024 needs CAP_NET_BIND_SERVICE, which has no effect inside a user namespace such as that \

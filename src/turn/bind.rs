@@ -3,12 +3,12 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 
-use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::family::Family;
 use super::shared::Shared;
 use super::udp_socket::UdpSocket;
+use crate::platform;
 
 /// Size of the socket buffers that are requested, because datagrams come in bursts. The kernel grants less if
 /// `net.core.rmem_max` is lower.
@@ -74,15 +74,15 @@ fn new_socket(address: SocketAddr) -> io::Result<Socket> {
         socket.set_only_v6(true)?;
     }
     // By default Linux sets "don't fragment" on IPv4. A router before a narrow path then drops the datagram, and tells
-    // this node and not the client (RFC 8656, section 14). Sandboxes that lack the option relay all the same.
-    set_ip_mtu_discover(&socket, Ipv4PathMtuDiscovery::DONT).unwrap_or_default();
+    // this node and not the client (RFC 8656, section 14).
+    platform::allow_fragments(&socket);
     socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
 #[cfg(test)]
 mod tests {
-    use rustix::net::sockopt::ip_mtu_discover;
+    use rustix::net::sockopt::{Ipv4PathMtuDiscovery, ip_mtu_discover};
 
     use super::*;
 

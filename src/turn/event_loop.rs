@@ -11,9 +11,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::sys::epoll::{EpollEvent, EpollTimeout};
 use tokio::sync::oneshot;
 
+use crate::platform::PollEvent;
 use crate::runtime::supervisor::Supervisor;
 
 use super::buffers::{Buffers, MAX_DATAGRAMS};
@@ -66,12 +66,12 @@ pub fn start(
 
 fn start_one(workers: &Arc<Workers>, index: usize, link: Option<UdpSocket>) -> io::Result<WorkerThread> {
     let (stopper, stopped) = UnixStream::pair()?;
-    let Worker { epoll, clients, .. } = &workers.all[index];
-    epoll.add(&stopped, Readable::Stop.event())?;
+    let Worker { poller, clients, .. } = &workers.all[index];
+    poller.add(&stopped, Readable::Stop.event())?;
     for family in Family::ALL {
-        clients[family].iter().try_for_each(|socket| epoll.add(socket, Readable::Clients(family).event()))?;
+        clients[family].iter().try_for_each(|socket| poller.add(socket, Readable::Clients(family).event()))?;
     }
-    link.iter().try_for_each(|socket| epoll.add(socket, Readable::Link.event()))?;
+    link.iter().try_for_each(|socket| poller.add(socket, Readable::Link.event()))?;
 
     let (workers, (ended, end)) = (workers.clone(), oneshot::channel());
     thread::Builder::new().name(format!("turn-{index}")).spawn(move || {
@@ -107,11 +107,11 @@ impl EventLoop {
         let workers = self.workers.clone();
         let worker = &workers.all[self.index];
         let link = self.link.take();
-        let mut events = [EpollEvent::empty(); MAX_EVENTS];
+        let mut events = [PollEvent::empty(); MAX_EVENTS];
         loop {
             let asked = Instant::now();
             let mut most = 0;
-            let count = match worker.epoll.wait(&mut events, EpollTimeout::NONE) {
+            let count = match worker.poller.wait(&mut events) {
                 Err(Errno::EINTR) => continue,
                 count => count?,
             };

@@ -1,8 +1,7 @@
 //! The sources of events that wake up a worker.
 
-use nix::sys::epoll::{EpollEvent, EpollFlags};
-
 use super::family::Family;
+use crate::platform::{PollEvent, Poller};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readable {
@@ -16,18 +15,18 @@ pub enum Readable {
 
 impl Readable {
     /// The event that the kernel reports when this is readable.
-    pub fn event(self) -> EpollEvent {
+    pub fn event(self) -> PollEvent {
         let (kind, number) = match self {
             Self::Relay(family, port) => (family as u64, port),
             Self::Clients(family) => (2 + family as u64, 0),
             Self::Link => (4, 0),
             Self::Stop => (5, 0),
         };
-        EpollEvent::new(EpollFlags::EPOLLIN, kind << 16 | u64::from(number))
+        Poller::readable(kind << 16 | u64::from(number))
     }
 
     #[inline]
-    pub fn of(event: &EpollEvent) -> Self {
+    pub fn of(event: &PollEvent) -> Self {
         let [.., kind, n0, n1] = event.data().to_be_bytes();
         match kind {
             0 | 1 => Self::Relay(Family::ALL[usize::from(kind)], u16::from_be_bytes([n0, n1])),

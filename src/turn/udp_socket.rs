@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use nix::libc::{in_addr, in_pktinfo, in6_addr, in6_pktinfo};
 use nix::sys::socket::sockopt::{Ipv4PacketInfo, Ipv6RecvPacketInfo};
 use nix::sys::socket::{
-    ControlMessage, ControlMessageOwned, MsgFlags, MultiHeaders, RecvMsg, SockaddrStorage, recvmmsg, recvmsg, sendmsg,
-    setsockopt,
+    ControlMessage, ControlMessageOwned, MsgFlags, RecvMsg, SockaddrStorage, recvmsg, sendmsg, setsockopt,
 };
 use smallvec::SmallVec;
+
+use crate::platform::{self, BatchReader};
 
 pub struct UdpSocket {
     socket: StdSocket,
@@ -37,7 +38,7 @@ pub struct Arrival {
 /// control message was, and writes no more than that at the next read. So only sockets with the same address family and
 /// the same use of packet info can share them.
 #[derive(Default)]
-pub struct Headers([Option<MultiHeaders<SockaddrStorage>>; 4]);
+pub struct Headers([BatchReader; 4]);
 
 /// The source address of a datagram in the kernel's format.
 enum Source {
@@ -90,9 +91,8 @@ impl UdpSocket {
         arrivals: &mut Vec<Option<Arrival>>,
     ) -> io::Result<()> {
         let kind = usize::from(self.ip.is_ipv6()) + 2 * usize::from(self.has_packet_info);
-        let new = || MultiHeaders::preallocate(buffers.len(), self.has_packet_info.then(control_space));
-        let headers = headers.0[kind].get_or_insert_with(new);
-        let messages = recvmmsg(self.socket.as_raw_fd(), headers, buffers, MsgFlags::empty(), None)?;
+        let control = || self.has_packet_info.then(control_space);
+        let messages = headers.0[kind].read(self.socket.as_raw_fd(), buffers, control)?;
         arrivals.extend(messages.map(|message| self.arrival(&message)));
         Ok(())
     }
@@ -128,7 +128,7 @@ impl UdpSocket {
     ) -> io::Result<()> {
         let source = (self.has_packet_info && !from.is_unspecified()).then(|| Source::from(from));
         let source = source.as_ref().map(Source::message);
-        let segment = segment.as_ref().map(ControlMessage::UdpGsoSegments);
+        let segment = segment.as_ref().map(platform::udp_segments).transpose()?;
         let control: SmallVec<[_; 2]> = source.into_iter().chain(segment).collect();
         let to = SockaddrStorage::from(to);
         sendmsg(self.socket.as_raw_fd(), parts, &control, MsgFlags::empty(), Some(&to))?;

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
-use nix::sys::epoll::{Epoll, EpollCreateFlags};
 use parking_lot::Mutex;
 
 use crate::domain::ids::NodeRun;
+use crate::platform::Poller;
 use crate::runtime::time;
 
 use super::bind::{bind_relay, relay_ip};
@@ -46,7 +46,7 @@ pub struct Workers {
 }
 
 pub struct Worker {
-    pub epoll: Epoll,
+    pub poller: Poller,
     pub clients: [Option<Arc<UdpSocket>>; 2],
     /// Sends to other nodes.
     link: Option<Arc<UdpSocket>>,
@@ -109,7 +109,7 @@ impl Workers {
             let server = Server::new(index, shared.clone());
             let (relays, streams, last_stream) = Default::default();
             Ok(Worker {
-                epoll: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
+                poller: Poller::new()?,
                 clients: clients.map(|socket| socket.map(Arc::new)),
                 link: link.map(Arc::new),
                 state: Mutex::new(State { server, relays, streams, last_stream }),
@@ -240,7 +240,7 @@ impl Io for Sockets<'_> {
     fn open(&mut self, family: Family, port: u16) -> io::Result<()> {
         let ip = relay_ip(self.shared, family);
         let opened = bind_relay(ip, port).map(Arc::new).and_then(|socket| {
-            self.worker.epoll.add(&socket, Readable::Relay(family, port).event())?;
+            self.worker.poller.add(&socket, Readable::Relay(family, port).event())?;
             Ok(socket)
         });
         let explain = |error: io::Error| {

@@ -4,6 +4,8 @@ use std::io::{IsTerminal, stdin};
 
 use tokio::sync::mpsc;
 
+use crate::platform::is_in_foreground;
+
 /// Returns the lines of standard input. There are none for a job in the background of a terminal, which would be
 /// stopped if it read.
 pub fn lines() -> mpsc::Receiver<String> {
@@ -15,11 +17,4 @@ pub fn lines() -> mpsc::Receiver<String> {
         });
     }
     lines
-}
-
-/// Compares the process group with that of the terminal's foreground: fields 5 and 8 of `proc_pid_stat(5)`.
-fn is_in_foreground() -> Option<bool> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    Some(fields.nth(2)? == fields.nth(2)?)
 }

@@ -31,6 +31,7 @@ use super::console;
 use crate::bench::client::{AgentClient, ConnectOptions, VaultClient};
 use crate::bench::frames::Head;
 use crate::bench::identity::VaultIdentity;
+use crate::platform;
 
 /// Timeout for each step.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -42,6 +43,10 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 /// The step that failed.
 pub async fn demo(once: bool) -> anyhow::Result<()> {
     let stop = super::stop_signal()?;
+    // All nodes and their clients share this process, and a shell on macOS allows it only 256 files.
+    if let Err(error) = platform::raise_open_files_limit() {
+        say!("cannot raise the soft limit of open files: {error}");
+    }
     let mut cluster = DemoCluster::new(!once);
     let first = start(&mut cluster, 1).await?;
     let second = start(&mut cluster, 2).await?;
@@ -76,6 +81,9 @@ async fn stay_up(cluster: &mut DemoCluster, first: &Entrance, second: &Entrance)
     say!("ws://{}/ws-client, and press Ctrl+C to stop", second.clients);
     say!("\nthe console is at http://{}/\n", listener.local_addr()?);
     say!("it shows a second region, and a little traffic: vault requests, blobs, libp2p circuits and TURN calls");
+    if !platform::HAS_TURN_SERVER {
+        say!("the calls are left out on this machine, because the built-in TURN server needs Linux");
+    }
     say!("for a web app with messages, photos and calls, run `make chat` in another terminal, and open its links");
     say!("type 3 and Enter to stop node 3, and watch the others carry on; the same starts it again");
     let console = console::serve(Target::plain(first.admin), listener);

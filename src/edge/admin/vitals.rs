@@ -3,7 +3,7 @@
 use super::proto::{Disk, Vitals};
 use super::service::Service;
 use crate::config::{self, StorageBackend};
-use crate::observe::process::Usage;
+use crate::platform::usage::Usage;
 
 impl Service {
     pub(super) fn vitals(&self) -> Vitals {
@@ -13,7 +13,7 @@ impl Service {
             parts.config.services.has(*service) && (*service != config::Service::Turn || parts.turn.is_some())
         };
         let offered = config::Service::ALL.into_iter().filter(is_offered);
-        let usage = Usage::read("/proc/self/stat").ok();
+        let usage = Usage::own().ok();
         Vitals {
             ready: parts.readiness.is_ready(),
             services: offered.map(|service| service.name().to_owned()).collect(),

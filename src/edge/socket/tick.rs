@@ -6,9 +6,9 @@ use std::time::Instant;
 use tokio_tungstenite::tungstenite::{Bytes, Message};
 
 use super::super::timeouts::Due;
-use super::unsent::has_unsent;
 use super::{Ended, Phase, Socket};
 use crate::edge::refusal::Closed;
+use crate::platform::has_unsent;
 use crate::runtime::listener::tcp_of;
 use crate::runtime::protocol::Rest;
 

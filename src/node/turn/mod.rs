@@ -19,6 +19,7 @@ use crate::cluster::membership::Resolver;
 use crate::config::{Config, Secret, TurnServerConfig};
 use crate::observe::metrics::Metrics;
 use crate::p2p::TurnCredentialsSettings;
+use crate::platform;
 use crate::runtime::listener::TlsPort;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::cluster_secret::{ClusterSecret, SecretError};
@@ -41,6 +42,13 @@ pub async fn start(
     let Some(server) = &turn.server else {
         return Ok((None, credentials::of_other_server(config, turn.host.clone().filter(|_| turn.enabled))));
     };
+    if !platform::HAS_TURN_SERVER {
+        tracing::warn!(
+            "the built-in TURN server needs Linux, so this node serves neither TURN nor STUN: set \
+             RELAY_TURN_EXTERNAL=true to hand out credentials for another server, or RELAY_TURN_ENABLED=false"
+        );
+        return Ok((None, None));
+    }
     let mut addresses = PublicAddresses::new(server, Resolver::default());
     let public = addresses.find().await;
     let settings = settings(config, server, cluster_secret, tls, public)?;

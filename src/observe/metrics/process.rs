@@ -1,5 +1,6 @@
-//! Metrics of the process, under the standard names of Prometheus client libraries (`process_…`). They are read from
-//! `/proc` at each scrape. The number of tasks, which has no such name, comes from the runtime.
+//! Metrics of the process, under the standard names of Prometheus client libraries (`process_…`). They are read at
+//! each scrape, and left out if the system does not provide them. The number of tasks, which has no such name, comes
+//! from the runtime.
 
 use std::fmt;
 use std::fs;
@@ -13,9 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
-use crate::observe::process::Usage;
-
-const OPEN_FILES: &str = "/proc/self/fd";
+use crate::platform::usage::{OPEN_FILES, Usage, boot_time};
 
 /// Least time between two listings of the open files. It takes a tenth of a second to list 80,000, and everybody may
 /// read the metrics.
@@ -53,24 +52,26 @@ impl Process {
 
 impl Collector for Process {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (Some(open_files), Some(boot), Ok(now)) = (self.open_files(), boot_time(), Usage::read("/proc/self/stat"))
-        else {
-            return Ok(());
-        };
         let mut write = |name, help, metric: &dyn EncodeMetric| {
             let encoder = encoder.encode_descriptor(name, help, None, metric.metric_type())?;
             metric.encode(encoder)
         };
-        write("process_cpu_seconds", "CPU time of the process, in seconds", &ConstCounter::new(now.cpu.as_secs_f64()))?;
-        write(
-            "process_start_time_seconds",
-            "When the process started, in seconds since 1970",
-            &ConstGauge::new(boot + now.started.as_secs_f64()),
-        )?;
-        write("process_virtual_memory_bytes", "Virtual memory", &gauge(now.virtual_bytes))?;
-        write("process_resident_memory_bytes", "Resident memory", &gauge(now.resident_bytes))?;
-        write("process_threads", "Threads", &gauge(now.threads))?;
-        write("process_open_fds", "Open files, connections included", &gauge(open_files))?;
+        if let (Some(open_files), Some(boot), Ok(now)) = (self.open_files(), boot_time(), Usage::own()) {
+            write(
+                "process_cpu_seconds",
+                "CPU time of the process, in seconds",
+                &ConstCounter::new(now.cpu.as_secs_f64()),
+            )?;
+            write(
+                "process_start_time_seconds",
+                "When the process started, in seconds since 1970",
+                &ConstGauge::new(boot + now.started.as_secs_f64()),
+            )?;
+            write("process_virtual_memory_bytes", "Virtual memory", &gauge(now.virtual_bytes))?;
+            write("process_resident_memory_bytes", "Resident memory", &gauge(now.resident_bytes))?;
+            write("process_threads", "Threads", &gauge(now.threads))?;
+            write("process_open_fds", "Open files, connections included", &gauge(open_files))?;
+        }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let tasks = gauge(runtime.metrics().num_alive_tasks() as u64);
             write("waystation_runtime_tasks", "Asynchronous tasks that have not ended", &tasks)?;
@@ -82,12 +83,6 @@ impl Collector for Process {
 
 fn gauge(value: u64) -> ConstGauge<i64> {
     ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
-}
-
-/// Returns when the machine started, in seconds since 1970.
-fn boot_time() -> Option<f64> {
-    let stat = fs::read_to_string("/proc/stat").ok()?;
-    stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -102,7 +97,7 @@ mod tests {
 
     #[test]
     fn all_metrics_of_this_process_can_be_read() {
-        let now = Usage::read("/proc/self/stat").unwrap();
+        let now = Usage::own().unwrap();
         assert!(now.resident_bytes > 0 && now.threads > 0 && Process::default().open_files() > Some(0), "{now:?}");
         let today = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_secs_f64();
         let started = boot_time().unwrap() + now.started.as_secs_f64();

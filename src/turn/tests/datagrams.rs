@@ -134,7 +134,7 @@ fn all_workers_end_if_the_thread_of_one_cannot_start() {
     let workers = Arc::new(Workers::new(Node::new().shared, [(); 3].map(|()| ([None, None], None))).unwrap());
     let (link, _) = bind(Ipv4Addr::LOCALHOST.into());
     // The kernel refuses to watch a socket twice.
-    workers.all[2].epoll.add(&link, Readable::Link.event()).unwrap();
+    workers.all[2].poller.add(&link, Readable::Link.event()).unwrap();
     assert!(event_loop::start(&workers, [None, None, Some(link)]).is_err());
     let deadline = Instant::now() + TIMEOUT;
     // Each thread holds the workers as long as it runs.

@@ -24,16 +24,18 @@ const LAYERS: [&[&str]; 9] = [
 ];
 
 /// Every layer but the lowest may use these. They use the lowest, and of each other only what [`ALSO`] says.
-const TOOLS: [&str; 4] = ["runtime", "observe", "security", "config"];
+const TOOLS: [&str; 5] = ["runtime", "observe", "security", "config", "platform"];
 
 /// Pairs beyond that: the first may use the second.
-const ALSO: [(&str, &str); 9] = [
+const ALSO: [(&str, &str); 11] = [
     ("cli", "bench"),
     ("bench", "domain"),
     ("bench", "wire"),
     ("bench", "security"),
-    ("bench", "observe"),
+    ("bench", "platform"),
     ("runtime", "observe"),
+    ("runtime", "platform"),
+    ("observe", "platform"),
     ("observe", "config"),
     ("observe", "security"),
     ("config", "security"),
@@ -48,6 +50,9 @@ const RESTRICTED_CRATES: [(&str, &[&str]); 6] = [
     ("axum", &["edge/", "cli/console/server.rs"]),
     ("libp2p", &["p2p", "security/peer_key.rs", "cli/demo/circuits.rs"]),
 ];
+
+/// Code with one of these words depends on the operating system.
+const SYSTEM_WORDS: [&str; 6] = ["target_os", "target_vendor", "target_family", "os::linux", "::epoll", "\"/proc/"];
 
 #[test]
 fn modules_use_only_what_lies_below_them() {
@@ -77,6 +82,21 @@ fn outside_crates_are_used_only_where_they_are_allowed() {
         for (name, allowed) in RESTRICTED_CRATES.into_iter().filter(|(_, allowed)| !places(allowed)) {
             for (number, _) in source.code_but_tests().filter(|(_, line)| paths_below(line, name).next().is_some()) {
                 writeln!(broken, "{}:{number}: {name} may be named in {allowed:?} only", source.path).unwrap();
+            }
+        }
+    }
+    assert!(broken.is_empty(), "\n{broken}");
+}
+
+#[test]
+fn only_the_platform_module_depends_on_the_operating_system() {
+    let mut broken = String::new();
+    // The binary chooses its allocator, which the library must not impose on other programs.
+    let is_exempt = |source: &Source| source.path.starts_with("src/platform/") || source.path == "src/main.rs";
+    for source in Source::all().iter().filter(|source| !is_exempt(source)) {
+        for (number, line) in source.code_but_tests() {
+            if let Some(word) = SYSTEM_WORDS.into_iter().find(|word| line.contains(*word)) {
+                writeln!(broken, "{}:{number}: code with {word} belongs in src/platform/", source.path).unwrap();
             }
         }
     }

@@ -7,6 +7,7 @@ use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
 use crate::config::postgres_url::Parameters;
+use crate::platform;
 
 pub(super) async fn connect(address: SocketAddr, parameters: &Parameters) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
@@ -16,9 +17,8 @@ pub(super) async fn connect(address: SocketAddr, parameters: &Parameters) -> io:
         let probes = TcpKeepalive::new().with_time(keepalive.idle).with_interval(keepalive.interval);
         socket.set_tcp_keepalive(&probes.with_retries(keepalive.count))?;
     }
-    #[cfg(target_os = "linux")]
-    if parameters.tcp_user_timeout.is_some() {
-        socket.set_tcp_user_timeout(parameters.tcp_user_timeout)?;
+    if let Some(timeout) = parameters.tcp_user_timeout {
+        platform::set_tcp_user_timeout(&stream, timeout)?;
     }
     Ok(stream)
 }

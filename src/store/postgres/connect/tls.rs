@@ -15,14 +15,11 @@ use x509_parser::parse_x509_certificate;
 use super::error::ConnectError;
 use super::verifier::{Trust, Verifier};
 use crate::config::postgres_url::{Roots, SslMode, Tls};
+use crate::platform::CA_BUNDLES;
 use crate::security::{file, pem};
 
 /// Limit of the size of a file, in bytes. All public authorities together take a quarter of that.
 const MAX_FILE_BYTES: u64 = 1 << 20;
-
-/// The files in which Debian and Alpine, Red Hat, and SUSE keep the authorities of the system.
-const SYSTEM_BUNDLES: [&str; 3] =
-    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
 
 /// Servers demand this protocol name in a handshake that begins directly.
 const ALPN: &[u8] = b"postgresql";
@@ -74,7 +71,7 @@ fn own_roots(path: &Path) -> Result<Trust, ConnectError> {
 /// Reads the authorities where OpenSSL finds them. A system without any gets those of Mozilla's root programme.
 fn system_roots() -> Result<Trust, ConnectError> {
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
-    let roots = match named.or_else(|| SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists())) {
+    let roots = match named.or_else(|| CA_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists())) {
         Some(path) => own_roots(&path)?.roots,
         None => RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() },
     };

@@ -1,7 +1,11 @@
-//! Reads what a process uses from `/proc`, for the metrics of a node and for the load generator.
+//! Reads what a process uses from `/proc`, for the metrics of a node and for the load generator. macOS has no
+//! `/proc`, so every read fails there, and callers report the values as unknown.
 
 use std::time::Duration;
 use std::{fs, io};
+
+/// The folder with an entry for each file that this process has open.
+pub const OPEN_FILES: &str = "/proc/self/fd";
 
 /// What `/proc/PID/stat` says of a process at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -19,6 +23,20 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// Reads the usage of this process.
+    ///
+    /// # Errors
+    /// The system has no `/proc`.
+    pub fn own() -> io::Result<Self> {
+        Self::read("/proc/self/stat")
+    }
+
+    /// Returns the file with the usage of process `pid`.
+    #[must_use]
+    pub fn path_of(pid: u32) -> String {
+        format!("/proc/{pid}/stat")
+    }
+
     /// Reads a file such as `/proc/self/stat`.
     ///
     /// # Errors
@@ -42,6 +60,12 @@ impl Usage {
             threads: field(20)?,
         })
     }
+}
+
+/// Returns when the machine started, in seconds since 1970.
+pub fn boot_time() -> Option<f64> {
+    let stat = fs::read_to_string("/proc/stat").ok()?;
+    stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
 
 #[cfg(test)]

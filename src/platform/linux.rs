@@ -1,0 +1,125 @@
+//! The system calls and constants of Linux.
+
+use std::ffi::c_int;
+use std::io::{self, IoSliceMut};
+use std::os::fd::{AsFd, RawFd};
+use std::time::Duration;
+
+use nix::libc::{SIGPWR, SIGRTMAX, SIGRTMIN, SIGSTKFLT};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+pub use nix::sys::epoll::EpollEvent as PollEvent;
+use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollFlags, EpollTimeout};
+use nix::sys::socket::{ControlMessage, MsgFlags, MultiHeaders, MultiResults, SockaddrStorage, recvmmsg};
+use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
+use socket2::SockRef;
+
+/// Whether the built-in TURN server runs on this system.
+pub const HAS_TURN_SERVER: bool = true;
+
+/// The signal that is sent when the power fails.
+pub const POWER_SIGNAL: Option<c_int> = Some(SIGPWR);
+
+/// The files in which Debian and Alpine, Red Hat, and SUSE keep the certificate authorities of the system.
+pub const CA_BUNDLES: &[&str] =
+    &["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem"];
+
+/// The command that shows which program uses a port.
+pub const LIST_PORTS_COMMAND: &str = "ss -lntup";
+
+/// Only the hard limit bounds the soft limit of open files.
+pub(super) const MAX_OPEN_FILES: Option<u64> = None;
+
+/// Returns the signals that only this system has, that end a process by default, and that mean nothing to a node.
+pub fn unused_signals() -> impl Iterator<Item = c_int> {
+    (SIGRTMIN()..=SIGRTMAX()).chain([SIGSTKFLT])
+}
+
+/// Turns transparent huge pages off for this process. If a sandbox refuses the call, the node only needs more memory.
+pub fn disable_huge_pages() {
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
+}
+
+/// Compares the process group with that of the terminal's foreground: fields 5 and 8 of `proc_pid_stat(5)`.
+pub fn is_in_foreground() -> Option<bool> {
+    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
+    Some(fields.nth(2)? == fields.nth(2)?)
+}
+
+/// Has the kernel end a TCP connection whose bytes do not move for `timeout`.
+pub fn set_tcp_user_timeout(stream: &impl AsFd, timeout: Duration) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
+}
+
+/// Whether a TCP connection still has bytes to send. Returns false if the kernel cannot tell, or would not end a
+/// connection without progress.
+///
+/// The kernel accepts megabytes at once, and a slow client then reads for minutes while the relay sees no progress.
+/// After [`set_tcp_user_timeout`], a connection that is open and has bytes to send is making progress.
+pub fn has_unsent(stream: &impl AsFd) -> bool {
+    // `SIOCOUTQNSD` would need unsafe code. With the lowest mark, a socket is writable only once all is sent.
+    let socket = SockRef::from(stream);
+    if !matches!(socket.tcp_user_timeout(), Ok(Some(_))) || socket.set_tcp_notsent_lowat(1).is_err() {
+        return false;
+    }
+    let ready = poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO);
+    // Zero restores the default of the system.
+    socket.set_tcp_notsent_lowat(0).is_ok() && ready == Ok(0)
+}
+
+/// Lets routers fragment the IPv4 datagrams of a socket. Sandboxes that lack the option send them all the same.
+pub fn allow_fragments(socket: &impl AsFd) {
+    let _ = set_ip_mtu_discover(socket, Ipv4PathMtuDiscovery::DONT);
+}
+
+/// Returns the control message by which the kernel splits a message into datagrams of `bytes` each.
+#[inline]
+pub fn udp_segments(bytes: &u16) -> io::Result<ControlMessage<'_>> {
+    Ok(ControlMessage::UdpGsoSegments(bytes))
+}
+
+/// Reads several datagrams by one system call, and keeps their message headers for the next call.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct BatchReader(Option<MultiHeaders<SockaddrStorage>>);
+
+impl BatchReader {
+    /// Reads the datagrams that wait, one into each buffer. At the first call, `control` provides the space for the
+    /// control messages of one datagram.
+    pub fn read<'a>(
+        &'a mut self,
+        socket: RawFd,
+        buffers: &'a mut [[IoSliceMut<'a>; 1]],
+        control: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> nix::Result<MultiResults<'a, SockaddrStorage>> {
+        let headers = self.0.get_or_insert_with(|| MultiHeaders::preallocate(buffers.len(), control()));
+        recvmmsg(socket, headers, buffers, MsgFlags::empty(), None)
+    }
+}
+
+/// Waits for any of many sockets to become readable.
+#[non_exhaustive]
+pub struct Poller(Epoll);
+
+impl Poller {
+    /// Creates a poller without sockets.
+    pub fn new() -> nix::Result<Self> {
+        Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC).map(Self)
+    }
+
+    /// Returns the event that reports a readable socket, with `data` to recognise the socket by.
+    pub fn readable(data: u64) -> PollEvent {
+        PollEvent::new(EpollFlags::EPOLLIN, data)
+    }
+
+    /// Watches a socket until it is closed.
+    pub fn add(&self, socket: impl AsFd, event: PollEvent) -> nix::Result<()> {
+        self.0.add(socket, event)
+    }
+
+    /// Waits for at least one event, and returns how many it has written to `events`.
+    #[inline]
+    pub fn wait(&self, events: &mut [PollEvent]) -> nix::Result<usize> {
+        self.0.wait(events, EpollTimeout::NONE)
+    }
+}

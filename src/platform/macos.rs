@@ -1,0 +1,101 @@
+//! The system calls and constants of macOS. `linux.rs` describes each item, and the comments here say what differs.
+
+use std::ffi::c_int;
+use std::io::{self, IoSliceMut};
+use std::iter::{self, Empty};
+use std::os::fd::{AsFd, RawFd};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::socket::{ControlMessage, RecvMsg, SockaddrStorage};
+
+/// The server needs epoll, `recvmmsg`, UDP segmentation, and a kernel that spreads clients over the sockets of a port.
+pub const HAS_TURN_SERVER: bool = false;
+
+pub const POWER_SIGNAL: Option<c_int> = None;
+
+pub const CA_BUNDLES: &[&str] = &["/etc/ssl/cert.pem"];
+
+pub const LIST_PORTS_COMMAND: &str = "lsof -nP -i";
+
+/// The hard limit is usually unlimited, but `setrlimit` may refuse a soft limit above `OPEN_MAX`, which is this number.
+pub(super) const MAX_OPEN_FILES: Option<u64> = Some(10_240);
+
+pub fn unused_signals() -> impl Iterator<Item = c_int> {
+    iter::empty()
+}
+
+/// macOS has no transparent huge pages.
+pub fn disable_huge_pages() {}
+
+pub fn is_in_foreground() -> Option<bool> {
+    Some(rustix::termios::tcgetpgrp(io::stdin()).ok()? == rustix::process::getpgrp())
+}
+
+/// macOS has no such option, so the relay's own timeouts and the defaults of TCP end a stalled connection.
+pub fn set_tcp_user_timeout(_stream: &impl AsFd, _timeout: Duration) -> io::Result<()> {
+    Ok(())
+}
+
+/// Without a user timeout, unsent bytes are no sign of progress.
+pub fn has_unsent(_stream: &impl AsFd) -> bool {
+    false
+}
+
+// Only the TURN server uses the remaining items. They let it compile, and fail if it is started.
+
+pub fn allow_fragments(_socket: &impl AsFd) {}
+
+pub fn udp_segments(_bytes: &u16) -> io::Result<ControlMessage<'_>> {
+    Err(Errno::ENOSYS.into())
+}
+
+#[derive(Default)]
+#[non_exhaustive]
+pub struct BatchReader;
+
+impl BatchReader {
+    pub fn read<'a>(
+        &'a mut self,
+        _socket: RawFd,
+        _buffers: &'a mut [[IoSliceMut<'a>; 1]],
+        _control: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> nix::Result<Empty<RecvMsg<'a, 'a, SockaddrStorage>>> {
+        Err(Errno::ENOSYS)
+    }
+}
+
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub struct PollEvent(u64);
+
+impl PollEvent {
+    pub fn empty() -> Self {
+        Self(0)
+    }
+
+    pub fn data(&self) -> u64 {
+        self.0
+    }
+}
+
+#[non_exhaustive]
+pub struct Poller;
+
+impl Poller {
+    pub fn new() -> nix::Result<Self> {
+        Err(Errno::ENOSYS)
+    }
+
+    pub fn readable(data: u64) -> PollEvent {
+        PollEvent(data)
+    }
+
+    pub fn add(&self, _socket: impl AsFd, _event: PollEvent) -> nix::Result<()> {
+        Err(Errno::ENOSYS)
+    }
+
+    pub fn wait(&self, _events: &mut [PollEvent]) -> nix::Result<usize> {
+        Err(Errno::ENOSYS)
+    }
+}

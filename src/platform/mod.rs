@@ -1,0 +1,37 @@
+//! Everything that differs between Linux and macOS.
+//!
+//! | File | Contents |
+//! | --- | --- |
+//! | `linux`, `macos` | the same items for each system; `scripts/macos-check.sh` checks the second file on Linux |
+//! | `usage` | the CPU time, memory and open files of a process, which are known only on Linux |
+
+#[cfg(not(any(target_os = "linux", target_os = "macos")))]
+compile_error!("Waystation needs Linux or macOS. Elsewhere, build and run it in a container.");
+
+#[cfg(target_os = "linux")]
+mod linux;
+#[cfg(target_os = "macos")]
+mod macos;
+pub mod usage;
+
+use std::io;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+#[cfg(target_os = "linux")]
+pub use self::linux::*;
+#[cfg(target_os = "macos")]
+pub use self::macos::*;
+
+/// Raises the soft limit of open files as far as the system allows without privileges.
+///
+/// # Errors
+/// If the system refuses, in which case the limit stays as it was.
+pub fn raise_open_files_limit() -> io::Result<()> {
+    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+    let highest = maximum.into_iter().chain(MAX_OPEN_FILES).min();
+    if current.unwrap_or(u64::MAX) < highest.unwrap_or(u64::MAX) {
+        setrlimit(Resource::Nofile, Rlimit { current: highest, maximum })?;
+    }
+    Ok(())
+}
