@@ -160,6 +160,29 @@ async fn a_single_node_lists_a_store_that_has_gone_until_a_backup_is_restored() 
 }
 
 #[tokio::test]
+async fn a_loss_that_is_a_day_old_is_still_a_problem() {
+    let [mut node] = Machine::cluster().await;
+    let loss = [("data_lost", "node-0")];
+    node.store_blob("m").await;
+    node.end(Process::sigterm).await;
+    fs::remove_dir_all(node.path("store")).unwrap();
+    node.start().await;
+    node.ledger_has(" loss ").await;
+    node.losses_are(&loss).await;
+    let found = node.list().await.losses[0].since_ms;
+    node.end(Process::sigterm).await;
+
+    let yesterday = found - 24 * 60 * 60 * 1000;
+    let ledger = fs::read_to_string(node.path("known_stores")).unwrap();
+    let backdated = ledger.replace(&format!(" loss {found}"), &format!(" loss {yesterday}"));
+    fs::write(node.path("known_stores"), backdated).unwrap();
+    node.start().await;
+    node.losses_are(&loss).await;
+    node.problems_are(&loss).await;
+    assert_eq!(node.list().await.problems[0].since_ms, yesterday);
+}
+
+#[tokio::test]
 async fn a_node_under_a_new_id_does_not_miss_its_former_self() {
     let [mut node] = Machine::cluster().await;
     node.store_blob("m").await;
