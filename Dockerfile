@@ -30,18 +30,19 @@ FROM runtime AS prebuilt
 COPY NOTICES /usr/share/doc/waystation/
 COPY waystation /usr/local/bin/waystation
 
+# Up to `COPY . .`, this stage is the same as in deploy/railway.Dockerfile, so that both images share those layers.
 FROM ${RUST} AS build
-ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols CARGO_INCREMENTAL=0
-ENV CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
+ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols
 WORKDIR /source
-# RocksDB takes about half of the time, and needs no more than this: it is compiled again only if dependencies change.
+# RocksDB needs no more than these files, so it is compiled again only if they change.
 COPY Cargo.toml Cargo.lock ./
 COPY scripts/prepare.sh scripts/rocksdb.sh scripts/
-RUN scripts/prepare.sh true
+RUN scripts/prepare.sh --release true
 COPY LICENSE ./
 COPY scripts/notices.sh scripts/notices.awk scripts/
 RUN scripts/notices.sh /NOTICES
 COPY . .
+ENV CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 # The target folder outlives the build, so that an edit compiles no dependency again; it is in no layer.
 RUN --mount=type=cache,target=/cache/waystation/target,sharing=locked \
     scripts/prepare.sh cargo build --release --locked && \

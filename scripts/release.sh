@@ -81,7 +81,7 @@ step_packages() {
     architecture=$(dpkg --print-architecture)
     name=$(tarball_name "$architecture")
     if [ -z "${BINARY:-}" ]; then
-        CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
+        CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
             scripts/prepare.sh cargo build --release --locked
         BINARY=$(make -s where)/waystation
     fi
