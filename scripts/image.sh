@@ -1,15 +1,17 @@
 #!/usr/bin/env bash
 # Build the container image waystation:latest.
 #
-# Where nothing can be pulled, the base is made of Debian's packages, and the binary is compiled on this machine instead
-# of in a container.
+# An image that cannot be pulled is made here instead: the base from Debian's packages, and the image that compiles
+# from those and this machine's Rust toolchain.
 #
 # usage: [BASE=IMAGE] [BINARY=FILE [NOTICES=FILE]] [SOURCE_URL=URL] image.sh
+#        [BASE=IMAGE] image.sh --railway
 #        image.sh --debian IMAGE PACKAGE…
-#   BASE       the image to build on [default: the Dockerfile's]; waystation-base is the one made of Debian's packages
+#   BASE       the image to build on [default: the Dockerfile's]; with waystation-base, nothing is pulled
 #   BINARY     a binary to take instead of compiling
 #   NOTICES    what notices.sh wrote where BINARY was compiled [default: written now]
 #   SOURCE_URL the repository that the image's labels name [default: none]
+#   --railway  compile deploy/railway.Dockerfile into waystation:railway instead
 #   --debian   only make IMAGE of the files of Debian's packages, without what their scripts would do
 set -euo pipefail
 [ -z "${BINARY:-}" ] || BINARY=$(realpath -m "$BINARY")
@@ -22,6 +24,10 @@ say() { printf 'image: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
 has_image() { docker image inspect "$1" >/dev/null 2>&1; }
+
+can_pull() { has_image "$1" || docker pull -q "$1" >&2 || { say "$1 cannot be pulled"; return 1; }; }
+
+default_of() { sed -n "s/^ARG $1=//p" "$dockerfile"; }
 
 import_packages() {
     local image=$1 folder package
@@ -48,28 +54,59 @@ name_applets() {
     done
 }
 
-# Chooses the base, and where it has to be Debian's, compiles here.
+# Makes an image with the same packages as rust:slim, so that the Dockerfile has to install the others here too.
+import_toolchain() {
+    local image=$1 archive=$work/rust.tar sysroot host
+    ! has_image "$image" || return 0
+    sysroot=$(rustc --print sysroot)
+    host=$(rustc --print host-tuple)
+    say "making $image of Debian's packages and $sysroot"
+    scripts/tools/debian.sh "$archive" ca-certificates gcc libc6-dev
+    (cd "$sysroot" && tar --append --file "$archive" --owner=0 --group=0 --transform 's,^,usr/local/,S' \
+        bin/{cargo,rustc} lib/lib{rustc_driver,LLVM}* "lib/rustlib/$host") ||
+        fail "the toolchain cannot be copied; install one with rustup, then repeat"
+    # A machine that pulls no images often gets its crates from a mirror, whose certificate the build has to trust too.
+    tar --append --file "$archive" --directory /etc/ssl/certs --transform 's,^,usr/local/etc/,' ca-certificates.crt
+    docker import -c 'ENV PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' \
+        -c 'ENV CARGO_HTTP_CAINFO=/usr/local/etc/ca-certificates.crt' "$archive" "$image" >/dev/null
+}
+
 choose_base() {
-    local default
-    default=$(sed -n 's/^ARG BASE=//p' Dockerfile)
-    base=${BASE:-$default}
-    if [ "$base" = "$default" ] && ! has_image "$base" && ! docker pull -q "$base" >&2; then
-        say "$base cannot be pulled"
-        base=$DEBIAN_BASE
-    fi
+    base=${BASE:-$(default_of BASE)}
+    [ -n "${BASE:-}" ] || can_pull "$base" || base=$DEBIAN_BASE
     [ "$base" = "$DEBIAN_BASE" ] || return 0
     import_packages "$base" base-files libc6 libgcc-s1 libstdc++6
     # Compose makes its secrets with this one.
     import_packages busybox:1.37 busybox-static
-    [ -z "${BINARY:-}" ] || return 0
-    CARGO_INCREMENTAL=0 CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
-        scripts/prepare.sh cargo build --release
-    BINARY=$(make -s where)/waystation
+}
+
+# Prints the first client on the PATH that can use BuildKit. From version 23 on, a client needs a plugin for that.
+buildkit_client() {
+    local client
+    while read -r client; do
+        [[ $(DOCKER_BUILDKIT=1 "$client" build --help 2>&1) != *--secret* ]] || { echo "$client"; return; }
+    done < <(type -ap docker)
+    fail "compiling needs BuildKit; install Docker's plugin buildx, then repeat"
+}
+
+# Builds the image from the sources. The arguments are options of `docker build`.
+compile() {
+    local client rust
+    client=$(buildkit_client)
+    # A base of this machine's packages may be too old for a binary that was linked in another system.
+    if [ "$base" = "$DEBIAN_BASE" ] || ! can_pull "$(default_of RUST)"; then
+        command -v rustc >/dev/null || fail "rustc is missing; install Rust (https://rustup.rs), then repeat"
+        rust=waystation-rust:$(rustc -vV | sed -n 's/^release: //p')
+        import_toolchain "$rust"
+        # The image has this machine's package sources, so it reaches them by this machine's network.
+        set -- "$@" --build-arg "RUST=$rust" --network host
+    fi
+    DOCKER_BUILDKIT=1 "$client" build "$@" .
 }
 
 build() {
     local label=org.opencontainers.image
-    set -- --tag waystation:latest --build-arg "BASE=$base" \
+    set -- --file "$dockerfile" --tag "$tag" --build-arg "BASE=$base" \
         --label "$label.version=$(scripts/version.sh)" \
         --label "$label.revision=$(git rev-parse HEAD 2>/dev/null || echo unknown)" \
         --label "$label.created=$(date -u +%Y-%m-%dT%H:%M:%SZ)"
@@ -77,15 +114,20 @@ build() {
         set -- "$@" --label "$label.source=$SOURCE_URL" --label "$label.documentation=$SOURCE_URL/blob/HEAD/docs/containers.md"
     fi
     if [ -z "${BINARY:-}" ]; then
-        # The stage that compiles keeps what cargo has built in a mount, which the classic builder has not.
-        DOCKER_BUILDKIT=1 docker build "$@" .
+        compile "$@"
         return
     fi
     mkdir "$work/context"
     strip -o "$work/context/waystation" "$BINARY"
     if [ -n "${NOTICES:-}" ]; then cp "$NOTICES" "$work/context/NOTICES"; else scripts/notices.sh "$work/context/NOTICES"; fi
-    docker build "$@" --file Dockerfile --target prebuilt "$work/context"
+    docker build "$@" --target prebuilt "$work/context"
 }
+
+case ${1:-} in
+    '' | --debian) dockerfile=Dockerfile tag=waystation:latest ;;
+    --railway) dockerfile=deploy/railway.Dockerfile tag=waystation:railway BINARY= ;;
+    *) fail "usage: image.sh [--railway | --debian IMAGE PACKAGE…]" ;;
+esac
 
 DOCKER_HOST=$(scripts/tools/docker.sh start)
 export DOCKER_HOST
@@ -99,5 +141,5 @@ else
     build
     # The image that had the name before.
     docker image prune --force --filter label=org.opencontainers.image.title=Waystation >/dev/null
-    say "waystation:latest is built, in the engine at $DOCKER_HOST"
+    say "$tag is built, in the engine at $DOCKER_HOST"
 fi

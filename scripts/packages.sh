@@ -15,16 +15,12 @@ fail() { printf 'packages: %s\n' "$*" >&2; exit 1; }
 # Prints the folder of a Debian of this machine's release, made of its package sources: it has the same libraries.
 # The argument, if there is one, is a further package.
 clean_debian() {
-    local extra=${1:-} codename root new source sources=()
+    local extra=${1:-} codename root new
     codename=$(. /etc/os-release && echo "$VERSION_CODENAME")
     root=$cache/debian-$codename${extra:+-$extra}
     if [ ! -d "$root" ]; then
-        for source in /etc/apt/sources.list /etc/apt/sources.list.d/{debian,ubuntu}.sources; do
-            [ ! -s "$source" ] || sources+=("$source")
-        done
         new=$(mktemp -d "$cache/debian.XXXXXX")
-        mmdebstrap --mode=root --variant=minbase --include="systemd,systemd-sysv,libstdc++6${extra:+,$extra}" \
-            "$codename" "$new" "${sources[@]}" >&2
+        scripts/tools/debian.sh "$new" systemd systemd-sysv libstdc++6 "$@" || exit
         chmod 0755 "$new"
         mv -T "$new" "$root"
     fi
@@ -34,7 +30,7 @@ clean_debian() {
 # sudo has a PATH of its own, without cargo, and what root compiled would be in the way of whoever has cloned this.
 [ "$(id -u)" = 0 ] || fail 'only root can start a machine; type:
   make build && sudo --preserve-env=HOME env "PATH=$PATH" "BINARY=$(make -s where)/waystation" scripts/packages.sh'
-deploy/debian/require.sh iproute2 lintian mmdebstrap systemd-container
+deploy/debian/require.sh iproute2 lintian systemd-container
 mkdir -p "$cache"
 DEBIAN=$(clean_debian)
 DEBIAN_WITH_POSTGRES=$(clean_debian postgresql)

@@ -40,8 +40,8 @@ install_engine() {
     say "installing Debian's engine and Compose"
     export DEBIAN_FRONTEND=noninteractive
     apt-get update -q >&2 || say "apt-get update failed; trying with the package lists there are"
-    # From Debian 13 on, the engine's package only recommends its client.
-    ! apt-cache show docker-cli >/dev/null 2>&1 || client=(docker-cli)
+    # From Debian 13 on, the engine's package only recommends its client, which needs a plugin for BuildKit.
+    ! apt-cache show docker-cli >/dev/null 2>&1 || client=(docker-cli docker-buildx)
     apt-get install -q -y --no-install-recommends docker.io "${client[@]}" docker-compose iptables >&2 ||
         fail "apt-get could not install docker.io; install and start Docker, then repeat"
 }
