@@ -1,6 +1,7 @@
 """Runs the checks in order. The first that fails ends them: those after it build on what it leaves."""
 
 import asyncio
+import os
 import sys
 import time
 import traceback
@@ -8,10 +9,13 @@ import traceback
 import compose
 import engine
 from checks import (compose_application, compose_down, compose_observe, compose_postgres, compose_regions,
-                    compose_restart, compose_tls, compose_tls_port, compose_up, full_volume, image)
+                    compose_restart, compose_tls, compose_tls_port, compose_up, full_volume, image, railway)
 
 CHECKS = (image, compose_up, compose_regions, compose_observe, compose_tls, compose_restart, compose_tls_port,
           compose_down, compose_postgres, compose_application, full_volume)
+# Railway's image can only be compiled from source.
+if not os.environ["BINARY"]:
+    CHECKS += (railway,)
 
 
 async def _run(check):

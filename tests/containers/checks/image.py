@@ -25,6 +25,6 @@ async def check():
     notices = await docker("cp", f"{container}:/usr/share/doc/waystation/NOTICES", "-")
     assert "\nFor waystation " in notices, notices[:500]
     megabytes = image["Size"] / 1e6
-    if pathlib.Path(os.environ["BINARY"]).parent.name == "release":
+    if not os.environ["BINARY"] or pathlib.Path(os.environ["BINARY"]).parent.name == "release":
         assert image["Size"] < MAX_BYTES, f"{megabytes:.0f} MB"
     return f"{megabytes:.0f} MB"
