@@ -3,7 +3,8 @@
 #
 # Every file that git does not ignore is checked, unless the configuration of its linter lists it: ruff.toml,
 # .shellcheckignore, scripts/lint/eslint.config.js. Types are checked in all that lies outside tests/, and in
-# the tests of the library, the chat, tokens and the soak there. The library, in clients/js, has its own configuration.
+# the tests of the library, the chat, tokens, the sources and the soak there. The library, in clients/js, has its own
+# configuration.
 #
 # usage: lint.sh CHECK…
 #   CHECK   shell, python, javascript, typescript, workflows, dependencies or advisories
@@ -48,7 +49,7 @@ check_python() {
     modules=$(scripts/tools/python.sh scripts/lint/requirements.txt)
     libraries=$(scripts/tools/python.sh examples/requirements.txt)
     "$modules/bin/ruff" check --no-cache --quiet
-    files '*.py' ':!tests' |
+    { files '*.py' ':!tests' && files 'tests/sources/*.py' tests/harness/report.py; } |
         PYTHONPATH=$modules:$libraries xargs -d '\n' --no-run-if-empty python3 -m mypy --strict --cache-dir /dev/null
     # These import older helpers, which are not checked.
     playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
@@ -101,10 +102,7 @@ check_dependencies() {
 
 check_advisories() {
     use cargo-deny $CARGO_DENY
-    if ! timeout $FETCH_TIMEOUT_SECS cargo-deny fetch db </dev/null; then
-        say "the database of advisories cannot be fetched here, so advisories were NOT CHECKED"
-        return
-    fi
+    timeout $FETCH_TIMEOUT_SECS cargo-deny fetch db </dev/null || fail "the database of advisories cannot be fetched"
     cargo-deny --locked check --disable-fetch advisories
 }
 
