@@ -13,7 +13,7 @@
 set -euo pipefail
 
 KUBERNETES=1.34.3
-DEBIAN=(containerd runc containernetworking-plugins iptables iproute2 busybox-static openssl)
+DEBIAN=(containernetworking-plugins iptables iproute2 busybox-static openssl)
 CONDA=(kubernetes-{server,node,client}"=$KUBERNETES" kubernetes-helm etcd coredns grpcurl)
 NET=10.200.0 # The control plane and DNS are at .1, the machines from .11 on.
 VOLUMES=40
@@ -54,10 +54,9 @@ first_process() {
 }
 
 install_packages() {
-    if [ "$(dpkg-query -W -f '${db:Status-Status}\n' "${DEBIAN[@]}" 2>/dev/null | grep -cx installed)" != ${#DEBIAN[@]} ]; then
-        apt-get update -q >&2 || say "apt-get update failed; trying with the package lists there are"
-        DEBIAN_FRONTEND=noninteractive apt-get install -q -y --no-install-recommends "${DEBIAN[@]}" >&2
-    fi
+    # Docker's own packages bring these two as well, and conflict with the system's.
+    command -v containerd >/dev/null || DEBIAN+=(containerd runc)
+    "${self%/*}/../../deploy/debian/require.sh" "${DEBIAN[@]}"
     [ -x "$tools/bin/kubelet" ] || micromamba create -q -y -p "$tools" --override-channels -c conda-forge "${CONDA[@]}" >&2
 }
 
@@ -81,7 +80,7 @@ possible() {
     [ "$(id -u)" = 0 ] || fail "only root can make namespaces"
     command -v apt-get >/dev/null || fail "its packages need apt-get"
     [ -x "$tools/bin/kubelet" ] || command -v micromamba >/dev/null || fail "its programs are fetched with micromamba, which is missing"
-    [ -d /sys/fs/cgroup/memory ] || fail "it needs cgroups of version 1"
+    [ -d /sys/fs/cgroup/memory ] || has_cgroups_v2 || fail "it needs cgroups"
     unshare --net --mount --pid --fork true 2>/dev/null || fail "it needs namespaces"
 }
 
@@ -130,7 +129,12 @@ case ${1:-} in
     _control_plane) control_plane ;;
     _enter_machine)
         enter_cgroups "kubernetes-$(cut -d ' ' -f 1 "$state/first")-$2"
-        exec unshare --net --mount --uts --ipc --cgroup --pid --fork --mount-proc "$self" _machine "$2"
+        exec unshare --net --mount --uts --ipc --cgroup "$self" _boot_machine "$2"
+        ;;
+    _boot_machine)
+        # This comes before the fork, while the machine's cgroups hold only one process.
+        mount_sys
+        exec unshare --pid --fork --mount-proc "$self" _machine "$2"
         ;;
     _machine) machine "$2" ;;
     *) fail "usage: cluster.sh possible | up | load FILE | run COMMAND… | down" ;;

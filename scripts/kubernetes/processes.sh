@@ -9,9 +9,22 @@ own_cgroups() {
     done </proc/self/cgroup
 }
 
-# Moves this process into new cgroups below its present ones, so that limits from outside still hold.
+has_cgroups_v2() { [ -e /sys/fs/cgroup/cgroup.controllers ]; }
+
+# Gives the children of the root cgroup of version 2 the controllers that a kubelet asks for.
+delegate_controllers() { sed 's/[^ ]\+/+&/g' /sys/fs/cgroup/cgroup.controllers >/sys/fs/cgroup/cgroup.subtree_control; }
+
+# Moves this process into new cgroups. In version 1 they are below its present ones, so that limits from outside still
+# hold. In version 2, only the root can have both processes and children with controllers, so the new one is below that.
 enter_cgroups() {
     local controllers parent folder file
+    if has_cgroups_v2; then
+        delegate_controllers
+        mkdir "/sys/fs/cgroup/$1"
+        echo "/sys/fs/cgroup/$1" >>"$state/cgroups"
+        echo $$ >"/sys/fs/cgroup/$1/cgroup.procs"
+        return
+    fi
     while read -r controllers parent; do
         folder=$parent/$1
         mkdir "$folder"
@@ -21,17 +34,31 @@ enter_cgroups() {
     done <<<"$(own_cgroups)"
 }
 
-# One machine, as the first process of its namespaces. Its cgroups look like the root, so its kubelet sees no others.
-machine() {
-    local number=$1 name=machine-$1 home=$state/machine-$1 address=$NET.$((10 + $1)) controllers setting other
-    hostname "$name"
-    write_machine_files "$number" "$home"
+# Mounts /sys anew, with the cgroups of this namespace.
+mount_sys() {
+    local controllers
+    if has_cgroups_v2; then
+        mount -t sysfs sysfs /sys
+        mount -t cgroup2 cgroup2 /sys/fs/cgroup
+        # This root is not the real one, so it has to be empty before it delegates.
+        mkdir /sys/fs/cgroup/daemons
+        echo $$ >/sys/fs/cgroup/daemons/cgroup.procs
+        delegate_controllers
+        return
+    fi
     mount -t sysfs sysfs /sys
     mount -t tmpfs tmpfs /sys/fs/cgroup
     while read -r controllers _; do
         mkdir "/sys/fs/cgroup/${controllers#name=}"
         mount -t cgroup -o "${controllers/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controllers#name=}"
     done <<<"$(own_cgroups)"
+}
+
+# One machine, as the first process of its namespaces. Its cgroups look like the root, so its kubelet sees no others.
+machine() {
+    local number=$1 name=machine-$1 home=$state/machine-$1 address=$NET.$((10 + $1)) setting other
+    hostname "$name"
+    write_machine_files "$number" "$home"
     mount -t tmpfs tmpfs /run
     mount --bind "$home/lib" /var/lib
     mount --bind "$home/log" /var/log
