@@ -14,15 +14,10 @@ say() { printf 'boards: %s\n' "$*" >&2; }
 
 command -v python3 >/dev/null || { say "python3 is missing; install it with: sudo apt-get install -y python3"; exit 1; }
 binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
-if ! tools=$(scripts/tools/prometheus.sh "$WAYSTATION_CACHE"); then
-    say "without Prometheus nothing was tested"
-    echo "0 passed, 0 failed, 1 skipped"
-    exit
-fi
+tools=$(scripts/tools/prometheus.sh "$WAYSTATION_CACHE")
 # libp2p peers are those of `make interop`.
-make -s tests/interop/node_modules/.package-lock.json >&2 || say "npm is missing or fails, so no libp2p peers are tried"
-make -s library >&2 || say "the library cannot be built, so no devices are woken"
-turnutils=$(scripts/tools/turnutils.sh) || say "coturn's clients are missing, so no calls are relayed"
+make -s library tests/interop/node_modules/.package-lock.json >&2
+turnutils=$(scripts/tools/turnutils.sh)
 postgres=$(scripts/tools/postgres-programs.sh)
 export PYTHONPATH=tests/harness
-exec python3 -B tests/boards/main.py "$binary" "$tools" "$postgres" --turnutils "$turnutils" "$@"
+exec python3 -B tests/boards/main.py "$binary" "$tools" "$postgres" "$turnutils" "$@"

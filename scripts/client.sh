@@ -23,13 +23,8 @@ if [ $# = 0 ]; then
     BINARY=$(realpath "$binary") npm --prefix clients/js test
 fi
 
-command -v chromium >/dev/null || deploy/debian/require.sh chromium || true
-if ! command -v chromium >/dev/null; then
-    say "Chromium is missing, so pages and the packed library are NOT TESTED"
-    exit
-fi
-# Without Firefox, main.py skips its check and says so.
-command -v firefox-esr >/dev/null || deploy/debian/require.sh firefox-esr || true
+command -v chromium >/dev/null || deploy/debian/require.sh chromium
+command -v firefox-esr >/dev/null || deploy/debian/require.sh firefox-esr
 postgres=$(scripts/tools/postgres-programs.sh)
 modules=$(scripts/tools/python.sh tests/console/requirements.txt)
 # The browser comes from the console's test.

@@ -2,8 +2,7 @@
 # Run the console against real nodes on loopback.
 #
 # usage: [BINARY=FILE] console.sh test | screenshot FILE | cost [--nodes N] [--seconds N]
-#   test         has Chromium watch two regions, and a sick cluster on PostgreSQL; skipped where Chromium cannot be
-#                installed
+#   test         has Chromium watch two regions, and a sick cluster on PostgreSQL
 #   screenshot   takes a picture of `waystation demo`, and beside it one of a sick cluster, whose name ends in -problems
 #   cost         measures the CPU time that an open console costs its node, and the console's memory
 #   BINARY       the waystation to run [default: the one that was built last]
@@ -27,13 +26,7 @@ case ${1:-} in
     *) fail "usage: console.sh test | screenshot FILE | cost [--nodes N] [--seconds N]" ;;
 esac
 
-command -v chromium >/dev/null || deploy/debian/require.sh chromium || true
-if ! command -v chromium >/dev/null; then
-    [ "$1" = test ] || fail "Chromium is missing; put it on the PATH as chromium"
-    say "Chromium is missing, so nothing is tested"
-    echo "0 passed, 0 failed, 1 skipped"
-    exit
-fi
+command -v chromium >/dev/null || deploy/debian/require.sh chromium
 # The page takes this font where it is installed, so that the picture is the same on every machine.
 [ "$1" = test ] || deploy/debian/require.sh fonts-inter || say "the font Inter is missing, so the picture has another"
 postgres=$(scripts/tools/postgres-programs.sh)

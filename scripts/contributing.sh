@@ -5,8 +5,7 @@
 # Your files and your binary stay as they are, even if this script is killed. The relay is compiled once, against the
 # dependencies that you have built already.
 #
-# The commands run in a network namespace, which needs root or user namespaces. Where none can be made, nothing is
-# tested, and the exit code is 0.
+# The commands run in a network namespace, which needs root or user namespaces.
 #
 # usage: contributing.sh
 set -euo pipefail
@@ -29,7 +28,7 @@ reuse_dependencies() (
 shared=$(realpath "${CARGO_TARGET_DIR:?run this script by make contributing}")
 namespace=(unshare --net)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
-"${namespace[@]}" true || { say "no network namespace can be made here, so NOTHING IS TESTED"; exit 0; }
+"${namespace[@]}" true || { say "no network namespace can be made here, so repeat this as root"; exit 1; }
 command -v ip >/dev/null || deploy/debian/require.sh iproute2
 command -v curl >/dev/null || deploy/debian/require.sh curl
 # `make settings` would fetch these tools itself, but it runs without a network here.

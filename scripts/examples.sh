@@ -3,7 +3,6 @@
 # manual's frames and links. Also use the chat in a browser, and show a node the tokens of jose and PyJWT.
 #
 # The nodes and clients run in a network namespace that is connected to nothing, which needs root or user namespaces.
-# Where none can be made, only the links are checked.
 #
 # usage: [BINARY=FILE] examples.sh [PAGE…]
 #   BINARY   the waystation to run [default: the one that was built last]
@@ -31,10 +30,7 @@ command -v openssl >/dev/null || deploy/debian/require.sh openssl
 command -v curl >/dev/null || deploy/debian/require.sh curl
 namespace=(unshare --net)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
-if ! "${namespace[@]}" true; then
-    say "no network namespace can be made here, so the examples are NOT TESTED"
-    exit ${#failed[@]}
-fi
+"${namespace[@]}" true || fail "no network namespace can be made here, so repeat this as root"
 
 work=$(mktemp -d -t waystation-examples-XXXXXX)
 trap 'rm -rf "$work"' EXIT
@@ -69,8 +65,8 @@ type_guide() {
 
 type_examples() {
     local requirements
-    command -v chromium >/dev/null || deploy/debian/require.sh chromium || say "Chromium is missing, so no page is tested"
-    command -v firefox-esr >/dev/null || deploy/debian/require.sh firefox-esr || true
+    command -v chromium >/dev/null || deploy/debian/require.sh chromium
+    command -v firefox-esr >/dev/null || deploy/debian/require.sh firefox-esr
     copy_repository "$work"
     python3 tests/examples/readme.py "$1" "$work/examples" "Install the libraries"
     # `make chat` would do this itself, but it runs without a network here.

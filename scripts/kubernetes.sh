@@ -1,8 +1,6 @@
 #!/usr/bin/env bash
 # Type the commands of the chart's README on a real Kubernetes, under load, and check that nothing is lost.
 #
-# Where no cluster can be had, it says why, and the exit code is 0.
-#
 # usage: [BINARY=FILE] [NODES=1] kubernetes.sh [SCENARIO…]
 #   BINARY     the binary to put into the image [default: the one that was built last]
 #   NODES      machines of the cluster
@@ -11,8 +9,6 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 say() { printf 'kubernetes: %s\n' "$*" >&2; }
-
-skip() { say "no cluster can be started here, so NOTHING IS TESTED"; exit 0; }
 
 cluster=scripts/kubernetes/cluster.sh
 image=registry.example/waystation:v1
@@ -25,8 +21,8 @@ export BINARY CLUSTER_DIR
 stop_engine=(scripts/tools/docker.sh stop)
 ! scripts/tools/docker.sh running >/dev/null || stop_engine=(true)
 trap '$cluster down; "${stop_engine[@]}"; rm -rf "$CLUSTER_DIR"' EXIT
-$cluster possible || skip
-DOCKER_HOST=$(scripts/tools/docker.sh start) || skip
+$cluster possible
+DOCKER_HOST=$(scripts/tools/docker.sh start)
 PYTHONPATH=$PWD/tests/containers:$(scripts/tools/python.sh tests/containers/requirements.txt)
 export DOCKER_HOST PYTHONPATH PYTHONDONTWRITEBYTECODE=1
 
@@ -38,6 +34,6 @@ docker rmi $image >/dev/null
 "${stop_engine[@]}"
 
 # As in most clusters, DNS remembers its answers.
-DNS_CACHE_SECS=30 $cluster up || { tail -n 15 "$CLUSTER_DIR"/logs/* >&2 || true; skip; }
+DNS_CACHE_SECS=30 $cluster up || { tail -n 15 "$CLUSTER_DIR"/logs/* >&2 || true; exit 1; }
 $cluster load "$CLUSTER_DIR/image.tar"
 $cluster run "$(python3 -c 'import sys; print(sys.executable)')" tests/kubernetes/main.py "$@"

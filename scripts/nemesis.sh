@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Run nodes under partitions and crashes, and check what their clients saw. tests/nemesis/README.md has the details.
 #
-# All of it runs in network namespaces that are connected to nothing. Where the machine allows none, or no nftables on a
-# bridge, only the checks' own tests run, and the exit code is 0.
+# All of it runs in network namespaces that are connected to nothing. The kernel needs nftables for bridges.
 #
 # usage: [BINARY=FILE] [NEMESIS_SETUP=cluster] [NEMESIS_LOAD=protocol] [WAYSTATION_RELEASED=FILE] nemesis.sh [OPTION…]
 #   BINARY                the waystation to run [default: the one that was built last]
@@ -18,7 +17,6 @@ cd "$(dirname "$0")/.."
 
 say() { printf 'nemesis: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
-skip() { say "$*, so NO PARTITION IS TESTED"; exit 0; }
 
 export PATH=$PATH:/usr/sbin:/sbin PYTHONDONTWRITEBYTECODE=1
 command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo apt-get install -y python3"
@@ -27,14 +25,14 @@ binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 
 namespace=(unshare --mount --net)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
-"${namespace[@]}" mount -t tmpfs tmpfs /run || skip "no network and mount namespaces can be made here"
+"${namespace[@]}" mount -t tmpfs tmpfs /run || fail "no network and mount namespaces can be made here"
 command -v ip >/dev/null || deploy/debian/require.sh iproute2
 command -v nft >/dev/null || deploy/debian/require.sh nftables
 "${namespace[@]}" sh -c 'ip link add name hub type bridge && ip link add name one type veth peer name other' ||
-    skip "this kernel makes no bridge or no veth pair"
+    fail "this kernel makes no bridge or no veth pair"
 "${namespace[@]}" nft 'add table bridge cuts; add chain bridge cuts between { type filter hook forward priority 0; };
     add rule bridge cuts between ether type ip numgen random mod 100 lt 20 drop' ||
-    skip "this kernel has no nftables for bridges"
+    fail "this kernel has no nftables for bridges"
 
 setup=${NEMESIS_SETUP:-cluster}
 load=${NEMESIS_LOAD:-protocol}
@@ -45,8 +43,7 @@ mixed) options+=(--old-binary "$(scripts/with-release.sh --print)") ;;
 esac
 if [ "$load" = library ]; then
     make -s library
-    command -v chromium >/dev/null || deploy/debian/require.sh chromium || true
-    command -v chromium >/dev/null || skip "Chromium is missing"
+    command -v chromium >/dev/null || deploy/debian/require.sh chromium
     # The web server is that of the library's test, and the browser that of the console's.
     PYTHONPATH=$(scripts/tools/python.sh tests/console/requirements.txt):tests/client:tests/console
     export PYTHONPATH

@@ -1,8 +1,7 @@
 #!/usr/bin/env bash
 # Have WebRTC clients, aioice and Chromium, reach each other through the TURN servers of a cluster.
 #
-# All of it runs in a network namespace that is connected to nothing, which needs root or user namespaces. Where none
-# can be made, nothing is tested, and the exit code is 0.
+# All of it runs in a network namespace that is connected to nothing, which needs root or user namespaces.
 #
 # usage: [BINARY=FILE] webrtc.sh
 #   BINARY   the waystation to run [default: the one that was built last]
@@ -22,13 +21,8 @@ binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 command -v ip >/dev/null || deploy/debian/require.sh iproute2
 namespace=(unshare --net)
 [ "$(id -u)" = 0 ] || namespace+=(--map-root-user)
-if ! "${namespace[@]}" true; then
-    say "no network namespace can be made here, so nothing is tested"
-    echo "0 passed, 0 failed, 1 skipped"
-    exit
-fi
-command -v chromium >/dev/null || deploy/debian/require.sh chromium ||
-    say "Chromium is missing, so only aioice is tested"
+"${namespace[@]}" true || fail "no network namespace can be made here, so repeat this as root"
+command -v chromium >/dev/null || deploy/debian/require.sh chromium
 modules=$(scripts/tools/python.sh tests/webrtc/requirements.txt)
 export PYTHONPATH=$modules:tests/harness PYTHONDONTWRITEBYTECODE=1
 
@@ -42,4 +36,4 @@ exec "${namespace[@]}" bash -euc '
     ip address add 192.0.2.9/24 dev clients
     ip route add default dev clients
     for node in "${@:2:2}"; do ip address add "$node/32" dev lo; done
-    exec python3 tests/webrtc/main.py "$@"' webrtc "$binary" "${NODES[@]}" --chromium "$(command -v chromium)"
+    exec python3 tests/webrtc/main.py "$@"' webrtc "$binary" "${NODES[@]}" "$(command -v chromium)"

@@ -1,4 +1,4 @@
-"""Tests the alert rules and the Grafana boards: `make boards`, or `main.py BINARY PROMETHEUS POSTGRES [--write]`."""
+"""Tests the alert rules and the Grafana boards: `make boards`, or `main.py --help`."""
 
 import argparse
 import signal
@@ -41,8 +41,6 @@ TOKENS_AND_PUSHES = [
     'waystation_auth_key_fetches_total{reason="ok"}',
     'rate(waystation_web_pushes_total{reason="sent"}[1m])',
 ]
-LIBRARY = ROOT / "clients/js/dist"
-JS_LIBP2P = ROOT / "tests/interop/node_modules/libp2p"
 
 
 def main() -> int:
@@ -50,7 +48,7 @@ def main() -> int:
     parser.add_argument("binary", type=Path, help="the waystation to run")
     parser.add_argument("tools", type=Path, help="the folder of prometheus and promtool")
     parser.add_argument("postgres", type=Path, help="the folder of initdb and postgres")
-    parser.add_argument("--turnutils", help="the folder of coturn's clients; without it TURN has none")
+    parser.add_argument("turnutils", type=Path, help="the folder of coturn's clients")
     parser.add_argument("--write", action="store_true", help="regenerate the manual's tables of alerts and metrics")
     arguments = parser.parse_args()
     # By default the signal would end this process and leave those that it has started.
@@ -70,7 +68,8 @@ def main() -> int:
         ):
             start = time.time()
             _serve_clients(report, binary, folder, regions)
-            _relay_calls(report, arguments.turnutils, folder, regions)
+            with report.check("TURN relays calls"):
+                run_calls(arguments.turnutils, folder, regions.nodes)
             _wake_devices(report, application, prometheus)
             with report.check("healthy regions raise no alert"):
                 check_silent(prometheus)
@@ -101,21 +100,8 @@ def _check_rules(report: Report, promtool: Path) -> None:
 def _serve_clients(report: Report, binary: Path, folder: Path, regions: Regions) -> None:
     with report.check("vaults, agents and mailboxes are served within and between the regions"):
         run_load(binary, folder, regions)
-    peers = "libp2p peers are served within and between the regions"
-    if JS_LIBP2P.exists():
-        with report.check(peers):
-            run_peers(folder, regions)
-    else:
-        report.skip(peers, "js-libp2p is missing, which needs npm")
-
-
-def _relay_calls(report: Report, turnutils: str | None, folder: Path, regions: Regions) -> None:
-    calls = "TURN relays calls"
-    if turnutils:
-        with report.check(calls):
-            run_calls(Path(turnutils), folder, regions.nodes)
-    else:
-        report.skip(calls, "coturn's clients are missing")
+    with report.check("libp2p peers are served within and between the regions"):
+        run_peers(folder, regions)
 
 
 def _wake_devices(report: Report, application: Application, prometheus: Prometheus) -> None:
@@ -123,12 +109,8 @@ def _wake_devices(report: Report, application: Application, prometheus: Promethe
         application.visit()
         return all(prometheus.query(f"{expression} > 0") for expression in TOKENS_AND_PUSHES)
 
-    devices = "devices are admitted and woken"
-    if LIBRARY.exists():
-        with report.check(devices):
-            until("tokens and pushes are counted", shown)
-    else:
-        report.skip(devices, "the library is not built, which needs npm")
+    with report.check("devices are admitted and woken"):
+        until("tokens and pushes are counted", shown)
 
 
 def _refuse_clients(report: Report, regions: Regions, prometheus: Prometheus) -> None:

@@ -4,10 +4,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 
-class NotChecked(Exception):
-    """Something is missing without which this cannot be checked."""
-
-
 @dataclass(frozen=True)
 class Check:
     name: str

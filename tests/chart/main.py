@@ -5,7 +5,7 @@ import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
-from check import Check, NotChecked
+from check import Check
 from checks import (
     applications,
     configuration,
@@ -33,11 +33,9 @@ CHECKS: list[Check] = [check for part in PARTS for check in part.CHECKS]
 
 
 def outcome(check: Check) -> tuple[str, str]:
-    """One of three words, and the reason."""
+    """Returns "ok" or "FAILED", and the reason."""
     try:
         check.run()
-    except NotChecked as missing:
-        return "skipped", str(missing)
     except AssertionError as wrong:
         return "FAILED", str(wrong) or traceback.format_exc()
     except Exception:

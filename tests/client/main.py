@@ -1,7 +1,6 @@
 """Tests the JavaScript library in Chromium, in Firefox and as a package, against real nodes: `make client`."""
 
 import argparse
-import shutil
 import signal
 import sys
 from collections.abc import Callable
@@ -10,7 +9,6 @@ from pathlib import Path
 
 import admission
 import connection
-import firefox
 import order
 import packed
 import push
@@ -20,13 +18,12 @@ from scene import Options, Scene, new_scene
 
 Check = Callable[[Scene], None]
 
-IN_FIREFOX: list[Check] = [push.a_blob_at_another_node_wakes_the_worker_of_a_closed_page_in_firefox]
 # The first two mostly wait, so the others run beside them.
 SIDE_BY_SIDE = 3
 CHECKS: list[Check] = [
     connection.a_page_notices_a_frozen_node_and_moves_to_another,
     connection.a_page_keeps_its_connection_through_idle_timeouts,
-    *IN_FIREFOX,
+    push.a_blob_at_another_node_wakes_the_worker_of_a_closed_page_in_firefox,
     admission.a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials,
     packed.the_packed_library_runs_its_first_example_in_node_and_built_by_vite,
     order.later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them,
@@ -54,9 +51,6 @@ def main() -> int:
 
     def run(check: Check) -> None:
         name = check.__name__.replace("_", " ")
-        if check in IN_FIREFOX and not shutil.which(firefox.PROGRAM):
-            report.skip(name, f"{firefox.PROGRAM} is missing, so this is NOT TESTED")
-            return
         with report.check(name), new_scene(options) as scene:
             check(scene)
 

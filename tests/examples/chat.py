@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shlex
-import shutil
 import signal
 import socket
 import subprocess
@@ -15,7 +14,6 @@ from pathlib import Path
 
 import chat_chromium
 import chat_firefox
-import firefox
 from process import Process
 from report import Report
 from until import until
@@ -37,15 +35,9 @@ def check(report: Report, work: Path) -> None:
         alice, bob = re.findall(r"http://localhost\S+", log.read_text())
         with report.check("the chat listens on loopback only, and its nodes and its server refuse what they should"):
             _check_refusals()
-        if shutil.which("chromium"):
-            chat_chromium.check(report, work, alice, bob)
-        else:
-            report.skip("the chat works in Chromium", "Chromium is missing")
-        if shutil.which(firefox.PROGRAM):
-            with report.check("in Firefox, the bell subscribes, and a node's push becomes a notification"):
-                chat_firefox.notify_a_closed_page(work, push_url, alice, bob)
-        else:
-            report.skip("the chat works in Firefox", "Firefox is missing")
+        chat_chromium.check(report, work, alice, bob)
+        with report.check("in Firefox, the bell subscribes, and a node's push becomes a notification"):
+            chat_firefox.notify_a_closed_page(work, push_url, alice, bob)
         os.killpg(make.pid, signal.SIGINT)
 
 

@@ -73,9 +73,8 @@ def _use_nodes(report: Report, shell: Shell, work: Path) -> None:
     with report.check("the page on mailboxes has every frame, as the nodes send it"):
         assert not frames.missing_types(), frames.missing_types()
         frames.play(NODES)
-    if not (chromium := shutil.which("chromium")):
-        report.skip("the pages work", "Chromium is missing")
-        return
+    chromium = shutil.which("chromium")
+    assert chromium, "Chromium is missing"
     pages = [line for line in shell.all_output().splitlines() if line.startswith("http://127.0.0.1:8000/")]
     until("the web server answers", lambda: loopback.get("127.0.0.1:8000", "/"))
     with running_browser(chromium, work) as browser:

@@ -15,7 +15,6 @@ class Report:
     def __init__(self) -> None:
         self.passed = 0
         self.failed = 0
-        self.skipped = 0
 
     @contextmanager
     def check(self, name: str) -> Iterator[None]:
@@ -30,10 +29,5 @@ class Report:
             self.passed += 1
             print(f"ok  {name} ({time.monotonic() - began:.1f} s)", flush=True)
 
-    def skip(self, name: str, reason: str) -> None:
-        self.skipped += 1
-        print(f"skipped  {name}: {reason}", flush=True)
-
     def __str__(self) -> str:
-        skipped = f", {self.skipped} skipped" if self.skipped else ""
-        return f"{self.passed} passed, {self.failed} failed{skipped}"
+        return f"{self.passed} passed, {self.failed} failed"

@@ -24,7 +24,7 @@ def main() -> int:
     parser = argparse.ArgumentParser()
     parser.add_argument("binary", type=Path, help="the waystation to run")
     parser.add_argument("ips", nargs=2, help="an address for each of the two nodes")
-    parser.add_argument("--chromium", help="the browser; without it only aioice is tested")
+    parser.add_argument("chromium", help="the browser")
     arguments = parser.parse_args()
     # By default the signal would end this process and leave those that it has started.
     signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
@@ -39,14 +39,10 @@ def main() -> int:
                     print(asyncio.run(agents.talk(nodes, transport)))
             with report.check("their data has taken the link between the nodes"):
                 assert all(node.metric(LINKED) > 0 for node in nodes), "a node has sent none there"
-            if arguments.chromium:
-                with report.check(secure):
-                    browser.mail_and_call_over_tls(arguments.chromium, folder, nodes)
-                with report.check(calls):
-                    print(browser.call(arguments.chromium, folder, nodes))
-            else:
-                report.skip(secure, "Chromium is missing")
-                report.skip(calls, "Chromium is missing")
+            with report.check(secure):
+                browser.mail_and_call_over_tls(arguments.chromium, folder, nodes)
+            with report.check(calls):
+                print(browser.call(arguments.chromium, folder, nodes))
             if report.failed:
                 _print_logs(folder)
     print(report)

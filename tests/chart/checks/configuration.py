@@ -9,7 +9,7 @@ from functools import cache, partial
 from pathlib import Path
 
 import helm
-from check import Check, NotChecked
+from check import Check
 from paths import VALUE_SETS
 
 REFERENCE = re.compile(r"\$\(([A-Z_]+)\)")
@@ -42,8 +42,7 @@ def relay_program() -> Path:
         return Path(named)
     target = Path(os.environ.get("CARGO_TARGET_DIR", "target"))
     built = [path for profile in ("debug", "release") if (path := target / profile / "waystation").is_file()]
-    if not built:
-        raise NotChecked("the relay is not built; type: make build")
+    assert built, "the relay is not built; type: make build"
     return max(built, key=lambda path: path.stat().st_mtime)
 
 
