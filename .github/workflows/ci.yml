@@ -12,33 +12,58 @@ concurrency:
   group: ci-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  # The oldest that Cargo.toml allows. A newer clippy has new lints, which would fail changes that did not cause them.
+  RUSTUP_TOOLCHAIN: "1.95"
+
 jobs:
-  checks:
+  # `.ci/run --list` shows the suites of each concern. Since they are asked for by name, a job fails if its runner lacks
+  # something that they need.
+  linux:
+    name: ${{ matrix.concern }}
+    strategy:
+      fail-fast: false
+      matrix:
+        concern: [lint, dependencies, rust, rust-long, partitions, library, peers, operations, manual, images, kubernetes]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    env:
-      # The oldest that Cargo.toml allows. A newer clippy has new lints, which would fail changes that did not cause them.
-      RUSTUP_TOOLCHAIN: "1.95"
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          # The upgrade tests build the last release from the history.
+          fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           post-cleanup: none
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      # RocksDB is nearly half of a first build. Its folder's name is a hash of its version, the compiler and the flags.
-      - id: rocksdb
-        run: |
-          # Otherwise the next command would update an outdated Cargo.lock before .ci/run has checked it.
-          cargo fetch --locked
-          folder=$(scripts/rocksdb.sh --name)
-          echo "folder=$folder" >>"$GITHUB_OUTPUT"
-      - uses: actions/cache@v5
+      - uses: ./.github/actions/rust
         with:
-          path: ${{ runner.temp }}/cache/waystation/${{ steps.rocksdb.outputs.folder }}
-          key: ubuntu-24.04-${{ runner.arch }}-${{ steps.rocksdb.outputs.folder }}
-      # Tests mount disks and make network namespaces.
-      - run: sudo --preserve-env env "PATH=$RUNNER_TEMP/bin:$PATH" "XDG_CACHE_HOME=$RUNNER_TEMP/cache" .ci/run
+          job: ${{ matrix.concern }}
+      # The suites call Firefox by Debian's name, under which Ubuntu has no package.
+      - if: matrix.concern == 'library' || matrix.concern == 'manual'
+        run: sudo ln -s "$(command -v firefox)" /usr/local/bin/firefox-esr
+      # `make test` has to pass for an ordinary user.
+      - if: matrix.concern == 'rust'
+        run: .ci/run rust
+      # Other suites mount disks and make network namespaces.
+      - if: matrix.concern != 'rust'
+        run: |
+          sudo env CI=true "PATH=$RUNNER_TEMP/bin:$PATH" "XDG_CACHE_HOME=$HOME/.cache" "CARGO_HOME=$HOME/.cargo" \
+            "RUSTUP_HOME=$HOME/.rustup" "RUSTUP_TOOLCHAIN=$RUSTUP_TOOLCHAIN" .ci/run ${{ matrix.concern }}
+          # The runner's own user saves the caches.
+          sudo chown -R "$USER" ~/.cache
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+        with:
+          job: macos
+      - run: scripts/prepare.sh cargo build
+      - run: scripts/smoke.sh
