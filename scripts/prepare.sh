@@ -129,5 +129,7 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ] || [ "$ROCKSDB_LIB_DIR" = "${WAYSTATION_ROCKSDB
     ROCKSDB_LIB_DIR=$("${rocksdb[@]}" "$WAYSTATION_CACHE")
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1 WAYSTATION_ROCKSDB=$ROCKSDB_LIB_DIR
 fi
+# jemalloc's Makefile would also compile an archive that Rust does not link, and scan every file for its headers.
+export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a CC_MM="
 forget_other_clone
 exec "$@"

@@ -15,17 +15,23 @@ set -euo pipefail
 
 # Parts of RocksDB that the relay never calls. If the linker misses a symbol of one, take that part off the list.
 UNUSED='^(tools|test_util|table/(adaptive|external_table|sst_file_dumper)|db/(experimental|repair)|utilities/(agg_merge'
-UNUSED+='|backup|blob_db|cache_dump|cassandra|counted_fs|debug|env_mirror|fault_injection|leveldb_options|option_change'
-UNUSED+='|persistent_cache|secondary_index|simulator_cache|sorted_run_builder|transactions|trie_index|ttl))'
+UNUSED+='|backup|blob_db|cache_dump|cassandra|debug|env_mirror|fault_injection|leveldb_options|option_change|sorted_run'
+UNUSED+='|persistent_cache|secondary_index|simulator_cache|transactions/(lock|optimistic|pessimistic|transaction|write)))'
 
 say() { printf 'rocksdb: %s\n' "$*" >&2; }
 fail() { say "$*"; exit 1; }
 
+jobs=$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)
 if [ "${1:-}" = --release ]; then
     shift
     profile=release units=14 optimise=-O2 left_out='^$'
+elif [ "$(uname -s)" = Darwin ]; then
+    # RocksDB's C interface refers to the unused parts, and only Linux's linkers are known to ignore those references.
+    profile=debug units=14 optimise=-O0 left_out='^$'
 else
-    profile=debug units=6 optimise=-O0 left_out=$UNUSED
+    # Each further unit would compile the same templates once more. The two take 3 GB of memory each.
+    profile=debug units=2 optimise=-O0 left_out=$UNUSED
+    [ "$(($(getconf _PHYS_PAGES) * $(getconf PAGE_SIZE) >> 30))" -ge 7 ] || jobs=1
 fi
 cache=${1:?usage: rocksdb.sh [--release] CACHE_DIR | [--release] --name}
 [ "$cache" = --name ] || cache=$(mkdir -p "$cache" && cd "$cache" && pwd)
@@ -48,9 +54,7 @@ flags=(
     -std=c++20 -include cstdint -ffunction-sections -fdata-sections -fPIC -w "$optimise"
 )
 if [ "$(uname -s)" = Darwin ]; then
-    flags+=(-DOS_MACOSX)
-    # RocksDB's C interface refers to the unused parts, and only Linux's linkers are known to ignore those references.
-    left_out='^$'
+    flags+=(-DOS_MACOSX -DHAVE_FULLFSYNC)
 else
     flags+=(-DOS_LINUX -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
 fi
@@ -75,7 +79,7 @@ build() {
     cp "$sys/build_version.cc" "$work/unit_version.cc"
 
     cd "$work"
-    printf '%s\n' unit_*.cc | xargs -n 1 -P "$(nproc 2>/dev/null || getconf _NPROCESSORS_ONLN)" g++ "${flags[@]}" -c ||
+    printf '%s\n' unit_*.cc | xargs -n 1 -P "$jobs" g++ "${flags[@]}" -c ||
         fail "the compiler failed; a plain 'cargo build' compiles RocksDB file by file instead"
     ar crs librocksdb.a unit_*.o
     mkdir -p "$out"
