@@ -142,14 +142,18 @@ impl Values {
     }
 }
 
-/// Has `config` lay each layer over those before it. A value keeps its origin, because the two are one pair.
+/// Has `config` lay each layer over those before it. It merges the numbers of the layers in place of the values, so that
+/// each value keeps its origin.
 fn overlay(layers: &[Layer]) -> Result<BTreeMap<String, (Origin, String)>, ::config::ConfigError> {
-    let sources: Result<Vec<_>, _> = layers.iter().map(|layer| ::config::Config::try_from(&layer.values)).collect();
-    sources?
-        .into_iter()
-        .fold(::config::Config::builder(), |all, layer| all.add_source(layer))
-        .build()?
-        .try_deserialize()
+    let mut builder = ::config::Config::builder();
+    for (number, layer) in (0_u8..).zip(layers) {
+        for key in layer.values.keys() {
+            builder = builder.set_override(key, number)?;
+        }
+    }
+    let winners: BTreeMap<String, usize> = builder.build()?.try_deserialize()?;
+    let values = winners.iter().filter_map(|(key, number)| layers.get(*number)?.values.get_key_value(key));
+    Ok(values.map(|(key, value)| (key.clone(), value.clone())).collect())
 }
 
 fn missing(setting: &Setting) -> ConfigError {
