@@ -10,9 +10,11 @@ use rand::seq::SliceRandom;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time;
 use tonic::Status;
+use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tower::service_fn;
+use tower::util::BoxService;
+use tower::{ServiceExt, service_fn};
 
 use super::Inner;
 use super::cluster::{FederatedCluster, Traffic};
@@ -74,6 +76,21 @@ pub fn endpoint(timeout: Duration) -> Endpoint {
         .keep_alive_while_idle(true)
 }
 
+/// Wraps a channel so that it is dropped as soon as it has taken one call, which then keeps the connection open.
+///
+/// If a connection ends just while hyper queues a call, the call fails only when its channel is dropped. A load balancer
+/// without a backend ends connections at that very moment, and the next attempt would have to wait for a time-out.
+pub fn for_one_call(channel: Channel) -> BoxService<http::Request<Body>, http::Response<Body>, Status> {
+    let mut unused = Some(channel);
+    BoxService::new(service_fn(move |request| {
+        let call = unused.take().map(|channel| channel.oneshot(request));
+        async move {
+            let call = call.ok_or_else(|| Status::internal("the channel has had its call"))?;
+            call.await.map_err(|error| Status::from_error(Box::new(error)))
+        }
+    }))
+}
+
 pub async fn connect(inner: &Inner, url: &PeerUrl) -> io::Result<NodeStream> {
     let connecting = async { connect_in_any_order(lookup_host(&url.address).await?.collect()).await };
     let tcp = time::timeout(TCP_TIMEOUT, connecting).await??;
@@ -110,8 +127,6 @@ mod tests {
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
-    use tonic::body::Body;
-    use tower::ServiceExt;
 
     use super::*;
     use crate::config::{Config, FederationConfig};
@@ -135,6 +150,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_channel_for_one_call_is_dropped_while_the_call_waits() {
+        let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let address = silent.local_addr().unwrap();
+        let (alive, dropped) = tokio::sync::oneshot::channel::<()>();
+        // The channel owns its connector.
+        let connector = service_fn(move |_: Uri| {
+            let _alive = &alive;
+            async move { TcpStream::connect(address).await.map(TokioIo::new) }
+        });
+        let channel = endpoint(Duration::from_secs(3600)).connect_with_connector(connector).await.unwrap();
+        let mut service = for_one_call(channel);
+        let call = tower::Service::call(&mut service, http::Request::new(Body::empty()));
+        tokio::select! {
+            _ = call => panic!("the call has ended"),
+            dropped = time::timeout(Duration::from_secs(30), dropped) => assert!(dropped.is_ok()),
+        }
+    }
+
+    #[tokio::test]
     async fn a_connection_outlives_any_number_of_reset_calls() {
         // Frame types and a flag of HTTP/2 (RFC 9113, section 6).
         const HEADERS: u8 = 1;
@@ -142,7 +176,10 @@ mod tests {
         const END_HEADERS: u8 = 4;
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let address = listener.local_addr().unwrap();
-        let connector = service_fn(move |_: Uri| async move { TcpStream::connect(address).await.map(TokioIo::new) });
+        let connector = service_fn(move |_: Uri| async move {
+            let stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true).map(|()| TokioIo::new(stream))
+        });
         let channel = endpoint(Duration::from_secs(60)).connect_with_connector_lazy(connector);
         let calling = async {
             // By default, 1024 would be the limit.

@@ -23,7 +23,7 @@ use tower::{ServiceExt, service_fn};
 use super::Inner;
 use super::auth::{Changes, Rejected, Side};
 use super::cluster::FederatedCluster;
-use super::connection::{PINGS_PER_TIMEOUT, connect, endpoint};
+use super::connection::{PINGS_PER_TIMEOUT, connect, endpoint, for_one_call};
 use super::frames::is_vault_response;
 use super::proto::{Batch, Frame, Ping, frame};
 use super::queue::Queue;
@@ -183,7 +183,7 @@ async fn call(
             response.map(|body| Body::new(LimitedBody::new(body, admission.clone(), too_long.clone())))
         }
     };
-    let channel = ServiceExt::<http::Request<Body>>::map_response(channel, limited);
+    let channel = for_one_call(channel).map_response(limited);
     let mut grpc = Grpc::new(channel).max_decoding_message_size(BATCH_LIMIT);
     grpc.ready().await?;
     let calling = grpc.streaming(Request::new(outgoing), LINK, ClusterCodec::<Batch, Batch>::default());
