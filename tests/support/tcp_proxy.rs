@@ -62,7 +62,7 @@ impl TcpProxy {
         self.state.send_modify(|state| state.targets = targets.to_vec());
     }
 
-    /// Cuts all open connections.
+    /// Cuts all open connections. Nodes reconnect within moments, so use [`TcpProxy::disconnect`] to keep a link down.
     pub fn cut(&self) {
         self.state.send_modify(|state| (state.cuts, state.is_silent) = (state.cuts + 1, false));
     }

@@ -109,7 +109,7 @@ async fn it_covers_every_store_of_other_regions() {
     let (blobs, verdict) = if is_store_shared() { (3, "complete") } else { (2, "unavailable") };
     assert_eq!(visit(&regions[0][0]).await, (blobs, verdict.to_owned()));
 
-    proxies[1].cut();
+    proxies[1].disconnect();
     is_federated(&regions[0][0], 0).await;
     assert_eq!(visit(&regions[0][0]).await, (1, "unavailable".to_owned()));
 }
