@@ -1,4 +1,5 @@
-//! Runs a test twice: with a store of its own for each node, and with one PostgreSQL schema for each cluster.
+//! Chooses the stores of a test's nodes. Each node has a RocksDB of its own, as by default, unless the test names another
+//! backend. A marked test runs a second time, with one PostgreSQL schema for each cluster:
 //!
 //! ```ignore
 //! #[apply(on_both_backends)]
@@ -11,22 +12,24 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use futures::future::LocalBoxFuture;
 pub use macro_rules_attribute::apply;
 use tempfile::TempDir;
 
-use super::postgres;
+use super::admin::printed;
+use super::{TestNode, postgres};
 
 tokio::task_local! {
-    static STORES: RefCell<Stores>;
+    /// The schemas of a test that runs on PostgreSQL, by the id and the region of their cluster.
+    static SCHEMAS: RefCell<BTreeMap<[Option<String>; 2], String>>;
 }
 
-/// Defines both tests. They share one function, so the body is compiled once.
+/// Defines both tests. They share one function, so the body is compiled once. An `ignore` comes before `tokio::test`.
 macro_rules! on_both_backends {
-    ($(#[$attribute:meta])* async fn $name:ident() $body:block) => {
-        $(#[$attribute])*
+    ($(#[doc = $doc:literal])* $(#[ignore = $why:literal])? #[tokio::test $($options:tt)?] async fn $name:ident() $body:block) => {
+        $(#[ignore = $why])?
+        #[tokio::test $($options)?]
         async fn $name() {
             $name::run().await;
         }
@@ -36,7 +39,7 @@ macro_rules! on_both_backends {
 
             pub async fn run() $body
 
-            $(#[$attribute])*
+            #[tokio::test $($options)?]
             #[ignore = "needs PostgreSQL"]
             async fn on_postgres() {
                 $crate::support::backends::with_postgres(Box::pin(run())).await;
@@ -50,46 +53,49 @@ pub(crate) use on_both_backends;
 pub async fn with_postgres(test: LocalBoxFuture<'_, ()>) {
     let checked = async {
         test.await;
-        assert!(STORES.with(|stores| !stores.borrow().schemas.is_empty()), "no node of this test has used PostgreSQL");
+        assert!(SCHEMAS.with(|schemas| !schemas.borrow().is_empty()), "no node of this test has used PostgreSQL");
     };
-    STORES.scope(RefCell::default(), checked).await;
+    SCHEMAS.scope(RefCell::default(), checked).await;
 }
 
 /// Whether the nodes of a cluster share one store in this test.
 pub fn is_store_shared() -> bool {
-    STORES.try_with(|_| ()).is_ok()
+    SCHEMAS.try_with(|_| ()).is_ok()
 }
 
-/// Settings that replace those of a node with these `settings`: none unless the test runs on PostgreSQL.
-pub fn overrides(settings: &[(&str, &str)]) -> Vec<(&'static str, String)> {
-    STORES.try_with(|stores| stores.borrow_mut().settings_for(settings)).unwrap_or_default()
+/// The store of one node.
+pub struct Store {
+    /// Settings that replace those which the node was given.
+    pub settings: Vec<(&'static str, String)>,
+    /// The data directory of a node that was given none. It has to live as long as the node.
+    pub folder: Option<TempDir>,
 }
 
-/// The stores of a test that runs on PostgreSQL.
-#[derive(Default)]
-struct Stores {
-    /// The schemas, by the id and the region of their cluster.
-    schemas: BTreeMap<[Option<String>; 2], String>,
-    /// Data directories of nodes that were given none.
-    folders: Vec<TempDir>,
-}
-
-impl Stores {
-    fn settings_for(&mut self, given: &[(&str, &str)]) -> Vec<(&'static str, String)> {
+impl Store {
+    /// Prepares the store of a node with the `given` settings.
+    pub fn new(given: &[(&str, &str)]) -> Self {
         let value = |wanted| given.iter().rfind(|(name, _)| *name == wanted).map(|(_, value)| (*value).to_owned());
-        let cluster = ["RELAY_CLUSTER_ID", "RELAY_REGION"].map(value);
-        let schema = self.schemas.entry(cluster).or_insert_with(postgres::new_schema).clone();
-        // A twin inherits the settings of another node, but must not open that node's directory.
-        let is_own = |path: &String| self.folders.iter().all(|folder| folder.path() != Path::new(path));
-        let folder = value("RELAY_DATA_DIR").filter(is_own).unwrap_or_else(|| {
-            self.folders.push(TempDir::new().unwrap());
-            self.folders.last().unwrap().path().display().to_string()
-        });
-        vec![
-            ("RELAY_STORAGE_BACKEND", "postgres".to_owned()),
-            ("RELAY_POSTGRES_URL", postgres::shared().url()),
-            ("RELAY_POSTGRES_SCHEMA", schema),
-            ("RELAY_DATA_DIR", folder),
-        ]
+        let folder = value("RELAY_DATA_DIR").is_none().then(|| TempDir::new().unwrap());
+        let mut settings =
+            Vec::from_iter(folder.iter().map(|own| ("RELAY_DATA_DIR", own.path().display().to_string())));
+        if is_store_shared() {
+            let cluster = ["RELAY_CLUSTER_ID", "RELAY_REGION"].map(value);
+            let schema =
+                SCHEMAS.with(|all| all.borrow_mut().entry(cluster).or_insert_with(postgres::new_schema).clone());
+            settings.extend([
+                ("RELAY_STORAGE_BACKEND", "postgres".to_owned()),
+                ("RELAY_POSTGRES_URL", postgres::shared().url()),
+                ("RELAY_POSTGRES_SCHEMA", schema),
+            ]);
+        }
+        Self { settings, folder }
     }
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn nodes_of_tests_use_rocksdb_or_postgresql() {
+    let node = TestNode::start(&[]).await;
+    let status = printed(node.node().admin, &["status"]).await;
+    assert!(status.contains(if is_store_shared() { "postgres" } else { "rocksdb" }), "{status}");
 }

@@ -14,9 +14,9 @@ use prometheus_client::metrics::family::Family;
 use waystation::observe::metrics::Reason;
 
 use super::http::get;
-use super::{CHECK_INTERVAL, LONG_TIMEOUT};
+use super::{CHECK_INTERVAL, LONG_TIMEOUT, poll_interval};
 
-/// Interval between two reads of a metric over HTTP.
+/// Shortest interval between two reads of a metric over HTTP.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Value of a metric, whose `name` includes its labels as they are printed. Zero if there is none.
@@ -30,7 +30,7 @@ pub async fn metric(address: SocketAddr, name: &str) -> f64 {
 #[track_caller]
 pub fn counter_is<T: PartialEq + Debug>(read: impl Fn() -> T, expected: T) -> impl Future<Output = ()> {
     let what = format!("the counter at {}, which should be {expected:?},", Location::caller());
-    async move { wait(&what, CHECK_INTERVAL, || std::future::ready(read()), |value| *value == expected).await }
+    async move { wait(&what, |_| CHECK_INTERVAL, || std::future::ready(read()), |value| *value == expected).await }
 }
 
 /// Waits until `wanted` holds for a metric.
@@ -46,24 +46,24 @@ pub async fn metrics_sum_to(addresses: &[SocketAddr], name: &str, sum: f64) {
 /// Waits until `wanted` holds for the sum of a metric over these nodes.
 async fn metrics_are(addresses: &[SocketAddr], name: &str, wanted: impl Fn(f64) -> bool) {
     let sum = || async { join_all(addresses.iter().map(|address| metric(*address, name))).await.iter().sum::<f64>() };
-    wait(name, POLL_INTERVAL, sum, |sum| wanted(*sum)).await;
+    wait(name, |begun| poll_interval(begun).max(POLL_INTERVAL), sum, |sum| wanted(*sum)).await;
 }
 
 /// Reads a value until it is `wanted`. If that takes too long, the test fails with the last one.
 async fn wait<T: Debug, F: Future<Output = T>>(
     what: &str,
-    interval: Duration,
+    interval: fn(Instant) -> Duration,
     read: impl Fn() -> F,
     wanted: impl Fn(&T) -> bool,
 ) {
-    let end = Instant::now() + LONG_TIMEOUT;
+    let begun = Instant::now();
     loop {
         let value = read().await;
         if wanted(&value) {
             return;
         }
-        assert!(Instant::now() < end, "{what} is {value:?} after {LONG_TIMEOUT:?}");
-        tokio::time::sleep(interval).await;
+        assert!(begun.elapsed() < LONG_TIMEOUT, "{what} is {value:?} after {LONG_TIMEOUT:?}");
+        tokio::time::sleep(interval(begun)).await;
     }
 }
 

@@ -3,7 +3,7 @@
 pub mod admin; // clients of the admin port
 pub mod agent; // an agent on a WebSocket
 pub mod application; // a mailbox client with the extensions
-pub mod backends; // runs a test also on PostgreSQL
+pub mod backends; // gives each node a store, and runs a test also on PostgreSQL
 pub mod cluster; // nodes die, and networks break
 pub mod dusk; // protocols of Dusk
 pub mod everything; // stores and finds some of everything
@@ -45,7 +45,7 @@ use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -89,13 +89,10 @@ pub fn take_port(port: u16) -> Option<UdpSocket> {
 /// A port of loopback that nobody uses over TCP or UDP. It lies below the ports that the system assigns by itself.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
-    loop {
-        let offset = (std::process::id() as u16).wrapping_mul(64).wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed));
-        let port = 20_000 + offset % 10_000;
-        if take_port(port).is_some() {
-            return port;
-        }
-    }
+    const PORTS: u16 = 10_000;
+    let first = (std::process::id() as u16).wrapping_mul(64);
+    let mut ports = (0..PORTS).map(|_| 20_000 + first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % PORTS);
+    ports.find(|port| take_port(*port).is_some()).expect("no port is free, or 127.255.0.1 is not a loopback address")
 }
 
 /// An address of loopback with a [`free_port`].
@@ -153,11 +150,18 @@ pub async fn until(what: &str, condition: impl Fn() -> bool) {
     .await;
 }
 
-/// The same for a condition that takes a question to the relay.
+/// The time between two questions to the relay. It grows with the wait, because a test that waits for one of the relay's
+/// timers would otherwise take the CPU from the tests beside it.
+fn poll_interval(waiting_since: Instant) -> Duration {
+    (waiting_since.elapsed() / 4).clamp(CHECK_INTERVAL, Duration::from_millis(200))
+}
+
+/// Like [`until`], for a condition that takes a question to the relay.
 pub async fn until_async(what: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
     in_time(what, async {
         while !condition().await {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            tokio::time::sleep(poll_interval(begun)).await;
         }
     })
     .await;

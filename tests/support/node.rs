@@ -7,13 +7,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
 
 use futures::future::join_all;
+use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 use waystation::config::Config;
 use waystation::node::{Node, StartError};
 
+use super::backends::Store;
 use super::cluster::{all_catch_up, all_meet};
 use super::tls::choose_provider;
-use super::{LONG_TIMEOUT, as_settings, backends, until, within};
+use super::{LONG_TIMEOUT, as_settings, until, within};
 
 /// Numbers nodes and clusters, so that no node joins the cluster of another test that used its port before.
 static NEXT: AtomicUsize = AtomicUsize::new(1);
@@ -21,9 +23,8 @@ static NEXT: AtomicUsize = AtomicUsize::new(1);
 /// Number of threads on which a node reads its mailboxes from disk: Tokio's default.
 const READERS: usize = 512;
 
-/// Settings of every node: memory only, free ports, and limits that no test reaches by accident.
+/// Settings of every node: free ports, and limits that no test reaches by accident.
 const DEFAULTS: &[(&str, &str)] = &[
-    ("RELAY_STORAGE_BACKEND", "memory"),
     ("RELAY_LISTEN_ADDR", "127.0.0.1:0"),
     ("RELAY_GRPC_ADDR", "127.0.0.1:0"),
     ("RELAY_GOSSIP_ADDR", "127.0.0.1:0"),
@@ -46,6 +47,7 @@ pub struct TestNode {
     settings: BTreeMap<String, String>,
     node: Option<Node>,
     runtime: Option<Runtime>,
+    _folder: Option<TempDir>,
 }
 
 impl TestNode {
@@ -93,18 +95,18 @@ impl TestNode {
     pub async fn named(node: &str, cluster: &str, seeds: &str, settings: &[(&str, &str)]) -> Self {
         let named = [("RELAY_NODE_ID", node), ("RELAY_CLUSTER_ID", cluster), ("RELAY_CLUSTER_SEEDS", seeds)];
         let given = [DEFAULTS, &named, settings].concat();
-        let overrides = backends::overrides(&given);
-        let all = given.into_iter().chain(as_settings(&overrides));
-        let settings: BTreeMap<_, _> = all.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        let store = Store::new(&given);
+        let settings = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let all: BTreeMap<_, _> = given.into_iter().chain(as_settings(&store.settings)).collect();
         choose_provider();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let config = Config::from_pairs(settings.iter().map(|(name, value)| (name.as_str(), value.as_str()))).unwrap();
+        let config = Config::from_pairs(all).unwrap();
         let starting = runtime.spawn(async move { Node::start(&config).await });
         let node =
             within(LONG_TIMEOUT, "a node starts", starting).await.unwrap().unwrap_or_else(|error: StartError| {
                 panic!("the node did not start: {error}");
             });
-        Self { public: node.public, settings, node: Some(node), runtime: Some(runtime) }
+        Self { public: node.public, settings, node: Some(node), runtime: Some(runtime), _folder: store.folder }
     }
 
     /// The node itself.
@@ -200,6 +202,10 @@ impl Drop for TestNode {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
+        }
+        // The parts of a node refer to each other, and would keep its store and its files open until all tests end.
+        if let Some(node) = self.node.take() {
+            node.cluster.clear();
         }
     }
 }

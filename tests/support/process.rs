@@ -5,17 +5,18 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
-use super::{LONG_TIMEOUT, backends, free_address, in_time, within};
+use super::backends::Store;
+use super::{LONG_TIMEOUT, free_address, in_time, within};
 
 const BINARY: &str = env!("CARGO_BIN_EXE_waystation");
 
 /// Settings of every process. Only ports and limits differ from the defaults.
 const DEFAULTS: &[(&str, &str)] = &[
-    ("RELAY_STORAGE_BACKEND", "memory"),
     ("RELAY_LISTEN_ADDR", "127.0.0.1:0"),
     ("RELAY_GRPC_ADDR", "127.0.0.1:0"),
     ("RELAY_ADMIN_ADDR", "127.0.0.1:0"),
@@ -37,6 +38,7 @@ pub struct Process {
     child: Child,
     lines: Lines<BufReader<ChildStdout>>,
     log: Option<Lines<BufReader<ChildStderr>>>,
+    _folder: Option<TempDir>,
 }
 
 impl Process {
@@ -74,7 +76,7 @@ impl Process {
 
     /// Starts the binary, and kills it after this time, whether it is ready or not.
     pub async fn start_and_kill(settings: &[(&str, &str)], after: Duration) {
-        let mut child = spawn(Command::new(BINARY), settings, free_address(), Stdio::inherit());
+        let (mut child, _folder) = spawn(Command::new(BINARY), settings, free_address(), Stdio::inherit());
         tokio::time::sleep(after).await;
         within(LONG_TIMEOUT, "the process ends", child.kill()).await.unwrap();
     }
@@ -83,15 +85,15 @@ impl Process {
     /// reads its log.
     pub fn launch_with_log(settings: &[(&str, &str)]) -> Self {
         let gossip = free_address();
-        let mut child = spawn(Command::new(BINARY), settings, gossip, Stdio::piped());
+        let (mut child, _folder) = spawn(Command::new(BINARY), settings, gossip, Stdio::piped());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let log = child.stderr.take().map(|log| BufReader::new(log).lines());
-        Self { public: ([127, 0, 0, 1], 0).into(), gossip, child, lines, log }
+        Self { public: ([127, 0, 0, 1], 0).into(), gossip, child, lines, log, _folder }
     }
 
     async fn launch(command: Command, settings: &[(&str, &str)], log: Stdio) -> Self {
         let gossip = free_address();
-        let mut child = spawn(command, settings, gossip, log);
+        let (mut child, _folder) = spawn(command, settings, gossip, log);
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let log = child.stderr.take().map(|log| BufReader::new(log).lines());
         let public = within(LONG_TIMEOUT, "the process prints its address", async {
@@ -103,7 +105,7 @@ impl Process {
             panic!("the process ended before it served");
         })
         .await;
-        Self { public, gossip, child, lines, log }
+        Self { public, gossip, child, lines, log, _folder }
     }
 
     /// The next line on its standard output; `None` when it has ended.
@@ -118,29 +120,29 @@ impl Process {
 
     /// Starts a drain.
     pub fn sigterm(&self) {
-        self.signal("TERM");
+        self.signal(Signal::TERM);
     }
 
     /// Has it read its settings again.
     pub fn sighup(&self) {
-        self.signal("HUP");
+        self.signal(Signal::HUP);
     }
 
     /// Kills it.
     pub fn sigkill(&self) {
-        self.signal("KILL");
+        self.signal(Signal::KILL);
     }
 
     /// Pauses it, and waits until all its threads stand still. Until then they may answer what is sent to them.
     pub fn sigstop(&self) {
-        self.signal("STOP");
-        let pid = Pid::from_raw(self.child.id().unwrap().cast_signed()).unwrap();
+        self.signal(Signal::STOP);
+        let pid = pid(&self.child);
         waitid(WaitId::Pid(pid), WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
     }
 
     /// Resumes it.
     pub fn sigcont(&self) {
-        self.signal("CONT");
+        self.signal(Signal::CONT);
     }
 
     /// Waits until it has ended.
@@ -153,24 +155,29 @@ impl Process {
         std::fs::read_to_string(format!("/proc/{}/status", self.child.id().unwrap())).unwrap()
     }
 
-    fn signal(&self, name: &str) {
-        let pid = self.child.id().unwrap().to_string();
-        let sent = std::process::Command::new("kill").args(["-s", name, &pid]).status().unwrap();
-        assert!(sent.success(), "SIG{name} was not sent");
+    fn signal(&self, signal: Signal) {
+        kill_process(pid(&self.child), signal).unwrap();
     }
 }
 
-fn spawn(mut command: Command, settings: &[(&str, &str)], gossip: SocketAddr, log: Stdio) -> Child {
-    command
+/// The process id of a child that is running.
+pub fn pid(child: &Child) -> Pid {
+    Pid::from_raw(child.id().unwrap().cast_signed()).unwrap()
+}
+
+fn spawn(mut command: Command, settings: &[(&str, &str)], gossip: SocketAddr, log: Stdio) -> (Child, Option<TempDir>) {
+    let store = Store::new(settings);
+    let child = command
         .env_clear()
         .envs(DEFAULTS.iter().copied())
         .env("RELAY_GOSSIP_ADDR", gossip.to_string())
         .envs(settings.iter().copied())
-        .envs(backends::overrides(settings))
+        .envs(store.settings)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(log)
         .kill_on_drop(true)
         .spawn()
-        .unwrap()
+        .unwrap();
+    (child, store.folder)
 }

@@ -129,7 +129,7 @@ async fn invalid_backup_names_and_missing_backups_are_refused() {
     let hidden = std::fs::read_dir(folder.path().join("backups")).unwrap();
     assert_eq!(hidden.count(), 1, "nothing is left of what was refused");
 
-    let forgetful = TestNode::start(&[]).await;
+    let forgetful = TestNode::start(&[("RELAY_STORAGE_BACKEND", "memory")]).await;
     assert_eq!(back_up(&forgetful, "x").await.unwrap_err().code(), Code::FailedPrecondition);
 }
 

@@ -3,10 +3,12 @@
 use std::net::SocketAddr;
 use std::process::Stdio;
 
+use rustix::process::{Signal, kill_process};
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::Command;
 
+use crate::support::process::pid;
 use crate::support::{LONG_TIMEOUT, get, within};
 
 fn demo() -> Command {
@@ -54,7 +56,6 @@ async fn traffic_goes_on_while_a_node_is_stopped_and_started_again() {
     drop(keyboard);
     shows(console, ["serving"; 3]).await;
 
-    let pid = demo.id().unwrap().to_string();
-    assert!(Command::new("kill").args(["-s", "TERM", &pid]).status().await.unwrap().success());
+    kill_process(pid(&demo), Signal::TERM).unwrap();
     assert!(within(LONG_TIMEOUT, "the demo ends", demo.wait()).await.unwrap().success());
 }

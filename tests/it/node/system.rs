@@ -47,7 +47,8 @@ async fn is_ready(address: SocketAddr) {
 
 fn signal(node: &Child, name: &str) {
     let pid = node.id().unwrap().to_string();
-    let sent = std::process::Command::new("kill").args(["-s", name, &pid]).status().unwrap();
+    // Not every system has a program `kill`, and only Bash's command of that name knows all signals.
+    let sent = std::process::Command::new("bash").args(["-c", "kill -s $0 $1", name, &pid]).status().unwrap();
     assert!(sent.success(), "{name} was not sent");
 }
 
