@@ -1,36 +1,46 @@
 #!/usr/bin/env bash
-# Runs integration tests that start a released version beside this one, or prints the path of that version's binary.
+# Runs integration tests that start an earlier release beside this version, or prints the path of that release's binary.
 #
-# The released version is built once from the history of this repository, unless WAYSTATION_RELEASED names its binary.
-# Run it by `make moves`, `make upgrade` or `make nemesis NEMESIS_SETUP=mixed`.
+# The release is built once from the history of this repository, unless WAYSTATION_RELEASED names its binary.
 #
-# usage: [RELEASE_COMMIT=ef21f6d4] [WAYSTATION_RELEASED=FILE] with-release.sh TESTS | --print
+# usage: [RELEASE=0.2.0 | RELEASE_COMMIT=COMMIT | WAYSTATION_RELEASED=FILE] with-release.sh TESTS… | --print
+#   RELEASE   a release from the table in docs/upgrades.md [default: the last one]
 set -euo pipefail
 cd "$(dirname "$0")/.."
+# The Makefile has set these paths already.
+[ -n "${WAYSTATION_CACHE:-}" ] || exec scripts/prepare.sh --only-paths "$PWD/scripts/with-release.sh" "$@"
 
-commit=${RELEASE_COMMIT:-ef21f6d4}
-tests=${1:?usage: with-release.sh TESTS | --print}
+fail() { printf 'with-release: %s\n' "$*" >&2; exit 1; }
 
-# The release is built where this version is, to share the dependencies. Other scripts take the binary that was built
-# last, so this version's is put back.
+commit_of_release() {
+    awk -F '[|` ]+' -v wanted="${RELEASE:-}" \
+        '/^\| [0-9][^ ]* \| `/ && (wanted == "" || $2 == wanted) { print $3; exit }' docs/upgrades.md
+}
+
+# The release reuses the dependencies that this version has compiled, but its binary goes to another folder. Cargo keeps
+# the two builds of this crate apart by their versions.
 build_release() (
-    built=$CARGO_TARGET_DIR/debug/waystation
     source=$(mktemp -d)
-    trap 'rm -rf "$source"; [ ! -e "$built.own" ] || mv "$built.own" "$built"' EXIT
-    git archive "$commit" | tar -x -C "$source"
-    [ ! -e "$built" ] || mv "$built" "$built.own"
-    # Each prepare.sh has cargo forget what the other tree has built of this crate. That of the first release does not.
-    cp scripts/prepare.sh "$source/scripts/"
-    (cd "$source" && scripts/prepare.sh cargo build --locked)
-    cp "$built" "$WAYSTATION_RELEASED"
-    rm "$built"
+    trap 'rm -rf "$source"' EXIT
+    git archive "$commit" | tar --extract --touch -C "$source" ||
+        fail "this clone lacks the commit $commit; type: git fetch --unshallow"
+    [ "$(grep -m 1 '^version' "$source/Cargo.toml")" != "$(grep -m 1 '^version' Cargo.toml)" ] ||
+        fail "$commit has the same version as this tree; raise the version in Cargo.toml"
+    CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR \
+        scripts/prepare.sh cargo build --locked --manifest-path "$source/Cargo.toml" --target-dir "$source/target"
+    cp "$source/target/debug/waystation" "$WAYSTATION_RELEASED.$$"
+    mv "$WAYSTATION_RELEASED.$$" "$WAYSTATION_RELEASED"
 )
 
+[ $# -gt 0 ] || fail "usage: with-release.sh TESTS… | --print"
 if [ -z "${WAYSTATION_RELEASED:-}" ]; then
-    WAYSTATION_RELEASED=$WAYSTATION_CACHE/waystation-$(git rev-parse --short=8 --verify "$commit^{commit}")
+    commit=$(commit_of_release)
+    [ -z "${RELEASE_COMMIT:-}" ] || commit=$(git rev-parse --short=8 --verify "$RELEASE_COMMIT^{commit}")
+    [ -n "$commit" ] || fail "docs/upgrades.md does not list the release ${RELEASE:-}"
+    WAYSTATION_RELEASED=$WAYSTATION_CACHE/waystation-$commit
     [ -x "$WAYSTATION_RELEASED" ] || build_release >&2
 fi
-if [ "$tests" = --print ]; then
+if [ "$1" = --print ]; then
     printf '%s\n' "$WAYSTATION_RELEASED"
     exit
 fi
@@ -38,4 +48,4 @@ export WAYSTATION_RELEASED
 # The first releases have no PostgreSQL.
 left_out=()
 "$WAYSTATION_RELEASED" help postgres-schema >/dev/null 2>&1 || left_out=(--skip ::on_postgres)
-scripts/prepare.sh cargo test --test it "$tests" -- --include-ignored --nocapture "${left_out[@]}"
+scripts/prepare.sh cargo test --test it -- "$@" --include-ignored --nocapture "${left_out[@]}"

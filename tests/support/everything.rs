@@ -8,9 +8,6 @@ use serde_json::json;
 use super::mailbox::{device_message, proven_id};
 use super::{TestMailbox, TestVault, id, registration};
 
-/// Names the binary of a released version.
-pub const RELEASED: &str = "WAYSTATION_RELEASED";
-
 /// Blobs that each node stores in one mailbox: more than move at a time.
 pub const BLOBS: u32 = 300;
 

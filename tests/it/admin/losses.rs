@@ -13,8 +13,8 @@ use waystation::store::{Records, RocksStore};
 use crate::postgres::database::Database;
 use crate::support::admin::{channel, printed, run};
 use crate::support::cluster::live_nodes_are;
-use crate::support::everything::RELEASED;
 use crate::support::metrics::metric_is;
+use crate::support::release::{CURRENT, released};
 use crate::support::{Process, RestartableNode, TestMailbox, free_address, get, id, until, until_async};
 
 /// A machine with a data directory, on which one node runs at a time.
@@ -220,14 +220,13 @@ async fn a_node_moves_into_a_database_and_throws_its_directory_away() {
     other.finds_no_loss_of(&moving).await;
 }
 
-/// [`RELEASED`] may name the binary of a release; without it, all runs are of this one.
 #[tokio::test]
+#[ignore = "needs the last release"]
 async fn a_node_is_rolled_back_and_upgraded_without_an_alarm() {
     let [other, mut rolled] = Machine::cluster().await;
-    let this = env!("CARGO_BIN_EXE_waystation");
-    let released = std::env::var(RELEASED).unwrap_or_else(|_| this.to_owned());
+    let released = released();
     for (round, signal) in [Process::sigterm, Process::sigkill].into_iter().enumerate() {
-        for (step, binary) in [&released, this].into_iter().enumerate() {
+        for (step, binary) in [&released, CURRENT].into_iter().enumerate() {
             rolled.store_blob(&format!("{round} {step}")).await;
             rolled.end(signal).await;
             rolled.start_with(binary, &[]).await;

@@ -1,5 +1,4 @@
-//! Three nodes are rolled to this version and back, under load. `make upgrade` begins and ends with a released version;
-//! without it, all are this one.
+//! Three nodes are rolled from the last release to this version and back, under load.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -8,9 +7,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
-use crate::support::everything::{RELEASED, SETTINGS, everything_is_at, write_through};
+use crate::support::everything::{SETTINGS, everything_is_at, write_through};
 use crate::support::mailbox_load::Load;
 use crate::support::metrics::metrics_sum_to;
+use crate::support::release::{CURRENT, released};
 use crate::support::vault_load::{Balancer, Tally, VAULTS, Vaults, agents, vault};
 use crate::support::{LONG_TIMEOUT, Process, RestartableNode, until, within};
 
@@ -18,10 +18,10 @@ use crate::support::{LONG_TIMEOUT, Process, RestartableNode, until, within};
 const FIRST: usize = 100;
 
 #[apply(on_both_backends)]
+#[ignore = "needs the last release"]
 #[tokio::test(flavor = "multi_thread")]
 async fn three_nodes_are_rolled_to_this_version_and_back_under_load_and_lose_nothing() {
-    let (nodes, this) = (RestartableNode::cluster(SETTINGS), env!("CARGO_BIN_EXE_waystation"));
-    let released = std::env::var(RELEASED).unwrap_or_else(|_| this.to_owned());
+    let (nodes, released) = (RestartableNode::cluster(SETTINGS), released());
     let start = async |node: &RestartableNode| Process::start_binary(&released, &node.settings()).await;
     let mut running = futures::future::join_all(nodes.iter().map(start)).await;
     let addresses: Vec<_> = running.iter().map(|process| process.public).collect();
@@ -35,7 +35,7 @@ async fn three_nodes_are_rolled_to_this_version_and_back_under_load_and_lose_not
     metrics_sum_to(&addresses, "waystation_vault_sockets", VAULTS as f64).await;
     let agents = agents(("agent", 3), Vaults { first: FIRST, are_remote: false }, &balancer, &tally, &stop);
     let blobs = Load::start(&addresses);
-    for binary in [this, &released] {
+    for binary in [CURRENT, &released] {
         for (node, process) in nodes.iter().zip(&mut running) {
             process.sigterm();
             assert!(process.ended().await.success());

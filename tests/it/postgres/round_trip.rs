@@ -1,21 +1,22 @@
-//! Three nodes move into a database under load, one after the other, and out again. `make moves` has a released version
-//! write their data directories; without it, this version does.
+//! Three nodes move into a database under load, one after the other, and out again. The last release writes their
+//! data directories.
 
 use std::net::SocketAddr;
 
 use super::database::Database;
 use crate::support::admin::printed;
 use crate::support::cluster::live_nodes_are;
-use crate::support::everything::{BLOBS, NAMES, RELEASED, SETTINGS, everything_is_at, write_through};
+use crate::support::everything::{BLOBS, NAMES, SETTINGS, everything_is_at, write_through};
 use crate::support::mailbox_load::Load;
 use crate::support::metrics::metric_is;
+use crate::support::release::released;
 use crate::support::{Process, RestartableNode, free_address, is_open};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs PostgreSQL"]
+#[ignore = "needs PostgreSQL and the last release"]
 async fn three_nodes_move_in_and_out_under_load_and_lose_nothing() {
     let (database, nodes) = (Database::new().await, RestartableNode::cluster(SETTINGS));
-    let binary = std::env::var(RELEASED).unwrap_or_else(|_| env!("CARGO_BIN_EXE_waystation").to_owned());
+    let binary = released();
     let start = async |node: &RestartableNode| Process::start_binary(&binary, &node.settings()).await;
     let mut running = futures::future::join_all(nodes.iter().map(start)).await;
     let addresses: Vec<_> = running.iter().map(|process| process.public).collect();
@@ -35,10 +36,8 @@ async fn three_nodes_move_in_and_out_under_load_and_lose_nothing() {
         load.goes_on().await;
     };
 
-    if std::env::var_os(RELEASED).is_some() {
-        for at in 0..3 {
-            restart(at, &[], false).await;
-        }
+    for at in 0..3 {
+        restart(at, &[], false).await;
     }
     let admin = free_address();
     let admin_address = admin.to_string();

@@ -1,15 +1,15 @@
-//! Web Push beside a node that does not push. Under `make upgrade`, that node runs a released version.
+//! Web Push beside a node of the last release that does not push.
 
 use super::Setup;
 use crate::support::cluster::live_nodes_are;
-use crate::support::everything::RELEASED;
+use crate::support::release::released;
 use crate::support::{Process, TestNode};
 
 #[tokio::test]
+#[ignore = "needs the last release"]
 async fn a_node_without_web_push_keeps_a_subscription_for_the_others() {
     let mut setup = Setup::new().await;
-    let binary = std::env::var(RELEASED).unwrap_or_else(|_| env!("CARGO_BIN_EXE_waystation").to_owned());
-    let old = Process::start_binary(&binary, &[("RELAY_CLUSTER_ID", "mixed-push")]).await;
+    let old = Process::start_binary(&released(), &[("RELAY_CLUSTER_ID", "mixed-push")]).await;
     let join = async |name: &str, setup: &Setup| {
         let node = TestNode::named(name, "mixed-push", &old.gossip.to_string(), &setup.with(&[])).await;
         live_nodes_are(vec![old.public, node.public], 2).await;
