@@ -20,7 +20,7 @@ use super::index::Topic;
 use super::links::{LinkRefused, QUEUE_BYTES};
 use super::node_info::NodeInfo;
 use super::partition::Partition;
-use super::proto::{SharedRecord, Withdraw, frame::Body};
+use super::proto::{IndexUpdate, SharedRecord, Withdraw, frame::Body};
 use super::replicated_records::hash;
 use super::view::Member;
 use super::*;
@@ -242,6 +242,23 @@ async fn a_former_owner_with_an_older_view_gets_the_withdrawal_of_a_vault() {
     until("the former owner removes the entry", || !is_known()).await;
 }
 
+/// Counts the announcements on their way to a node's handler.
+struct Announcements {
+    handler: Cluster,
+    count: AtomicUsize,
+}
+
+impl FrameHandler for Announcements {
+    fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
+        self.count.fetch_add(matches!(body, Body::Announce(_)).into(), Ordering::Relaxed);
+        self.handler.frame(from, ask, body);
+    }
+
+    fn link_up(&self, node: &NodeRun) {
+        self.handler.link_up(node);
+    }
+}
+
 #[tokio::test]
 async fn peers_that_a_full_link_refused_are_announced_later_and_the_others_once() {
     let b = Node::start("b", Arc::new(memory()), &[]).await;
@@ -260,9 +277,13 @@ async fn peers_that_a_full_link_refused_are_announced_later_and_the_others_once(
     let has_caught_up = |node: &&Node| node.cluster.index.is_settled(Topic::Bindings, &node.member.run);
     until("the nodes have compared their bindings", || [&a, &b].iter().all(has_caught_up)).await;
 
-    let sent = || a.cluster.metrics.cluster.frames_sent.get();
+    // A link keeps its order, so the reply means that all earlier frames have been handled.
+    let flush = || a.cluster.links.ask(&b.member.run, IndexUpdate::barrier(), TIMEOUT);
+    flush().await.unwrap();
+    let announcements = Arc::new(Announcements { handler: b.cluster.clone(), count: AtomicUsize::new(0) });
+    b.cluster.services.cluster.replace(announcements.clone());
     let dropped = || a.cluster.metrics.dropped.get_or_create(&Dropped { queue: "link", reason: "full" }).get();
-    let (sent_before, dropped_before) = (sent(), dropped());
+    let dropped_before = dropped();
     // Nothing leaves the queue before the next await.
     let name = |n: usize| format!("{n}{}", "x".repeat(QUEUE_BYTES / 32));
     let peers: Vec<_> = (0..40).map(|n| Principal::peer(&name(n))).collect();
@@ -270,8 +291,8 @@ async fn peers_that_a_full_link_refused_are_announced_later_and_the_others_once(
     let refused = dropped();
     assert!(refused > dropped_before, "all have room");
     until("all peers are announced", || peers.iter().all(is_known)).await;
-    // The index may still send a few frames for the new link. A repetition of those that had room would add thirty.
-    assert!((40..60).contains(&(sent() - sent_before)), "{} frames", sent() - sent_before);
+    flush().await.unwrap();
+    assert_eq!(announcements.count.load(Ordering::Relaxed), peers.len());
     assert_eq!(dropped(), refused);
 }
 

@@ -24,6 +24,11 @@ impl<T: ?Sized> Slot<T> {
         self.part.write().get_or_insert(part);
     }
 
+    /// Stores `part` in place of the present component, without a moment in which the slot is empty.
+    pub fn replace(&self, part: Arc<T>) {
+        *self.part.write() = Some(part);
+    }
+
     /// The component, if the slot is filled.
     #[must_use]
     pub fn get(&self) -> Option<Arc<T>> {

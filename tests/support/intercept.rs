@@ -41,9 +41,24 @@ pub fn frames(
     slot: &Slot<dyn FrameHandler>,
     judge: impl Fn(&NodeRun, &Body) -> Verdict + Send + Sync + 'static,
 ) {
+    install(node, slot, move |from, _, body| judge(from, body));
+}
+
+/// Shows `observer` each frame for a service, and whether its sender expects a reply.
+pub fn watch(node: &TestNode, slot: &Slot<dyn FrameHandler>, observer: impl Fn(&Body, bool) + Send + Sync + 'static) {
+    install(node, slot, move |_, ask, body| {
+        observer(body, ask != 0);
+        Verdict::Pass
+    });
+}
+
+fn install(
+    node: &TestNode,
+    slot: &Slot<dyn FrameHandler>,
+    judge: impl Fn(&NodeRun, u64, &Body) -> Verdict + Send + Sync + 'static,
+) {
     let frames = Arc::new(Frames { service: slot.get().unwrap(), links: node.node().cluster.links.clone(), judge });
-    slot.clear();
-    slot.fill(frames);
+    slot.replace(frames);
 }
 
 /// Has a node tell others that its clock is ahead by so many seconds, and whether it runs an older release.
@@ -56,9 +71,9 @@ pub fn tell_time(node: &TestNode, ahead: i64, is_older: bool) {
     });
 }
 
-impl<F: Fn(&NodeRun, &Body) -> Verdict + Send + Sync> FrameHandler for Frames<F> {
+impl<F: Fn(&NodeRun, u64, &Body) -> Verdict + Send + Sync> FrameHandler for Frames<F> {
     fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
-        match (self.judge)(from, &body) {
+        match (self.judge)(from, ask, &body) {
             Verdict::Pass => self.service.frame(from, ask, body),
             Verdict::Lose => {}
             Verdict::Reply(reply) => self.links.reply(from, ask, reply),

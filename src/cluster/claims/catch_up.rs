@@ -73,6 +73,12 @@ impl Claims {
         }
     }
 
+    /// Whether this node follows the best node of its view, and so has stopped looking for another upstream.
+    #[must_use]
+    pub fn follows_best(&self) -> bool {
+        ranked(&self.view()).first().is_none_or(|best| self.inner.neighbours.lock().follows_unbroken(&best.run))
+    }
+
     /// Has the stores compared again if `node` is the upstream, because frames between the two may be lost.
     pub(in crate::cluster) fn may_have_missed(&self, node: &NodeRun) {
         if self.inner.neighbours.lock().follows(node) {
@@ -181,11 +187,8 @@ impl Claims {
 
     /// Follows the best node that answers and is not new, and compares the stores unless they are known to be equal.
     async fn follow_best(&self, view: &View) -> Result<Attempt, StoreError> {
-        let mut ranked: Vec<_> = candidates(view).collect();
-        // Nodes of a database come last, because they do not pass on what another node of it has stored first.
-        ranked.sort_by_key(|node| (node.info.shared_store.is_some(), node.info.declines_ownership(), node.hash));
         let mut new_nodes = 0;
-        for (rank, Member { run, .. }) in ranked.into_iter().enumerate() {
+        for (rank, Member { run, .. }) in ranked(view).into_iter().enumerate() {
             let success = if rank == 0 { Attempt::Best } else { Attempt::Substitute };
             if self.inner.neighbours.lock().follows_unbroken(run) {
                 return Ok(success);
@@ -227,4 +230,12 @@ impl Claims {
 /// The nodes that this one may follow.
 fn candidates(view: &View) -> impl Iterator<Item = &Member> {
     view.others().filter(|node| node.info.has_all_bindings && !view.shares_store(node))
+}
+
+/// The [`candidates`], best first.
+fn ranked(view: &View) -> Vec<&Member> {
+    let mut nodes: Vec<_> = candidates(view).collect();
+    // Nodes of a database come last, because they do not pass on what another node of it has stored first.
+    nodes.sort_by_key(|node| (node.info.shared_store.is_some(), node.info.declines_ownership(), node.hash));
+    nodes
 }

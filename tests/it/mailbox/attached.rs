@@ -9,12 +9,15 @@ use waystation::cluster::proto::frame::Body;
 
 use crate::support::backends::{apply, is_store_shared, on_both_backends};
 use crate::support::cluster::{all_settle, others_know};
+use crate::support::frames::{Cost, FrameBudget};
 use crate::support::intercept::{Verdict, mailbox_frames};
 use crate::support::{TestMailbox, TestNode, id, until};
 
-/// How long a test tries to get a blob through the usual way. A node also looks for tombstones in the first second of a
-/// session, and one that is late on a busy machine has all nodes asked for a moment.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long a test sends blobs until one is quick enough for a shortcut.
+const WARM_UP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// For this long after a session has begun, its node also looks for tombstones of each blob.
+const NEW_SESSION: Duration = Duration::from_secs(1);
 
 /// A sender at the first node, and a recipient at the second.
 struct Pair {
@@ -36,7 +39,7 @@ impl Pair {
     async fn caught_up(nodes: &[TestNode]) -> Self {
         let (mut pair, begun) = (Self::connect(nodes, &id('a'), &id('b')).await, Instant::now());
         while nodes[1].node().metrics.mailbox.attached.get() == 0 {
-            assert!(begun.elapsed() < PATIENCE, "no blob comes attached");
+            assert!(begun.elapsed() < WARM_UP_TIMEOUT, "no blob comes attached");
             pair.life(true).await;
         }
         pair
@@ -102,25 +105,30 @@ fn has_blob(body: &Body) -> bool {
 #[tokio::test]
 async fn a_blobs_life_takes_few_frames_and_no_pull_whichever_nodes_own_the_names() {
     // With a shared store the recipient's node sends both receipts, and has to look the sender up for each.
-    let most = if is_store_shared() { 9 } else { 6 };
+    let cost: Cost = match is_store_shared() {
+        true => &[("IndexUpdate", 6), ("MailWaiting", 1), ("MailNotice", 2)],
+        false => &[("IndexUpdate", 2), ("MailWaiting", 1), ("MailMark", 1), ("MailAck", 2)],
+    };
     let nodes = cluster(5).await;
-    let frames = || nodes.iter().map(|node| node.node().metrics.cluster.frames_sent.get()).sum::<u64>();
     let pulled = || nodes[1].node().metrics.mailbox.pulled.get();
     let mut pairs = Vec::new();
     for number in 0..12 {
         pairs.push(Pair::connect(&nodes, &format!("a{number:063x}"), &format!("b{number:063x}")).await);
     }
-    let begun = Instant::now();
     for pair in &mut pairs {
-        let mut in_a_row = 0;
-        while in_a_row < 3 {
-            let before = (frames(), pulled());
+        pair.life(true).await;
+    }
+    let opened = Instant::now();
+    until("no session is new", || opened.elapsed() > NEW_SESSION).await;
+
+    let (mut budget, pulled_before) = (FrameBudget::of(&nodes).await, pulled());
+    for pair in &mut pairs {
+        for _ in 0..3 {
             pair.life(true).await;
-            let (frames, pulled) = (frames() - before.0, pulled() - before.1);
-            in_a_row = if frames <= most && pulled == 0 { in_a_row + 1 } else { 0 };
-            assert!(begun.elapsed() < PATIENCE, "a life takes {frames} frames and {pulled} pulls");
+            budget.charge("a blob's life", 1, cost);
         }
     }
+    assert_eq!(pulled(), pulled_before);
 }
 
 #[tokio::test]
@@ -130,7 +138,7 @@ async fn a_recipient_that_acknowledges_promptly_needs_no_marks_until_it_stops() 
     let marks = count(&nodes[0], |body| matches!(body, Body::MailMark(_)));
     pair.life(true).await;
     while marks.swap(0, Ordering::Relaxed) > 0 {
-        assert!(begun.elapsed() < PATIENCE, "every blob is marked");
+        assert!(begun.elapsed() < WARM_UP_TIMEOUT, "every blob is marked");
         pair.life(false).await;
     }
     pair.life(true).await;
@@ -139,22 +147,27 @@ async fn a_recipient_that_acknowledges_promptly_needs_no_marks_until_it_stops() 
 #[tokio::test]
 async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
     let nodes = cluster(5).await;
-    let (mut pair, begun) = (Pair::connect(&nodes, &id('a'), &id('b')).await, Instant::now());
+    let mut pair = Pair::caught_up(&nodes).await;
     let copies = count(&nodes[1], has_blob);
     let mut devices = Vec::new();
     for (node, expected) in nodes[2..].iter().zip([1, 1, 0]) {
-        devices.push(TestMailbox::plain(node.public, &id('b')).await);
+        // A device gets a blob only after its session has been listed in the index.
+        let mut device = TestMailbox::plain(node.public, &id('b')).await;
+        pair.sender.update(&format!("first for {}", devices.len()), &id('b'), b"first").await;
+        device.expect_blob(b"first").await;
+        let first = pair.recipient.expect_blob(b"first").await;
         others_know(node).await;
-        loop {
-            pair.blobs += 1;
-            pair.sender.update(&pair.blobs.to_string(), &id('b'), b"blob").await;
-            let blob = pair.recipient.expect_blob(b"blob").await;
+        others_know(&nodes[0]).await;
+
+        copies.store(0, Ordering::Relaxed);
+        pair.sender.update(&format!("second for {}", devices.len()), &id('b'), b"second").await;
+        let second = pair.recipient.expect_blob(b"second").await;
+        devices.push(device);
+        assert_eq!(copies.load(Ordering::Relaxed), expected, "with {} further devices", devices.len());
+        for blob in [first, second] {
             pair.recipient.acknowledge(&blob, "ReceivedByRecipient").await;
-            if copies.swap(0, Ordering::Relaxed) == expected {
-                break;
-            }
-            assert!(begun.elapsed() < PATIENCE, "with {} further devices", devices.len());
         }
+        pair.recipient.settle().await;
     }
 }
 

@@ -5,11 +5,12 @@ use tokio::net::UdpSocket;
 use waystation::security::turn_password::turn_password;
 
 use crate::support::cluster::{SECRET, all_meet, others_know};
+use crate::support::frames::{Cost, FrameBudget};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 use crate::support::{ELSEWHERE, TestNode, until};
 
 /// The user is listed, looked up and removed, and the address is listed and removed. Each takes a frame and its reply.
-const MAX_FRAMES: u64 = 10;
+const COST: Cost = &[("IndexUpdate", 10)];
 
 const ALLOCATIONS: usize = 12;
 
@@ -34,29 +35,20 @@ async fn client(ports: &TurnPorts, user: usize) -> TurnClient {
     TurnClient::with(ports.clients, &username, &turn_password(TURN_SECRET.1.as_bytes(), &username)).await
 }
 
-async fn frames_of_an_allocation(count: usize) -> u64 {
-    let ports: Vec<_> = (0..count).map(|_| TurnPorts::new()).collect();
-    let nodes = cluster(&ports, &[]).await;
-    let frames = || nodes.iter().map(|node| node.node().metrics.cluster.frames_sent.get()).sum::<u64>();
-    let mut counts = Vec::new();
-    for user in 0..ALLOCATIONS {
-        let (before, mut client) = (frames(), client(&ports[user % count], user).await);
-        client.allocate().await.unwrap();
-        client.end().await.unwrap();
-        let is_empty = |node: &TestNode| node.node().metrics.cluster.index_entries.get() == 0;
-        until("the allocation has left the index", || nodes.iter().all(is_empty)).await;
-        counts.push(frames() - before);
-    }
-    // On a busy machine a node may be late, and all are asked for a moment.
-    counts.sort_unstable();
-    counts[ALLOCATIONS / 2]
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn an_allocation_takes_a_few_frames_with_three_nodes_and_with_eight() {
     for count in [3, 8] {
-        let frames = frames_of_an_allocation(count).await;
-        assert!(frames <= MAX_FRAMES, "{frames} frames with {count} nodes");
+        let ports: Vec<_> = (0..count).map(|_| TurnPorts::new()).collect();
+        let nodes = cluster(&ports, &[]).await;
+        let mut budget = FrameBudget::of(&nodes).await;
+        for user in 0..ALLOCATIONS {
+            let mut client = client(&ports[user % count], user).await;
+            client.allocate().await.unwrap();
+            client.end().await.unwrap();
+            let is_empty = |node: &TestNode| node.node().metrics.cluster.index_entries.get() == 0;
+            until("the allocation has left the index", || nodes.iter().all(is_empty)).await;
+            budget.charge("an allocation", 1, COST);
+        }
     }
 }
 
