@@ -6,6 +6,8 @@
 SHELL := /bin/bash
 PREPARE := scripts/prepare.sh
 POSTGRES := scripts/tools/postgres.sh
+PROFILE := release
+TESTS := all
 FUZZ_SECONDS ?= 60
 TORTURE_ROUNDS ?= 50
 FAILOVER_ROUNDS ?= 30
@@ -39,8 +41,8 @@ chat: ## start the example chat on two nodes (needs Node.js)
 build: ## build the optimised binary
 	$(PREPARE) cargo build --release
 
-where: ## print the folder of the optimised binary
-	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/release"'
+where: ## print the folder of the optimised binary, or with PROFILE=debug that of make run
+	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/$(PROFILE)"'
 
 library: clients/js/node_modules/.package-lock.json ## build the JavaScript library into clients/js/dist (needs Node.js)
 	cd clients/js && npm run --silent build
@@ -49,7 +51,7 @@ image: ## build the container image waystation:latest (BASE, BINARY)
 	scripts/image.sh
 
 deb: ## build the Debian package
-	$(PREPARE) --release scripts/deb.sh
+	$(PREPARE) --only-paths scripts/deb.sh
 
 clean: ## delete what cargo built, but keep RocksDB and the fetched tools
 	$(PREPARE) --only-paths cargo clean
@@ -62,7 +64,7 @@ help: ## print this list
 	@echo "CARGO_TARGET_DIR, ROCKSDB_LIB_DIR and LIBCLANG_PATH are respected if set."
 
 ##@ Check the source
-.PHONY: format-check lint lint-scripts deny doc
+.PHONY: format-check lint lint-scripts deny doc sources macos-check
 
 format-check: ## check the formatting of the Rust code
 	cargo fmt --check
@@ -79,11 +81,20 @@ deny: ## check the licences, sources and advisories of dependencies
 doc: ## build the crate's documentation, and fail on a warning
 	RUSTDOCFLAGS="-D warnings" $(PREPARE) cargo doc --no-deps --lib
 
-##@ Tests (tests/README.md says what each one needs)
-.PHONY: test client interop webrtc console examples contributing boards chart kubernetes containers packages release-test
+sources: ## check that the Dockerfiles and the packed crate get every file that compiling needs
+	PYTHONPATH=tests/harness python3 -B tests/sources/main.py
 
-test: ## run the Rust unit and integration tests
-	scripts/test.sh
+macos-check: ## check on Linux that the Rust code compiles for macOS
+	scripts/macos-check.sh
+
+##@ Tests (tests/README.md says what each one needs)
+.PHONY: test test-all client interop webrtc console examples contributing boards chart kubernetes containers packages release-test
+
+test: ## run the quick Rust tests, which need no more than make run does
+	scripts/test.sh quick
+
+test-all: ## also run those that are slow, or need PostgreSQL, other programs or root (TESTS=rest: only those)
+	scripts/test.sh $(TESTS)
 
 client: ## test the JavaScript library in Node and in browsers (CLIENT_OPTIONS)
 	$(PREPARE) --only-paths scripts/client.sh $(CLIENT_OPTIONS)
@@ -122,7 +133,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis soak torture failovers evacuation moves upgrade fuzz bench
+.PHONY: nemesis soak torture failovers evacuation moves upgrade image-test fuzz bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
@@ -146,7 +157,10 @@ moves: ## test moving the last release's data into PostgreSQL and out again
 
 upgrade: ## test a rolling upgrade from the last release, and the rollback
 	$(POSTGRES)
-	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade::
+	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade:: a_node_is_rolled_back
+
+image-test: ## compile both images from source, and test the Compose cluster and Railway's image
+	$(PREPARE) --only-paths scripts/containers.sh --from-source
 
 fuzz: ## test every parser with libFuzzer (FUZZ_SECONDS)
 	$(PREPARE) scripts/fuzz.sh $(FUZZ_SECONDS)

@@ -1,47 +1,88 @@
 #!/usr/bin/env bash
-# Run `cargo test` with the tests that it ignores, after fetching the programs that those need.
+# Run the Rust tests, after fetching the programs that the chosen ones need.
 #
-# Tests that need root are left out, by name, where the user may not mount or make a network namespace.
+# Tests that are slow, or need more than the relay does, are marked with `#[ignore = "…"]`, which says why.
 #
-# usage: test.sh [CARGO_ARGUMENT…] [-- TEST_ARGUMENT…]
+# usage: [EXCUSE=root] test.sh [quick | rest | all]
+#        [EXCUSE=root] test.sh CARGO_ARGUMENT… [-- TEST_ARGUMENT…]
+#   quick            the tests without such a mark, for which nothing is fetched
+#   rest             the tests with one
+#   CARGO_ARGUMENT   of `cargo test`, to choose among all tests
+#   EXCUSE           with the word `root`, a user who is not root leaves out the tests that need root
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+# These tests count frames between nodes, and a node that has to wait for the CPU causes further ones.
+ALONE=(cluster::growth:: mailbox::attached::a_blob{s_life,_is_attached} turn::frames::an_allocation)
+
 say() { printf 'test: %s\n' "$*" >&2; }
+fail() { say "$*"; exit 1; }
+
+cargo_test() { scripts/prepare.sh cargo test "$@" "${left_out[@]/#/--skip=}"; }
 
 # Root in an ordinary container has these rights as little as another user.
 has_root() { [ "$(id -u)" = 0 ] && unshare --mount --net true 2>/dev/null; }
 
-tests_for_root() {
-    grep -rhF -A 1 --include '*.rs' '#[ignore = "needs root' src tests | sed -n 's/.*fn \([a-z0-9_]*\)(.*/\1/p'
+# Prints the chosen tests whose mark names a need, and fails if there are none.
+needing() {
+    grep -rhE -A 2 --include '*.rs' "#\[ignore = \"needs [^\"]*$1" src tests |
+        sed -n 's/.*fn \([a-z0-9_]*\)(.*/\1/p' | grep -wFf - <(printf '%s\n' "$chosen")
+}
+needs() { needing "$1" >/dev/null; }
+
+# Provides what the tests need that these arguments of `cargo test` choose.
+provide() {
+    chosen=$(cargo_test "$@" --ignored --list | sed -n 's/: test$//p')
+    if needs root && ! has_root; then
+        [[ " ${EXCUSE:-} " == *' root '* ]] ||
+            fail "some tests need root with the right to mount; run them as root, or leave them out with EXCUSE=root"
+        mapfile -t left_out < <(needing root)
+    elif needs iproute2; then
+        command -v ip >/dev/null || deploy/debian/require.sh iproute2
+    fi
+    # The store's contract tests get their marks from macros, so they are recognised by their names.
+    if needs PostgreSQL || [[ $chosen == *postgres* ]]; then
+        scripts/tools/postgres.sh
+        command -v openssl >/dev/null || deploy/debian/require.sh openssl
+    fi
+    ! needs coturn || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/turnutils.sh)
+    ! needs pebble || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/unpack.sh pebble pebble)
+    ! needs 'the last release' || WAYSTATION_RELEASED=$(scripts/with-release.sh --print)
+    export WAYSTATION_RELEASED
 }
 
-for_cargo=()
-while [ $# -gt 0 ] && [ "$1" != -- ]; do
-    for_cargo+=("$1")
+# Runs a half of the tests, so many at a time for each core. Beyond four cores, more would exhaust the ports for TURN.
+run_half() {
+    local threads=$(($1 * ($(nproc) < 4 ? $(nproc) : 4)))
     shift
-done
-for_tests=(--include-ignored "${@:2}")
+    cargo_test --test it -- "$@" "${ALONE[@]}" --test-threads 2
+    RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} cargo_test --no-fail-fast -- "$@" "${ALONE[@]/#/--skip=}"
+}
 
-scripts/tools/postgres.sh
-turnutils=$(scripts/prepare.sh --only-paths scripts/tools/turnutils.sh)
-pebble=$(scripts/prepare.sh --only-paths scripts/tools/unpack.sh pebble pebble)
-export PATH=$PATH:$turnutils:$pebble
-
-# Most tests spend their time waiting for the timers of nodes, so a small machine runs more of them than it has cores.
-if [ "$(nproc)" -lt 4 ]; then export RUST_TEST_THREADS=${RUST_TEST_THREADS:-$((2 * $(nproc)))}; fi
-
+# Many nodes share the process of the tests.
+ulimit -n "$(ulimit -Hn)"
 left_out=()
-if has_root; then
-    command -v ip >/dev/null || deploy/debian/require.sh iproute2
-else
-    mapfile -t left_out < <(tests_for_root)
-fi
-for name in "${left_out[@]}"; do for_tests+=(--skip "$name"); done
 
-scripts/prepare.sh cargo test "${for_cargo[@]}" -- "${for_tests[@]}"
+case ${1:-all} in
+    quick) run_half 8 ;;
+    rest | all)
+        say "this fetches whatever is missing of the following, and uses sudo for the first two:
+    libraries for PostgreSQL, openssl and iproute2   installed by apt-get
+    PostgreSQL and PgBouncer                         unpacked into /usr/local/lib/waystation-postgres
+    coturn's clients and Pebble                      unpacked into the cache
+    the last release of the relay                    compiled into the cache"
+        provide --
+        [ "${1:-}" = rest ] || run_half 8
+        run_half 4 --ignored
+        ;;
+    *)
+        [[ " $* " == *' -- '* ]] || set -- "$@" --
+        provide "$@"
+        cargo_test "$@" --include-ignored
+        ;;
+esac
 
 if [ ${#left_out[@]} -gt 0 ]; then
-    say "these tests need root with the right to mount, and were NOT RUN:"
+    say "these tests need root, and were excused:"
     printf '    %s\n' "${left_out[@]}" >&2
 fi

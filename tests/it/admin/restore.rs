@@ -114,6 +114,7 @@ async fn keys(node: &TestNode) -> (String, String) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn each_file_that_is_cut_short_changed_or_removed_is_named() {
     let stopped = Stopped::new().await;
     let (data, before) = (stopped.data.path(), read_all(stopped.data.path()));

@@ -191,16 +191,19 @@ async fn nothing_is_missing(cluster: &'static str, victim: Option<Victim>) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_new_node_gets_every_row() {
     nothing_is_missing("evacuation", None).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_new_node_gets_every_row_although_the_leaving_one_is_killed_meanwhile() {
     nothing_is_missing("evacuation-of-a-killed-node", Some(Victim::Leaving)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_new_node_gets_every_row_although_it_is_killed_meanwhile() {
     nothing_is_missing("evacuation-to-a-killed-node", Some(Victim::Receiving)).await;
 }

@@ -57,6 +57,7 @@ async fn strangers_are_refused(address: SocketAddr) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_that_is_cut_off_gives_no_name_away() {
     let nodes = TestNode::cluster(3, &[]).await;
     bind_names(&nodes).await;
@@ -67,6 +68,7 @@ async fn a_node_that_is_cut_off_gives_no_name_away() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_node_that_has_joined_later_gives_no_name_away_when_all_others_are_down() {
     let mut nodes = TestNode::cluster(2, &[]).await;
     bind_names(&nodes).await;
@@ -78,6 +80,7 @@ async fn a_node_that_has_joined_later_gives_no_name_away_when_all_others_are_dow
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_first_node_back_from_a_power_failure_gives_no_name_away() {
     let disk = tempfile::tempdir().unwrap();
     let mut nodes = TestNode::cluster(2, &[]).await;

@@ -162,6 +162,7 @@ async fn run(events: Vec<Event>) -> Result<(), TestCaseError> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_connected_vault_is_never_reported_absent_and_its_owners_agree_in_the_end() {
     // Each case starts a cluster, so there are few, and a failing one is not shrunk.
     let config = Config { cases: 4, max_shrink_iters: 0, failure_persistence: None, ..Config::default() };

@@ -17,6 +17,7 @@ fn none_has_failed(agents: &[ShippedAgent]) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn neither_a_rolling_restart_nor_the_death_of_the_vaults_node_fails_a_request() {
     let nodes = RestartableNode::cluster(&[LONG_GRACE]);
     let mut processes = RestartableNode::start_all(&nodes).await;

@@ -13,6 +13,7 @@ use crate::support::{LONG_TIMEOUT, RestartableNode, until, within};
 const AGENTS: usize = 6;
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rolling_restart_loses_no_accepted_request() {
     let nodes = RestartableNode::cluster(&[]);
     let mut processes = RestartableNode::start_all(&nodes).await;

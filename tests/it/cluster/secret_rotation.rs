@@ -218,6 +218,7 @@ async fn begin_noise(address: SocketAddr, key: &str) -> Socket {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_cluster_secret_is_rolled_out_without_a_failed_request() {
     const USES: &str = r#"waystation_secondary_secret_uses_total{secret="cluster"}"#;
     let nodes = RestartableNode::cluster(&[("RELAY_RATE_LIMIT", "10000000")]);
@@ -255,6 +256,7 @@ async fn a_new_cluster_secret_is_rolled_out_without_a_failed_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_new_federation_secret_is_rolled_out_in_two_clusters_without_a_failed_request() {
     const NODES: usize = 2;
     let (mut regions, mut clusters) = (Vec::new(), Vec::new());

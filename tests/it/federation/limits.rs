@@ -186,6 +186,7 @@ async fn a_batch_with_too_many_parts_ends_the_link_before_it_takes_memory() {
 
 /// A request and a response of the largest size pass between the nodes of a cluster, and between clusters.
 #[tokio::test]
+#[ignore = "slow"]
 async fn messages_of_the_largest_size_pass_between_nodes_and_between_clusters() {
     const MESSAGE: usize = 12 << 20;
     let largest = (MESSAGE + 4096).to_string();

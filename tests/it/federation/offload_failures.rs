@@ -253,6 +253,7 @@ impl Region {
 const MANY: usize = 2_400;
 
 #[apply(on_both_backends)]
+#[ignore = "slow"]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_blob_is_stored_once_though_either_cluster_is_killed_during_an_offload() {
     let (here, there) = (free_port(), free_port());

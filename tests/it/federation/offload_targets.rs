@@ -76,6 +76,7 @@ async fn blobs_that_the_emptiest_cluster_refuses_go_to_the_next() {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "slow"]
 #[tokio::test]
 async fn blobs_that_all_clusters_refuse_are_kept() {
     let (us, eu, ap) = three_with(vec![FOUR], STORAGE).await;

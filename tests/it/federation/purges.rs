@@ -26,6 +26,7 @@ async fn moved_messages_are_acknowledged_at_a_cluster_that_a_purge_does_not_reac
 }
 
 #[apply(on_both_backends)]
+#[ignore = "slow"]
 #[tokio::test]
 async fn a_blob_that_arrives_from_another_cluster_during_a_purge_is_deleted() {
     const MAILBOXES: usize = 100;

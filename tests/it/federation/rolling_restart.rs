@@ -190,6 +190,7 @@ async fn goes_on(what: &str, count: impl Fn() -> usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn rolling_restarts_of_two_regions_lose_no_blob_and_no_accepted_request() {
     let (to_us, to_eu) = (TcpProxy::start(&[]).await, TcpProxy::start(&[]).await);
     let (us, eu) = tokio::join!(Region::start("us", &to_us, to_eu.url()), Region::start("eu", &to_eu, to_us.url()));

@@ -193,6 +193,7 @@ async fn a_relay_without_a_name_in_its_certificate_is_bound_to_its_first_key() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_first_key_of_a_relay_is_shared_by_all_nodes_of_the_cluster() {
     let authority = Authority::new();
     let files = TlsFiles::new(&authority, &["called"]);

@@ -96,6 +96,7 @@ async fn a_restarted_node_writes_tombstones_for_a_holder_that_was_killed_before(
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn forged_acknowledgments_write_few_tombstones_and_none_while_all_nodes_are_live() {
     let nodes = TestNode::cluster(2, &[]).await;
     let forge = async |name: char, count: u64, millis: u64| {

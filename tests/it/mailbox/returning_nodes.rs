@@ -77,6 +77,7 @@ async fn a_node_that_briefly_does_not_answer_is_read_again_without_a_notificatio
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_sender_gets_receipts_for_blobs_delivered_while_its_node_did_not_answer() {
     let sizes = [("RELAY_MAX_MESSAGE_SIZE", "8388608"), ("RELAY_SEND_QUEUE_BYTES", "16777216")];
     let nodes = TestNode::cluster(2, &sizes).await;

@@ -183,6 +183,7 @@ async fn a_backlog_of_many_pages_is_delivered_completely_and_in_order() {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "slow"]
 #[tokio::test]
 async fn a_message_is_stored_although_its_sender_disconnects_without_reading_its_backlog() {
     let node = TestNode::start(&[]).await;
@@ -217,6 +218,7 @@ async fn messages_are_handled_in_order_after_their_connection_has_closed() {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "slow"]
 #[tokio::test]
 async fn a_client_that_does_not_read_is_disconnected_and_its_backlog_is_kept() {
     let node = TestNode::start(&[("RELAY_WRITE_TIMEOUT_SECS", "3")]).await;

@@ -35,6 +35,7 @@ async fn a_peer_is_reached_over_every_transport() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_peer_is_reached_through_any_node() {
     let nodes = TestNode::cluster(3, P2P).await;
     all_know(&nodes).await;
@@ -100,6 +101,7 @@ async fn reserve_patiently(peer: &TestPeer, node: &TestNode) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn three_hundred_peers_reserve_at_once() {
     let node = TestNode::start(P2P).await;
     let peers: Vec<_> = (0..300).map(|_| TestPeer::start()).collect();
@@ -109,6 +111,7 @@ async fn three_hundred_peers_reserve_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_unread_circuit_delays_no_other() {
     let nodes = TestNode::cluster(2, P2P).await;
     let (target, source) = (TestPeer::start(), TestPeer::start());

@@ -30,6 +30,7 @@ fn opened(node: &TestNode) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_peer_is_reached_from_another_region_at_whichever_node_it_has_its_reservation() {
     let (local, called, other) = two().await;
     for (target_at, size) in [(&called, 50 << 20), (&other, 20 << 20)] {
@@ -85,6 +86,7 @@ async fn a_circuit_that_another_region_refuses_ends_and_returns_its_permit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_unread_circuit_between_regions_delays_no_other() {
     let (local, called, _) = two().await;
     let (target, source) = (TestPeer::start(), TestPeer::start());

@@ -67,6 +67,7 @@ async fn registrations_are_found_at_every_node_and_outlive_their_first_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_peer_that_unregisters_at_another_node_stays_away_when_owners_die() {
     let mut nodes = cluster(&[]).await;
     let (stays, leaves) = (registered_everywhere(&nodes[0]).await, registered_everywhere(&nodes[0]).await);
@@ -104,6 +105,7 @@ async fn the_limits_of_a_namespace_and_of_a_peer_hold_at_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_node_that_lists_all_namespaces_gets_the_earlier_and_the_later_registrations() {
     let nodes = cluster(&[]).await;
     let _earlier = registered_everywhere(&nodes[0]).await;

@@ -101,6 +101,7 @@ async fn a_node_with_an_empty_store_and_another_authority_serves_the_certificate
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn of_several_former_authorities_the_one_that_was_in_effect_last_is_kept() {
     let [real, staging] = [(); 2].map(|()| ScriptedAuthority::start(Manner::AtOnce, &CHALLENGES));
     let (real, staging, failing) = tokio::join!(real, staging, ScriptedAuthority::start(Manner::AtOnce, &[]));

@@ -129,6 +129,7 @@ async fn the_client_of_a_dead_node_allocates_at_another_at_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn allocations_of_closed_connections_release_their_ports_and_counts() {
     let ports = [(); 2].map(|()| TurnPorts::new());
     let [node, other] = pair(ports.each_ref(), &[]).await;

@@ -115,6 +115,7 @@ async fn a_throttled_circuit_is_not_idle() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_rate_limit_delays_data_and_loses_none() {
     let limited = CircuitLimits { rate: NonZeroU32::new(10_000_000), ..CircuitLimits::default() };
     let (source, target, spliced) = circuit(limited, 4096);

@@ -57,6 +57,7 @@ async fn kill_two(victims: &mut Victims, round: &Round, clients: &mut JoinSet<Re
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn killing_two_of_three_nodes_loses_no_blob_and_returns_no_deleted_one() {
     let (rounds, seed) = (variable("TORTURE_ROUNDS", ROUNDS), variable("TORTURE_SEED", rand::random()));
     eprintln!("TORTURE_ROUNDS={rounds} TORTURE_SEED={seed}");

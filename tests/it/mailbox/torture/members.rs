@@ -51,6 +51,7 @@ async fn change(victims: &mut Victims, round: &Round, clients: &mut JoinSet<Resu
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn nodes_that_join_and_leave_lose_no_blob_and_return_no_deleted_one() {
     let (rounds, seed) = (variable("TORTURE_ROUNDS", ROUNDS), variable("TORTURE_SEED", rand::random()));
     eprintln!("TORTURE_ROUNDS={rounds} TORTURE_SEED={seed}");
