@@ -55,7 +55,7 @@ provide() {
 run_half() {
     local threads=$(($1 * ($(nproc) < 4 ? $(nproc) : 4)))
     shift
-    cargo_test --test it -- "$@" "${ALONE[@]}" --test-threads 2
+    cargo_test --test it -- "$@" "${ALONE[@]}" --test-threads 3
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} cargo_test --no-fail-fast -- "$@" "${ALONE[@]/#/--skip=}"
 }
 

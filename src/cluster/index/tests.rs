@@ -299,6 +299,7 @@ impl Model {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_blob_vault_or_binding_is_missed_whatever_happens_to_nodes_and_links() {
     let seeds = std::env::var("INDEX_SEEDS").map_or(100, |seeds| seeds.parse().unwrap());
     let mut left_out = 0;

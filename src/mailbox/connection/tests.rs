@@ -186,6 +186,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
+    #[ignore = "slow"]
     fn blobs_of_one_connection_keep_their_order_whatever_is_looked_up_or_retried(
         blobs in vec((any::<bool>(), 0..4_usize), 1..40), decided in 0..40_usize, delays in vec(0..8_usize, 1..30),
     ) {

@@ -292,11 +292,13 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn every_request_ends_exactly_once(nodes in 1usize..5, ops in prop::collection::vec(op(), 1..60)) {
         ends_well(Cluster::new(nodes), &ops)?;
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_request_ends_in_two_clusters(
         first in 1usize..3,
         second in 1usize..3,

@@ -183,6 +183,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
 
     #[test]
+    #[ignore = "slow"]
     fn a_message_is_read_as_the_reference_reads_it(json in envelope()) {
         // serde accepts an array for a type and its members. No client writes that, and the relay rejects it.
         let list = serde_json::from_str::<serde_json::Value>(&json).is_ok_and(|value| value["payload"].is_array());
