@@ -66,6 +66,15 @@ name=rocksdb-$profile-$(printf '%s\n' "$compiler" "$units" "$left_out" "${flags[
 [ "$cache" != --name ] || { printf '%s\n' "$name"; exit 0; }
 out=$cache/$name
 
+# Compiles std::string once and with optimisation, for all units. Opening a store mostly writes and parses options as
+# text, and the tests open thousands.
+optimise_strings() {
+    printf '#include <string>\ntemplate class std::basic_string<char>;\n' >strings.cc
+    g++ "${flags[@]}" -O2 -c strings.cc -o unit_strings.o
+    sed 's/^template/extern &/' strings.cc >strings.h
+    flags+=(-include strings.h)
+}
+
 build() {
     local part
     work=$(mktemp -d "$cache/rocksdb-build.XXXXXX")
@@ -79,6 +88,7 @@ build() {
     cp "$sys/build_version.cc" "$work/unit_version.cc"
 
     cd "$work"
+    [ "$profile $(uname -s)" != 'debug Linux' ] || optimise_strings
     printf '%s\n' unit_*.cc | xargs -n 1 -P "$jobs" g++ "${flags[@]}" -c ||
         fail "the compiler failed; a plain 'cargo build' compiles RocksDB file by file instead"
     ar crs librocksdb.a unit_*.o
