@@ -20,6 +20,8 @@ use tempfile::TempDir;
 use super::admin::printed;
 use super::{TestNode, postgres};
 
+const WRITE_BUFFERS: &str = "RELAY_ROCKSDB_WRITE_BUFFER_BYTES";
+
 tokio::task_local! {
     /// The schemas of a test that runs on PostgreSQL, by the id and the region of their cluster.
     static SCHEMAS: RefCell<BTreeMap<[Option<String>; 2], String>>;
@@ -78,6 +80,10 @@ impl Store {
         let folder = value("RELAY_DATA_DIR").is_none().then(|| TempDir::new().unwrap());
         let mut settings =
             Vec::from_iter(folder.iter().map(|own| ("RELAY_DATA_DIR", own.path().display().to_string())));
+        if folder.is_some() && value(WRITE_BUFFERS).is_none() {
+            // RocksDB reserves disk space in proportion to its write buffers, and some fifty nodes run at a time.
+            settings.push((WRITE_BUFFERS, (8 << 20).to_string()));
+        }
         if is_store_shared() {
             let cluster = ["RELAY_CLUSTER_ID", "RELAY_REGION"].map(value);
             let schema =
