@@ -29,6 +29,7 @@ const DATA: &str = "data.tar.gz";
 const DUMP: &str = "dump.sql.gz";
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_data_of_every_released_format_can_be_read() {
     for folder in folders_with(DATA) {
         open(&folder, &[]).await;

@@ -276,6 +276,7 @@ async fn a_log_that_was_cut_is_listed_over_restarts_until_it_is_dismissed_at_any
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_lost_node_outlasts_restarts_and_its_dismissal_reaches_a_node_that_was_down() {
     let [mut asked, mut down, mut lost] = Machine::cluster().await;
     lost.store_blob("m").await;

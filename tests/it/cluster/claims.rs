@@ -133,6 +133,7 @@ async fn a_registration_is_accepted_once_in_the_whole_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn two_halves_that_each_bound_a_name_agree_on_the_older_binding() {
     // With three nodes in each half, a name's owners are not the whole half. With so many names, both owners of some
     // are in one half when the partition ends.

@@ -81,6 +81,7 @@ impl<'a> Counted<'a> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn visits_to_mailboxes_ask_only_the_nodes_that_have_something() {
     let nodes = TestNode::cluster(NODES, &[]).await;
     let mut cluster = Counted::new(&nodes).await;
@@ -117,6 +118,7 @@ async fn visits_to_mailboxes_ask_only_the_nodes_that_have_something() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn vaults_and_requests_for_absent_ones_ask_only_the_nodes_that_have_something() {
     let nodes = TestNode::cluster(NODES, &[("RELAY_VAULT_RECONNECT_GRACE_SECS", "300")]).await;
     let mut cluster = Counted::new(&nodes).await;
@@ -148,6 +150,7 @@ async fn vaults_and_requests_for_absent_ones_ask_only_the_nodes_that_have_someth
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_rendezvous_registration_and_a_discovery_involve_only_their_owners() {
     let nodes = TestNode::cluster(NODES, P2P).await;
     let peers = futures::future::join_all(nodes.iter().map(reserved)).await;

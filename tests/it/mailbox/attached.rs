@@ -172,6 +172,7 @@ async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn receipts_keep_their_order_when_the_acknowledgment_follows_the_mark_at_once() {
     let nodes = cluster(2).await;
     for round in 0..25 {

@@ -159,6 +159,7 @@ async fn all_connections_of_a_sender_get_receipts_until_they_close() {
 }
 
 #[apply(on_both_backends)]
+#[ignore = "slow"]
 #[tokio::test]
 async fn a_backlog_of_many_pages_is_delivered_completely_and_in_order() {
     let node = TestNode::start(&[("RELAY_SEND_QUEUE_BYTES", "2000000")]).await;

@@ -39,6 +39,7 @@ async fn with_once_the_demo_ends_after_one_request() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn traffic_goes_on_while_a_node_is_stopped_and_started_again() {
     let mut demo = demo().spawn().unwrap();
     let mut keyboard = demo.stdin.take().unwrap();

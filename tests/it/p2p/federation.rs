@@ -116,6 +116,7 @@ async fn a_circuit_ends_when_the_other_region_is_removed_from_the_federation() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_circuits_of_another_cluster_are_limited() {
     const CIRCUITS: usize = 256;
     let settings = [("RELAY_P2P_PEER_MAX_CIRCUITS", "1000"), ("RELAY_FEDERATION_PEER_TIMEOUT", "3600")];

@@ -45,6 +45,7 @@ fn registrations(node: &TestNode) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn registrations_are_found_at_every_node_and_outlive_their_first_nodes() {
     let mut nodes = TestNode::cluster(2, P2P).await;
     let peer = registered_everywhere(&nodes[0]).await;

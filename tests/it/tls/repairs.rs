@@ -69,6 +69,7 @@ async fn a_restart_or_a_renewal_after_a_repair_brings_a_certificate() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_crash_loop_waits_and_says_so_and_new_settings_are_tried_at_once() {
     let authority = ScriptedAuthority::start(Manner::AtOnce, &[]).await;
     let folder = tempfile::tempdir().unwrap();

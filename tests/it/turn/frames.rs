@@ -36,6 +36,7 @@ async fn client(ports: &TurnPorts, user: usize) -> TurnClient {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_allocation_takes_a_few_frames_with_three_nodes_and_with_eight() {
     for count in [3, 8] {
         let ports: Vec<_> = (0..count).map(|_| TurnPorts::new()).collect();

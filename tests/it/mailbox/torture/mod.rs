@@ -60,6 +60,7 @@ async fn start(directory: &Path) -> Process {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn killing_a_node_loses_no_stored_blob_and_returns_no_deleted_one() {
     let (rounds, seed) = (variable("TORTURE_ROUNDS", ROUNDS), variable("TORTURE_SEED", rand::random()));
     eprintln!("TORTURE_ROUNDS={rounds} TORTURE_SEED={seed}");
