@@ -68,10 +68,16 @@ async fn a_store_at_its_quota_is_listed_and_leaves_senders_to_a_node_with_room()
     let healthy = TestNode::start(&[]).await;
     let full = healthy.join(&[("RELAY_MAX_STORAGE_BYTES", "1MiB")]).await;
     let (mut sender, mut number) = (TestMailbox::quiet(full.public, &id('a')).await, 0);
-    until_async("it steps back", async || {
+    let mut send = async || {
         number += 1;
         sender.update(&number.to_string(), &format!("{number:064x}"), &[1; 30_000]).await;
         sender.expect_type("Acknowledgment").await;
+    };
+    for _ in 0..(1 << 20) / 30_000 {
+        send().await;
+    }
+    until_async("it steps back", async || {
+        send().await;
         !is_ready(&full).await
     })
     .await;
