@@ -55,7 +55,7 @@ provide() {
 run_half() {
     local threads=$(($1 * ($(nproc) < 4 ? $(nproc) : 4)))
     shift
-    cargo_test --test it -- "$@" "${ALONE[@]}" --test-threads 3
+    cargo_test --test it -- "$@" "${ALONE[@]}" --test-threads 2
     RUST_TEST_THREADS=${RUST_TEST_THREADS:-$threads} cargo_test --no-fail-fast -- "$@" "${ALONE[@]/#/--skip=}"
 }
 
@@ -73,7 +73,7 @@ case ${1:-all} in
     the last release of the relay                    compiled into the cache"
         provide --
         [ "${1:-}" = rest ] || run_half 8
-        run_half 4 --ignored
+        run_half 3 --ignored
         ;;
     *)
         [[ " $* " == *' -- '* ]] || set -- "$@" --
