@@ -16,9 +16,12 @@ use waystation::edge::admin::proto::admin_client::AdminClient;
 use waystation::edge::admin::proto::{DrainRequest, GetLogFilterRequest, NodeStatusRequest, SetLogFilterRequest};
 
 use crate::support::admin::{LONG_DRAIN, admin, channel, run};
+use crate::support::cluster::all_catch_up;
 use crate::support::metrics::metric_is;
 use crate::support::tls::{Authority, TlsFiles};
-use crate::support::{Process, TestAgent, TestNode, as_settings, free_address, get, in_time, is_open, until_async};
+use crate::support::{
+    Process, SEED, TestAgent, TestNode, TestVault, VAULT, as_settings, free_address, get, in_time, is_open, until_async,
+};
 
 const TOKEN: &str = "0123456789abcdef-token";
 
@@ -216,8 +219,7 @@ async fn reflection_lists_the_services_and_health_reports_a_drain() {
         assert!(services.iter().any(|name| name == expected), "{services:?}");
     }
     serves(address).await;
-    // The drain waits for its socket.
-    let _agent = TestAgent::connect(node.public).await;
+    let _clients = open_request(&node).await;
     let mut client = admin(&node).await;
     let mut watch = watch(address, "waystation.admin.v1.Admin").await;
     becomes(&mut watch, ServingStatus::Serving).await;
@@ -260,11 +262,20 @@ async fn the_health_service_agrees_with_ready_while_a_node_joins_serves_and_drai
     get(public, "/ready").await.expect(200);
 
     let node = starting.await.unwrap();
-    // The drain waits for its socket.
-    let _agent = TestAgent::connect(node.public).await;
+    let _clients = open_request(&node).await;
     admin(&node).await.drain(LONG_DRAIN).await.unwrap();
     get(public, "/ready").await.expect(503);
     becomes(&mut watch, ServingStatus::NotServing).await;
+}
+
+/// Keeps a drain from ending, by a request that the vault does not answer. An idle socket would be closed at once.
+async fn open_request(node: &TestNode) -> (TestVault, TestAgent) {
+    all_catch_up(std::slice::from_ref(node)).await;
+    let mut vault = TestVault::registered(node.public, VAULT, SEED).await;
+    let mut agent = TestAgent::connect(node.public).await;
+    agent.ask(VAULT, "open").await;
+    vault.expect_request("open").await;
+    (vault, agent)
 }
 
 /// Watches the health of a service.
