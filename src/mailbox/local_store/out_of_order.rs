@@ -48,10 +48,13 @@ impl OutOfOrderBlobs {
         }
     }
 
+    /// Returns the arrivals of a mailbox in the order of delivery. A repeated offer may have brought the first one last.
     pub fn of(&self, mailbox: &MailboxKey, now: Instant) -> Vec<BlobPosition> {
         let mut state = self.state.lock();
         state.drop_old(now);
-        state.positions.get(mailbox).map(|positions| positions.iter().copied().collect()).unwrap_or_default()
+        let mut positions: Vec<_> = state.positions.get(mailbox).into_iter().flatten().copied().collect();
+        positions.sort_unstable();
+        positions
     }
 }
 
@@ -97,6 +100,13 @@ mod tests {
         assert_eq!(out_of_order.of(&x, now + MEMORY)[..], [position(3)]);
         assert!(out_of_order.of(&y, now + MEMORY).is_empty());
         assert!(out_of_order.of(&x, now + MEMORY * 2).is_empty() && out_of_order.state.lock().positions.is_empty());
+    }
+
+    #[test]
+    fn arrivals_are_returned_in_the_order_of_their_mailbox() {
+        let (out_of_order, now, x) = (OutOfOrderBlobs::default(), Instant::now(), MailboxKey::blobs("x"));
+        [2, 3, 1].into_iter().for_each(|stamp| out_of_order.add(x, position(stamp), now));
+        assert_eq!(out_of_order.of(&x, now), [1, 2, 3].map(position));
     }
 
     #[test]

@@ -170,12 +170,13 @@ impl DeliveryState {
         }
     }
 
-    /// Takes the arrivals that sort before their holder's cursor; the pages after the cursor contain the others.
+    /// Takes the arrivals that sort before their holder's cursor, in order; later pages contain the others.
     /// Arrivals at a node that waits for its retry are kept until then.
     pub fn take_out_of_order(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
         let is_due = |(of, holder, _): &(MailboxKind, Holder, BlobPosition)| *of == kind && !self.is_paused(*holder);
-        let (due, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_due);
+        let (mut due, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_due);
         self.out_of_order = left;
+        due.sort_by_key(|(.., position)| *position);
         let due = due.into_iter().map(|(_, holder, position)| (holder, position));
         due.filter(|(holder, position)| self.cursor(kind, *holder).is_some_and(|cursor| *position <= cursor)).collect()
     }

@@ -21,6 +21,16 @@ fn a_blob_that_arrives_before_the_cursor_is_delivered_unless_a_page_had_it() {
 }
 
 #[test]
+fn an_arrival_that_is_put_back_after_a_failure_comes_before_later_ones() {
+    let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
+    state.advance(kind, Holder::Here, position(5));
+    for stamp in [2, 3, 1] {
+        state.add_out_of_order(kind, Holder::Here, position(stamp));
+    }
+    assert_eq!(state.take_out_of_order(kind), [1, 2, 3].map(|stamp| (Holder::Here, position(stamp))));
+}
+
+#[test]
 fn out_of_order_blobs_of_a_failed_node_wait_for_its_retry() {
     let (mut state, kind) = (DeliveryState::default(), MailboxKind::Blobs);
     let holder = state.add_holder(Some(&Location::Store("a".parse().unwrap())), kind);
