@@ -36,7 +36,7 @@ const REGISTRATION: Cost = &[("IndexUpdate", 18), ("Claim", 4), ("Announce", 4),
 const HANDOVER: Cost = &[("Adopt", 2), ("Holds", 2), ("Deliver", 1), ("Withdraw", NODES - 1)];
 const ABSENCE: Cost = &[("IndexUpdate", 6), ("Locate", 4)];
 
-const RENDEZVOUS: Cost = &[("RendezvousCheck", 4), ("RendezvousPut", 4), ("RendezvousDiscover", 2)];
+const RENDEZVOUS: Cost = &[("RendezvousCheck", 4), ("RendezvousPut", 3), ("RendezvousDiscover", 2)];
 
 fn name(kind: u8, number: usize) -> String {
     format!("{kind:02x}{number:062x}")
