@@ -54,8 +54,7 @@ impl FakeFederation {
             unanswered: AtomicUsize::new(0),
             full: Mutex::default(),
         });
-        client.clear();
-        client.fill(fake.clone());
+        client.replace(fake.clone());
         fake
     }
 

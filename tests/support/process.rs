@@ -11,9 +11,8 @@ use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use super::backends::Store;
+use super::release::CURRENT;
 use super::{LONG_TIMEOUT, free_address, in_time, within};
-
-const BINARY: &str = env!("CARGO_BIN_EXE_waystation");
 
 /// Settings of every process. Only ports and limits differ from the defaults.
 const DEFAULTS: &[(&str, &str)] = &[
@@ -44,7 +43,7 @@ pub struct Process {
 impl Process {
     /// Starts the binary with `settings` as its environment and waits until it serves.
     pub async fn start(settings: &[(&str, &str)]) -> Self {
-        Self::launch(Command::new(BINARY), settings, Stdio::inherit()).await
+        Self::launch(Command::new(CURRENT), settings, Stdio::inherit()).await
     }
 
     /// The same with another binary, such as that of a released version.
@@ -54,13 +53,13 @@ impl Process {
 
     /// The same as [`Process::start`]. [`Process::log_line`] reads its log.
     pub async fn start_with_log(settings: &[(&str, &str)]) -> Self {
-        Self::launch(Command::new(BINARY), settings, Stdio::piped()).await
+        Self::launch(Command::new(CURRENT), settings, Stdio::piped()).await
     }
 
     /// The same with a limit of open files.
     pub async fn start_with_files(files: u32, settings: &[(&str, &str)]) -> Self {
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", "ulimit -n \"$0\" && exec \"$1\"", &files.to_string(), BINARY]);
+        shell.args(["-c", "ulimit -n \"$0\" && exec \"$1\"", &files.to_string(), CURRENT]);
         Self::launch(shell, settings, Stdio::piped()).await
     }
 
@@ -70,13 +69,13 @@ impl Process {
         shell
             .args(["--mount", "/bin/sh", "-c", "mount --bind \"$0\" /etc/hosts && exec \"$1\""])
             .arg(hosts)
-            .arg(BINARY);
+            .arg(CURRENT);
         Self::launch(shell, settings, Stdio::inherit()).await
     }
 
     /// Starts the binary, and kills it after this time, whether it is ready or not.
     pub async fn start_and_kill(settings: &[(&str, &str)], after: Duration) {
-        let (mut child, _folder) = spawn(Command::new(BINARY), settings, free_address(), Stdio::inherit());
+        let (mut child, _folder) = spawn(Command::new(CURRENT), settings, free_address(), Stdio::inherit());
         tokio::time::sleep(after).await;
         within(LONG_TIMEOUT, "the process ends", child.kill()).await.unwrap();
     }
@@ -85,7 +84,7 @@ impl Process {
     /// reads its log.
     pub fn launch_with_log(settings: &[(&str, &str)]) -> Self {
         let gossip = free_address();
-        let (mut child, _folder) = spawn(Command::new(BINARY), settings, gossip, Stdio::piped());
+        let (mut child, _folder) = spawn(Command::new(CURRENT), settings, gossip, Stdio::piped());
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let log = child.stderr.take().map(|log| BufReader::new(log).lines());
         Self { public: ([127, 0, 0, 1], 0).into(), gossip, child, lines, log, _folder }

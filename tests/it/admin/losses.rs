@@ -38,7 +38,7 @@ impl Machine {
     }
 
     async fn start(&mut self) {
-        self.start_with(env!("CARGO_BIN_EXE_waystation"), &[]).await;
+        self.start_with(CURRENT, &[]).await;
     }
 
     async fn start_with(&mut self, binary: &str, more: &[(&str, &str)]) {
@@ -152,7 +152,7 @@ async fn a_single_node_lists_a_store_that_has_gone_until_a_backup_is_restored() 
     node.losses_are(&[("data_lost", "node-0")]).await;
 
     node.end(Process::sigterm).await;
-    let mut restore = std::process::Command::new(env!("CARGO_BIN_EXE_waystation"));
+    let mut restore = std::process::Command::new(CURRENT);
     let restored = restore.env_clear().env("RELAY_DATA_DIR", node.path("")).args(["restore", "monday"]).output();
     assert!(restored.unwrap().status.success());
     node.start().await;
@@ -187,7 +187,7 @@ async fn a_node_under_a_new_id_does_not_miss_its_former_self() {
     let [mut node] = Machine::cluster().await;
     node.store_blob("m").await;
     node.end(Process::sigkill).await;
-    node.start_with(env!("CARGO_BIN_EXE_waystation"), &[("RELAY_NODE_ID", "renamed")]).await;
+    node.start_with(CURRENT, &[("RELAY_NODE_ID", "renamed")]).await;
     node.ledger_has(" resolved ").await;
 }
 
@@ -210,11 +210,11 @@ async fn a_node_moves_into_a_database_and_throws_its_directory_away() {
     let database = Database::new().await;
     moving.store_blob("m").await;
     moving.end(Process::sigkill).await;
-    moving.start_with(env!("CARGO_BIN_EXE_waystation"), &database.settings()).await;
+    moving.start_with(CURRENT, &database.settings()).await;
     other.ledger_has(" resolved ").await;
     moving.end(Process::sigkill).await;
     moving.wipe();
-    moving.start_with(env!("CARGO_BIN_EXE_waystation"), &database.settings()).await;
+    moving.start_with(CURRENT, &database.settings()).await;
     moving.end(Process::sigterm).await;
     moving.start().await;
     other.finds_no_loss_of(&moving).await;

@@ -109,8 +109,7 @@ impl AheadClock {
         let (cluster, is_right, asked) = (&node.node().cluster, AtomicBool::new(false), AtomicU64::new(0));
         let (slot, links) = (&cluster.services.mailbox, cluster.links.clone());
         let clock = Arc::new(Self { service: slot.get().unwrap(), links, is_right, asked });
-        slot.clear();
-        slot.fill(clock.clone());
+        slot.replace(clock.clone());
         clock
     }
 }

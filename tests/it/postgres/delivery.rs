@@ -161,8 +161,7 @@ async fn a_blob_that_is_stored_while_the_subscription_is_on_its_way_is_delivered
     let (services, frames) = (&nodes[0].node().cluster.services, Arc::new(Mutex::new(Some(Vec::new()))));
     for slot in [&services.cluster, &services.mailbox] {
         let delayed = Arc::new(Delayed { service: slot.get().unwrap(), frames: frames.clone() });
-        slot.clear();
-        slot.fill(delayed);
+        slot.replace(delayed);
     }
 
     let mut recipient = TestMailbox::plain(nodes[1].public, &name).await;
