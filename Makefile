@@ -30,10 +30,12 @@ SOAK_SECONDS ?= 3600
 .PHONY: run demo chat build where library image deb clean help
 
 run: ## build without optimisation, and start one node with default settings
-	$(PREPARE) cargo run -- serve
+	$(PREPARE) cargo build
+	$(PREPARE) cargo run -q -- serve
 
 demo: ## start a cluster of three nodes with traffic and the console
-	$(PREPARE) cargo run -- demo
+	$(PREPARE) cargo build
+	$(PREPARE) cargo run -q -- demo
 
 chat: ## start the example chat on two nodes (needs Node.js)
 	@scripts/chat.sh

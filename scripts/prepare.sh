@@ -129,7 +129,15 @@ if [ -z "${ROCKSDB_LIB_DIR:-}" ] || [ "$ROCKSDB_LIB_DIR" = "${WAYSTATION_ROCKSDB
     ROCKSDB_LIB_DIR=$("${rocksdb[@]}" "$WAYSTATION_CACHE")
     export ROCKSDB_LIB_DIR ROCKSDB_STATIC=1 WAYSTATION_ROCKSDB=$ROCKSDB_LIB_DIR
 fi
-# jemalloc's Makefile would also compile an archive that Rust does not link, and scan every file for its headers.
-export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a CC_MM="
+# jemalloc's Makefile would also compile an archive that Rust does not link, scan every file for its headers, and write
+# debug information for every macro.
+export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a CC_MM= EXTRA_CFLAGS=-g0"
+# Huge pages spare rustc millions of page faults. The relay has the same allocator and would obey this variable too, so
+# it is only set for commands that run nothing but compilers.
+case "$(uname -s) $* " in
+    'Linux cargo build '* | 'Linux cargo check '* | 'Linux cargo clippy '* | 'Linux cargo '*' --no-run '*)
+        export MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always}
+        ;;
+esac
 forget_other_clone
 exec "$@"
