@@ -14,8 +14,8 @@ use crate::domain::placement::{self, KeyHash};
 #[derive(Debug, Default)]
 pub struct LostNodes {
     live: BTreeMap<NodeId, Member>,
-    /// When each live node came into the view.
-    joined: BTreeMap<NodeRun, Millis>,
+    /// When each live node came into the view, or was last silent.
+    reached: BTreeMap<NodeRun, Millis>,
     lost: BTreeMap<NodeId, Lost>,
 }
 
@@ -23,7 +23,7 @@ pub struct LostNodes {
 struct Lost {
     member: Member,
     at: Millis,
-    /// Whether the node was in the view for long enough to have announced its principals to this node.
+    /// Whether the node was within reach for long enough to have announced its principals to this node.
     was_heard: bool,
 }
 
@@ -34,17 +34,22 @@ impl LostNodes {
         let gone = |member: &&Member| !view.is_live(&member.run);
         // A node that was draining owned no keys any more, so nothing is lost with it.
         for member in self.live.values().filter(gone).filter(|member| !member.info.draining) {
-            let was_heard = self.joined.get(&member.run).is_some_and(|joined| now >= joined.plus(VIEW_LAG));
+            let was_heard = self.reached.get(&member.run).is_some_and(|since| now >= since.plus(VIEW_LAG));
             self.lost.insert(member.run.node.clone(), Lost { member: member.clone(), at: now, was_heard });
         }
         self.lost.retain(|_, lost| now < lost.at.plus(grace) && !view.is_live(&lost.member.run));
         if !self.live.values().eq(view.members.values()) {
             self.live.clone_from(&view.members);
-            self.joined.retain(|run, _| view.is_live(run));
+            self.reached.retain(|run, _| view.is_live(run));
             for member in view.members.values() {
-                self.joined.entry(member.run.clone()).or_insert(now);
+                self.reached.entry(member.run.clone()).or_insert(now);
             }
         }
+    }
+
+    /// Records which live nodes have no working link to this one. Their announcements do not arrive meanwhile.
+    pub fn note_silence(&mut self, is_silent: impl Fn(&NodeRun) -> bool, now: Millis) {
+        self.reached.iter_mut().filter(|(run, _)| is_silent(run)).for_each(|(_, since)| *since = now);
     }
 
     /// How long `key` must not be reported absent because all its owner nodes have been lost. The node `me` does not

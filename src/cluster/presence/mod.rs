@@ -307,6 +307,7 @@ impl Presence {
     }
 
     fn update_entries(&self, view: &View) {
+        self.inner.lost.lock().note_silence(|run| self.inner.links.is_silent(run), time::monotonic());
         self.inner.lost.lock().observe(&self.view(), time::monotonic(), self.inner.grace);
         let mut directory = self.inner.directory.lock();
         // A change of the view marks the entries, which ends the steady state.

@@ -1,10 +1,13 @@
 //! Where vaults are, while nodes join and die, links break, and vaults move.
 
+use std::time::Instant;
+
 use futures::future::{join_all, try_join_all};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestCaseError, TestRunner};
 use waystation::cluster::index::Topic;
 use waystation::cluster::presence::Located;
+use waystation::cluster::presence::directory::VIEW_LAG;
 use waystation::cluster::proto::reply;
 use waystation::domain::clock::Epoch;
 use waystation::domain::principal::{Liveness, Principal};
@@ -177,6 +180,26 @@ fn a_connected_vault_is_never_reported_absent_and_its_owners_agree_in_the_end() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_loses_its_links_right_after_a_registration_does_not_report_the_vault_absent() {
     run(vec![Event::Block(1, 0), Event::Move(1), Event::Block(2, 1), Event::Move(2)]).await.unwrap();
+}
+
+#[tokio::test]
+async fn an_owner_that_had_no_link_to_a_lost_node_does_not_report_its_vaults_absent() {
+    let nodes = TestNode::cluster(3, &[LONG_GRACE]).await;
+    let joined = Instant::now();
+    let [home, owner, third] = [0, 1, 2].map(|number| &nodes[number].node().cluster);
+    let mut vaults = (0..).map(|number| Principal::vault(&format!("vault_{number}")));
+    let vault = vaults.find(|vault| home.nodes().owners(vault.hash()).all(|node| node.run != third.me)).unwrap();
+    nodes[1].block(&nodes[0]);
+    until("the link is silent", || owner.links.is_silent(&home.me)).await;
+    home.presence.announce(&vault, home.claims.next_epoch(Epoch::default()), Liveness::Live);
+    // Before that time, the owner would doubt its directory merely because the other nodes are new.
+    while joined.elapsed() < VIEW_LAG {
+        assert_ne!(owner.presence.locate(&vault).await, Located::Absent);
+    }
+    nodes[1].block(&nodes[2]);
+    nodes[1].view_is(1).await;
+    let located = owner.presence.locate(&vault).await;
+    assert!(matches!(located, Located::Lost(_)), "{located:?}");
 }
 
 #[tokio::test]
