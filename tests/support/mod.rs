@@ -44,7 +44,7 @@ pub mod vault; // a vault on a WebSocket
 pub mod vault_load; // vaults and agents that use several nodes without a pause
 
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::{Duration, Instant};
@@ -84,8 +84,19 @@ pub const ELSEWHERE: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
 /// the socket gives the port back: it is bound to the same port of an address at which nobody else listens.
 pub fn take_port(port: u16) -> Option<UdpSocket> {
     let mark = UdpSocket::bind((Ipv4Addr::new(127, 255, 0, 1), port)).ok()?;
-    let address = (Ipv4Addr::LOCALHOST, port);
-    (TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()).then_some(mark)
+    is_unused((Ipv4Addr::LOCALHOST, port).into()).then_some(mark)
+}
+
+/// Checks a port without blocking it. If another test starts a process just now, that keeps a copy of every socket until
+/// it runs its program, which on a busy machine can be later than the node wants the port.
+fn is_unused(address: SocketAddr) -> bool {
+    let tcp = tokio::net::TcpSocket::new_v4().unwrap();
+    tcp.set_reuseaddr(true).unwrap();
+    let is_unused_by_udp = match std::fs::read_to_string("/proc/net/udp") {
+        Ok(sockets) => !sockets.contains(&format!(": 0100007F:{:04X} ", address.port())),
+        Err(_) => UdpSocket::bind(address).is_ok(),
+    };
+    is_unused_by_udp && tcp.bind(address).is_ok()
 }
 
 /// A port of loopback that nobody uses over TCP or UDP. It lies below the ports that the system assigns by itself.
