@@ -204,10 +204,9 @@ async fn no_accepted_request_fails_when_the_node_with_the_link_drains() {
     regions.eu[0].view_is(1).await;
     drained.await.unwrap();
     regions.call(&regions.eu[0]);
-    agent.ask(VAULT, "req_2").await;
+    ask(&mut agent, &mut vault, "req_2").await;
     vault.respond("req_1", "EjRW").await;
     agent.expect_response("req_1").await;
-    vault.expect_request("req_2").await;
     vault.respond("req_2", "EjRW").await;
     agent.expect_response("req_2").await;
     agent.expect_nothing().await;
