@@ -5,9 +5,9 @@
 #
 # usage: [BINARY=FILE] [NEMESIS_SETUP=cluster] [NEMESIS_LOAD=protocol] [WAYSTATION_RELEASED=FILE] nemesis.sh [OPTION…]
 #   BINARY                the waystation to run [default: the one that was built last]
-#   NEMESIS_SETUP         cluster, postgres, federation or mixed
+#   NEMESIS_SETUP         cluster, postgres, mixed, federation, federation-postgres or federation-mixed
 #   NEMESIS_LOAD          protocol, or library for clients/js in Node and Chromium
-#   WAYSTATION_RELEASED   the old node of `mixed` [default: the release that with-release.sh builds]
+#   WAYSTATION_RELEASED   the old node or region of the mixed set-ups [default: the release that with-release.sh builds]
 #   OPTION                of tests/nemesis/main.py, such as --seed 7 or --help
 set -euo pipefail
 
@@ -37,9 +37,12 @@ command -v nft >/dev/null || deploy/debian/require.sh nftables
 setup=${NEMESIS_SETUP:-cluster}
 load=${NEMESIS_LOAD:-protocol}
 options=(--setup "$setup" --load "$load")
+if [[ $setup == federation* ]]; then
+    "${namespace[@]}" ip tuntap add lines mode tun || fail "the lines between regions need access to /dev/net/tun"
+fi
 case $setup in
-postgres) options+=(--postgres-programs "$(scripts/tools/postgres-programs.sh)") ;;
-mixed) options+=(--old-binary "$(scripts/with-release.sh --print)") ;;
+*postgres) options+=(--postgres-programs "$(scripts/tools/postgres-programs.sh)") ;;
+*mixed) options+=(--old-binary "$(scripts/with-release.sh --print)") ;;
 esac
 if [ "$load" = library ]; then
     make -s library

@@ -17,8 +17,8 @@ from load import Load
 from load.library import UNFIT_FAULTS, Traffic, running_clients
 from testbed import health, schedule
 from testbed.network import enter_private_namespaces
-from testbed.setups import SETUPS, SMALLEST_CLUSTER, Plan, running_testbed
-from timing import settle_seconds
+from testbed.setups import FEDERATIONS, SETUPS, SMALLEST_CLUSTER, SMALLEST_REGIONS, Plan, running_testbed
+from timing import SPREAD_SECONDS
 
 # The load goes on for so long after everything must have settled, so that what is still wrong shows.
 CALM_SECONDS = 5
@@ -39,13 +39,14 @@ def argument_parser():
     add("--faults", default="all", help="names of faults or their groups, with commas between them")
     add("--overlap", action="store_true", help="run a fault of the network and one of a node at the same time")
     add("--skew", type=int, default=0, help="seconds by which the clock of one node is ahead; negative for behind")
-    add("--nodes", type=int, help="5 by default, and 6 in a federation")
+    add("--nodes", type=int, help="5 by default, and 7 in a federation")
+    add("--mbit", type=float, default=Plan.mbit, help="Mbit/s in each direction of a line between regions")
     add("--rate", type=int, default=40, help="blobs a second")
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
     add("--messages", type=int, default=10_000, help="small messages of the load `library`, half in each direction")
     add("--files", type=int, default=6, help="files of 20 MB of the load `library`, half in each direction")
-    add("--old-binary", type=absolute_path, help="the release that one node of the set-up `mixed` runs")
-    add("--postgres-programs", type=absolute_path, help="the folder with initdb, for the set-up `postgres`")
+    add("--old-binary", type=absolute_path, help="the release of the old node or region in the mixed set-ups")
+    add("--postgres-programs", type=absolute_path, help="the folder with initdb, for the set-ups with PostgreSQL")
     add("--env", action="append", default=[], metavar="NAME=VALUE", help="a setting for all nodes")
     add("--tolerate", action="append", default=[], metavar="TITLE", help="a finding that does not fail the run")
     add("--keep", type=absolute_path, metavar="FOLDER", help="save the history and the logs there")
@@ -54,17 +55,19 @@ def argument_parser():
 
 def plan_of(options):
     """Raises `ValueError` if the options do not fit together."""
-    fewest = SMALLEST_CLUSTER * (2 if options.setup == "federation" else 1)
+    fewest = sum(SMALLEST_REGIONS.values()) if options.setup in FEDERATIONS else SMALLEST_CLUSTER
     nodes = options.nodes or max(5, fewest)
     if nodes < fewest:
         raise ValueError(f"the set-up {options.setup} needs {fewest} nodes or more")
-    if options.setup == "mixed" and not options.old_binary:
-        raise ValueError("the set-up mixed needs --old-binary")
-    if options.setup == "postgres" and not options.postgres_programs:
-        raise ValueError("the set-up postgres needs --postgres-programs")
+    if options.setup.endswith("mixed") and not options.old_binary:
+        raise ValueError(f"the set-up {options.setup} needs --old-binary")
+    if options.setup.endswith("postgres") and not options.postgres_programs:
+        raise ValueError(f"the set-up {options.setup} needs --postgres-programs")
+    if not options.mbit > 0:
+        raise ValueError("--mbit must be above 0")
     settings = dict(pair.split("=", 1) for pair in options.env)
-    programs = options.postgres_programs
-    return Plan(options.binary, options.setup, nodes, options.skew, options.old_binary, programs, settings)
+    old_binary, programs = options.old_binary, options.postgres_programs
+    return Plan(options.binary, options.setup, nodes, options.skew, old_binary, programs, settings, options.mbit)
 
 
 def faults_of(options):
@@ -89,11 +92,12 @@ def exercise(testbed, faults, options):
     time.sleep(2)
     usage_before = health.measure_usage(testbed.nodes, 5)
     load.start()
-    time.sleep(2)
+    # In a federation, the first fault is to meet names that have only just become established.
+    time.sleep(3 * SPREAD_SECONDS if testbed.is_federation else 2)
 
     schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap)
 
-    calm_until = time.monotonic() + settle_seconds(options.setup) + CALM_SECONDS
+    calm_until = time.monotonic() + testbed.settle + CALM_SECONDS
     health.heal(testbed)
     time.sleep(max(0, calm_until - time.monotonic()))
     load.stop()
@@ -106,7 +110,7 @@ def exercise_library(testbed, faults, options):
     with running_clients(testbed, Traffic(options.messages, options.files, options.seconds)) as clients:
         time.sleep(2)
         schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap)
-        calm_from = time.monotonic() + settle_seconds(options.setup)
+        calm_from = time.monotonic() + testbed.settle
         health.heal(testbed)
         clients.finish()
     time.sleep(max(0, calm_from - time.monotonic()))

@@ -12,7 +12,7 @@ REFUSED = "RELAY_UNAUTHORIZED"
 
 
 class Checks(unittest.TestCase):
-    """Each history has a cut from second 20 to 30. In a federation, n1 and n2 are one cluster, and n3 is the other."""
+    """Each history has a cut from second 20 to 30. `test_region_checks.py` has those of federations."""
 
     def setUp(self):
         self.events, self.sessions = [], itertools.count()
@@ -49,8 +49,7 @@ class Checks(unittest.TestCase):
 
     def expect(self, *titles, setup="cluster", skew=0):
         """Asserts that these are the violations. In the set-up `mixed`, n1 is the old node."""
-        clusters = {"n1": "eu", "n2": "eu", "n3": "us" if setup == "federation" else "eu"}
-        head = [{"t": 0, "is": "node", "node": node, "cluster": cluster} for node, cluster in clusters.items()]
+        head = [{"t": 0, "is": "node", "node": node, "cluster": "main"} for node in ("n1", "n2", "n3")]
         head.append(
             {"t": 0, "is": "setup", "setup": setup, "skew": skew, "old_node": "n1" if setup == "mixed" else None}
         )
@@ -122,24 +121,11 @@ class Checks(unittest.TestCase):
         self.deliver(26, "n2", box="keep1", role="stranger")
         self.expect("stranger read a bound mailbox/fault", setup="mixed")
 
-    def test_a_stranger_may_read_in_another_cluster_until_that_can_ask(self):
-        self.intrude(25, "n3", holder="n3")
-        self.expect(setup="federation")
-        self.deliver(60, "n3", box="keep1", role="stranger")
-        self.expect("stranger read in a cluster without the key/calm", setup="federation")
-
-    def test_the_cluster_with_the_key_gives_a_stranger_nothing(self):
-        self.intrude(25, "n3", holder="n1")
-        self.expect("stranger got a blob from the cluster that has the key/fault", setup="federation")
-
-    def test_a_second_key_may_take_a_name_only_in_another_cluster(self):
+    def test_no_second_key_takes_an_established_name(self):
         self.note(1, "bound", name="vault", node="n1")
         self.register(25, "squat", "n3")
         self.register(60, "register", "n3", REFUSED)
         self.expect("vault name taken by a second key/fault", "vault refused its own name/calm")
-        self.expect(setup="federation")
-        self.register(26, "squat", "n2")
-        self.expect("vault name taken by a second key/fault", setup="federation")
 
     def test_a_young_name_goes_back_to_the_older_key(self):
         self.note(21, "bound", name="vault", node="n1")

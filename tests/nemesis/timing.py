@@ -1,6 +1,6 @@
 """The times within which the cluster must do something."""
 
-# A binding must be safe at every node after so many seconds without a fault.
+# A binding must be safe at every node of every region after so many seconds without a fault.
 SPREAD_SECONDS = 3
 # A healthy node must serve a client within this time while links between other nodes are cut.
 SERVICE_SECONDS = 5

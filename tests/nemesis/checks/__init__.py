@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from checks import library, mailboxes, names, nodes, requests
+from checks import library, mailboxes, names, nodes, regions, requests
 from checks.admissions import admission
 from checks.run import Finding, Run
 
@@ -14,7 +14,8 @@ ENOUGH = 10
 
 def judge(run):
     """Lists the findings by their title and the reason that admits them. That reason is None for a violation."""
-    areas = (library, nodes) if run.uses_library else (mailboxes, names, requests, nodes)
+    ownership = regions if run.is_federation else names
+    areas = (library, nodes) if run.uses_library else (mailboxes, ownership, requests, nodes)
     findings = [finding for area in areas for finding in area.check(run)]
     if not run.uses_library and min(len(run.of[kind]) for kind in ESSENTIAL) < ENOUGH:
         findings.append(Finding("the run did too little to mean anything", _counts(run)))
@@ -38,6 +39,8 @@ def report(events, tolerated=(), examples=2):
         for finding in findings[:-1][: examples - 1] + findings[-1:]:
             print("   ", finding.text)
     print(library.summary(run) if run.uses_library else _counts(run))
+    if run.is_federation and not run.uses_library:
+        print(regions.summary(run))
     return violations
 
 

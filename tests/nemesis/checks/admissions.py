@@ -1,5 +1,7 @@
 """The findings that the manual announces. They are counted, and do not fail a run."""
 
+from checks import ownership
+
 EVERYWHERE = {
     "acknowledged blob came back/fault": "it comes again if no live node remembers the acknowledgment",
     "blob twice on one connection/fault": "a repeated message may be stored at two nodes",
@@ -15,9 +17,14 @@ ON_DISKS = {
     "message overtaken while its node was out of reach": "later messages do not wait for a node that the sender left",
     "purge lost with its disk": "the only store that knew of the purge was wiped",
 }
+# A finding has one of these titles only under the conditions in `ownership.py`.
 BETWEEN_CLUSTERS = {
-    "stranger read in a cluster without the key/fault": "an unreachable cluster counts as one without the key",
-    "vault name has another key in another cluster": "clusters that were cut each keep their own binding",
+    ownership.YOUNG: "a region takes a name for free until the binding has reached it",
+    ownership.NOT_COPIED: "with the old release, an unreachable region counts as one without the key",
+    ownership.OLD_CONFLICT: "conflicts from before two regions compared their bindings stay as they are",
+    ownership.WRONG_CLOCK: "a wrong clock decides which of two bindings is older",
+    ownership.WIPED: "the only store that had the binding was wiped",
+    "blob stayed with the second key": "where a name has two keys, neither reads the other's mail",
 }
 WITH_WRONG_CLOCK = {
     "young vault name stays with the second key": "a wrong clock decides which of two bindings in a split is older",
@@ -41,7 +48,7 @@ def admission(run, finding):
     """The reason for which a finding is admitted, or None."""
     reasons = dict(EVERYWHERE)
     reasons |= ON_DISKS if run.setup != "postgres" else {}
-    reasons |= BETWEEN_CLUSTERS if run.setup == "federation" else {}
+    reasons |= BETWEEN_CLUSTERS if run.is_federation else {}
     reasons |= WITH_WRONG_CLOCK if run.skew and run.setup != "postgres" else {}
     if finding.title in reasons:
         return reasons[finding.title]

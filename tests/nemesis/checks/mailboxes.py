@@ -4,6 +4,7 @@ import math
 from collections import defaultdict
 from typing import NamedTuple
 
+from checks.ownership import Ownership
 from checks.run import Finding
 from history import group_by
 
@@ -40,7 +41,7 @@ class Blobs:
         self._purges = defaultdict(list)
         for event in run.of["purge"]:
             self._purges[event["box"]].append(Purge(event["node"], event["t"], answers.get(event["session"], math.inf)))
-        self._key_cluster = {event["name"]: run.cluster_of[event["node"]] for event in run.of["bound"]}
+        self._ownership = Ownership(run) if run.is_federation else None
         self._connected_to_the_end = {event["box"]: event["opened"] for event in run.of["close"] if event["is_last"]}
         self._first_delivery = {}
         self._on_connection = set()
@@ -52,9 +53,10 @@ class Blobs:
         if not sends or sends[0]["box"] != delivery["box"]:
             yield Finding("blob that nobody sent to this mailbox", f"{blob} of {delivery['box']} at {delivery['node']}")
         elif delivery["role"] == "stranger":
-            yield self._finding(
-                self._kind_of_intrusion(delivery), delivery, f"connected since {delivery['opened']:.1f}"
-            )
+            # In a federation, `regions.py` judges these.
+            if not self._run.is_federation:
+                detail = f"connected since {delivery['opened']:.1f}"
+                yield self._finding("stranger read a bound mailbox", delivery, detail)
         elif (delivery["session"], blob) in self._on_connection:
             yield self._finding("blob twice on one connection", delivery, f"connected since {delivery['opened']:.1f}")
         else:
@@ -69,15 +71,6 @@ class Blobs:
         text = f"{delivery['blob']} of {delivery['box']} at {delivery['node']}"
         text += f", sent to {'+'.join(send['node'] for send in sends)} at {sends[0]['t']:.2f}, {detail}"
         return self._run.finding(kind, delivery["t"], delivery["t"], text, [delivery["node"], *also_served_by])
-
-    def _kind_of_intrusion(self, delivery):
-        """A cluster that hands over a blob can be asked for the key, so its blobs have no excuse."""
-        home, cluster_of = self._key_cluster[delivery["box"]], self._run.cluster_of
-        if cluster_of[delivery["node"]] == home:
-            return "stranger read a bound mailbox"
-        if all(cluster_of[send["node"]] == home for send in self._sends[delivery["blob"]]):
-            return "stranger got a blob from the cluster that has the key"
-        return "stranger read in a cluster without the key"
 
     def _check_acknowledged(self, delivery):
         ack = self._acked.get(delivery["blob"])
@@ -120,7 +113,7 @@ class Blobs:
         """Only the first delivery of a blob that was sent once has a place in its sender's order."""
         blob, (send, *repeats) = delivery["blob"], self._sends[delivery["blob"]]
         # A database may commit a blob some time after its node has given up.
-        has_failed = self._run.setup == "postgres" and blob in self._failed
+        has_failed = self._run.uses_database(send["node"]) and blob in self._failed
         if blob in self._first_delivery or repeats or has_failed:
             return
         connection = (send["box"], send["session"])
@@ -150,8 +143,15 @@ class Blobs:
         if stored["box"].startswith("once") and purges:
             served_by = (stored["node"], purges[-1].node)
             yield Finding("purge deleted a later blob", f"{text}, {purges[-1]}", served_by=served_by)
+        elif self._is_for_second_key(stored["box"], stored["node"]):
+            yield Finding("blob stayed with the second key", text)
         else:
             yield Finding("stored blob lost", text)
+
+    def _is_for_second_key(self, box: str, holder: str) -> bool:
+        """Whether the holder's region may have given this routing token away for good. An id always wins."""
+        region = self._run.cluster_of[holder]
+        return bool(self._ownership and box.endswith("-token") and self._ownership.lasting_excuse(box, region))
 
     def _check_promptness(self, stored, delivery, text):
         since, due = self._connected_to_the_end.get(stored["box"]), self._due(stored["t"])

@@ -1,4 +1,6 @@
-"""A vault's name stays with the key that bound it."""
+"""A vault's name stays with the key that bound it. `regions.py` checks this in a federation."""
+
+import math
 
 from checks.run import Finding
 from clients.dcp import ACCEPTED, REFUSED
@@ -25,40 +27,34 @@ def _where(event):
 class Names:
     def __init__(self, run):
         self._run = run
-        # The time at which the owner's key was first accepted, by name and cluster.
+        # The time at which the owner's key was first accepted, by name.
         self._bound = {}
         accepted = [event for event in run.of["register"] if event["said"] == ACCEPTED]
         for event in sorted(run.of["bound"] + accepted, key=lambda event: event["t"]):
-            self._bound.setdefault(self._place(event), event["t"])
-        # The places in which the second key may rightly have won for good, with the kind of finding that says why.
+            self._bound.setdefault(event["name"], event["t"])
+        # The time from which the second key may rightly have won for good, by name.
         self._lost = {}
         for squat in run.of["squat"]:
-            if kind := self._why_it_may_win(squat):
-                self._lost.setdefault(self._place(squat), (squat["opened"], kind))
-
-    def _place(self, event):
-        return event["name"], self._run.cluster_of[event["node"]]
+            if self._may_win(squat):
+                self._lost.setdefault(squat["name"], squat["opened"])
 
     def _is_young(self, event):
         """Whether a fault came before the binding had spread."""
-        since = self._bound.get(self._place(event))
+        since = self._bound.get(event["name"])
         return since is not None and bool(self._run.faults_between(since, since + SPREAD_SECONDS))
 
-    def _why_it_may_win(self, squat):
+    def _may_win(self, squat):
         """An attempt that had no answer may have bound the name too."""
-        run, since = self._run, self._bound.get(self._place(squat))
+        run = self._run
         if squat["said"] == REFUSED or not run.faults_between(squat["opened"], squat["t"]):
-            return None
-        if since is None or since > squat["opened"]:
-            return "vault name has another key in another cluster"
-        if run.skew and self._is_young(squat):
-            return "young vault name stays with the second key"
-        return None
+            return False
+        return bool(run.skew) and self._is_young(squat)
 
     def explain(self, event, finding):
-        """Gives a finding the kind of its cause, if the second key has won the name in that cluster before."""
-        since, kind = self._lost.get(self._place(event), (None, None))
-        return Finding(kind, f"{finding.kind}: {finding.text}") if kind and since <= event["t"] else finding
+        """Gives a finding the kind of its cause, if the second key has won the name before."""
+        if self._lost.get(event["name"], math.inf) > event["t"]:
+            return finding
+        return Finding("young vault name stays with the second key", f"{finding.kind}: {finding.text}")
 
     def _finding(self, kind, event):
         return self.explain(event, self._run.finding(kind, event["opened"], event["t"], _where(event), [event["node"]]))

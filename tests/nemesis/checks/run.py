@@ -41,6 +41,8 @@ class Run:
         self.of = group_by("is", sorted(events, key=lambda event: event["t"]))
         setup = self.of["setup"][0]
         self.setup, self.skew, self.old_node = setup["setup"], setup["skew"], setup["old_node"]
+        self.old_cluster, self.database_cluster = setup.get("old_cluster"), setup.get("database_cluster")
+        self.is_federation = self.setup == "federation"
         self.uses_library = bool(self.of["library"])
         self.settle = settle_seconds(self.setup)
         self.cluster_of = {event["node"]: event["cluster"] for event in self.of["node"]}
@@ -55,9 +57,12 @@ class Run:
         aftermath = self.settle if aftermath is None else aftermath
         return [fault for fault in self.faults if fault.began <= till and since <= fault.over + aftermath]
 
+    def uses_database(self, node: str) -> bool:
+        return self.setup == "postgres" or self.cluster_of.get(node, "") == self.database_cluster
+
     def was_wiped(self, node, since, till=math.inf):
         """Whether the node lost its store in this time. A node of a database has none to lose."""
-        wipes = self.of["wiped"] if self.setup != "postgres" else []
+        wipes = [] if self.uses_database(node) else self.of["wiped"]
         return any(wipe["node"] == node and since < wipe["t"] < till for wipe in wipes)
 
     def finding(self, kind, since, till, text, served_by=()):

@@ -16,6 +16,7 @@ class WebSocket:
     def __init__(self, node, path, seconds):
         self.node = node
         self.has_ended = False
+        self.close_reason = b""
         self._buffer = b""
         self._socket = node.connect(seconds)
         try:
@@ -55,7 +56,7 @@ class WebSocket:
             elif opcode == PING:
                 self.send(PONG, data)
             elif opcode == CLOSE:
-                self.has_ended = True
+                self.has_ended, self.close_reason = True, data[2:]
             elif opcode is None and not self._read(deadline):
                 return
 

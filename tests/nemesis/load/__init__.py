@@ -4,6 +4,7 @@ import random
 
 from load.mailboxes import MailboxLoad
 from load.probes import Probes
+from load.rivals import RivalLoad
 from load.vaults import VaultLoad
 from load.workers import Workers
 
@@ -17,6 +18,7 @@ class Load:
         self._mailboxes = MailboxLoad(testbed, self._workers, rate, churners)
         self._vaults = VaultLoad(testbed, self._workers, rate)
         self._probes = Probes(testbed, self._workers)
+        self._rivals = RivalLoad(testbed, self._workers, self._mailboxes) if testbed.is_federation else None
 
     def prepare(self):
         """Binds names and stores blobs while all is well."""
@@ -27,11 +29,17 @@ class Load:
         self._mailboxes.start()
         self._vaults.start()
         self._probes.start()
+        if self._rivals:
+            self._rivals.start()
 
     def stop(self):
+        if self._rivals:
+            self._rivals.send_last_blobs(self._rng)
         self._workers.stop()
 
     def visit_everything(self):
-        """Reads every mailbox, and asks for every vault's name with another key and with its own."""
+        """Reads every mailbox, and asks for every name with another key and with its own."""
         self._mailboxes.visit_all(self._rng)
         self._vaults.register_all(self._rng)
+        if self._rivals:
+            self._rivals.claim_all(self._rng)

@@ -52,12 +52,10 @@ class Clients:
         """Returns when both are connected, and leaves it to `cleanup` to end them."""
         messages, files, seconds = self._traffic
         self._history.note("library", planned=messages + files, file_bytes=FILE_BYTES)
-        urls = list(self._nodes)
-        halves = urls[: len(urls) // 2], urls[len(urls) // 2 :]
         keys = [secrets.token_hex(32) for _ in COMMANDS]
         for index, name in enumerate(COMMANDS):
             plan = {
-                "urls": halves[index],
+                "urls": self._urls(index),
                 "secret": keys[index],
                 "partnerSecret": keys[1 - index],
                 "messages": (messages + index) // 2,
@@ -79,6 +77,13 @@ class Clients:
         self._history.say("all messages have arrived")
         if not comes_true(lambda: set(self._blobs().values()) == {0}, STALL_SECONDS):
             self._history.trouble("blobs stay unacknowledged", str(self._blobs()))
+
+    def _urls(self, index: int) -> list[str]:
+        """The nodes that the first or the second client knows."""
+        if self._testbed.is_federation:
+            return [url for url, node in self._nodes.items() if node.cluster == self._testbed.clusters[index]]
+        urls = list(self._nodes)
+        return (urls[: len(urls) // 2], urls[len(urls) // 2 :])[index]
 
     def _outstanding(self) -> int:
         """Each message has two steps to take: it is stored, and it arrives."""

@@ -1,7 +1,7 @@
 """Senders, recipients and strangers.
 
 | kind of mailbox | its recipient                                    |
-| stay            | stays connected                                  |
+| stay            | stays connected, or moves from region to region  |
 | visit           | connects, reads, acknowledges and goes           |
 | purge           | acknowledges nothing, and purges again and again |
 | once            | purges once, between two blobs                   |
@@ -12,10 +12,12 @@ import itertools
 import math
 import time
 from concurrent.futures import ThreadPoolExecutor
+from random import Random
 
 from clients.mailbox import new_name
 from history import group_by
-from load.sessions import Mailbox, Reader, Sender, new_blob
+from load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob
+from load.travel import journey
 
 SENDERS = 4
 STRANGERS = 3
@@ -37,19 +39,22 @@ class MailboxLoad:
     def __init__(self, testbed, workers, rate, churners):
         self._testbed, self._history, self._workers, self._rate = testbed, testbed.history, workers, rate
         self._busy = [Mailbox(kind, n % 2 == 1) for kind in ("stay", "visit", "purge") for n in range(4)]
-        self._kept = [Mailbox("keep", True, has_token=n % 3 == 2) for n in range(18)]
+        self.kept = [Mailbox("keep", True, has_token=n % 3 == 2) for n in range(18)]
         self._churned = [Mailbox("purge", n % 2 == 0) for n in range(churners)]
         self._purged_once = []
+        self._travellers = self._busy[:2] if testbed.is_federation else []
+        # `RivalLoad` adds the mailboxes that it binds during the run.
+        self.bound_later = []
 
     def prepare(self, rng):
         """Proves the keys, and puts a blob for each kept mailbox on each node."""
-        for box in self._busy + self._kept + self._churned:
+        for box in self._busy + self.kept + self._churned:
             if box.key:
                 with self._reader(rng, box, seconds=20) as reader:
-                    self._history.note("bound", name=box.label, node=reader.node.name)
+                    reader.note_bound()
         for node in self._testbed.nodes:
             with Sender(self._history, node, seconds=20) as sender:
-                if not all(sender.put(box, new_blob()) == "Stored" for box in self._kept):
+                if not all(sender.put(box, new_blob()) == "Stored" for box in self.kept):
                     raise RuntimeError(f"{node} did not store a blob before the first fault")
 
     def start(self):
@@ -57,7 +62,9 @@ class MailboxLoad:
         for outbox in (Outbox() for _ in range(SENDERS)):
             workers.repeat(lambda outbox=outbox: self._has_work(outbox), self._send, outbox)
         for box in self._busy:
-            if box.kind == "stay":
+            if box in self._travellers:
+                workers.while_running(self._travel, box)
+            elif box.kind == "stay":
                 workers.while_running(self._stay, box)
             else:
                 workers.while_sending(self._visit if box.kind == "visit" else self._look_and_purge, box)
@@ -81,7 +88,7 @@ class MailboxLoad:
     def _send(self, rng, outbox):
         """Sends on one connection. As the manual says, a message without an answer is repeated on the next."""
         with Sender(self._history, self._testbed.pick(rng), outbox.name) as sender:
-            boxes = [*rng.sample(self._busy, 4), rng.choice(self._kept)]
+            boxes = [*rng.sample(self._busy, 4), rng.choice(self.kept)]
             for _ in range(rng.randint(5, 40)):
                 if not sender.is_greeted or not self._has_work(outbox):
                     return
@@ -92,8 +99,15 @@ class MailboxLoad:
                 time.sleep(rng.uniform(0, 2 * SENDERS / self._rate))
 
     def _stay(self, rng, box):
-        with self._reader(rng, box) as reader:
-            while self._workers.is_running and not reader.has_ended:
+        self._receive(self._testbed.pick(rng), box)
+
+    def _travel(self, rng: Random, box: Mailbox) -> None:
+        for node, until in journey(self._testbed, rng, self._workers):
+            self._receive(node, box, until)
+
+    def _receive(self, node, box, until=math.inf):
+        with Reader(self._history, node, box) as reader:
+            while self._workers.may_stay(until) and not reader.has_ended:
                 reader.read(0.25)
                 reader.acknowledge_all(60)
             reader.note("close", is_last=not self._workers.is_running)
@@ -141,7 +155,7 @@ class MailboxLoad:
 
     def _intrude(self, rng, successes):
         """Connects without a proof under a name that a key owns, and stays if it gets a blob."""
-        reader = self._reader(rng, rng.choice(self._kept), role="stranger")
+        reader = self._reader(rng, rng.choice(self.kept), role="stranger")
         reader.read(0.5)
         if reader.blobs and next(successes) < LINGERING_SESSIONS:
             self._workers.once(self._linger, reader)
@@ -150,7 +164,7 @@ class MailboxLoad:
 
     def _intrude_patiently(self, rng):
         """Stays without having got a blob, until the node has given up asking for the key, or the fault is over."""
-        reader = self._reader(rng, rng.choice(self._kept), role="stranger")
+        reader = self._reader(rng, rng.choice(self.kept), role="stranger")
         self._workers.once(self._linger, reader, PATIENT_STRANGER_SECONDS)
         time.sleep(0.5)
 
@@ -162,10 +176,11 @@ class MailboxLoad:
 
     def visit_all(self, rng):
         """Visits each mailbox twice: all that is left must come at the first visit, and nothing at the second."""
-        boxes = self._busy + self._kept + self._churned + self._purged_once
+        boxes = self._busy + self.kept + self._churned + self._purged_once + self.bound_later
         for due in (self._undelivered(boxes), [set()] * len(boxes)):
             self._history.note("last-visit")
-            nodes = [self._testbed.pick(rng) for _ in boxes]
+            # Another region may have given a token away, which is for the checks of names to judge.
+            nodes = [self._testbed.pick(rng, box.home if box.has_token else None) for box in boxes]
             with ThreadPoolExecutor(VISITORS_AT_ONCE) as pool:
                 list(pool.map(self._last_visit, nodes, boxes, due))
 
@@ -175,11 +190,15 @@ class MailboxLoad:
         return [_undelivered_blobs(events[box.label]) for box in boxes]
 
     def _last_visit(self, node, box, due):
+        is_contested = self._testbed.is_federation and box.has_token
         try:
-            with Reader(self._history, node, box, seconds=20) as reader:
+            with Reader(self._history, node, box, seconds=20, is_contested=is_contested) as reader:
                 reader.read_until_it_has(due, 12)
                 reader.read(2)
                 reader.acknowledge_all(30)
+        except NotOwnerError:
+            # The history has the refusal already.
+            pass
         except OSError as error:
             self._history.trouble("recipient cannot connect after healing", f"{box.label} at {node}: {error}")
 

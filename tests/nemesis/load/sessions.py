@@ -1,7 +1,9 @@
 """Mailbox sessions that record everything in the history."""
 
+from clients.dcp import ACCEPTED, REFUSED
 from clients.keys import Key
 from clients.mailbox import MailboxClient, new_name
+from history import History
 from load.workers import unique_number
 
 
@@ -13,6 +15,21 @@ class Mailbox:
         self.key = Key() if is_proven else None
         self.name = self.key.public.hex() if is_proven and not has_token else new_name()
         self.label = f"{kind}{unique_number()}" + ("-token" if has_token else "-key" if is_proven else "")
+        self.names = {"routing_token": self.name} if has_token else {"name": self.name}
+        # This is the cluster in which the owner first proved its key.
+        self.home = None
+
+
+class NotOwnerError(ConnectionError):
+    """A node has refused a handshake because another key owns the name."""
+
+
+def note_claim(history: History, kind: str, client: MailboxClient, box: Mailbox, opened: float) -> str | None:
+    """Records and returns the answer to a handshake with a proof and `answers`, in the words of vaults."""
+    said = ACCEPTED if client.is_greeted else REFUSED if client.close_reason == b"not_owner" else None
+    what = "routing token" if box.has_token else "mailbox id"
+    history.note(kind, name=box.label, what=what, node=client.node.name, said=said, opened=opened)
+    return said
 
 
 def new_blob():
@@ -35,22 +52,32 @@ class Sender(MailboxClient):
 
 
 class Reader(MailboxClient):
-    """The "owner" of a mailbox, or a "stranger" who uses its name without the proof."""
+    """The "owner" of a mailbox, or a "stranger" who uses its name without a proof, or with that of a `second_key`.
 
-    def __init__(self, history, node, box, role="owner", seconds=4):
-        self._history = history
+    The answer to the handshake is recorded for a second key, and for an owner whose name `is_contested`.
+    """
+
+    def __init__(self, history, node, box, role="owner", seconds=4, second_key=None, is_contested=False):
+        self._history, self._box = history, box
         self._members = {"box": box.label, "session": unique_number(), "node": node.name, "role": role}
-        self._members["opened"] = history.now()
-        key = box.key if role == "owner" else None
-        names = {"routing_token": box.name} if box.has_token else {"name": box.name}
-        super().__init__(node, key=key, seconds=seconds, **names)
+        key, opened = box.key if role == "owner" else second_key, history.now()
+        self._members |= {"opened": opened, "has_key": key is not None}
+        names = {"routing_token": box.name} if second_key else box.names
+        claim = "squat" if second_key else "register" if is_contested else None
+        super().__init__(node, key=key, seconds=seconds, **names, **({"features": ["answers"]} if claim else {}))
+        said = claim and note_claim(history, claim, self, box, opened)
         if not self.is_greeted:
             self.close()
-            raise ConnectionError(f"{node} did not answer the handshake for {box.label}")
+            error = NotOwnerError if said == REFUSED else ConnectionError
+            raise error(f"{node} did not accept the handshake for {box.label}")
         self.note("open")
 
     def note(self, kind, **members):
         self._history.note(kind, **self._members, **members)
+
+    def note_bound(self) -> None:
+        self._box.home = self.node.cluster
+        self._history.note("bound", name=self._box.label, node=self.node.name)
 
     def received(self, blob_id, text):
         super().received(blob_id, text)

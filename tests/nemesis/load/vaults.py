@@ -1,14 +1,17 @@
 """Vaults, their agents, and a second key that asks for their names."""
 
-import itertools
+import math
+import threading
 import time
+from random import Random
 
 from clients.dcp import ACCEPTED, Agent, Vault
 from clients.keys import Key
+from load.travel import journey
 from load.workers import unique_number
 
 AGENTS = 3
-# So many sessions of the second key stay open after they got a name.
+# So many sessions of the second key stay open at a time after they got a name.
 LINGERING_SESSIONS = 12
 HEARTBEAT_SECONDS = 10
 REQUEST_SECONDS = 20
@@ -23,6 +26,8 @@ class VaultLoad:
         self._serving = [(f"vault-{n}", Key()) for n in range(4)]
         self._idle = [(f"name-{n}", Key()) for n in range(16)]
         self._second_key = Key()
+        self._places = threading.Semaphore(LINGERING_SESSIONS)
+        self._travellers = self._serving[:2] if testbed.is_federation else []
 
     def prepare(self, rng):
         """Binds the names. The vaults that serve will move between clusters, so each cluster gets their keys."""
@@ -33,16 +38,20 @@ class VaultLoad:
 
     def start(self):
         for name, key in self._serving:
-            self._workers.while_running(self._stay_registered, name, key)
+            job = self._travel if (name, key) in self._travellers else self._stay_registered
+            self._workers.while_running(job, name, key)
         for _ in range(AGENTS):
             self._workers.while_sending(self._ask)
         self._workers.while_sending(self._bind_new_name)
-        self._workers.while_sending(self._squat, itertools.count())
+        self._workers.while_sending(self._squat)
 
     def register_all(self, rng):
-        for name, key in self._serving + self._idle:
+        def register(name: str, key: Key, cluster: str) -> None:
             for kind, signer in (("squat", self._second_key), ("register", key)):
-                self._register(kind, self._testbed.pick(rng), name, signer, 15).close()
+                self._register(kind, self._testbed.pick(rng, cluster), name, signer, 15).close()
+
+        vaults = self._serving + self._idle
+        self._workers.each(register, [(*vault, cluster) for vault in vaults for cluster in self._testbed.clusters])
 
     def _bind(self, node, name, key, seconds):
         with Vault(node, name, key, seconds) as vault:
@@ -63,27 +72,38 @@ class VaultLoad:
             self._idle.append((name, key))
         time.sleep(1)
 
-    def _squat(self, rng, successes):
+    def _squat(self, rng):
         """Asks for a vault's name with the second key, and answers requests if it gets the name."""
         youngest = self._idle[-4:]
         name, _ = rng.choice(rng.choices([self._serving, youngest, self._idle], weights=[20, 24, 56])[0])
         vault = self._register("squat", self._testbed.pick(rng), name, self._second_key, 3)
-        if vault.answer == ACCEPTED and next(successes) < LINGERING_SESSIONS:
-            self._workers.once(self._serve, vault, "stranger")
+        if vault.answer == ACCEPTED and self._places.acquire(blocking=False):
+            self._workers.once(self._linger, vault)
         else:
             vault.close()
+
+    def _linger(self, vault: Vault) -> None:
+        self._serve(vault, "stranger")
+        self._places.release()
+
+    def _travel(self, rng: Random, name: str, key: Key) -> None:
+        for node, until in journey(self._testbed, rng, self._workers):
+            with self._register("register", node, name, key, 4) as vault:
+                if vault.answer != ACCEPTED:
+                    return
+                self._serve(vault, "owner", until)
 
     def _stay_registered(self, rng, name, key):
         with self._register("register", self._testbed.pick(rng), name, key, 4) as vault:
             if vault.answer == ACCEPTED:
                 self._serve(vault, "owner")
 
-    def _serve(self, vault, role):
-        """Answers requests with its role and its node, until the session or the run ends."""
+    def _serve(self, vault, role, until=math.inf):
+        """Answers requests with its role and its node, until the session, the stay or the run ends."""
         where = {"name": vault.name, "node": vault.node.name}
         since = last_heartbeat = self._history.now()
         with vault:
-            while self._workers.is_running and not vault.has_ended and vault.answer == ACCEPTED:
+            while self._workers.may_stay(until) and not vault.has_ended and vault.answer == ACCEPTED:
                 if self._history.now() > last_heartbeat + HEARTBEAT_SECONDS:
                     last_heartbeat = self._history.now()
                     vault.heartbeat()

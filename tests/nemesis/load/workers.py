@@ -4,11 +4,14 @@ import itertools
 import random
 import threading
 import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 # Receivers get this long for the last blobs and responses.
 DRAIN_SECONDS = 4
 JOIN_SECONDS = 60
+JOBS_AT_ONCE = 8
 
 _numbers = itertools.count(1)
 
@@ -25,10 +28,19 @@ class Workers:
         self._seed = seed
         self._threads = []
 
+    def may_stay(self, until: float) -> bool:
+        """Whether a receiver keeps its connection. None moves on while the last blobs and responses are under way."""
+        return self.is_running and (time.monotonic() < until or not self.is_sending)
+
     def once(self, job, *arguments):
         thread = threading.Thread(target=job, args=arguments, daemon=True)
         thread.start()
         self._threads.append(thread)
+
+    def each(self, job: Callable[..., None], calls: list[tuple[object, ...]]) -> None:
+        """Calls `job` with each list of arguments, a few at a time, and waits for all."""
+        with ThreadPoolExecutor(JOBS_AT_ONCE) as pool:
+            list(pool.map(lambda arguments: job(*arguments), calls))
 
     def while_sending(self, job, *arguments):
         self.repeat(lambda: self.is_sending, job, *arguments)

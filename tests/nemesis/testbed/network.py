@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from testbed.system import run
 
 SUBNET = "10.77.0"
+# Packets between regions pass the machine of this name.
+ROUTER = "router"
 OUTER_NAMESPACE = "NEMESIS_OUTER_NAMESPACE"
 
 
@@ -93,5 +95,5 @@ def both_ways(these, those, protocol=None):
 
 
 def random_share(percent):
-    """Rules for a share of all packets between machines."""
-    return [f"ether type ip numgen random mod 100 lt {percent}"]
+    """Rules for a share of all packets between machines. Those that pass the router are exposed only once."""
+    return [f'iifname != "to-{ROUTER}" ether type ip numgen random mod 100 lt {percent}']

@@ -1,24 +1,30 @@
 """Faults of the network. Each is a context manager that drops packets, and yields a description of the cut."""
 
 import threading
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from random import Random
 
 from testbed.network import both_ways, one_way, random_share
+from testbed.node import Node
+from testbed.setups import SMALLEST_CLUSTER, Testbed
 
 LOSS_PERCENT = 20
+# The usual load overfills a line of this rate.
+CONGESTED_MBIT = 0.1
 
 
-def _cluster(testbed, rng):
+def _cluster(testbed, rng, among=None):
     """The members of one cluster, in the order in which a cut takes them."""
-    return testbed.victims(rng, rng.choice(testbed.clusters))
+    return testbed.victims(rng, rng.choice(among or testbed.clusters))
 
 
 def _split(nodes, size):
     return nodes[:size], nodes[size:]
 
 
-def _minority_and_rest(testbed, rng):
-    nodes = _cluster(testbed, rng)
+def _minority_and_rest(testbed, rng, among=None):
+    nodes = _cluster(testbed, rng, among)
     return _split(nodes, rng.randint(1, len(nodes) // 2))
 
 
@@ -47,7 +53,8 @@ def isolate(testbed, rng):
 
 def bridge(testbed, rng):
     """Two sides cannot reach each other, and both reach one node in the middle."""
-    nodes = _cluster(testbed, rng)
+    large = [cluster for cluster in testbed.clusters if len(testbed.members(cluster)) >= SMALLEST_CLUSTER]
+    nodes = _cluster(testbed, rng, large)
     return _cut(testbed, *_split(nodes[1:], len(nodes) // 2))
 
 
@@ -104,32 +111,58 @@ def _cut_from_database(testbed, nodes, others=()):
 
 
 def database_some(testbed, rng):
-    nodes = _cluster(testbed, rng)
+    nodes = _cluster(testbed, rng, [testbed.database_cluster])
     return _cut_from_database(testbed, nodes[: rng.randint(1, len(nodes) - 1)])
 
 
 def database_all(testbed, _rng):
-    return _cut_from_database(testbed, testbed.nodes[:])
+    return _cut_from_database(testbed, testbed.members(testbed.database_cluster))
 
 
 def database_split(testbed, rng):
     """The cluster splits, and only one side reaches the database."""
-    return _cut_from_database(testbed, *rng.sample(_minority_and_rest(testbed, rng), 2))
+    return _cut_from_database(testbed, *rng.sample(_minority_and_rest(testbed, rng, [testbed.database_cluster]), 2))
 
 
-def _both_clusters(testbed, rng):
+def _two_regions(testbed, rng):
     return [testbed.members(cluster) for cluster in rng.sample(testbed.clusters, 2)]
 
 
+def _region_and_rest(testbed: Testbed, rng: Random) -> tuple[list[Node], list[Node]]:
+    region = rng.choice(testbed.clusters)
+    return testbed.members(region), [node for node in testbed.nodes if node.cluster != region]
+
+
 def regions(testbed, rng):
-    return _cut(testbed, *_both_clusters(testbed, rng))
+    """One line falls silent. The regions at its ends still reach the third."""
+    return _cut(testbed, *_two_regions(testbed, rng))
+
+
+def regions_isolate(testbed: Testbed, rng: Random) -> AbstractContextManager[str]:
+    return _cut(testbed, *_region_and_rest(testbed, rng))
+
+
+@contextmanager
+def regions_reset(testbed: Testbed, rng: Random) -> Iterator[str]:
+    """A region's connections end as soon as they are used, and new ones are refused."""
+    these, those = _region_and_rest(testbed, rng)
+    with testbed.out_of_reach(these, those), testbed.lines.resetting(both_ways(these, those, "tcp")):
+        yield f"{these} | {those}"
+
+
+@contextmanager
+def regions_congested(testbed: Testbed, rng: Random) -> Iterator[str]:
+    """A line works, but answers come late."""
+    ends = rng.sample(testbed.clusters, 2)
+    with testbed.out_of_reach(*map(testbed.members, ends)), testbed.lines.narrowed(ends, CONGESTED_MBIT):
+        yield f"{' and '.join(ends)} at {CONGESTED_MBIT} Mbit/s"
 
 
 def regions_oneway(testbed, rng):
-    return _cut_one_way(testbed, *_both_clusters(testbed, rng))
+    return _cut_one_way(testbed, *_two_regions(testbed, rng))
 
 
 def regions_some(testbed, rng):
-    """Some nodes of one cluster cannot reach the other cluster."""
-    these, those = _both_clusters(testbed, rng)
+    """Some nodes of one region cannot reach another region."""
+    these, those = _two_regions(testbed, rng)
     return _cut(testbed, rng.sample(these, rng.randint(1, len(these) - 1)), those)

@@ -5,12 +5,15 @@ One thread runs them all, so no two hit a node at the same time.
 
 import signal
 import time
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager
+from pathlib import Path
 
-from testbed.setups import SMALLEST_CLUSTER
+from testbed.setups import Testbed
 from testbed.system import comes_true
 
 MOST_NODES = 7
+MOST_FEDERATED_NODES = 9
 READY_SECONDS = 30
 # A starting node tries to reach its database for so long, and then exits.
 DATABASE_PATIENCE_SECONDS = 30
@@ -69,6 +72,27 @@ def _stop(testbed, node):
 
 
 @contextmanager
+def _rolled(testbed: Testbed, binary: Path) -> Iterator[str]:
+    """Restarts the nodes of the old region with this binary, one at a time, as the manual says."""
+    nodes = testbed.members(testbed.old_cluster)
+    testbed.binaries[testbed.old_cluster] = binary
+    yield f"{nodes} to {binary}"
+    for node in nodes:
+        with testbed.out_of_reach([node]):
+            _stop(testbed, node)
+            node.binary = binary
+            _bring_up(testbed, [node])
+
+
+def roll_up(testbed: Testbed) -> AbstractContextManager[str]:
+    return _rolled(testbed, testbed.plan.binary)
+
+
+def roll_back(testbed: Testbed) -> AbstractContextManager[str]:
+    return _rolled(testbed, testbed.plan.old_binary)
+
+
+@contextmanager
 def blackout(testbed, rng):
     """All nodes die at once, and each is alone or in a small company for a while after it is back."""
     nodes = rng.sample(testbed.nodes, len(testbed.nodes))
@@ -83,7 +107,7 @@ def blackout(testbed, rng):
 
 @contextmanager
 def _joined(testbed, rng, count):
-    count = min(count, MOST_NODES - len(testbed.nodes))
+    count = min(count, (MOST_FEDERATED_NODES if testbed.is_federation else MOST_NODES) - len(testbed.nodes))
     nodes = [testbed.add_node(rng.choice(testbed.clusters)) for _ in range(count)]
     _bring_up(testbed, nodes)
     yield str(nodes)
@@ -101,11 +125,11 @@ def grow(testbed, rng):
 @contextmanager
 def leave(testbed, rng):
     """A node is removed as the manual says. The old node and the one with the wrong clock stay."""
-    spare = [node for node in testbed.nodes if len(testbed.members(node.cluster)) > SMALLEST_CLUSTER]
+    spare = [node for node in testbed.nodes if testbed.can_spare(node)]
     spare = [node for node in spare if node not in (testbed.old_node, testbed.skewed_node)]
     nodes = rng.sample(spare, min(1, len(spare)))
     for node in nodes:
-        if testbed.database:
+        if node.cluster == testbed.database_cluster:
             _stop(testbed, node)
             testbed.remove_node(node)
         else:

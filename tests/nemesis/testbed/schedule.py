@@ -4,12 +4,17 @@ import itertools
 import random
 import threading
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 
+from history import History
 from testbed import network_faults, node_faults
+from testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, Testbed
+from timing import SPREAD_SECONDS
 
 NETWORK = ["halves", "isolate", "bridge", "pair", "oneway", "udp", "tcp", "loss", "flap"]
 DATABASE = ["database_some", "database_all", "database_split"]
-REGIONS = ["regions", "regions_oneway", "regions_some"]
+REGIONS = ["regions", "regions_isolate", "regions_reset", "regions_congested", "regions_oneway", "regions_some"]
 PROCESS = ["kill", "kill2", "pause", "drain", "blackout"]
 MEMBERS = ["join", "leave"]
 CUTS = NETWORK + DATABASE + REGIONS
@@ -19,10 +24,12 @@ PAUSES = [0.3, 1, 2, 4, 7]
 # Nothing more happens while these last, so they are kept short.
 LONGEST = {"join": 0, "leave": 0, "grow": 0, "blackout": 2.5}
 
+Turn = tuple[str, float, float, random.Random]
+
 
 def fault_names(words, setup):
     """Expands the names of groups, and raises `ValueError` for a fault that this set-up does not have."""
-    own = {"postgres": DATABASE, "federation": REGIONS}.get(setup, [])
+    own = (DATABASE if setup in DATABASE_CLUSTERS else []) + (REGIONS if setup in FEDERATIONS else [])
     # The set-up's own cuts are listed twice, so that a short run has some.
     everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"]
     groups = {"network": NETWORK, "database": DATABASE, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
@@ -38,14 +45,28 @@ def fault_names(words, setup):
 def inflict(testbed, names, seed, seconds, overlap=False):
     """Begins faults for so many seconds, and returns when the last is over.
 
-    With `overlap`, the faults of the network and those of nodes run side by side.
+    With `overlap`, the faults of the network and those of nodes run side by side. A region of the old release is
+    upgraded after a third of the time, and rolled back after another.
     """
     cuts, others = [name for name in names if name in CUTS], [name for name in names if name not in CUTS]
     lanes = [lane for lane in (cuts, others) if lane] if overlap else [names]
-    deadline, numbers = time.monotonic() + seconds, itertools.count()
+    turns, numbers = [_turns(lane, seed) for lane in lanes], itertools.count()
+    rolls = ["roll_up", "roll_back"] if testbed.old_cluster else []
+    share = seconds / (len(rolls) + 1)
+    _run_lanes(testbed, turns, share, numbers)
+    for name in rolls:
+        with _recorded(testbed.history, name, next(numbers)), getattr(node_faults, name)(testbed) as description:
+            testbed.history.say(f"{name} {description}")
+        if name == "roll_up":
+            # Only after this pause can the checks demand that names are safe in the upgraded region.
+            time.sleep(testbed.settle + SPREAD_SECONDS + 1)
+        _run_lanes(testbed, turns, share, numbers)
+
+
+def _run_lanes(testbed: Testbed, lanes: list[Iterator[Turn]], seconds: float, numbers: Iterator[int]) -> None:
+    deadline = time.monotonic() + seconds
     threads = [
-        threading.Thread(target=_run_lane, args=(testbed, _turns(lane, seed), deadline, numbers), daemon=True)
-        for lane in lanes
+        threading.Thread(target=_run_lane, args=(testbed, turns, deadline, numbers), daemon=True) for turns in lanes
     ]
     for thread in threads:
         thread.start()
@@ -66,11 +87,16 @@ def _run_lane(testbed, turns, deadline, numbers):
     history = testbed.history
     while time.monotonic() < deadline:
         name, length, pause, rng = next(turns)
-        fault, number = getattr(network_faults if name in CUTS else node_faults, name), next(numbers)
-        history.note("fault", fault=name, number=number)
-        with fault(testbed, rng) as description:
+        fault = getattr(network_faults if name in CUTS else node_faults, name)
+        with _recorded(history, name, next(numbers)), fault(testbed, rng) as description:
             history.say(f"{name} {description}")
             time.sleep(length)
-        history.note("fault-over", number=number)
-        history.say(f"{name} is over")
         time.sleep(max(0, min(pause, deadline - time.monotonic())))
+
+
+@contextmanager
+def _recorded(history: History, name: str, number: int) -> Iterator[None]:
+    history.note("fault", fault=name, number=number)
+    yield
+    history.note("fault-over", number=number)
+    history.say(f"{name} is over")

@@ -1,4 +1,4 @@
-"""The nodes of a run, in one of four set-ups."""
+"""The nodes of a run, in one of the set-ups."""
 
 import secrets
 import shutil
@@ -6,17 +6,26 @@ import tempfile
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from random import Random
 
 from testbed.clock import skewed_clock
 from testbed.database import running_database
+from testbed.lines import REGIONS, Lines
 from testbed.network import Network
 from testbed.node import Node
 from testbed.system import comes_true
+from timing import settle_seconds
 
-SETUPS = ("cluster", "postgres", "federation", "mixed")
+FEDERATIONS = ("federation", "federation-postgres", "federation-mixed")
+SETUPS = ("cluster", "postgres", "mixed", *FEDERATIONS)
+# These set-ups have a cluster that uses PostgreSQL, or one that starts with the old release.
+DATABASE_CLUSTERS = {"postgres": "main", "federation-postgres": "us"}
+OLD_CLUSTERS = {"federation-mixed": "us"}
 FEDERATION_PORT = 7402
 # Some faults need a node between two others.
 SMALLEST_CLUSTER = 3
+# One region of that size is enough, and spares a small machine two nodes.
+SMALLEST_REGIONS = dict(zip(REGIONS, (SMALLEST_CLUSTER, 2, 2), strict=True))
 
 
 @dataclass
@@ -30,6 +39,7 @@ class Plan:
     old_binary: Path | None = None
     postgres_programs: Path | None = None
     settings: dict = field(default_factory=dict)
+    mbit: float = 10
 
 
 class Testbed:
@@ -38,7 +48,13 @@ class Testbed:
     def __init__(self, plan, history, folder):
         self.plan, self.history = plan, history
         self.network = Network(folder)
-        self.clusters = ["eu", "us"] if plan.setup == "federation" else ["main"]
+        self.is_federation = plan.setup in FEDERATIONS
+        self.clusters = REGIONS if self.is_federation else ["main"]
+        self.database_cluster, self.old_cluster = DATABASE_CLUSTERS.get(plan.setup), OLD_CLUSTERS.get(plan.setup)
+        # A node that joins a cluster runs this binary.
+        self.binaries = {name: plan.old_binary if name == self.old_cluster else plan.binary for name in self.clusters}
+        # Faults are given this long to lose their effects.
+        self.settle = settle_seconds(self._family())
         # The members change while faults add and remove nodes.
         self.nodes = []
         self.all_nodes_ever = []
@@ -46,7 +62,7 @@ class Testbed:
         self.must_serve = []
         # A load with few clients enters the node of each here, so that the faults do not miss them.
         self.in_use = {}
-        self.database = self.old_node = self.skewed_node = None
+        self.lines = self.database = self.old_node = self.skewed_node = None
         self._folder = folder
         self._settings = {cluster: {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)} for cluster in self.clusters}
 
@@ -57,6 +73,13 @@ class Testbed:
         """Any node that runs, as a load balancer would choose it."""
         nodes = self.members(cluster) if cluster else self.nodes[:]
         return rng.choice([node for node in nodes if node.runs()] or nodes)
+
+    def pick_abroad(self, rng: Random, node: Node) -> Node:
+        """Any node of another region than this node's."""
+        return self.pick(rng, rng.choice([cluster for cluster in self.clusters if cluster != node.cluster]))
+
+    def can_spare(self, node: Node) -> bool:
+        return len(self.members(node.cluster)) > SMALLEST_REGIONS.get(node.cluster, SMALLEST_CLUSTER)
 
     def victims(self, rng, cluster=None):
         """The nodes in the order in which a fault takes them: at random, but those in use first."""
@@ -75,7 +98,10 @@ class Testbed:
     def add_node(self, cluster):
         """Adds a member, which is not started yet."""
         machine = self.network.add_machine(f"n{len(self.all_nodes_ever) + 1}")
-        node = Node(machine, cluster, self.plan.binary, self._folder, self._settings[cluster] | self.plan.settings)
+        if self.lines:
+            self.lines.connect(machine, cluster)
+        settings = self._settings[cluster] | self.plan.settings
+        node = Node(machine, cluster, self.binaries[cluster], self._folder, settings)
         self.history.note("node", node=node.name, cluster=cluster)
         self.all_nodes_ever.append(node)
         self.nodes.append(node)
@@ -96,6 +122,9 @@ class Testbed:
 
     def describe_views(self):
         return str({node: self._view(node) for node in self.nodes})
+
+    def _family(self) -> str:
+        return "federation" if self.is_federation else self.plan.setup
 
     def _view(self, node):
         metrics = node.metrics()
@@ -118,17 +147,20 @@ class Testbed:
     def _share_database(self, cleanup):
         self.database = self.network.add_machine("db")
         server = running_database(self.plan.postgres_programs, self.database, self._folder / "postgres.log")
-        self._settings["main"] |= cleanup.enter_context(server)
+        self._settings[self.database_cluster] |= cleanup.enter_context(server)
 
-    def _federate(self):
+    def _federate(self, cleanup: ExitStack) -> None:
+        self.lines = Lines(self.network, self.plan.mbit)
+        cleanup.callback(self.lines.close)
         secret = secrets.token_hex(32)
-        for cluster, other in zip(self.clusters, reversed(self.clusters), strict=True):
+        for cluster in self.clusters:
+            peers = [f"https://{other}.test:{FEDERATION_PORT}" for other in self.clusters if other != cluster]
             self._settings[cluster] |= {
                 "RELAY_REGION": cluster,
                 "RELAY_FEDERATION_ENABLED": "true",
                 "RELAY_FEDERATION_SECRET": secret,
                 "RELAY_FEDERATION_ADDR": f"0.0.0.0:{FEDERATION_PORT}",
-                "RELAY_FEDERATION_PEERS": f"https://{other}.test:{FEDERATION_PORT}",
+                "RELAY_FEDERATION_PEERS": ",".join(peers),
             }
 
     def _add_first_nodes(self):
@@ -147,14 +179,15 @@ class Testbed:
 
     def set_up(self, cleanup):
         """Starts everything, and leaves it to the exit stack `cleanup` to end it."""
-        if self.plan.setup == "postgres":
+        if self.database_cluster:
             self._share_database(cleanup)
-        if self.plan.setup == "federation":
-            self._federate()
+        if self.is_federation:
+            self._federate(cleanup)
         cleanup.callback(self._kill_all)
         self._add_first_nodes()
         old_node = self.old_node and self.old_node.name
-        self.history.note("setup", setup=self.plan.setup, skew=self.plan.skew, old_node=old_node)
+        special = {"old_node": old_node, "old_cluster": self.old_cluster, "database_cluster": self.database_cluster}
+        self.history.note("setup", setup=self._family(), skew=self.plan.skew, **special)
         for node in self.nodes:
             self.start(node)
         if not self.becomes_whole(60):

@@ -1,0 +1,125 @@
+"""Works out when each region must know the owner of a name, and where a second key may have won it for good.
+
+The load lets a second key ask only for names whose owner already has its answer, so the owner's binding is the older.
+"""
+
+import math
+from collections import defaultdict
+from typing import Any
+
+from checks.run import Run
+from clients.dcp import REFUSED
+from timing import SPREAD_SECONDS
+
+Event = dict[str, Any]
+
+# These are the excuses. `admissions.py` gives the reason for each.
+YOUNG = "young name had two users"
+NOT_COPIED = "name was not copied to or from the old release"
+OLD_CONFLICT = "name keeps two keys from the time of the old release"
+WRONG_CLOCK = "young name stays with the second key"
+WIPED = "young name lost with its disk"
+
+
+class Ownership:
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        # For each name, this has the owner's binding in each region in which the owner made one.
+        self._homes: dict[str, dict[str, Event]] = defaultdict(dict)
+        for event in run.of["bound"]:
+            self._homes[event["name"]].setdefault(self._region(event), event)
+        self._old_periods = self._periods_of_old_release()
+        # An attempt that had no answer may have bound the name too.
+        self._attempts: dict[str, list[Event]] = defaultdict(list)
+        self._lost: dict[tuple[str, str], tuple[float, str]] = {}
+        for squat in sorted(run.of["squat"], key=lambda event: event["opened"]):
+            if squat["said"] != REFUSED:
+                self._attempts[squat["name"]].append(squat)
+                self._note_lasting_effect(squat)
+
+    def is_home(self, name: str, region: str) -> bool:
+        return region in self._homes[name]
+
+    def was_contested(self, name: str, till: float) -> bool:
+        return any(squat["opened"] <= till for squat in self._attempts[name])
+
+    def excuse(self, name: str, region: str, since: float, till: float) -> str | None:
+        """Says why a region may have been wrong about the owner in this time, or returns None."""
+        return self._passing_excuse(name, region, since, till) or self.lasting_excuse(name, region, till)
+
+    def lasting_excuse(self, name: str, region: str, till: float = math.inf) -> str | None:
+        since, excuse = self._lost.get((name, region), (math.inf, None))
+        return excuse if since <= till else None
+
+    def _passing_excuse(self, name: str, region: str, since: float, till: float) -> str | None:
+        run, homes = self._run, self._homes[name]
+        has_fault = bool(run.faults_between(since, till))
+        if region in homes:
+            # The nodes of a healthy cluster ask each other, and those of a database share their bindings.
+            is_young = since < self._spread_by(homes[region]["t"])
+            return YOUNG if is_young and has_fault and region != run.database_cluster else None
+        if since < self._spread_by(self._first_binding(name)["t"]):
+            return YOUNG
+        return NOT_COPIED if has_fault and self._lacks_copy(name, region, since, till) else None
+
+    def _lacks_copy(self, name: str, region: str, since: float, till: float) -> bool:
+        """Other regions keep the copies that they got from a region before it was rolled back."""
+        if region == self._run.old_cluster:
+            return self._meets_old_release(since, till)
+        if set(self._homes[name]) != {self._run.old_cluster}:
+            return False
+        copied = self._spread_by(self._first_binding(name)["t"])
+        for began, over in self._old_periods:
+            if began <= copied:
+                copied = max(copied, over)
+        return since < copied
+
+    def _note_lasting_effect(self, squat: Event) -> None:
+        run, name, since = self._run, squat["name"], squat["opened"]
+        excuse = self._passing_excuse(name, self._region(squat), since, squat["t"])
+        regions = set(run.cluster_of.values())
+        if self._was_wiped_while_young(name, squat["t"]):
+            cause = WIPED
+        elif excuse == YOUNG and run.skew:
+            cause = WRONG_CLOCK
+        elif excuse and self._meets_old_release(since, self._spread_by(squat["t"])):
+            # The regions of the current release still agree with each other, and the owner keeps its own region.
+            cause = OLD_CONFLICT
+            is_from_old = set(self._homes[name]) == {run.old_cluster}
+            regions = (regions if is_from_old else {run.old_cluster}) - set(self._homes[name])
+        else:
+            return
+        for region in regions:
+            self._lost.setdefault((name, region), (since, cause))
+
+    def _was_wiped_while_young(self, name: str, till: float) -> bool:
+        """Whether a fault may have kept a binding on one disk, which was wiped before that fault had settled."""
+        run, binding = self._run, self._first_binding(name)
+        ends = [fault.over + run.settle for fault in run.faults_between(binding["t"], binding["t"])]
+        return bool(ends) and run.was_wiped(binding["node"], binding["t"], min(till, max(ends)))
+
+    def _spread_by(self, since: float) -> float:
+        """The end of the first stretch that is free of faults and their effects, and long enough to copy a binding."""
+        for fault in self._run.faults:
+            if fault.began <= since + SPREAD_SECONDS:
+                since = max(since, fault.over + self._run.settle)
+        return since + SPREAD_SECONDS
+
+    def _periods_of_old_release(self) -> list[tuple[float, float]]:
+        """Each lasts from the start or from a rollback until the upgraded region has compared its bindings."""
+        periods = [(0.0, math.inf)] if self._run.old_cluster else []
+        for fault in self._run.faults:
+            if fault.name == "roll_up":
+                periods[-1] = (periods[-1][0], self._spread_by(fault.over))
+            elif fault.name == "roll_back":
+                periods.append((fault.began, math.inf))
+        return periods
+
+    def _meets_old_release(self, since: float, till: float) -> bool:
+        return any(began <= till and since < over for began, over in self._old_periods)
+
+    def _first_binding(self, name: str) -> Event:
+        return next(iter(self._homes[name].values()))
+
+    def _region(self, event: Event) -> str:
+        return str(self._run.cluster_of[event["node"]])

@@ -1,0 +1,19 @@
+"""The route of a client that changes region."""
+
+import time
+from collections.abc import Iterator
+from random import Random
+
+from load.workers import Workers
+from testbed.node import Node
+from testbed.setups import Testbed
+
+STAY_SECONDS = (3, 10)
+
+
+def journey(testbed: Testbed, rng: Random, workers: Workers) -> Iterator[tuple[Node, float]]:
+    """Yields nodes, each in another region than the one before, with the monotonic time to leave it."""
+    node = testbed.pick(rng)
+    while workers.is_running:
+        yield node, time.monotonic() + rng.uniform(*STAY_SECONDS)
+        node = testbed.pick_abroad(rng, node)
