@@ -16,6 +16,7 @@
 //! | `GROWTH_BENCH_BINDINGS=5000000` | other numbers of bindings. Leave it empty for a release that does not spread them |
 //! | `GROWTH_BENCH_SHARE=0.2` | does a fifth of everything |
 
+mod bindings;
 #[allow(dead_code, reason = "only the client is used")]
 mod calls;
 mod operations;

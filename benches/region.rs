@@ -1,15 +1,41 @@
-//! Requests that cross from one region to another, compared with requests between two nodes of a cluster.
+//! The cost of crossing from one region to another, in three parts:
 //!
-//! One cluster has two nodes and the other has one. All run on this machine, so the distance between regions does not
-//! count. The vault is at the node that answers the other region, or at its neighbour.
+//! * `cpu` compares requests between regions with requests between two nodes of a cluster, without any distance.
+//! * `distance` counts the round trips of requests, blobs and backlogs on a delayed line, beside NATS gateways.
+//! * `bindings` has a new region copy many key bindings over a narrow line while clients are served.
 //!
-//! `cargo bench --bench region`
+//! `cargo bench --bench region`. These variables change what it does:
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `REGION_BENCH_PARTS=distance,bindings` | runs only these parts |
+//! | `REGION_BENCH_SIDES=relay` | runs only these of `nats` and `relay` in `distance` |
+//! | `REGION_BENCH_ROWS=blob,large-backlog` | runs only these rows of `distance` |
+//! | `REGION_BENCH_ROUNDS=9` | runs nine rounds of each row in place of five |
+//! | `REGION_BENCH_TRIP_MS=300` | sets the round trip of the line, in place of 150 ms |
+//! | `REGION_BENCH_MBIT=50` | sets its rate, in place of 100 Mbit/s in `distance` and 10 in `bindings` |
+//! | `REGION_BENCH_BINDINGS=5000` | copies this many bindings in place of 100,000 |
+//! | `REGION_BENCH_BINARY=old` | measures this binary in `distance` and `bindings`, in place of the one just built |
 
+mod bindings;
+#[allow(dead_code, reason = "this benchmark uses only the clients and the NATS server")]
+mod brokers;
+mod distance;
 mod rounds;
 mod servers;
 
+use brokers::options::chosen;
 use rounds::{LOADS, await_route, compare};
 use servers::{Server, free_port};
+
+#[derive(Clone, Copy)]
+enum Part {
+    Cpu,
+    Distance,
+    Bindings,
+}
+
+const PARTS: [(&str, Part); 3] = [("cpu", Part::Cpu), ("distance", Part::Distance), ("bindings", Part::Bindings)];
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -17,6 +43,20 @@ async fn main() -> anyhow::Result<()> {
     if std::env::args().any(|argument| argument == "--test") {
         return Ok(());
     }
+    for (_, part) in chosen("REGION_BENCH_PARTS", &PARTS)? {
+        match part {
+            Part::Cpu => compare_cpu().await?,
+            Part::Distance => distance::table::measure().await?,
+            Part::Bindings => distance::new_region::measure().await?,
+        }
+        println!();
+    }
+    Ok(())
+}
+
+/// One cluster has two nodes and the other has one. The vault is at the node that answers the other region, or at its
+/// neighbour.
+async fn compare_cpu() -> anyhow::Result<()> {
     let (eu, us, gossip) = (free_port()?, free_port()?, free_port()?);
     let answers = Server::relay_in(("the node that answers", "eu"), (gossip, None), (eu, us))?;
     let neighbour = Server::relay_in(("its neighbour", "eu"), (free_port()?, Some(gossip)), (free_port()?, us))?;

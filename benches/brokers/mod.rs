@@ -2,16 +2,16 @@
 //! in `bare` takes the relay's clients. `tasks` runs the clients of a load, and `round` measures it.
 
 pub mod bare;
-mod client;
+pub mod client;
 mod cpu;
-mod messages;
-mod nats;
+pub mod messages;
+pub mod nats;
 pub mod options;
-mod relay;
+pub mod relay;
 pub mod report;
 mod round;
 mod tasks;
-mod websocket;
+pub mod websocket;
 
 use std::fmt;
 use std::time::Duration;

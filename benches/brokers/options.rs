@@ -41,7 +41,7 @@ impl Options {
 }
 
 /// Returns the entries that a variable lists, in its order, or all if it is not set.
-fn chosen<T: Copy>(variable: &str, all: &[(&'static str, T)]) -> anyhow::Result<Vec<(&'static str, T)>> {
+pub fn chosen<T: Copy>(variable: &str, all: &[(&'static str, T)]) -> anyhow::Result<Vec<(&'static str, T)>> {
     let Ok(list) = env::var(variable) else { return Ok(all.to_vec()) };
     let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();
     let find = |wanted| {
@@ -51,7 +51,8 @@ fn chosen<T: Copy>(variable: &str, all: &[(&'static str, T)]) -> anyhow::Result<
     list.split(',').map(find).collect()
 }
 
-fn number<T: FromStr + PartialOrd + Display>(
+/// Returns the number in a variable, or the default if it is not set.
+pub fn number<T: FromStr + PartialOrd + Display>(
     variable: &str,
     default: T,
     range: RangeInclusive<T>,

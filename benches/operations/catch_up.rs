@@ -2,25 +2,17 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use futures::future::try_join_all;
 use waystation::bench::process::usage;
-use waystation::cluster::claims::bindings::{Binding, Bindings};
-use waystation::domain::clock::Epoch;
-use waystation::domain::principal::Principal;
-use waystation::runtime::time::now;
 use waystation::security::ed25519::SigningKey;
 use waystation::store::RocksStore;
 use waystation::store::data_dir::STORE;
 
 use super::cluster::{Cluster, Node};
 use super::mailbox;
-
-/// Bindings that are written at a time.
-const PAGE: usize = 1_000;
+use crate::bindings::{describe, fill};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -65,20 +57,6 @@ pub async fn measure(binary: &Path, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Writes bindings like those of mailbox clients, whose name is their key in hexadecimal.
-async fn fill(directory: &Path, count: usize) -> anyhow::Result<()> {
-    let bindings = Bindings::new(Arc::new(RocksStore::open(&directory.join(STORE))?));
-    let bind = async |_| {
-        let key = rand::random::<[u8; 32]>();
-        let binding = Binding { key: key.to_vec().into(), bound_at: Epoch(now().0 << 16) };
-        bindings.merge(&Principal::mailbox_client(&hex::encode(key)), binding).await
-    };
-    for first in (0..count).step_by(PAGE) {
-        try_join_all((first..count.min(first + PAGE)).map(bind)).await?;
-    }
-    Ok(())
-}
-
 fn received(node: &Node) -> anyhow::Result<f64> {
     node.server.metric("waystation_bindings_received_total")
 }
@@ -98,9 +76,4 @@ async fn visit_until(
         tokio::time::sleep(PAUSE).await;
     }
     Ok(times)
-}
-
-fn describe(mut times: Vec<Duration>) -> String {
-    times.sort();
-    format!("median {:.1?}, longest {:.1?} of {}", times[times.len() / 2], times[times.len() - 1], times.len())
 }

@@ -78,11 +78,20 @@ impl Server {
         Ok(server)
     }
 
-    /// Reads a metric without labels.
-    pub fn metric(&self, name: &str) -> anyhow::Result<f64> {
+    fn metrics(&self) -> io::Result<String> {
         let mut stream = TcpStream::connect(self.address.trim_start_matches("ws://"))?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
-        let text = io::read_to_string(stream)?;
+        io::read_to_string(stream)
+    }
+
+    /// Whether a link to a federated cluster is up.
+    pub fn is_federated(&self) -> io::Result<bool> {
+        Ok(self.metrics()?.lines().any(|line| line.starts_with("waystation_federation_up{") && line.ends_with(" 1")))
+    }
+
+    /// Reads a metric without labels.
+    pub fn metric(&self, name: &str) -> anyhow::Result<f64> {
+        let text = self.metrics()?;
         let mut values = text.lines().filter_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         Ok(values.next().with_context(|| format!("{} has no metric {name}", self.name))?.trim().parse()?)
     }

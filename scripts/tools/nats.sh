@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Make sure of a current nats-server, and print its path. benches/broker.rs runs this.
+# Make sure of a current nats-server, and print its path. benches/broker.rs and benches/region.rs run this.
 #
 # It comes from the wheel that the makers of NATS publish, because distributions are several releases behind. One on the
 # PATH is used instead if it is at least as new.

@@ -51,7 +51,7 @@ pub async fn messages_left(node: &Server) -> anyhow::Result<u64> {
 }
 
 /// Calls the API of JetStream on a connection of its own.
-async fn call(node: &Server, operation: &str, request: Option<Value>) -> anyhow::Result<Value> {
+pub async fn call(node: &Server, operation: &str, request: Option<Value>) -> anyhow::Result<Value> {
     let inbox = format!("_INBOX.{}", messages::random_name());
     let (mut socket, mut reader) = subscribe(node, &inbox).await?;
     let request = body(&request.as_ref().map(Value::to_string).unwrap_or_default());
@@ -92,7 +92,8 @@ pub async fn pair(first: &Server, last: &Server, name: &str, bytes: usize) -> an
     })
 }
 
-async fn publisher(
+/// Connects a publisher that writes to these mailboxes in turn.
+pub async fn publisher(
     node: &Server,
     name: &str,
     mailboxes: impl IntoIterator<Item = String>,
@@ -128,9 +129,10 @@ impl Protocol for Publisher {
     }
 }
 
-struct Consumer {
-    reader: Reader,
-    bytes: usize,
+/// Acknowledges messages, which must have this many bytes.
+pub struct Consumer {
+    pub reader: Reader,
+    pub bytes: usize,
 }
 
 impl Protocol for Consumer {

@@ -1,7 +1,7 @@
 //! The side of NATS: its servers, and the clients of request-reply and of JetStream.
 
 pub mod jetstream;
-mod protocol;
+pub mod protocol;
 pub mod requests;
 
 use std::fs;
@@ -12,6 +12,9 @@ use anyhow::{Context, ensure};
 
 use super::{Broker, Kind, Work};
 use crate::servers::{Server, free_port, local};
+
+/// The settings for streams that sync each message to disk, as the relay does.
+pub const JETSTREAM: &str = "jetstream { store_dir: streams, sync_interval: always }";
 
 /// The program `nats-server`.
 pub struct Nats {
@@ -41,10 +44,10 @@ impl Nats {
             let name = server_name(index);
             let mut settings = vec![format!("server_name: {name}"), format!("server_tags: [{name}]")];
             if route_ports.len() > 1 {
-                settings.push(self.cluster(*port, &route_ports));
+                settings.push(self.cluster("bench", *port, &route_ports));
             }
             if matches!(work, Work::Stores | Work::Deliveries) {
-                settings.push("jetstream { store_dir: streams, sync_interval: always }".to_owned());
+                settings.push(JETSTREAM.to_owned());
             }
             nodes.push(self.serve(&settings.join("\n"))?);
         }
@@ -52,14 +55,19 @@ impl Nats {
     }
 
     /// The settings for routes with TLS between the servers at these ports.
-    fn cluster(&self, own_port: u16, ports: &[u16]) -> String {
-        let (certificate, key) = (self.files.path().join("certificate.pem"), self.files.path().join("key.pem"));
-        let tls = format!("tls {{ cert_file: {certificate:?}, ca_file: {certificate:?}, key_file: {key:?} }}");
+    pub fn cluster(&self, name: &str, own_port: u16, ports: &[u16]) -> String {
         let routes: Vec<_> = ports.iter().map(|port| format!("nats://{}", local(*port))).collect();
-        format!("cluster {{ name: bench, listen: {:?}, routes: {routes:?}, {tls} }}", local(own_port))
+        format!("cluster {{ name: {name}, listen: {:?}, routes: {routes:?}, {} }}", local(own_port), self.tls())
     }
 
-    fn serve(&self, further: &str) -> anyhow::Result<Server> {
+    /// The settings for TLS between servers.
+    pub fn tls(&self) -> String {
+        let (certificate, key) = (self.files.path().join("certificate.pem"), self.files.path().join("key.pem"));
+        format!("tls {{ cert_file: {certificate:?}, ca_file: {certificate:?}, key_file: {key:?} }}")
+    }
+
+    /// Starts a server with these further settings.
+    pub fn serve(&self, further: &str) -> anyhow::Result<Server> {
         let (port, plain) = (free_port()?, local(free_port()?));
         let (path, websocket) = (self.files.path().join(format!("{port}.conf")), local(port));
         fs::write(
@@ -79,6 +87,6 @@ fn output_of(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// The name of a server is also the tag by which a stream is placed on it.
-fn server_name(index: usize) -> String {
+pub fn server_name(index: usize) -> String {
     format!("node{index}")
 }

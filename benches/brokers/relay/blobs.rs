@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use memchr::memmem::{self, Finder};
 use serde_json::{Value, json};
 
-use crate::brokers::client::{Outbox, Pair, Protocol, Requester, Socket, unexpected};
+use crate::brokers::client::{Client, Outbox, Pair, Protocol, Requester, Socket, unexpected};
 use crate::brokers::messages::{self, Template, blob, digits, string_after};
 use crate::brokers::websocket::BINARY;
 use crate::servers::Server;
@@ -33,20 +33,30 @@ pub async fn sender_alone(node: &Server, name: &str, bytes: usize) -> anyhow::Re
 
 /// Connects a sender and its recipient.
 pub async fn pair(first: &Server, last: &Server, name: &str, bytes: usize) -> anyhow::Result<Pair> {
-    let (sending, sender_id) = connect_with_proof(first, &format!("/sender?{name}")).await?;
-    let (receiving, recipient_id) = connect_with_proof(last, &format!("/recipient?{name}")).await?;
-    let sender =
-        Sender { heads: vec![update_head(name, &sender_id, &recipient_id)], contents: Contents::Raw { bytes } };
-    let head = Template::new(envelope_head(&messages::id(name)) + r#"{"type":"Acknowledgment","message_id":""#);
-    let recipient = Recipient { head, received: 0, bytes };
-    Ok(Pair { requester: (sending, Box::new(sender)), responder: Some((receiving, Box::new(recipient))) })
+    let key = Ed25519KeyPair::generate()?;
+    let requester = sender_to(first, name, &key, bytes).await?;
+    let receiving = connect(last, &format!("/recipient?{name}"), &handshake_with_proof(&key), "CaughtUp").await?;
+    Ok(Pair { requester, responder: Some((receiving, Box::new(Recipient::new(name, bytes)))) })
 }
 
-/// Proves a new key and asks for both extensions, as the JavaScript library does. Returns the client's id too.
-async fn connect_with_proof(node: &Server, path: &str) -> anyhow::Result<(Socket, String)> {
-    let (key, nonce, now) = (Ed25519KeyPair::generate()?, rand::random::<[u8; 32]>(), Timestamp::now().as_second());
+/// Connects a sender that proves a new key, and writes to the mailbox of `recipient`.
+pub async fn sender_to(
+    node: &Server,
+    name: &str,
+    recipient: &Ed25519KeyPair,
+    bytes: usize,
+) -> anyhow::Result<Client<dyn Requester>> {
+    let key = Ed25519KeyPair::generate()?;
+    let socket = connect(node, &format!("/sender?{name}"), &handshake_with_proof(&key), "CaughtUp").await?;
+    let head = update_head(name, &hex::encode(key.public_key()), &hex::encode(recipient.public_key()));
+    Ok((socket, Box::new(Sender { heads: vec![head], contents: Contents::Raw { bytes } })))
+}
+
+/// Proves a key and asks for both extensions, as the JavaScript library does.
+pub fn handshake_with_proof(key: &Ed25519KeyPair) -> Value {
+    let (nonce, now) = (rand::random::<[u8; 32]>(), Timestamp::now().as_second());
     let id = hex::encode(key.public_key());
-    let handshake = json!({
+    json!({
         "type": "Handshake",
         "client_id": id,
         "identity_public_key": id,
@@ -54,15 +64,20 @@ async fn connect_with_proof(node: &Server, path: &str) -> anyhow::Result<(Socket
         "timestamp": now,
         "signature": hex::encode(key.sign(&[&nonce[..], &now.to_be_bytes()].concat())),
         "features": ["answers", "raw"],
-    });
-    Ok((connect(node, path, &handshake, "CaughtUp").await?, id))
+    })
 }
 
-/// Sends a handshake, and waits for a frame of the type `awaited`.
-async fn connect(node: &Server, path: &str, handshake: &Value, awaited: &str) -> anyhow::Result<Socket> {
+/// Connects, and queues a handshake.
+pub async fn open(node: &Server, path: &str, handshake: &Value) -> anyhow::Result<Socket> {
     let mut socket = Socket::open(node, path).await?;
     let head = envelope_head("handshake");
     push_frame(&mut socket.outbox, [head.as_bytes(), handshake.to_string().as_bytes(), b"}"], &[]);
+    Ok(socket)
+}
+
+/// Sends a handshake, and waits for a frame of the type `awaited`.
+pub async fn connect(node: &Server, path: &str, handshake: &Value, awaited: &str) -> anyhow::Result<Socket> {
+    let mut socket = open(node, path, handshake).await?;
     socket.exchange(|message, _| Ok(memmem::find(message, awaited.as_bytes()).is_some().into())).await?;
     Ok(socket)
 }
@@ -118,11 +133,19 @@ impl Protocol for Sender {
     }
 }
 
-struct Recipient {
+pub struct Recipient {
     /// The JSON of an acknowledgment up to the id of the blob.
     head: Template,
     received: usize,
     bytes: usize,
+}
+
+impl Recipient {
+    /// Acknowledges blobs, which must have this many bytes.
+    pub fn new(name: &str, bytes: usize) -> Self {
+        let head = Template::new(envelope_head(&messages::id(name)) + r#"{"type":"Acknowledgment","message_id":""#);
+        Self { head, received: 0, bytes }
+    }
 }
 
 impl Protocol for Recipient {

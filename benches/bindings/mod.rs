@@ -1,0 +1,36 @@
+//! The parts that the measurements of many key bindings share.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use waystation::cluster::claims::bindings::{Binding, Bindings};
+use waystation::domain::clock::Epoch;
+use waystation::domain::principal::Principal;
+use waystation::runtime::time::now;
+use waystation::store::RocksStore;
+use waystation::store::data_dir::STORE;
+
+/// Bindings that are written at a time.
+const PAGE: usize = 1_000;
+
+/// Writes bindings like those of mailbox clients, whose name is their key in hexadecimal.
+pub async fn fill(directory: &Path, count: usize) -> anyhow::Result<()> {
+    let bindings = Bindings::new(Arc::new(RocksStore::open(&directory.join(STORE))?));
+    let bind = async |_| {
+        let key = rand::random::<[u8; 32]>();
+        let binding = Binding { key: key.to_vec().into(), bound_at: Epoch(now().0 << 16) };
+        bindings.merge(&Principal::mailbox_client(&hex::encode(key)), binding).await
+    };
+    for first in (0..count).step_by(PAGE) {
+        try_join_all((first..count.min(first + PAGE)).map(bind)).await?;
+    }
+    Ok(())
+}
+
+/// Sums up how long clients have waited. There must be at least one time.
+pub fn describe(mut times: Vec<Duration>) -> String {
+    times.sort();
+    format!("median {:.1?}, longest {:.1?} of {}", times[times.len() / 2], times[times.len() - 1], times.len())
+}

@@ -1,0 +1,190 @@
+//! A TCP proxy that stands for the network between two regions.
+//!
+//! All connections share its rate in each direction, and a new one costs a round trip. It loses nothing, has no slow
+//! start and counts no packet headers, so a real line is slower.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::tcp::{ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::brokers::options::number;
+
+/// A connection takes the line for at most this long at a time.
+const TURN: Duration = Duration::from_millis(2);
+
+/// A connection books the line this far ahead, so that a late timer leaves no gap.
+const LEAD: Duration = Duration::from_millis(20);
+
+/// Reads of one connection that may be under way. Only a receiver that has stopped reading makes them so many.
+const MAX_UNDER_WAY: usize = 16 << 10;
+
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub round_trip: Duration,
+    mbit: f64,
+}
+
+impl Shape {
+    /// Reads the variables that change the line.
+    pub fn read(default_mbit: f64) -> anyhow::Result<Self> {
+        Ok(Self {
+            round_trip: Duration::from_millis(number("REGION_BENCH_TRIP_MS", 150, 10..=1000)?),
+            mbit: number("REGION_BENCH_MBIT", default_mbit, 1.0..=1000.0)?,
+        })
+    }
+
+    /// The time for which so many bytes occupy one direction.
+    pub fn time_for(self, bytes: usize) -> Duration {
+        Duration::from_secs_f64(bytes as f64 / self.bytes_per_second())
+    }
+
+    fn bytes_per_second(self) -> f64 {
+        self.mbit * 1e6 / 8.0
+    }
+}
+
+impl fmt::Display for Shape {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "a round trip of {} ms and {} Mbit/s each way", self.round_trip.as_millis(), self.mbit)
+    }
+}
+
+/// The line between two ports. Its connections end when it is dropped.
+pub struct Line {
+    pub shape: Shape,
+    /// The servers of the two regions listen on these ports.
+    pub ends: [u16; 2],
+    /// Each of these ports leads over the line to the end with the same index.
+    pub entrances: [u16; 2],
+    /// Each direction leads away from the end with the same index.
+    directions: [Arc<Direction>; 2],
+    _listeners: JoinSet<()>,
+}
+
+impl Line {
+    pub async fn open(shape: Shape, ends: [u16; 2]) -> io::Result<Self> {
+        let directions = ends.map(|_| Arc::new(Direction::new(shape)));
+        let (mut listeners, mut entrances) = (JoinSet::new(), [0; 2]);
+        for (index, entrance) in entrances.iter_mut().enumerate() {
+            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+            *entrance = listener.local_addr()?.port();
+            listeners.spawn(accept(listener, ends[index], directions[1 - index].clone(), directions[index].clone()));
+        }
+        Ok(Self { shape, ends, entrances, directions, _listeners: listeners })
+    }
+
+    pub fn meter(&self) -> Meter<'_> {
+        Meter { line: self, begun: Instant::now(), before: self.carried() }
+    }
+
+    fn carried(&self) -> [usize; 2] {
+        self.directions.each_ref().map(|direction| direction.bookings.lock().bytes)
+    }
+}
+
+/// Counts time and bytes from the moment at which it was made.
+pub struct Meter<'a> {
+    line: &'a Line,
+    begun: Instant,
+    before: [usize; 2],
+}
+
+#[derive(Clone, Copy)]
+pub struct Reading {
+    pub time: Duration,
+    /// Bytes from the first region to the second.
+    pub forth: usize,
+    pub back: usize,
+}
+
+impl Meter<'_> {
+    pub fn read(&self) -> Reading {
+        let [forth, back] = self.line.carried();
+        Reading { time: self.begun.elapsed(), forth: forth - self.before[0], back: back - self.before[1] }
+    }
+}
+
+async fn accept(listener: TcpListener, port: u16, there: Arc<Direction>, back: Arc<Direction>) {
+    let mut connections = JoinSet::new();
+    while let Ok((caller, _)) = listener.accept().await {
+        // A connection that fails is closed, and the servers deal with that as on any network.
+        while connections.try_join_next().is_some() {}
+        connections.spawn(join(caller, port, there.clone(), back.clone()));
+    }
+}
+
+async fn join(mut caller: TcpStream, port: u16, there: Arc<Direction>, back: Arc<Direction>) -> io::Result<()> {
+    sleep(there.shape.round_trip).await;
+    let mut callee = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
+    caller.set_nodelay(true)?;
+    callee.set_nodelay(true)?;
+    let ((from_caller, to_caller), (from_callee, to_callee)) = (caller.split(), callee.split());
+    tokio::try_join!(there.carry(from_caller, to_callee), back.carry(from_callee, to_caller))?;
+    Ok(())
+}
+
+struct Direction {
+    shape: Shape,
+    bookings: Mutex<Bookings>,
+}
+
+struct Bookings {
+    until: Instant,
+    bytes: usize,
+}
+
+impl Direction {
+    fn new(shape: Shape) -> Self {
+        Self { shape, bookings: Mutex::new(Bookings { until: Instant::now(), bytes: 0 }) }
+    }
+
+    /// Returns the time at which the last of these bytes has been sent.
+    fn book(&self, bytes: usize) -> Instant {
+        let mut bookings = self.bookings.lock();
+        bookings.bytes += bytes;
+        bookings.until = bookings.until.max(Instant::now()) + self.shape.time_for(bytes);
+        bookings.until
+    }
+
+    async fn carry(&self, mut source: ReadHalf<'_>, mut sink: WriteHalf<'_>) -> io::Result<()> {
+        let (queue, mut under_way) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_UNDER_WAY);
+        let take = async move {
+            let mut buffer = vec![0; (self.shape.bytes_per_second() * TURN.as_secs_f64()) as usize];
+            loop {
+                // The end of the stream is an empty read, which is delayed like any other.
+                let length = source.read(&mut buffer).await?;
+                let sent = self.book(length);
+                let is_queued = queue.send((sent + self.shape.round_trip / 2, buffer[..length].to_vec())).await.is_ok();
+                if length == 0 || !is_queued {
+                    return io::Result::Ok(());
+                }
+                wait_until(sent - LEAD).await;
+            }
+        };
+        let give = async move {
+            while let Some((arrival, bytes)) = under_way.recv().await {
+                wait_until(arrival).await;
+                sink.write_all(&bytes).await?;
+            }
+            sink.shutdown().await
+        };
+        tokio::try_join!(take, give)?;
+        Ok(())
+    }
+}
+
+/// A timer may take a millisecond even if its time has passed.
+async fn wait_until(time: Instant) {
+    if time > Instant::now() {
+        sleep_until(time).await;
+    }
+}
