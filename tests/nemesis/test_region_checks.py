@@ -228,6 +228,15 @@ class OldRelease(Histories):
         self.store(3, "ap")
         self.expect("stored blob lost")
 
+    def test_only_the_region_of_a_second_key_may_ignore_an_acknowledgment(self) -> None:
+        self.bind(1, "eu")
+        self.squat(25, "us")
+        for time, holder, titles in ((2, "us", []), (3, "ap", ["acknowledged blob came back/calm"])):
+            self.store(time, holder)
+            self.note(60, "acked", blobs=[f"b{time}"], node="eu")
+            self.note(62, "deliver", blob=f"b{time}", box=NAME, node="eu", role="owner", session=1, opened=61)
+            self.expect(*titles)
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -24,7 +24,7 @@ BETWEEN_CLUSTERS = {
     ownership.OLD_CONFLICT: "conflicts from before two regions compared their bindings stay as they are",
     ownership.WRONG_CLOCK: "a wrong clock decides which of two bindings is older",
     ownership.WIPED: "the only store that had the binding was wiped",
-    "blob stayed with the second key": "where a name has two keys, neither reads the other's mail",
+    "blob stayed with the second key": "where a name has two keys, neither may read or delete the other's mail",
 }
 WITH_WRONG_CLOCK = {
     "young vault name stays with the second key": "a wrong clock decides which of two bindings in a split is older",

@@ -76,7 +76,10 @@ class Blobs:
         ack = self._acked.get(delivery["blob"])
         if ack and ack["t"] < delivery["opened"]:
             detail = f"acknowledged at {ack['node']} at {ack['t']:.1f}"
-            yield self._finding("acknowledged blob came back", delivery, detail)
+            finding = self._finding("acknowledged blob came back", delivery, detail)
+            # A store that binds the name to another key ignores the acknowledgment.
+            stays = any(self._is_for_second_key(send["box"], send["node"]) for send in self._sends[delivery["blob"]])
+            yield Finding("blob stayed with the second key", finding.text) if stays else finding
 
     def _check_purged(self, delivery):
         """A purge covers the blobs that were stored before it was asked for, in sessions that open after its answer."""
