@@ -138,6 +138,16 @@ pub trait FederationClient: Send + Sync {
 
     /// The tenant whose quotas a caller uses, or `None` once the caller has disconnected.
     fn tenant(&self, caller: Caller) -> Option<Tenant>;
+
+    /// A name for the cluster behind a link, which is the same for all its addresses, for its nodes in one region, and
+    /// after restarts. The cluster states it itself. `None` until it has answered once.
+    fn identity(&self, cluster: &ClusterName) -> Option<String>;
+
+    /// The same name for the cluster of a caller, or `None` once the caller has disconnected.
+    fn caller_identity(&self, caller: Caller) -> Option<String>;
+
+    /// The callers that are connected to this node.
+    fn callers(&self) -> Vec<Caller>;
 }
 
 /// A service that exchanges messages with federated clusters. Called in the order of arrival; must not block.

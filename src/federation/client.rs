@@ -125,6 +125,19 @@ impl FederationClient for Federation {
         self.inner.inbound.reply(caller, ask, body);
     }
 
+    fn identity(&self, cluster: &ClusterName) -> Option<String> {
+        let status = self.cluster(cluster).ok()?.status();
+        (!status.cluster_id.is_empty()).then(|| format!("{}/{}", status.cluster_id, status.region))
+    }
+
+    fn caller_identity(&self, caller: Caller) -> Option<String> {
+        self.inner.inbound.get(caller).map(|link| format!("{}/{}", link.names.0, link.names.1))
+    }
+
+    fn callers(&self) -> Vec<Caller> {
+        self.inner.inbound.callers()
+    }
+
     fn tenant(&self, caller: Caller) -> Option<Tenant> {
         Some(self.inner.inbound.get(caller)?.tenant)
     }

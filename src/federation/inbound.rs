@@ -58,7 +58,7 @@ pub struct Link {
     /// The tenant whose quotas the link uses.
     pub tenant: Tenant,
     /// The cluster that the caller has named.
-    names: Names,
+    pub names: Names,
     /// A permit for each open request.
     requests: Mutex<Vec<Permit>>,
     _permit: Permit,
@@ -112,6 +112,11 @@ impl Inbound {
             link.requests.lock().pop();
             link.reply(ask, body);
         }
+    }
+
+    /// The nodes that have links to this one.
+    pub fn callers(&self) -> Vec<Caller> {
+        self.links.lock().keys().copied().collect()
     }
 
     /// The clusters that have links to this node.

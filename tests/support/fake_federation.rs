@@ -213,6 +213,18 @@ impl FederationClient for FakeFederation {
         self.real.reply(caller, ask, body);
     }
 
+    fn identity(&self, cluster: &ClusterName) -> Option<String> {
+        self.real.identity(cluster)
+    }
+
+    fn caller_identity(&self, caller: Caller) -> Option<String> {
+        self.real.caller_identity(caller)
+    }
+
+    fn callers(&self) -> Vec<Caller> {
+        self.real.callers()
+    }
+
     fn tenant(&self, caller: Caller) -> Option<Tenant> {
         self.real.tenant(caller)
     }

@@ -105,6 +105,18 @@ impl FederationClient for FakeClient {
 
     fn reply(&self, _: Caller, _: u64, _: reply::Body) {}
 
+    fn identity(&self, cluster: &ClusterName) -> Option<String> {
+        Some(cluster.to_string())
+    }
+
+    fn caller_identity(&self, _: Caller) -> Option<String> {
+        None
+    }
+
+    fn callers(&self) -> Vec<Caller> {
+        Vec::new()
+    }
+
     fn tenant(&self, _: Caller) -> Option<Tenant> {
         None
     }
