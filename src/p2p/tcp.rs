@@ -30,7 +30,7 @@ use crate::security::proxy_protocol::{self, HeaderError, Policy, Source};
 use super::ip::ip_of;
 use super::refusal::ConnectionRefusal;
 use super::streams::SILENCE_TIMEOUT;
-use super::websocket::WebSocket;
+use super::websocket::{self, WebSocket};
 use ports::{ListenAddress, Ports};
 
 const BACKLOG: u32 = 1024;
@@ -169,7 +169,7 @@ pub async fn detect_websocket(stream: TcpStream, metrics: &Metrics) -> io::Resul
     let mut first = [0];
     stream.0.peek(&mut first).await?;
     if first == *b"G" {
-        WebSocket::accept(stream.0, metrics).await.map(Either::Right)
+        websocket::accept(stream.0, metrics).await.map(Either::Right)
     } else {
         Ok(Either::Left(stream))
     }

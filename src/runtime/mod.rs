@@ -16,3 +16,4 @@ pub mod session_info;
 pub mod slot;
 pub mod supervisor;
 pub mod time;
+pub mod websocket;

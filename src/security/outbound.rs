@@ -76,11 +76,17 @@ fn tcp<R>(mut http: HttpConnector<R>, connecting: Duration) -> HttpConnector<R> 
     http
 }
 
+/// Returns the TLS settings for calls to servers whose certificates come from `roots`.
+///
+/// # Errors
+/// Like [`client`].
+pub fn tls(roots: Arc<RootCertStore>) -> Result<ClientConfig, rustls::Error> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()));
+    Ok(builder.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
+}
+
 fn with_tls<C>(roots: Arc<RootCertStore>, connector: C) -> Result<HttpsConnector<C>, rustls::Error> {
-    let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let tls = tls(roots)?;
     Ok(HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector))
 }
 
