@@ -27,6 +27,7 @@
 //! # }
 //! ```
 
+mod agreements;
 mod backup_space;
 mod closed_ports;
 mod data_dir;

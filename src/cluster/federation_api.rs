@@ -73,7 +73,8 @@ pub trait FederationClient: Send + Sync {
     /// The clusters whose link is up.
     fn linked_clusters(&self) -> Vec<ClusterName>;
 
-    /// All configured clusters, whether their link is up or not.
+    /// All configured clusters, whether their link is up or not. A cluster with several URLs is listed once, and this
+    /// cluster itself is not.
     fn all_clusters(&self) -> Vec<ClusterName>;
 
     /// The clusters that are not draining and whose link is up, or was until a moment ago, or has just been configured:
@@ -86,8 +87,8 @@ pub trait FederationClient: Send + Sync {
     /// [`LinkRefused`], at once.
     fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused>;
 
-    /// Sends a request to a cluster: to one store of it, or to the cluster as a whole. Fails with [`AskError`] after
-    /// `timeout` at the latest.
+    /// Sends a request to a cluster: to one store of it, or to the cluster as a whole. Fails with [`AskError`] once the
+    /// link has made no progress for `timeout`, and after 16 times as long at the latest. Pings are no progress.
     fn ask(
         &self,
         cluster: &ClusterName,
@@ -96,7 +97,8 @@ pub trait FederationClient: Send + Sync {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>>;
 
-    /// Fetches a part of a mailbox from a store of a cluster. Fails with [`AskError`] after `timeout` at the latest.
+    /// Fetches a part of a mailbox from a store of a cluster. Fails with [`AskError`] once the connection has made no
+    /// progress for `timeout`, or the answer has not begun after 16 times as long. A page may be shorter than asked.
     fn pull(
         &self,
         cluster: &ClusterName,
@@ -115,7 +117,7 @@ pub trait FederationClient: Send + Sync {
     fn public_url(&self, cluster: &ClusterName) -> Option<String>;
 
     /// Offers blobs to a cluster, which is to store them. Returns the results in the order of `blobs`, and an error if
-    /// some are missing.
+    /// some are missing. Gives up once the connection has made no progress for `timeout`.
     fn offload(&self, cluster: &ClusterName, blobs: Vec<MailMoving>, timeout: Duration) -> BoxFuture<'static, Answers>;
 
     /// Connects a circuit to a libp2p peer of a federated cluster: the remote half, or the status with which the

@@ -37,6 +37,12 @@ pub struct ClusterConfig {
 }
 
 impl ClusterConfig {
+    /// Whether the cluster or its region has another name than the default.
+    pub(crate) fn is_named(&self) -> bool {
+        table::CLUSTER_ID.default != Some(self.cluster_id.as_str())
+            || table::REGION.default != Some(self.region.as_str())
+    }
+
     pub(super) fn read(
         values: &Values,
         secret: Option<Secret>,

@@ -23,6 +23,8 @@ pub struct FederationConfig {
     pub relay_id: Option<NodeId>,
     /// The address to which other clusters connect; port 0 picks a free port.
     pub listen: SocketAddr,
+    /// Whether the client port accepts other clusters; `None`: if this node calls one at its client port.
+    pub websocket: Option<bool>,
     /// How clusters authenticate each other.
     pub proof: FederationAuth,
     /// A second secret that is accepted too, while the one in `proof` is replaced.
@@ -50,6 +52,7 @@ impl FederationConfig {
             peers: values.optional(&table::FEDERATION_PEERS, PeerUrl::parse_list)?.unwrap_or_default(),
             relay_id: values.optional(&table::FEDERATION_RELAY_ID, parse::name)?,
             listen: values.address(&table::FEDERATION_ADDR)?,
+            websocket: values.optional(&table::FEDERATION_WEBSOCKET, parse::boolean)?,
             proof,
             secondary_secret,
             public_url: values.optional(&table::PUBLIC_URL, |text| parse::client_url(text).map(str::to_owned))?,

@@ -51,6 +51,8 @@ impl Reach {
     #[must_use]
     pub fn allows(self, peer: &PeerUrl) -> bool {
         match self {
+            // A client port accepts no cluster without authentication.
+            Self::Loopback | Self::WithoutTls if peer.path.is_some() => false,
             Self::Loopback => !peer.tls && peer.is_loopback(),
             Self::WithoutTls => !peer.tls,
             Self::Everywhere => true,
@@ -161,7 +163,9 @@ fn check_reach(values: &Values, reach: Reach) -> Vec<ConfigError> {
     let is_enabled = values.required(&table::FEDERATION_ENABLED, parse::boolean).unwrap_or_default();
     let listens_there = values.address(&table::FEDERATION_ADDR).is_ok_and(|address| !address.ip().is_loopback());
     let peers = values.optional(&table::FEDERATION_PEERS, PeerUrl::parse_list).ok().flatten().unwrap_or_default();
+    let has_websocket = matches!(values.optional(&table::FEDERATION_WEBSOCKET, parse::boolean), Ok(Some(true)));
     let too_far = [
+        (&table::FEDERATION_WEBSOCKET, has_websocket && reach != Reach::Everywhere),
         (&table::FEDERATION_ADDR, listens_there && reach == Reach::Loopback),
         (&table::FEDERATION_PEERS, peers.iter().any(|peer| !reach.allows(peer))),
     ];

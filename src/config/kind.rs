@@ -229,7 +229,9 @@ impl fmt::Display for Kind {
             Self::Header => f.write_str("the name of an HTTP header"),
             Self::Origins => f.write_str("origins such as https://app.example, with commas between, or * alone"),
             Self::Seeds => f.write_str("host:port pairs, with commas between"),
-            Self::Peers => f.write_str("http, https, ws or wss URLs without a path, with commas between"),
+            Self::Peers => {
+                f.write_str("http, https, ws or wss URLs without a path or ending in /federation, with commas between")
+            }
             Self::Pins => f.write_str("relay ids, each with = and 64 hexadecimal digits, with commas between"),
             Self::Multiaddrs => f.write_str("addresses such as /ip4/0.0.0.0/tcp/4001, with commas between"),
             Self::PeerIds => f.write_str("peer ids such as 12D3KooW…, with commas between"),

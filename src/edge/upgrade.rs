@@ -24,10 +24,12 @@ use super::libp2p_peers::{self, Handover};
 use super::rate;
 use super::refusal::Refused;
 use super::socket::Socket;
+use crate::federation::Federation;
 use crate::observe::metrics::count;
 use crate::runtime::listener;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::Protocol;
+use crate::runtime::websocket::WebSocket;
 
 /// The only WebSocket version.
 const VERSION_13: HeaderValue = HeaderValue::from_static("13");
@@ -75,7 +77,28 @@ pub type BuildProtocol = Box<dyn FnOnce(ClientInfo, Outbox) -> Box<dyn Protocol>
 /// Responds to a handshake. Once the connection has switched, runs the protocol that `build` returns for it.
 ///
 /// Charges one request to the client's address. Responds with 429 if its rate or its number of connections is used up.
-pub fn upgrade(mut request: Request, edge: &Edge, build: BuildProtocol) -> Response {
+pub fn upgrade(request: Request, edge: &Edge, build: BuildProtocol) -> Response {
+    switch(request, edge, |pending, upgraded| pending.finish(upgraded, build))
+}
+
+/// Like [`upgrade`], for a node of another cluster. It counts as a client until it has authenticated.
+pub fn upgrade_cluster(request: Request, edge: &Edge, federation: Federation) -> Response {
+    switch(request, edge, |PendingUpgrade { edge, client, permits, .. }, upgraded| async move {
+        let Some((stream, read)) = await_upgrade(upgraded, edge.settings.handshake_timeout).await else {
+            count(&edge.metrics.edge.refused, "upgrade_failed");
+            return;
+        };
+        let socket = WebSocket::after_handshake(stream, read.to_vec()).await;
+        edge.inner.stop.run_until_cancelled(federation.accept_websocket(socket, client.address)).await;
+        drop(permits);
+    })
+}
+
+fn switch<F: Future<Output = ()> + Send + 'static>(
+    mut request: Request,
+    edge: &Edge,
+    finish: impl FnOnce(PendingUpgrade, OnUpgrade) -> F,
+) -> Response {
     if let Err(refused) = rate::charge(edge, &mut request) {
         return refused.into_response();
     }
@@ -95,7 +118,7 @@ pub fn upgrade(mut request: Request, edge: &Edge, build: BuildProtocol) -> Respo
     };
     let p2p = request.extensions_mut().remove::<Handover>().filter(|_| request.uri().path() == "/");
     let pending = PendingUpgrade { edge: edge.clone(), client, p2p, permits: Box::new((connection, permit)) };
-    edge.supervisor.spawn_quiet(pending.finish(hyper::upgrade::on(&mut request), build));
+    edge.supervisor.spawn_quiet(finish(pending, hyper::upgrade::on(&mut request)));
     switching_protocols(accept)
 }
 

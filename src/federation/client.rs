@@ -10,12 +10,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
-use super::cluster::{FederatedCluster, Traffic};
-use super::connection::beside_link;
+use super::cluster::{FederatedCluster, Role};
 use super::flow_control::{Window, remote_half};
 use super::frames::wrap;
+use super::progress::TRANSFER_LIMIT;
 use super::proto::{CircuitCall, OffloadPart, PullRequest};
-use super::read_limits::{ClusterCodec, PAGE_LIMIT};
+use super::pulls::pull;
+use super::read_limits::ClusterCodec;
+use super::side::{SideChannel, Traffic};
 use super::{Federation, Inner};
 use crate::cluster::federation_api::{Answers, Caller, ClusterName, FederationClient};
 use crate::cluster::links::circuits::{PART_LIMIT, PARTS, status};
@@ -28,7 +30,6 @@ use crate::cluster::quota::Tenant;
 use crate::domain::ids::StoreId;
 use crate::domain::offload::StorageCapacity;
 
-const PULL: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Pull");
 const OFFLOAD: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Offload");
 const CIRCUIT: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Circuit");
 
@@ -38,7 +39,7 @@ impl FederationClient for Federation {
     }
 
     fn all_clusters(&self) -> Vec<ClusterName> {
-        self.inner.clusters.read().keys().cloned().collect()
+        self.names(|_| true)
     }
 
     fn serving_clusters(&self) -> Vec<ClusterName> {
@@ -69,8 +70,9 @@ impl FederationClient for Federation {
     ) -> BoxFuture<'static, Result<PullPage, AskError>> {
         let inner = self.inner.clone();
         let cluster = self.cluster(cluster);
-        let request = PullRequest { hello: Some(inner.hello()), node: store.to_string(), what: Some(what) };
-        async move { Ok(timeout(within, pull(&inner, &*cluster?, request)).await??) }.boxed()
+        let request =
+            PullRequest { hello: Some(inner.hello()), node: store.to_string(), what: Some(what), small_only: false };
+        async move { pull(&inner, &*cluster?, request, within).await }.boxed()
     }
 
     fn storage_capacities(&self) -> Vec<(ClusterName, StorageCapacity)> {
@@ -79,7 +81,7 @@ impl FederationClient for Federation {
     }
 
     fn knows(&self, cluster: &ClusterName) -> bool {
-        self.inner.clusters.read().contains_key(cluster)
+        self.inner.clusters.read().get(cluster).is_some_and(|entry| entry.role() == Role::Called)
     }
 
     fn public_url(&self, cluster: &ClusterName) -> Option<String> {
@@ -95,11 +97,14 @@ impl FederationClient for Federation {
                 Err(refused) => return (Vec::new(), Some(AskError::Refused(refused))),
             };
             let mut answers = Vec::with_capacity(blobs.len());
-            let offering = async { Ok(timeout(within, offload(&inner, &cluster, blobs, &mut answers)).await??) };
-            let offered: Result<(), AskError> = offering.await;
+            let side = match SideChannel::of(&inner, &cluster, Traffic::Offers) {
+                Ok(side) => side,
+                Err(status) => return (answers, Some(status.into())),
+            };
+            let offered = offload(&inner, &side, blobs, within, &mut answers).await;
             // Each node refuses and fails for itself: at the cluster's address, another one may accept the blobs.
             if offered.is_err() || answers.iter().any(is_of_node) {
-                cluster.reconnect(Traffic::Offers);
+                cluster.disconnect(&side);
             }
             (answers, offered.err())
         }
@@ -126,12 +131,11 @@ impl FederationClient for Federation {
     }
 
     fn identity(&self, cluster: &ClusterName) -> Option<String> {
-        let status = self.cluster(cluster).ok()?.status();
-        (!status.cluster_id.is_empty()).then(|| format!("{}/{}", status.cluster_id, status.region))
+        Some(self.cluster(cluster).ok()?.names()?.to_string())
     }
 
     fn caller_identity(&self, caller: Caller) -> Option<String> {
-        self.inner.inbound.get(caller).map(|link| format!("{}/{}", link.names.0, link.names.1))
+        self.inner.inbound.get(caller).map(|link| link.names.to_string())
     }
 
     fn callers(&self) -> Vec<Caller> {
@@ -144,42 +148,50 @@ impl FederationClient for Federation {
 }
 
 impl Federation {
+    /// Returns a cluster by any of its URLs. Stored hints may have another one than the link has now.
     fn cluster(&self, name: &ClusterName) -> Result<Arc<FederatedCluster>, LinkRefused> {
-        self.inner.clusters.read().get(name).cloned().ok_or(LinkRefused::Gone)
+        let clusters = self.inner.clusters.read();
+        let entry = clusters.get(name).ok_or(LinkRefused::Gone)?;
+        match entry.role() {
+            Role::Called => Ok(entry.clone()),
+            Role::Standby(first) => clusters.get(&first).cloned().ok_or(LinkRefused::Gone),
+            Role::Own => Err(LinkRefused::Gone),
+        }
     }
 
     /// The names of the clusters that `is_wanted` accepts.
     fn names(&self, is_wanted: impl Fn(&FederatedCluster) -> bool) -> Vec<ClusterName> {
         let clusters = self.inner.clusters.read();
-        clusters.values().filter(|cluster| is_wanted(cluster)).map(|cluster| cluster.name.clone()).collect()
+        let called = clusters.values().filter(|cluster| cluster.role() == Role::Called);
+        called.filter(|cluster| is_wanted(cluster)).map(|cluster| cluster.name.clone()).collect()
     }
-}
-
-async fn pull(inner: &Arc<Inner>, cluster: &FederatedCluster, request: PullRequest) -> Result<PullPage, Status> {
-    // The semaphore is never closed.
-    let _permit = cluster.pull_permits.acquire().await;
-    let mut grpc = beside_link(inner, cluster, Traffic::Pulls).await?.max_decoding_message_size(PAGE_LIMIT);
-    let page = grpc.unary(Request::new(request), PULL, ClusterCodec::<PullRequest, PullPage>::default()).await?;
-    Ok(page.into_inner())
 }
 
 /// Offers blobs to a federated cluster, and adds its answers to `answers` in the order of the blobs.
 async fn offload(
-    inner: &Arc<Inner>,
-    cluster: &FederatedCluster,
+    inner: &Inner,
+    side: &SideChannel,
     blobs: Vec<MailMoving>,
+    within: Duration,
     answers: &mut Vec<MailMoved>,
-) -> Result<(), Status> {
-    let mut grpc = beside_link(inner, cluster, Traffic::Offers).await?;
+) -> Result<(), AskError> {
+    let offered = blobs.len();
     let hello = OffloadPart { hello: Some(inner.hello()), blob: None };
     let parts = blobs.into_iter().map(|blob| OffloadPart { hello: None, blob: Some(blob) });
     let parts = stream::iter(std::iter::once(hello).chain(parts));
     let codec = ClusterCodec::<OffloadPart, MailMoved>::default();
-    let mut responses = grpc.streaming(Request::new(parts), OFFLOAD, codec).await?.into_inner();
-    while let Some(answer) = responses.message().await? {
-        answers.push(answer);
-    }
-    Ok(())
+    let offering = async {
+        let mut responses = side.grpc().await?.streaming(Request::new(parts), OFFLOAD, codec).await?.into_inner();
+        while let Some(answer) = responses.message().await? {
+            side.progress.advance();
+            // An empty message only shows that data arrives.
+            if answer != MailMoved::default() && answers.len() < offered {
+                answers.push(answer);
+            }
+        }
+        Ok(())
+    };
+    side.progress.watch(within, TRANSFER_LIMIT, offering).await?
 }
 
 /// Whether a blob was refused because of the node that answered, and not because of the blob.
@@ -193,7 +205,8 @@ async fn circuit(
     cluster: &FederatedCluster,
     open: CircuitOpen,
 ) -> Result<Result<RemoteHalf, i32>, Status> {
-    let mut grpc = beside_link(inner, cluster, Traffic::Circuits).await?.max_decoding_message_size(PART_LIMIT);
+    let mut grpc =
+        SideChannel::of(inner, cluster, Traffic::Circuits)?.grpc().await?.max_decoding_message_size(PART_LIMIT);
     let window = Window::new();
     let (sender, parts) = mpsc::channel(PARTS);
     let part = Some(CircuitPart { part: Some(Part::Open(open)) });
@@ -218,12 +231,12 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use tokio::net::TcpSocket;
-    use tonic::transport::Endpoint;
 
     use super::*;
     use crate::config::{Config, PeerUrl};
+    use crate::federation::connection::{Address, Route};
     use crate::federation::drain::tests::federation;
-    use crate::federation::proto::Hello;
+    use crate::federation::progress::Progress;
     use crate::federation::queue::Queue;
     use crate::observe::metrics::Metrics;
 
@@ -238,14 +251,11 @@ mod tests {
         let name = federation.all_clusters().remove(0);
         let cluster = federation.cluster(&name).unwrap();
         let (queue, _batches) = Queue::new(metrics);
-        cluster.up(queue, Hello::default());
+        cluster.up(queue, Address { url, route: Route::Direct }, Progress::default());
+        let side = || SideChannel::of(&federation.inner, &cluster, Traffic::Offers).unwrap().progress;
+        let before = side();
+        assert!(side().is(&before));
         assert!(federation.offload(&name, Vec::new(), Duration::from_secs(30)).await.1.is_some());
-        let mut is_new = false;
-        let open = || {
-            is_new = true;
-            Endpoint::from_static("http://eu").connect_lazy()
-        };
-        cluster.channel(Traffic::Offers, open).unwrap();
-        assert!(is_new);
+        assert!(!side().is(&before));
     }
 }

@@ -1,15 +1,20 @@
 //! The state of a federated cluster that this node calls.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
 
-use super::proto::{Capacity, Hello, frame::Body};
+use super::connection::{Address, Route};
+use super::identity::Names;
+use super::progress::{Progress, TIMEOUTS_PER_ANSWER};
+use super::proto::{Capacity, Hello, Report, frame::Body};
+use super::pulls::Pulls;
 use super::queue::Queue;
+use super::side::{SideChannel, Traffic};
+use super::status::ClusterStatus;
 use crate::cluster::federation_api::ClusterName;
 use crate::cluster::links::pending_requests::PendingRequests;
 use crate::cluster::links::{AskError, LinkRefused};
@@ -23,13 +28,14 @@ use crate::runtime::time;
 /// How long a cluster still counts as serving after its link has ended: another of its nodes may answer at once.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 
-/// Most pages of mailboxes that this node reads from a cluster at a time: half of what older releases allow a node.
-const MAX_PULLS: usize = 64;
-
 /// A federated cluster that this node calls.
 pub struct FederatedCluster {
     pub name: ClusterName,
     pub url: PeerUrl,
+    /// The way in which the URL is reached, once that is known.
+    pub route: OnceLock<Route>,
+    /// Notified when a URL that was set aside has to be called again.
+    pub needed: Notify,
     /// Cancelled to end the link for good.
     pub ending: CancellationToken,
     /// Cancelled when the link has ended for good.
@@ -38,33 +44,40 @@ pub struct FederatedCluster {
     trust: Mutex<CancellationToken>,
     /// Requests that wait for an answer from this cluster. Each cluster has its own, so that no other can answer them.
     pub pending_requests: PendingRequests,
-    /// Permits for pages of mailboxes that this node reads from this cluster.
-    pub pull_permits: Semaphore,
+    /// The pages of mailboxes that this node reads from this cluster.
+    pub pulls: Pulls,
     added: bool,
     state: Mutex<State>,
     changes: Arc<watch::Sender<()>>,
     metrics: Arc<Metrics>,
 }
 
-/// Traffic that has a connection of its own beside the link, so that it delays no other.
-#[derive(Debug, Clone, Copy)]
-pub enum Traffic {
-    /// Pages of mailboxes.
-    Pulls,
-    /// Offered blobs.
-    Offers,
-    /// Circuits.
-    Circuits,
+/// The use of a listed URL.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// It has a link, or should have one.
+    #[default]
+    Called,
+    /// It leads to the cluster with this name, whose link may use it.
+    Standby(ClusterName),
+    /// It leads to this node's own cluster.
+    Own,
 }
 
 #[derive(Default)]
 struct State {
+    role: Role,
     /// The queue of outgoing frames, while the link is up.
     queue: Option<Queue>,
+    /// The address of the link while it is up, and the progress of its connection.
+    address: Option<Address>,
+    progress: Progress,
     /// Cancelled, and replaced, when the link ends.
     broken: CancellationToken,
     /// The channel for each kind of traffic, once it was used.
-    channels: [Option<Channel>; 3],
+    channels: [Option<SideChannel>; 4],
+    report: Option<Arc<Report>>,
     hello: Option<Hello>,
     capacity: Option<Capacity>,
     round_trip: Option<Duration>,
@@ -77,41 +90,10 @@ struct State {
     down_since: Millis,
 }
 
-/// The state of a federated cluster, for operators.
-#[derive(Debug, Clone, PartialEq)]
-pub struct ClusterStatus {
-    /// Its URL, as configured.
-    pub url: String,
-    /// Whether an operator added it at run time.
-    pub added: bool,
-    /// Whether its link is up.
-    pub up: bool,
-    /// Since when its link is up, or down.
-    pub since: Millis,
-    /// The relay id of the node that answered last; empty before any has.
-    pub relay_id: String,
-    /// The cluster's id.
-    pub cluster_id: String,
-    /// Its region.
-    pub region: String,
-    /// The node's version.
-    pub version: String,
-    /// The URL at which clients reach it; may be empty.
-    pub public_url: String,
-    /// How much it stores, if it has reported that.
-    pub capacity: Option<Capacity>,
-    /// The last measured round-trip time.
-    pub round_trip: Option<Duration>,
-    /// Why its link last ended or could not be opened, or what is wrong with it though it is up.
-    pub last_error: Option<String>,
-    /// The time of that error.
-    pub last_error_at: Millis,
-}
-
 impl State {
     /// Drops everything that belongs to the link.
     fn unlink(&mut self) {
-        (self.queue, self.channels) = (None, Default::default());
+        (self.queue, self.address, self.channels) = (None, None, Default::default());
         std::mem::take(&mut self.broken).cancel();
     }
 }
@@ -129,9 +111,23 @@ impl FederatedCluster {
         let state = Mutex::new(State { since: time::now(), down_since: time::monotonic(), ..State::default() });
         let trust = Mutex::default();
         let pending_requests = PendingRequests::default();
-        let pull_permits = Semaphore::new(MAX_PULLS);
-        let this =
-            Self { name, url, ending, ended, trust, pending_requests, pull_permits, added, state, changes, metrics };
+        let route = if url.path.is_some() { OnceLock::from(Route::WebSocket) } else { OnceLock::new() };
+        let (pulls, needed) = (Pulls::default(), Notify::new());
+        let this = Self {
+            name,
+            url,
+            route,
+            needed,
+            ending,
+            ended,
+            trust,
+            pending_requests,
+            pulls,
+            added,
+            state,
+            changes,
+            metrics,
+        };
         this.metrics.federation.up.get_or_create(&this.label()).set(0);
         this
     }
@@ -145,12 +141,64 @@ impl FederatedCluster {
         self.changes.send_replace(());
     }
 
-    /// Records that the link is up.
-    pub fn up(&self, queue: Queue, hello: Hello) {
+    pub fn role(&self) -> Role {
+        self.state.lock().role.clone()
+    }
+
+    /// Only a URL that should have a link counts as up or down.
+    pub fn set_role(&self, role: Role) {
+        if role != Role::Called {
+            self.metrics.federation.up.remove(&self.label());
+            self.state.lock().last_error = None;
+        }
+        self.change(|state| state.role = role);
+    }
+
+    /// Forgets who has answered at a URL that was set aside, and has it called at once.
+    pub fn start_over(&self) {
+        self.change(|state| (state.role, state.hello) = (Role::Called, None));
+        self.metrics.federation.up.get_or_create(&self.label()).set(0);
+        self.needed.notify_one();
+    }
+
+    /// Records who has answered.
+    pub fn greeted(&self, hello: Hello) {
+        self.change(|state| state.hello = Some(hello));
+    }
+
+    pub fn hello(&self) -> Option<Hello> {
+        self.state.lock().hello.clone()
+    }
+
+    pub fn names(&self) -> Option<Names> {
+        self.state.lock().hello.as_ref().map(Names::of)
+    }
+
+    /// Whether the node that answered last understands all that this release may send.
+    pub fn is_current(&self) -> bool {
+        self.state.lock().hello.as_ref().is_some_and(Hello::is_current)
+    }
+
+    pub fn report(&self) -> Option<Arc<Report>> {
+        self.state.lock().report.clone()
+    }
+
+    pub fn set_report(&self, report: Report) {
         self.change(|state| {
-            (state.queue, state.hello, state.since) = (Some(queue), Some(hello), time::now());
-            // The old report is void: the cluster may have restarted.
-            state.capacity = None;
+            if let Some(hello) = &mut state.hello {
+                hello.members.clone_from(&report.members);
+            }
+            state.report = Some(Arc::new(report));
+        });
+    }
+
+    /// Records that the link is up.
+    pub fn up(&self, queue: Queue, address: Address, progress: Progress) {
+        self.change(|state| {
+            (state.queue, state.address, state.since) = (Some(queue), Some(address), time::now());
+            state.progress = progress;
+            // The old reports are void: the cluster may have restarted.
+            (state.capacity, state.report) = (None, None);
         });
         self.metrics.federation.up.get_or_create(&self.label()).set(1);
     }
@@ -163,7 +211,9 @@ impl FederatedCluster {
             }
             state.unlink();
         });
-        self.metrics.federation.up.get_or_create(&self.label()).set(0);
+        if self.role() == Role::Called {
+            self.metrics.federation.up.get_or_create(&self.label()).set(0);
+        }
     }
 
     /// Cancelled once the certificate shown on the link now is no longer valid.
@@ -232,19 +282,20 @@ impl FederatedCluster {
     }
 
     /// Sends a request now. The future of its answer fails when the link ends, because the request or the answer may be
-    /// lost with it, and after `timeout` at the latest.
+    /// lost with it, and when the link has made no progress for `timeout`.
     pub fn ask(&self, body: Body, timeout: Duration) -> impl Future<Output = Result<reply::Body, AskError>> + use<> {
         let (number, answer) = self.pending_requests.open();
-        let (queue, broken) = {
+        let (queue, broken, progress) = {
             let state = self.state.lock();
-            (state.queue.clone(), state.broken.clone())
+            (state.queue.clone(), state.broken.clone(), state.progress.clone())
         };
         let sent = queue.ok_or(LinkRefused::Gone).and_then(|queue| queue.push(number.get(), body));
         async move {
             sent?;
+            let limit = timeout * TIMEOUTS_PER_ANSWER;
             tokio::select! {
                 biased;
-                answer = answer.within(timeout) => answer,
+                answer = progress.watch(timeout, limit, answer.within(limit)) => answer?,
                 () = broken.cancelled() => Err(AskError::Broken),
             }
         }
@@ -254,17 +305,25 @@ impl FederatedCluster {
     ///
     /// # Errors
     /// [`LinkRefused::Gone`] without a link.
-    pub fn channel(&self, traffic: Traffic, open: impl FnOnce() -> Channel) -> Result<Channel, LinkRefused> {
-        let mut state = self.state.lock();
-        match state.queue {
-            Some(_) => Ok(state.channels[traffic as usize].get_or_insert_with(open).clone()),
-            None => Err(LinkRefused::Gone),
-        }
+    pub fn channel(
+        &self,
+        traffic: Traffic,
+        open: impl FnOnce(&Address) -> SideChannel,
+    ) -> Result<SideChannel, LinkRefused> {
+        let State { address, channels, .. } = &mut *self.state.lock();
+        let address = address.as_ref().ok_or(LinkRefused::Gone)?;
+        Ok(channels[traffic as usize].get_or_insert_with(|| open(address)).clone())
     }
 
-    /// Has the next call of this traffic open a new connection, which may lead to another node of the cluster.
-    pub fn reconnect(&self, traffic: Traffic) {
-        self.state.lock().channels[traffic as usize] = None;
+    /// Has the next call of this channel's traffic open a new connection, which may lead to another node of the
+    /// cluster. False if the channel has been replaced already.
+    pub fn disconnect(&self, side: &SideChannel) -> bool {
+        self.state.lock().channels[side.traffic as usize].take_if(|used| used.progress.is(&side.progress)).is_some()
+    }
+
+    /// The last measured round trip; zero before the first.
+    pub fn round_trip(&self) -> Duration {
+        self.state.lock().round_trip.unwrap_or_default()
     }
 
     pub fn set_capacity(&self, capacity: Capacity) {
@@ -294,6 +353,9 @@ impl FederatedCluster {
             round_trip: state.round_trip,
             last_error,
             last_error_at,
+            role: state.role.clone(),
+            report: state.report.clone().filter(|_| state.queue.is_some()),
+            warnings: Vec::new(),
         }
     }
 }
@@ -320,7 +382,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_is_not_waited_for_once_its_link_has_ended() {
         let (cluster, (queue, _batches)) = (cluster(), Queue::new(Metrics::new()));
-        cluster.up(queue, Hello::default());
+        cluster.up(queue, Address { url: cluster.url.clone(), route: Route::Direct }, Progress::default());
         let mut answer = std::pin::pin!(cluster.ask(Body::Ping(Ping {}), Duration::from_secs(3600)));
         assert!(futures::poll!(&mut answer).is_pending());
         cluster.unlink();

@@ -30,7 +30,11 @@ impl Federation {
     /// Returns the state of each federated cluster, in the order of their URLs.
     #[must_use]
     pub fn clusters(&self) -> Vec<ClusterStatus> {
-        self.inner.clusters.read().values().map(|cluster| cluster.status()).collect()
+        let with_warnings = |status: ClusterStatus| {
+            let warnings = status.report.as_ref().map(|report| self.inner.disagreements(report)).unwrap_or_default();
+            ClusterStatus { warnings, ..status }
+        };
+        self.inner.entries().iter().map(|cluster| with_warnings(cluster.status())).collect()
     }
 
     /// Notified whenever such a state changes.
@@ -67,6 +71,7 @@ impl Federation {
             }
             clusters.remove(&name);
         }
+        self.inner.release_standbys(&cluster);
         self.inner.cluster.federation.handlers().for_each(|service| service.cluster_removed(&name));
         self.inner.changes.send_replace(());
         true
@@ -79,6 +84,9 @@ impl Federation {
         let name = ClusterName(url.to_string().into());
         if clusters.contains_key(&name) {
             return false;
+        }
+        if url.path.is_some() {
+            inner.tunnels.expect_callers();
         }
         let changes = inner.changes.clone();
         let metrics = inner.metrics.clone();

@@ -2,26 +2,24 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
-use hyper_util::rt::TokioIo;
+use http::StatusCode;
 use rand::seq::SliceRandom;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::client::Grpc;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint};
 use tower::util::BoxService;
 use tower::{ServiceExt, service_fn};
 
-use super::Inner;
-use super::cluster::{FederatedCluster, Traffic};
+use super::transport::{Io, Transport};
+use super::{Inner, tunnel};
 use crate::cluster::links::accept::TLS_TIMEOUT;
-use crate::cluster::links::stream::{NodeStream, connect_any};
+use crate::cluster::links::stream::{Origin, connect_any};
 use crate::config::PeerUrl;
-use crate::security::federation_tls::handshake_error_label;
+use crate::security::federation_tls::{PresentedCertificates, handshake_error_label};
 
 /// Time-out for TCP connections. A host that is down does not answer them, and has to be called again when it is back.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,46 +27,61 @@ const TCP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pings within the time-out after which a silent cluster counts as dead.
 pub const PINGS_PER_TIMEOUT: u32 = 3;
 
-/// Prepares a call to a federated cluster, on a connection beside the link.
-///
-/// # Errors
-/// `Unavailable` without a link, or if it cannot connect.
-pub async fn beside_link(
-    inner: &Arc<Inner>,
-    cluster: &FederatedCluster,
-    traffic: Traffic,
-) -> Result<Grpc<Channel>, Status> {
-    let channel = cluster.channel(traffic, || channel(inner, cluster));
-    let mut grpc = Grpc::new(channel.map_err(|refused| Status::unavailable(refused.to_string()))?);
-    grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-    Ok(grpc)
+/// The HTTP/2 windows of a call and of a connection. At 100 Mbit/s and 300 ms, 3.75 MB are in flight, and a window may
+/// be renewed only when half of it is used.
+pub const STREAM_WINDOW: u32 = 8 << 20;
+pub const CONNECTION_WINDOW: u32 = STREAM_WINDOW;
+
+/// The way in which a URL is reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Route {
+    /// It leads to a federation port.
+    Direct,
+    /// It leads to a client port.
+    WebSocket,
 }
 
-/// A channel that connects on first use, and reconnects on the first use after it broke.
-fn channel(inner: &Arc<Inner>, cluster: &FederatedCluster) -> Channel {
-    let (inner, url, timeout) = (inner.clone(), cluster.url.clone(), inner.settings.config.peer_timeout);
-    let connector = service_fn(move |_: Uri| {
-        let inner = inner.clone();
-        let url = url.clone();
-        async move {
-            let stream = connect(&inner, &url).await?;
-            // The called node sends no relay id here, so its certificate must be valid for any relay.
-            let checked = inner.settings.auth.check_any(&stream.shown(), &inner.first_keys).await;
-            checked.map_err(|rejected| {
-                inner.refuse(rejected.reason, &rejected.detail);
-                io::Error::new(io::ErrorKind::PermissionDenied, rejected)
-            })?;
-            io::Result::Ok(TokioIo::new(stream))
+/// Where and how a cluster is called.
+#[derive(Debug, Clone)]
+pub struct Address {
+    pub url: PeerUrl,
+    pub route: Route,
+}
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum ConnectError {
+    #[error("no connection: {0}")]
+    Tcp(io::Error),
+    #[error("no connection: {0}")]
+    Tls(io::Error),
+    #[error("no WebSocket: {0}")]
+    NoWebSocket(io::Error),
+    #[error(
+        "this is a client port that accepts no clusters (404): set RELAY_FEDERATION_WEBSOCKET=true there, or list its \
+         federation port"
+    )]
+    NotServed,
+    #[error("the request for a WebSocket was answered with {0}")]
+    Http(StatusCode),
+}
+
+impl ConnectError {
+    /// Counts a certificate that this node has refused. Other errors are handled like any failure of a link.
+    pub fn count(&self, inner: &Inner) {
+        let Self::Tls(error) = self else { return };
+        let reason = handshake_error_label(error);
+        if !matches!(reason, "tls" | "timeout") {
+            inner.refuse(reason, &error.to_string());
         }
-    });
-    endpoint(timeout).connect_timeout(timeout).connect_with_connector_lazy(connector)
+    }
 }
 
 pub fn endpoint(timeout: Duration) -> Endpoint {
     // The URI is never resolved: the connector has the address.
     Endpoint::from_static("http://peer.waystation.internal")
-        .initial_stream_window_size(1 << 20)
-        .initial_connection_window_size(4 << 20)
+        .initial_stream_window_size(STREAM_WINDOW)
+        .initial_connection_window_size(CONNECTION_WINDOW)
         // Data that arrives for circuits that have ended counts towards this limit for as long as the connection lives.
         .http2_max_local_error_reset_streams(None)
         .http2_keep_alive_interval(timeout / PINGS_PER_TIMEOUT)
@@ -91,26 +104,33 @@ pub fn for_one_call(channel: Channel) -> BoxService<http::Request<Body>, http::R
     }))
 }
 
-pub async fn connect(inner: &Inner, url: &PeerUrl) -> io::Result<NodeStream> {
+pub async fn connect(inner: &Inner, Address { url, route }: &Address) -> Result<Transport, ConnectError> {
+    let tcp = connect_tcp(url).await.map_err(ConnectError::Tcp)?;
+    let origin = Origin { address: tcp.peer_addr().ok().map(|address| address.ip()), ..Origin::default() };
+    let secured = match route {
+        Route::Direct => secure(inner, url, tcp, origin).await,
+        Route::WebSocket => secure(inner, url, Box::pin(tunnel::open(inner, url, tcp)).await?, origin).await,
+    };
+    secured.map_err(ConnectError::Tls)
+}
+
+async fn connect_tcp(url: &PeerUrl) -> io::Result<TcpStream> {
     let connecting = async { connect_in_any_order(lookup_host(&url.address).await?.collect()).await };
     let tcp = time::timeout(TCP_TIMEOUT, connecting).await??;
     tcp.set_nodelay(true)?;
-    match inner.settings.auth.client(url.host()) {
-        None => Ok(NodeStream::plain(tcp)),
-        Some((tls, name)) => {
-            // The called node gives a handshake no more time. If it hangs, another one may answer the next call.
-            let timeout = TLS_TIMEOUT.min(inner.settings.config.peer_timeout);
-            let connecting = tokio_rustls::TlsConnector::from(tls).connect(name, tcp);
-            let connected = time::timeout(timeout, connecting).await?;
-            Ok(NodeStream::encrypted(connected.inspect_err(|error| {
-                // Other errors are handled like any failure of a link.
-                let reason = handshake_error_label(error);
-                if !matches!(reason, "tls" | "timeout") {
-                    inner.refuse(reason, &error.to_string());
-                }
-            })?))
-        }
-    }
+    Ok(tcp)
+}
+
+/// Does the handshake in which both clusters authenticate.
+async fn secure(inner: &Inner, url: &PeerUrl, bytes: impl Io, origin: Origin) -> io::Result<Transport> {
+    let Some((tls, name)) = inner.settings.auth.client(url.host()) else {
+        return Ok(Transport::new(bytes, origin, None));
+    };
+    // The called node gives a handshake no more time. If it hangs, another one may answer the next call.
+    let timeout = TLS_TIMEOUT.min(inner.settings.config.peer_timeout);
+    let stream = time::timeout(timeout, tokio_rustls::TlsConnector::from(tls).connect(name, bytes)).await??;
+    let shown = PresentedCertificates::of(stream.get_ref().1);
+    Ok(Transport::new(stream, Origin { shown, ..origin }, None))
 }
 
 /// Connects to one of a cluster's addresses, in random order. A node may accept connections though it hangs, or its
@@ -125,8 +145,10 @@ mod tests {
     use std::collections::BTreeSet;
     use std::net::Ipv4Addr;
 
+    use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
+    use tonic::transport::Uri;
 
     use super::*;
     use crate::config::{Config, FederationConfig};
@@ -145,8 +167,9 @@ mod tests {
         let federation = federation_with(ClusterAuth::Secret(tls), config, &Metrics::new());
         let hung = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = PeerUrl::parse(&format!("https://{}", hung.local_addr().unwrap())).unwrap();
-        let connected = time::timeout(Duration::from_secs(30), connect(&federation.inner, &url)).await.unwrap();
-        assert_eq!(connected.err().map(|error| error.kind()), Some(io::ErrorKind::TimedOut));
+        let address = Address { url, route: Route::Direct };
+        let connected = time::timeout(Duration::from_secs(30), connect(&federation.inner, &address)).await.unwrap();
+        assert!(matches!(connected, Err(ConnectError::Tls(error)) if error.kind() == io::ErrorKind::TimedOut));
     }
 
     #[tokio::test]

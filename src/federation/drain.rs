@@ -112,6 +112,7 @@ impl Inner {
             }
             before = now;
         }
+        queue.hurry();
         // If the queue refuses these, the caller only sees the link end.
         for last in [Body::Capacity(self.capacity()), Body::Leaving(Leaving {})] {
             queue.push(0, last).unwrap_or_default();
@@ -154,6 +155,9 @@ pub mod tests {
             cluster: "us".parse().unwrap(),
             region: "here".parse().unwrap(),
             auth,
+            instance: String::new(),
+            roots: Arc::new(rustls::RootCertStore::empty()),
+            agreements: Arc::new(Vec::new),
             capacity: Arc::new(Capacity::default),
         };
         Federation::start(settings, &cluster, records, TcpSocket::new_v4().unwrap(), metrics, &supervisor)

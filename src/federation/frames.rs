@@ -1,8 +1,10 @@
 //! The frames that may cross between clusters, and in which direction. They are frames between two nodes of one cluster,
 //! about mailboxes or about vaults.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
+
 use super::proto::{Mail, Vault, frame};
-use crate::cluster::proto::{Principal, frame::Body};
+use crate::cluster::proto::{Principal, frame::Body, reply};
 use crate::domain::ids::StoreId;
 use crate::wire::dcp::claim::MAX_CLAIM_BYTES;
 
@@ -50,6 +52,32 @@ pub fn is_outcome(body: &frame::Body) -> bool {
             matches!(frame.body, Some(Body::Accepted(_) | Body::Refused(_)))
         }
         _ => false,
+    }
+}
+
+/// The lane of a frame. Frames of one lane keep their order, and a frame without a lane waits for no large one.
+pub fn lane_of(body: &frame::Body) -> Option<u64> {
+    let mut lane = DefaultHasher::new();
+    match body {
+        frame::Body::Ping(_) | frame::Body::Capacity(_) | frame::Body::Leaving(_) => return None,
+        frame::Body::Reply(reply) if matches!(reply.body, Some(reply::Body::Located(_))) => return None,
+        // A reply may promise that the news of mailboxes before it has arrived.
+        frame::Body::Mail(_) | frame::Body::Reply(_) => return Some(0),
+        frame::Body::Vault(vault) => vault_of(vault.frame.as_ref()?.body.as_ref()?)?.hash(&mut lane),
+        other => std::mem::discriminant(other).hash(&mut lane),
+    }
+    Some(lane.finish())
+}
+
+/// The vault whose requests and outcomes a frame must not overtake.
+fn vault_of(body: &Body) -> Option<&str> {
+    match body {
+        Body::Deliver(deliver) => Some(&deliver.vault_id),
+        Body::Accepted(accepted) => Some(&accepted.vault_id),
+        Body::Refused(refused) => Some(&refused.vault_id),
+        Body::Answer(answer) => Some(&answer.vault_id),
+        Body::Announce(announce) => Some(&announce.principal.as_ref()?.name),
+        _ => None,
     }
 }
 

@@ -6,19 +6,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::problems::Names;
+use super::identity::Names;
 use super::proto::frame::Body;
 use super::queue::Queue;
 use super::read_limits::READ_QUOTA;
 use crate::cluster::federation_api::Caller;
-use crate::cluster::proto::{Reply, reply};
+use crate::cluster::proto::{Done, Reply, reply};
 use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
 
 /// Links. A node has one to each address that it calls and, for a while, those that it has lost.
 const LINKS: Limits = Limits { tenant: 64, all: 256 };
 
-/// Connections: a link has up to four.
-const CONNECTIONS: Limits = Limits { tenant: 4 * LINKS.tenant, all: 4 * LINKS.all };
+/// Connections: a link has up to five.
+const CONNECTIONS: Limits = Limits { tenant: 5 * LINKS.tenant, all: 5 * LINKS.all };
 
 /// Inbound circuits. With the data in flight on each (512 KiB), one tenant uses up to 256 MiB, and all together 512
 /// MiB.
@@ -27,8 +27,11 @@ const CIRCUITS: Limits = Limits { tenant: 512, all: 1024 };
 /// Offload streams. A node uses at most four, and one more for offers whose outcome is unknown.
 const OFFERS: Limits = Limits { tenant: 32, all: 64 };
 
-/// Mailbox pages that are being read. A node asks for no more than a quarter as many.
+/// Mailbox pages that are being read. A node asks for no more than half as many.
 const PULLS: Limits = Limits { tenant: 256, all: 512 };
+
+/// Bytes of mailbox pages over 1 MiB that are being read or sent. Without room here, a page ends at 1 MiB.
+const LARGE_PAGES: Limits = Limits { tenant: 64 << 20, all: 128 << 20 };
 
 /// Requests in progress; any more are refused as busy.
 const REQUESTS: Limits = Limits { tenant: 1024, all: 4096 };
@@ -45,6 +48,8 @@ pub struct Inbound {
     pub offers: Permits,
     /// Quota of mailbox pages that are being read.
     pub pulls: Permits,
+    /// Quota of bytes in large pages.
+    pub large_pages: Permits,
     /// Quota of circuits.
     pub circuits: Permits,
     /// Quota of bytes in long messages that are being read.
@@ -82,6 +87,7 @@ impl Inbound {
             connections: Permits::new(CONNECTIONS),
             offers: Permits::new(OFFERS),
             pulls: Permits::new(PULLS),
+            large_pages: Permits::new(LARGE_PAGES),
             circuits: Permits::new(CIRCUITS),
             reading: Permits::new(READ_QUOTA),
         }
@@ -137,6 +143,12 @@ impl Drop for InboundLink {
 }
 
 impl Link {
+    /// Answers a ping, which measures the line and must not wait for large frames.
+    pub fn pong(&self, ask: u64) {
+        let done = Reply { ask, body: Some(reply::Body::Done(Done::default())) };
+        self.queue.push_in(None, 0, Body::Reply(done)).unwrap_or_default();
+    }
+
     /// Answers a request. If the answer cannot be sent, the queue counts it, and the request times out.
     pub fn reply(&self, ask: u64, body: reply::Body) {
         self.queue.push(0, Body::Reply(Reply { ask, body: Some(body) })).unwrap_or_default();

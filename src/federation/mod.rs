@@ -5,9 +5,13 @@
 //! |---|---|
 //! | **calls to other clusters** | |
 //! | `clusters` | the list of federated clusters; adds and removes them at run time |
-//! | `cluster` | the state of one federated cluster |
+//! | `cluster`, `status` | the state of one federated cluster, and what operators see of it |
 //! | `connection` | connects to a federated cluster |
-//! | `outbound` | opens a link to a federated cluster, and retries |
+//! | `dial` | opens a link, to a federation port or a client port |
+//! | `roles` | sets aside the URLs of this cluster, and the second URLs of others |
+//! | `outbound` | serves a link to a federated cluster, and retries |
+//! | `side` | the connections beside a link |
+//! | `pulls` | reads pages of mailboxes |
 //! | `client` | implements the services' API to other clusters |
 //! | **calls from other clusters** | |
 //! | `server` | the gRPC server that nodes of other clusters call |
@@ -17,8 +21,13 @@
 //! | `drain` | notifies callers when this node leaves service |
 //! | **both** | |
 //! | `frames` | which frames may cross between clusters |
-//! | `problems` | finds links that are down, refused, or listed on one side |
+//! | `problems` | finds links that are down, refused, missing, or listed on one side |
 //! | `queue` | the queue of outgoing frames |
+//! | `lanes`, `reassembly` | send large frames in pieces, and put them together |
+//! | `transport`, `progress` | the bytes of a connection, and whether they keep arriving |
+//! | `tunnel` | connections inside a WebSocket |
+//! | `identity` | tells clusters apart |
+//! | `report` | the links, problems and shared settings that clusters tell each other |
 //! | `flow_control` | limits the data in flight on a circuit |
 //! | `read_limits` | message size limits, before and after authentication |
 //! | `auth` | authentication by secret or certificate, and which relay a certificate is valid for |
@@ -29,27 +38,41 @@ mod client;
 mod cluster;
 mod clusters;
 mod connection;
+mod dial;
 mod drain;
 mod flow_control;
 mod frames;
+mod identity;
 mod inbound;
+mod lanes;
 mod offload;
 mod outbound;
 mod problems;
+mod progress;
 pub mod proto;
+mod pulls;
 mod queue;
 pub mod read_limits;
+mod reassembly;
+mod report;
 mod requests;
+mod roles;
 mod server;
+mod side;
+mod status;
+mod transport;
 mod trust_on_first_use;
+mod tunnel;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::time::Instant;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, RwLock};
+use rustls::RootCertStore;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
@@ -66,20 +89,30 @@ use crate::security::federation_tls::PresentedCertificates;
 use crate::store::Records;
 
 pub use auth::ClusterAuth;
-pub use cluster::ClusterStatus;
+pub use cluster::Role;
 pub use clusters::AddClusterError;
 pub use proto::Capacity;
+pub use report::Agreement;
+pub use status::ClusterStatus;
 pub use trust_on_first_use::is_trust_record;
 
 use auth::{Rejected, Side};
 use cluster::FederatedCluster;
 use drain::Stage;
+use identity::{MAX_MEMBERS, Names};
 use inbound::Inbound;
-use proto::Hello;
+use proto::{Hello, Report};
 use trust_on_first_use::FirstKeys;
+use tunnel::Tunnels;
 
 /// The version of the protocol between clusters.
 pub const PROTOCOL: u32 = 1;
+
+/// The additions to that version which this release understands.
+const REVISION: u32 = 1;
+
+/// Shortest wait for a ping or a hello on a connection with bulk data, behind which they may be queued.
+const MIN_PATIENCE: Duration = Duration::from_secs(30);
 
 /// The warning about a federated cluster with the cluster id and the region of a node of this one.
 const SAME_CLUSTER: &str = "it is this very cluster, or has its name: give each cluster a RELAY_CLUSTER_ID of its own, \
@@ -97,10 +130,16 @@ pub struct FederationSettings {
     pub config: FederationConfig,
     /// This node's relay id, its name among clusters.
     pub relay_id: NodeId,
-    /// This cluster's id. Id and region together must differ from those of every other cluster.
+    /// This cluster's id. Id, region and instance together must differ from those of every other cluster.
     pub cluster: ClusterId,
     /// This cluster's region.
     pub region: Region,
+    /// Tells this cluster from others if its operator has not named it, and is empty otherwise.
+    pub instance: String,
+    /// The authorities of the certificates that the client ports of other clusters, or their proxies, present.
+    pub roots: Arc<RootCertStore>,
+    /// Returns the settings and keys on which other regions should agree.
+    pub agreements: Arc<dyn Fn() -> Vec<Agreement> + Send + Sync>,
     /// How clusters authenticate to each other.
     pub auth: ClusterAuth,
     /// Returns how much this cluster stores now.
@@ -124,6 +163,14 @@ struct Inner {
     changes: Arc<watch::Sender<()>>,
     stage: watch::Sender<Stage>,
     inbound: Arc<Inbound>,
+    tunnels: Tunnels,
+    /// Held while the role of a URL is decided, so that two URLs of one cluster do not both get a link.
+    deciding: Mutex<()>,
+    /// The report for callers, and the agreements in it.
+    report: watch::Sender<Report>,
+    agreements: Mutex<Vec<Agreement>>,
+    /// Whether a federated cluster has a link to one that this node does not list.
+    lacks_links: AtomicBool,
     log: Mutex<LogLimiter>,
     metrics: Arc<Metrics>,
     supervisor: Supervisor,
@@ -143,6 +190,11 @@ impl Federation {
     ) -> Self {
         let inner = Arc::new(Inner {
             inbound: Arc::new(Inbound::new()),
+            tunnels: Tunnels::default(),
+            deciding: Mutex::default(),
+            report: watch::channel(Report::default()).0,
+            agreements: Mutex::default(),
+            lacks_links: AtomicBool::new(false),
             settings,
             cluster: cluster.clone(),
             port: Mutex::new(Some(port)),
@@ -154,6 +206,7 @@ impl Federation {
             metrics: metrics.clone(),
             supervisor: supervisor.clone(),
         });
+        inner.renew_report(Vec::new());
         let this = Self { inner };
         cluster.federation.client.fill(Arc::new(this.clone()));
         for url in &this.inner.settings.config.peers {
@@ -177,6 +230,13 @@ impl Federation {
     }
 }
 
+impl Hello {
+    /// Whether the sender understands all that this release may send.
+    fn is_current(&self) -> bool {
+        self.revision >= REVISION
+    }
+}
+
 impl Inner {
     /// The message in which this node introduces itself.
     fn hello(&self) -> Hello {
@@ -188,7 +248,21 @@ impl Inner {
             region: settings.region.to_string(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             public_url: settings.config.public_url.clone().unwrap_or_default(),
+            revision: REVISION,
+            instance: settings.instance.clone(),
+            ..Hello::default()
         }
+    }
+
+    /// The same for a link.
+    fn link_hello(&self) -> Hello {
+        let timeout_ms = u32::try_from(self.settings.config.peer_timeout.as_millis()).unwrap_or_default();
+        Hello { members: self.members(), timeout_ms, ..self.hello() }
+    }
+
+    /// The timeout of HTTP/2 pings, and of whatever else may wait behind bulk data.
+    fn patience(&self) -> Duration {
+        self.settings.config.peer_timeout.max(MIN_PATIENCE)
     }
 
     /// Authenticates the sender of a hello, on a link or on a connection beside one. Returns its relay id. A rejected
@@ -228,7 +302,11 @@ impl Inner {
         if hello.version.len() > MAX_VERSION_BYTES || hello.public_url.len() > MAX_PUBLIC_URL_BYTES {
             return Err("its release or URL is too long".to_owned());
         }
-        if hello.cluster_id == self.settings.cluster.as_str() && hello.region == self.settings.region.as_str() {
+        if hello.members.len() > MAX_MEMBERS || !(hello.instance.is_empty() || hello.instance.parse::<NodeId>().is_ok())
+        {
+            return Err("its instance or its list of nodes is malformed".to_owned());
+        }
+        if Names::of(hello).is_like(&self.names()) && !self.is_own(hello) {
             return Err(
                 "it is this very cluster, or has its name: give each a RELAY_CLUSTER_ID or RELAY_REGION of its \
                 own"
@@ -245,6 +323,7 @@ impl Inner {
         let is_alike = |member: &Member| member.info.region.as_str() == hello.region;
         let mut view = self.cluster.view.clone();
         if hello.cluster_id == self.settings.cluster.as_str()
+            && hello.region != self.settings.region.as_str()
             && view.wait_for(|view| view.others().any(is_alike)).await.is_ok()
             && cluster.warn(SAME_CLUSTER)
         {

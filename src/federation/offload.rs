@@ -1,6 +1,7 @@
 //! Stores the blobs that callers offload to this cluster. Blobs that it has not read yet wait at the caller
 //! (back-pressure).
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,10 +12,11 @@ use tonic::{Status, Streaming};
 
 use super::Inner;
 use super::auth::Side;
-use super::proto::OffloadPart;
+use super::progress::{Progress, TRANSFER_LIMIT};
+use super::proto::{Hello, OffloadPart};
+use super::transport::TransportInfo;
 use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use crate::cluster::quota::Permit;
-use crate::security::federation_tls::PresentedCertificates;
 
 /// Blobs of one stream that are stored concurrently, so that they share group commits.
 const CHUNK_BLOBS: usize = 256;
@@ -28,6 +30,9 @@ const MAX_WAITING_ANSWERS: usize = 2 * CHUNK_BLOBS;
 /// A stream is closed once this many of its blobs were not valid.
 const MAX_INVALID: usize = 64;
 
+/// How often a caller is told that its data arrives.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
 /// The answers to a caller.
 pub type Answers = ReceiverStream<Result<MailMoved, Status>>;
 
@@ -35,15 +40,18 @@ pub type Answers = ReceiverStream<Result<MailMoved, Status>>;
 pub fn answer(
     inner: &Arc<Inner>,
     permit: Permit,
-    shown: PresentedCertificates,
+    hello: &Hello,
+    TransportInfo { origin, progress }: TransportInfo,
     parts: Streaming<OffloadPart>,
 ) -> Answers {
     let (sender, receiver) = mpsc::channel(MAX_WAITING_ANSWERS);
+    let (shown, takes_progress) = (origin.shown, hello.is_current());
     let (inner, stop) = (inner.clone(), inner.supervisor.token());
     inner.clone().supervisor.spawn_quiet(async move {
         let read = async {
             tokio::select! {
-                read = read(&inner, parts, &sender) => read,
+                read = read(&inner, parts, &progress, &sender) => read,
+                never = show_progress(&progress, &sender), if takes_progress => match never {},
                 rejected = inner.invalidated(Side::Called, &shown) => Err(Status::permission_denied(rejected.detail)),
             }
         };
@@ -56,14 +64,26 @@ pub fn answer(
     ReceiverStream::new(receiver)
 }
 
+/// Sends empty answers while data arrives. The caller sees only what its kernel has accepted, which may be far ahead.
+async fn show_progress(progress: &Progress, answers: &mpsc::Sender<Result<MailMoved, Status>>) -> Infallible {
+    loop {
+        tokio::time::sleep(PROGRESS_INTERVAL).await;
+        if progress.idle_for() <= PROGRESS_INTERVAL {
+            // If there is no room, real answers are on their way.
+            answers.try_send(Ok(MailMoved::default())).unwrap_or_default();
+        }
+    }
+}
+
 async fn read(
     inner: &Inner,
     mut parts: Streaming<OffloadPart>,
+    progress: &Progress,
     answers: &mpsc::Sender<Result<MailMoved, Status>>,
 ) -> Result<(), Status> {
     let mut invalid = 0;
     loop {
-        let chunk = chunk(&mut parts, 2 * inner.settings.config.peer_timeout).await?;
+        let chunk = chunk(&mut parts, progress, 2 * inner.patience()).await?;
         if chunk.is_empty() {
             return Ok(());
         }
@@ -81,11 +101,15 @@ async fn read(
 }
 
 /// Returns the blobs that have arrived, at least one; none at the end of the stream.
-async fn chunk(parts: &mut Streaming<OffloadPart>, timeout: Duration) -> Result<Vec<MailMoving>, Status> {
+async fn chunk(
+    parts: &mut Streaming<OffloadPart>,
+    progress: &Progress,
+    timeout: Duration,
+) -> Result<Vec<MailMoving>, Status> {
     let timed_out = |_| Status::deadline_exceeded("no blob in time");
     let mut chunk = Vec::new();
     let mut bytes = 0;
-    let mut next = tokio::time::timeout(timeout, parts.message()).await.map_err(timed_out)??;
+    let mut next = progress.watch(timeout, TRANSFER_LIMIT, parts.message()).await.map_err(timed_out)??;
     while let Some(part) = next.take() {
         let blob = part.blob.ok_or_else(|| Status::invalid_argument("a part without a blob"))?;
         bytes += blob.body.len();

@@ -1,38 +1,29 @@
-//! Opens a link to a federated cluster and keeps it: connects, sends a hello, and retries with backoff when the link
-//! breaks.
+//! Keeps a link to a federated cluster: serves it, and retries with backoff when it breaks.
 
 use std::convert::Infallible;
 use std::error::Error;
-use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use futures::StreamExt;
-use futures::stream;
-use http::uri::PathAndQuery;
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
-use tokio::time::{self, MissedTickBehavior, interval};
-use tonic::Request;
-use tonic::body::Body;
-use tonic::client::Grpc;
-use tonic::transport::Uri;
-use tonic::transport::server::Connected;
-use tower::{ServiceExt, service_fn};
+use tokio::time::{sleep, timeout};
 
 use super::Inner;
-use super::auth::{Changes, Rejected, Side};
-use super::cluster::FederatedCluster;
-use super::connection::{PINGS_PER_TIMEOUT, connect, endpoint, for_one_call};
+use super::auth::{Changes, Side};
+use super::cluster::{FederatedCluster, Role};
+use super::connection::PINGS_PER_TIMEOUT;
+use super::dial::{CallError, Dialled, dial};
 use super::frames::is_vault_response;
-use super::proto::{Batch, Frame, Ping, frame};
-use super::queue::Queue;
-use super::read_limits::{Admission, BATCH_LIMIT, ClusterCodec, LimitedBody, OnTooLong};
-use crate::cluster::links::stream::Origin;
+use super::identity::Names;
+use super::proto::{Frame, Ping, frame};
+use super::reassembly::Reassembly;
+use super::side::{SideChannel, Traffic};
+use crate::cluster::proto::reply;
 use crate::domain::causes::with_selected_causes;
 use crate::runtime::backoff::Backoff;
 
-const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Link");
+/// How often a URL that was set aside is called, because it may lead to another cluster by now.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Shortest and longest wait between two attempts. The longest and the time-out for TCP (5 s) are less than the grace
 /// period of vaults (15 s): a cluster that comes back soon is linked again before requests for its vaults end.
@@ -43,24 +34,6 @@ const STABLE_UPTIME: Duration = RETRY.1;
 
 /// Longest error text that is kept, in bytes.
 const MAX_ERROR_BYTES: usize = 512;
-
-#[derive(Debug, thiserror::Error)]
-enum CallError {
-    #[error("no connection")]
-    Connect(#[from] tonic::transport::Error),
-    #[error("no answer in time")]
-    TimedOut(#[from] tokio::time::error::Elapsed),
-    #[error("refused: {}", .0.message())]
-    Refused(#[from] tonic::Status),
-    #[error(transparent)]
-    Rejected(#[from] Rejected),
-    #[error("it was silent for {0} s")]
-    Silent(u64),
-    #[error("the other side closed it")]
-    Closed,
-    #[error("the node that answered is draining")]
-    Draining,
-}
 
 /// Keeps a link to a federated cluster until that is removed or this node stops.
 pub async fn run(inner: Arc<Inner>, cluster: Arc<FederatedCluster>) {
@@ -76,12 +49,23 @@ pub async fn run(inner: Arc<Inner>, cluster: Arc<FederatedCluster>) {
 async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infallible {
     let mut retry_pace = RetryPace::new();
     let mut files = inner.settings.auth.changes();
+    let mut turn = 0_usize;
     loop {
         let mut since = None;
         files.mark_seen();
-        let error = match call(inner, cluster, &mut since).await {
-            Err(error) => error,
-            Ok(never) => match never {},
+        // The URLs of a cluster take turns.
+        let urls = [vec![cluster.clone()], inner.standbys(cluster)].concat();
+        let called = call(inner, cluster, &urls[turn % urls.len()], &mut since).await;
+        turn = turn.wrapping_add(1);
+        let error = match called {
+            Err(error) if cluster.role() == Role::Called => error,
+            _ => {
+                inner.cluster.federation.handlers().for_each(|service| service.cluster_removed(&cluster.name));
+                // A URL that only another cluster has described is checked as often as one that is down.
+                let pause = if cluster.names().is_some() { RECHECK_INTERVAL } else { RETRY.1 };
+                timeout(pause, cluster.needed.notified()).await.unwrap_or_default();
+                continue;
+            }
         };
         let retries_soon = retry_pace.ended(since.map(|since| since.elapsed()));
         if matches!(error, CallError::Draining) {
@@ -130,7 +114,7 @@ impl RetryPace {
 async fn wait_to_retry(backoff: &mut Backoff, files: &mut Changes) {
     let delay = backoff.next(rand::random());
     tokio::select! {
-        () = tokio::time::sleep(delay) => {}
+        () = sleep(delay) => {}
         () = files.next() => backoff.reset(),
     }
 }
@@ -147,90 +131,58 @@ fn describe(error: &(dyn Error + 'static)) -> String {
     text
 }
 
-/// Opens a link and serves it until it ends; sets `since` when the link is up.
+/// Opens a link at the URL of `via` and serves it until it fails; sets `since` when the link is up. Returns `Ok` if the
+/// cluster's URL has been set aside.
 async fn call(
     inner: &Arc<Inner>,
     cluster: &Arc<FederatedCluster>,
+    via: &FederatedCluster,
     since: &mut Option<Instant>,
-) -> Result<Infallible, CallError> {
-    let timeout = inner.settings.config.peer_timeout;
-    let origin: Arc<Mutex<Origin>> = Arc::default();
-    let connector = {
-        let inner = inner.clone();
-        let cluster = cluster.clone();
-        let origin = origin.clone();
-        service_fn(move |_: Uri| {
-            let inner = inner.clone();
-            let cluster = cluster.clone();
-            let origin = origin.clone();
-            async move {
-                let stream = connect(&inner, &cluster.url).await?;
-                *origin.lock() = stream.connect_info();
-                io::Result::Ok(TokioIo::new(stream))
-            }
-        })
-    };
-    let channel = time::timeout(timeout, endpoint(timeout).connect_with_connector(connector)).await??;
-    let (queue, batches) = Queue::new(inner.metrics.clone());
-    let hello = Batch { hello: Some(inner.hello()), frames: Vec::new() };
-    let outgoing = stream::once(async { hello }).chain(batches);
-    let admission = Admission::default();
-    let limited = {
-        let inner = inner.clone();
-        let admission = admission.clone();
-        let too_long: Arc<OnTooLong> = Arc::new(move |detail| inner.refuse("too_long", detail));
-        move |response: http::Response<Body>| {
-            response.map(|body| Body::new(LimitedBody::new(body, admission.clone(), too_long.clone())))
-        }
-    };
-    let channel = for_one_call(channel).map_response(limited);
-    let mut grpc = Grpc::new(channel).max_decoding_message_size(BATCH_LIMIT);
-    grpc.ready().await?;
-    let calling = grpc.streaming(Request::new(outgoing), LINK, ClusterCodec::<Batch, Batch>::default());
-    let mut answers = time::timeout(timeout, calling).await??.into_inner();
-    let first = time::timeout(timeout, answers.message()).await??;
-    let hello = first.and_then(|batch| batch.hello).ok_or(CallError::Closed)?;
-    let origin = origin.lock().clone();
-    inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
-    admission.admit(BATCH_LIMIT, &inner.inbound.reading, &inner.settings.auth.tenant(origin.address, &origin.shown));
-    let relay_id = &hello.relay_id;
-    let region = &hello.region;
-    tracing::info!(cluster = %cluster.name, relay = relay_id, region, "linked to a federated cluster");
-    cluster.up(queue.clone(), hello.clone());
+) -> Result<(), CallError> {
+    let link = Box::pin(dial(inner, via)).await?;
+    let is_standby = via.name != cluster.name;
+    if is_standby && !cluster.names().is_some_and(|names| names.is_like(&Names::of(&link.hello))) {
+        via.start_over();
+        return Err(CallError::StandbyGone);
+    }
+    if !inner.adopt(cluster, &link) {
+        return Ok(());
+    }
+    let Dialled { hello, queue, mut answers, transport, tenant, .. } = link;
+    let (relay, region) = (&hello.relay_id, &hello.region);
+    tracing::info!(cluster = %cluster.name, via = %via.name, relay, region, "linked to a federated cluster");
     *since = Some(Instant::now());
     let _link = LinkUp::begin(inner, cluster);
-    let mut pings = interval(timeout / PINGS_PER_TIMEOUT);
-    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut reports = std::pin::pin!(inner.report_capacity(&queue));
-    let mut invalidated = std::pin::pin!(inner.invalidated(Side::Calling, &origin.shown));
-    let mut comparing = std::pin::pin!(inner.warn_of_same_cluster(cluster, &hello));
-    let mut last_received = Instant::now();
-    loop {
-        tokio::select! {
-            batch = answers.message() => {
-                last_received = Instant::now();
-                let frames = batch?.ok_or(CallError::Closed)?.frames;
-                inner.metrics.federation.frames_received.inc_by(frames.len() as u64);
-                for frame in frames {
-                    if matches!(frame.body, Some(frame::Body::Leaving(_))) {
-                        return Err(CallError::Draining);
+    let receiving = async {
+        let mut reassembly = Reassembly::new(inner, &queue, tenant, transport.progress.clone());
+        while let Some(batch) = answers.message().await? {
+            for frame in reassembly.frames(batch).await? {
+                match frame.body {
+                    Some(frame::Body::Leaving(_)) => return Err(CallError::Draining),
+                    Some(frame::Body::Report(report)) => {
+                        inner.take_report(cluster, report);
+                        if !inner.is_only_link(cluster) {
+                            return Ok(());
+                        }
                     }
-                    handle_frame(inner, cluster, frame);
+                    _ => handle_frame(inner, cluster, frame),
                 }
             }
-            _ = pings.tick() => {
-                if last_received.elapsed() >= timeout {
-                    return Err(CallError::Silent(timeout.as_secs()));
-                }
-                ping(inner, cluster);
-            }
-            rejected = &mut invalidated => {
-                cluster.distrust();
-                return Err(rejected.into());
-            }
-            () = &mut reports => return Err(CallError::Closed),
-            never = &mut comparing => match never {},
         }
+        Err(CallError::Closed)
+    };
+    let timeout = inner.settings.config.peer_timeout;
+    tokio::select! {
+        ended = receiving => ended,
+        () = transport.progress.silent(timeout) => Err(CallError::Silent(timeout.as_secs())),
+        rejected = inner.invalidated(Side::Calling, &transport.origin.shown) => {
+            cluster.distrust();
+            Err(rejected.into())
+        }
+        () = via.ending.cancelled(), if is_standby => Err(CallError::StandbyGone),
+        () = inner.report_capacity(&queue) => Err(CallError::Closed),
+        never = keep_pinging(inner, cluster) => match never {},
+        never = inner.warn_of_same_cluster(cluster, &hello) => match never {},
     }
 }
 
@@ -243,6 +195,10 @@ struct LinkUp<'a> {
 impl<'a> LinkUp<'a> {
     /// Begins now; ends when this is dropped.
     fn begin(inner: &'a Arc<Inner>, cluster: &'a FederatedCluster) -> Self {
+        SideChannel::open(inner, cluster, Traffic::Pulls);
+        if cluster.is_current() {
+            SideChannel::open(inner, cluster, Traffic::SmallPulls);
+        }
         inner.cluster.federation.handlers().for_each(|service| service.cluster_up(&cluster.name));
         Self { inner, cluster }
     }
@@ -260,7 +216,11 @@ impl Drop for LinkUp<'_> {
 fn handle_frame(inner: &Inner, cluster: &FederatedCluster, frame: Frame) {
     match frame.body {
         Some(frame::Body::Reply(reply)) => {
-            if let Some(body) = reply.body {
+            if let Some(mut body) = reply.body {
+                // Blobs may wait in a cluster that this node cannot ask.
+                if let reply::Body::MailHeld(held) = &mut body {
+                    held.complete &= !inner.lacks_links.load(Ordering::Relaxed);
+                }
                 cluster.pending_requests.complete(reply.ask, body);
             }
         }
@@ -279,9 +239,14 @@ fn handle_frame(inner: &Inner, cluster: &FederatedCluster, frame: Frame) {
                 _ => inner.metrics.drop_one("federation", "unfit_frame"),
             }
         }
-        Some(frame::Body::Ping(_) | frame::Body::Leaving(_)) | None => {
-            inner.metrics.drop_one("federation", "unknown_frame")
-        }
+        Some(_) | None => inner.metrics.drop_one("federation", "unknown_frame"),
+    }
+}
+
+async fn keep_pinging(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infallible {
+    loop {
+        ping(inner, cluster);
+        sleep(inner.settings.config.peer_timeout / PINGS_PER_TIMEOUT).await;
     }
 }
 

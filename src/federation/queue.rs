@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::Stream;
+use parking_lot::Mutex;
 use prost::Message;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
-use super::frames::is_outcome;
-use super::proto::{Batch, Frame, frame::Body};
+use super::frames::{is_outcome, lane_of};
+use super::lanes::Lanes;
+use super::proto::{Batch, Frame, Hello, frame::Body};
 use super::read_limits::BATCH_BYTES;
 use crate::cluster::links::queue::{FrameBuffer, FrameQueue};
 use crate::cluster::links::{LinkRefused, QUEUE_BYTES};
@@ -41,8 +43,17 @@ impl FrameBuffer for Vec<Frame> {
 #[derive(Clone)]
 pub struct Queue {
     frames: Arc<FrameQueue<Vec<Frame>>>,
+    pacing: Arc<Mutex<Pacing>>,
     metrics: Arc<Metrics>,
     _open: Arc<DropGuard>,
+}
+
+#[derive(Default)]
+struct Pacing {
+    /// `None` if the other side takes no pieces, or the link has ended.
+    lanes: Option<Lanes>,
+    /// Pieces of the other side whose confirmation is not queued yet.
+    unconfirmed: u32,
 }
 
 impl Queue {
@@ -52,8 +63,9 @@ impl Queue {
         let frames = Arc::new(FrameQueue::new(QUEUE_BYTES, metrics.federation.queued_bytes.clone()));
         let open = CancellationToken::new();
         let dropped = Box::pin(open.clone().cancelled_owned());
-        let batches = Batches { frames: frames.clone(), dropped, metrics: metrics.clone() };
-        (Self { frames, metrics, _open: Arc::new(open.drop_guard()) }, batches)
+        let pacing = Arc::<Mutex<Pacing>>::default();
+        let batches = Batches { frames: frames.clone(), pacing: pacing.clone(), dropped, metrics: metrics.clone() };
+        (Self { frames, pacing, metrics, _open: Arc::new(open.drop_guard()) }, batches)
     }
 
     /// Queues a frame.
@@ -61,21 +73,66 @@ impl Queue {
     /// # Errors
     /// [`LinkRefused`], at once; the frame counts as dropped.
     pub fn push(&self, ask: u64, body: Body) -> Result<(), LinkRefused> {
+        self.push_in(lane_of(&body), ask, body)
+    }
+
+    /// Queues a frame in this lane, or past all lanes.
+    ///
+    /// # Errors
+    /// As [`Queue::push`].
+    pub fn push_in(&self, lane: Option<u64>, ask: u64, body: Body) -> Result<(), LinkRefused> {
         let is_outcome = is_outcome(&body);
         let frame = Frame { ask, body: Some(body) };
-        let pushed = match is_outcome {
-            true => self.frames.push_beyond_limit(frame),
-            false => self.frames.push(frame),
-        };
-        pushed.map_err(|(refused, _)| refused).inspect_err(|refused| {
+        let pushed = self.pace(|pacing| match pacing.lanes.as_mut().zip(lane) {
+            Some((lanes, lane)) if lanes.must_wait(lane, &frame) => lanes.push(lane, &frame),
+            _ if is_outcome => self.frames.push_beyond_limit(frame).map_err(|(refused, _)| refused),
+            _ => self.frames.push(frame).map_err(|(refused, _)| refused),
+        });
+        pushed.inspect_err(|refused| {
             self.metrics.drop_one("federation", if *refused == LinkRefused::Full { "full" } else { "gone" });
         })
+    }
+
+    /// Sends large frames in pieces from now on, if the side that has sent this hello takes them.
+    pub fn adapt_to(&self, hello: &Hello) {
+        self.pacing.lock().lanes = hello.is_current().then(|| Lanes::new(self.metrics.federation.queued_bytes.clone()));
+    }
+
+    /// Confirms pieces of the other side.
+    pub fn confirm(&self, pieces: u32) {
+        self.pace(|pacing| pacing.unconfirmed = pacing.unconfirmed.saturating_add(pieces));
+    }
+
+    /// Records that the other side has confirmed pieces.
+    pub fn confirmed(&self, pieces: u32) {
+        self.pace(|pacing| pacing.lanes.iter_mut().for_each(|lanes| lanes.confirm(pieces as usize)));
+    }
+
+    /// Queues the pieces that wait, as far as there is room, so that they arrive before the last frame of a link.
+    pub fn hurry(&self) {
+        self.pace(|pacing| pacing.lanes.iter_mut().for_each(Lanes::hurry));
+    }
+
+    /// Makes a change, and queues the pieces and confirmations that are due. Those that find no room are queued with a
+    /// later frame, at the latest with a ping or its reply.
+    fn pace<T>(&self, change: impl FnOnce(&mut Pacing) -> T) -> T {
+        let mut pacing = self.pacing.lock();
+        let result = change(&mut pacing);
+        let frame = |body| Frame { ask: 0, body: Some(body) };
+        if pacing.unconfirmed > 0 && self.frames.push_beyond_limit(frame(Body::Confirmed(pacing.unconfirmed))).is_ok() {
+            pacing.unconfirmed = 0;
+        }
+        if let Some(lanes) = &mut pacing.lanes {
+            lanes.release(|piece| self.frames.push(frame(Body::Piece(piece))).is_ok());
+        }
+        result
     }
 }
 
 /// The receiving end of the queue.
 struct Batches {
     frames: Arc<FrameQueue<Vec<Frame>>>,
+    pacing: Arc<Mutex<Pacing>>,
     /// Resolves when the sending end is dropped.
     dropped: Pin<Box<WaitForCancellationFutureOwned>>,
     metrics: Arc<Metrics>,
@@ -105,6 +162,7 @@ impl Stream for Batches {
 
 impl Drop for Batches {
     fn drop(&mut self) {
+        self.pacing.lock().lanes = None;
         self.frames.close();
     }
 }

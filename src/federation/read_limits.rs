@@ -39,7 +39,7 @@ const SHORT_BYTES: usize = 1 << 20;
 pub const READ_QUOTA: Limits = Limits { tenant: 2 * BATCH_LIMIT, all: 4 * BATCH_LIMIT };
 
 /// How often to check whether the quota has room.
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+pub const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Length of gRPC's message header: a byte for compression, and the message's length.
 const HEADER_BYTES: usize = 5;

@@ -2,6 +2,7 @@
 //! names.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -11,35 +12,39 @@ use super::Inner;
 use super::auth::Side;
 use super::frames::{has_short_names, is_mailbox_request, is_vault_request};
 use super::inbound::InboundLink;
-use super::proto::{Batch, Frame, Mail, Vault, frame};
+use super::proto::{Batch, Frame, Hello, Mail, Vault, frame};
 use super::queue::Queue;
+use super::reassembly::Reassembly;
+use super::transport::TransportInfo;
 use crate::cluster::convert;
 use crate::cluster::federation_api::Caller;
 use crate::cluster::links::pending_requests;
 use crate::cluster::presence::Located;
-use crate::cluster::proto::{self, Done, Locate, OwnersFound, OwnersQuery, frame::Body, reply};
-use crate::security::federation_tls::PresentedCertificates;
+use crate::cluster::proto::{self, Locate, OwnersFound, OwnersQuery, frame::Body, reply};
 
 /// Most names in one query for owners.
 const MAX_NAMES: usize = 256;
 
-/// Reads frames from a caller until it disconnects. The server's HTTP/2 pings detect a caller that is gone. Silence on
-/// the link proves nothing: how often a caller sends frames depends on its own time-out.
+/// Reads frames from a caller until it disconnects, or is silent for longer than its hello allows. How often a caller
+/// sends frames depends on its own timeout, so the server's HTTP/2 pings must detect the end of one that states none.
 pub async fn read(
     inner: Arc<Inner>,
     link: InboundLink,
     queue: Queue,
-    shown: PresentedCertificates,
+    hello: Hello,
+    TransportInfo { origin, progress }: TransportInfo,
     mut batches: Streaming<Batch>,
 ) {
     let stop = inner.supervisor.token();
     let caller = link.caller;
     let receive = async {
+        let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
+        let mut reassembly = Reassembly::new(&inner, &queue, tenant, progress.clone());
         loop {
             match batches.message().await {
                 Ok(Some(batch)) => {
-                    inner.metrics.federation.frames_received.inc_by(batch.frames.len() as u64);
-                    batch.frames.into_iter().for_each(|frame| handle_frame(&inner, caller, frame));
+                    let Ok(frames) = reassembly.frames(batch).await else { return };
+                    frames.into_iter().for_each(|frame| handle_frame(&inner, caller, frame));
                 }
                 Err(status) if status.code() == Code::ResourceExhausted => {
                     return inner.refuse("too_many_parts", status.message());
@@ -50,9 +55,11 @@ pub async fn read(
     };
     tokio::select! {
         () = receive => {}
+        () = progress.silent(Duration::from_millis(hello.timeout_ms.into())), if hello.timeout_ms > 0 => {}
+        never = inner.send_reports(&queue), if hello.is_current() => match never {},
         () = inner.report_capacity(&queue) => {}
         () = inner.disconnect_on_drain(&queue) => {}
-        _ = inner.invalidated(Side::Called, &shown) => {}
+        _ = inner.invalidated(Side::Called, &origin.shown) => {}
         () = stop.cancelled() => {}
     }
     drop(link);
@@ -68,12 +75,12 @@ fn handle_frame(inner: &Arc<Inner>, caller: Caller, Frame { ask, body }: Frame) 
         return link.reply(ask, pending_requests::busy());
     }
     match body {
-        Some(frame::Body::Ping(_)) => link.reply(ask, reply::Body::Done(Done::default())),
+        Some(frame::Body::Ping(_)) => link.pong(ask),
         Some(frame::Body::Mail(mail)) => handle_mail(inner, caller, ask, mail),
         Some(frame::Body::Vault(vault)) => handle_vault(inner, caller, ask, vault),
         // Only the clusters that call the sender use its capacity.
         Some(frame::Body::Capacity(_)) => {}
-        Some(frame::Body::Reply(_) | frame::Body::Leaving(_)) | None => {
+        Some(_) | None => {
             inner.metrics.drop_one("federation", "unknown_frame");
         }
     }
@@ -164,7 +171,6 @@ async fn locate_peer(inner: Arc<Inner>, caller: Caller, ask: u64, locate: Locate
 #[cfg(test)]
 mod tests {
     use std::net::Ipv4Addr;
-    use std::time::Duration;
 
     use futures::{StreamExt, stream};
     use http_body_util::StreamBody;
@@ -191,8 +197,9 @@ mod tests {
         let link = inner.inbound.register(Tenant::at(Ipv4Addr::LOCALHOST.into()), Default::default(), &queue).unwrap();
         let body = StreamBody::new(stream::pending::<Result<hyper::body::Frame<Bytes>, Status>>());
         let silent = Streaming::new_request(ClusterCodec::<Batch, Batch>::default().decoder(), body, None, None);
+        let reading = read(inner, link, queue, Hello::default(), TransportInfo::default(), silent);
         tokio::select! {
-            () = read(inner, link, queue, PresentedCertificates::default(), silent) => panic!("the link has ended"),
+            () = reading => panic!("the link has ended"),
             count = reports.take(10).count() => assert_eq!(count, 10),
         }
     }

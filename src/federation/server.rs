@@ -4,18 +4,25 @@ use std::io;
 use std::sync::Arc;
 
 use futures::stream::BoxStream;
-use futures::{StreamExt, stream};
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 use tower::util::MapRequestLayer;
 
 use super::auth::Side;
+use super::connection::{CONNECTION_WINDOW, STREAM_WINDOW};
 use super::flow_control::{Window, remote_half};
+use super::identity::Names;
+use super::progress::{Progress, TIMEOUTS_PER_ANSWER};
 use super::proto::federation_server::{Federation, FederationServer};
 use super::proto::{Batch, CircuitCall, Hello, OffloadPart, PullRequest};
 use super::queue::Queue;
 use super::read_limits::{Admission, BATCH_LIMIT, LimitedBody, OnTooLong};
+use super::transport::{Transport, TransportInfo};
 use super::{Inner, offload, requests};
 use crate::cluster::links::accept;
 use crate::cluster::links::circuits::{PART_LIMIT, PARTS};
@@ -23,6 +30,7 @@ use crate::cluster::links::response_permit::{WithPermits, until_sent};
 use crate::cluster::links::stream::{NodeStream, Origin};
 use crate::cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
 use crate::cluster::quota::{CallingRelay, Permit, Permits, Tenant};
+use crate::config::FederationAuth;
 use crate::security::federation_tls::handshake_error_label;
 use crate::security::quota::Quota;
 
@@ -37,8 +45,18 @@ const RELAY_CIRCUITS: usize = MAX_STREAMS as usize - 64;
 const MAX_CANCELLED: usize = 4 * MAX_STREAMS as usize;
 
 /// Size at which a page for a caller ends, and the number of positions that it may ask for at a time.
-const PAGE_BYTES: u32 = 1 << 20;
+const LARGE_PAGE_BYTES: u32 = 8 << 20;
 const PAGE_POSITIONS: usize = 16;
+
+/// Size at which a page ends while the quota of large pages is used up.
+const PAGE_BYTES: u32 = 1 << 20;
+
+/// Largest page for a caller that wants only a small one.
+const SMALL_PAGE_BYTES: u32 = 32 << 10;
+
+/// The windows of a call and of a connection where strangers can fill them. With authentication, only a caller that
+/// has passed the TLS handshake gets any.
+const INSECURE_WINDOWS: (u32, u32) = (1 << 20, 4 << 20);
 
 /// Longest message with an offered blob: the largest body, and the data around it.
 const OFFER_LIMIT: usize = 17 << 20;
@@ -73,7 +91,17 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
         }
     };
     let accepted = accept::accepted("federation accept", listener, tls, admit, &inner.supervisor, refused);
-    let keepalive = inner.settings.config.peer_timeout;
+    let accepted = accepted.map_ok(|stream| {
+        let origin = stream.connect_info();
+        Transport::new(stream, origin, None)
+    });
+    let tunnelled = inner.tunnels.incoming.lock().take().map(ReceiverStream::new);
+    let accepted = stream::select(accepted, stream::iter(tunnelled).flatten().map(Ok));
+    let (stream_window, connection_window) = match inner.settings.config.proof {
+        FederationAuth::Insecure => INSECURE_WINDOWS,
+        _ => (STREAM_WINDOW, CONNECTION_WINDOW),
+    };
+    let keepalive = inner.patience();
     let too_long: Arc<OnTooLong> = {
         let inner = inner.clone();
         Arc::new(move |detail| inner.refuse("too_long", detail))
@@ -88,8 +116,8 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
         .max_encoding_message_size(BATCH_LIMIT);
     let serving = tonic::transport::Server::builder()
         .layer(MapRequestLayer::new(limited))
-        .initial_stream_window_size(1 << 20)
-        .initial_connection_window_size(4 << 20)
+        .initial_stream_window_size(stream_window)
+        .initial_connection_window_size(connection_window)
         .max_concurrent_streams(MAX_STREAMS)
         .http2_max_pending_accept_reset_streams(Some(MAX_CANCELLED))
         .http2_keepalive_interval(Some(keepalive))
@@ -111,53 +139,67 @@ impl Federation for Service {
     async fn link(&self, request: Request<Streaming<Batch>>) -> Result<Response<Self::LinkStream>, Status> {
         let inner = &self.inner;
         let (requester, mut batches) = Requester::of(request);
-        let hello = self.first(&mut batches).await?.and_then(|batch| batch.hello);
+        let hello = self.first(&requester, &mut batches).await?.and_then(|batch| batch.hello);
         let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, false).await?;
+        let greeting = stream::iter([Batch { hello: Some(inner.link_hello()), frames: Vec::new() }]);
+        if inner.is_own(&hello) {
+            return Ok(Response::new(greeting.map(Ok).boxed()));
+        }
         if inner.has_left() {
             return Err(Status::unavailable("this node has left service"));
         }
         let (queue, outgoing) = Queue::new(inner.metrics.clone());
-        let names = (hello.cluster_id.clone(), hello.region.clone());
+        queue.adapt_to(&hello);
+        let names = Names::of(&hello);
         let link =
             inner.inbound.register(tenant, names, &queue).ok_or_else(|| self.quota_exceeded("links", &tenant))?;
         requester.admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
         inner.metrics.federation.callers.inc();
         let caller = link.caller.0;
         tracing::info!(caller, relay = hello.relay_id, region = hello.region, "a node of another cluster connected");
-        inner.supervisor.spawn_quiet(requests::read(inner.clone(), link, queue, requester.origin.shown, batches));
-        let hello = Batch { hello: Some(inner.hello()), frames: Vec::new() };
-        Ok(Response::new(stream::once(async { hello }).chain(outgoing).map(Ok).boxed()))
+        inner.supervisor.spawn_quiet(requests::read(inner.clone(), link, queue, hello, requester.transport(), batches));
+        Ok(Response::new(greeting.chain(outgoing).map(Ok).boxed()))
     }
 
     async fn pull(&self, request: Request<PullRequest>) -> Result<Response<PullPage>, Status> {
-        let (requester, PullRequest { hello, node, what }) = Requester::of(request);
+        let (requester, PullRequest { hello, node, what, small_only }) = Requester::of(request);
         let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("pulls", &self.inner.inbound.pulls, &tenant)?;
         let store = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
         let mut what = what.ok_or_else(|| Status::invalid_argument("no request"))?;
-        what.bytes = what.bytes.min(PAGE_BYTES);
+        // A request by position need not have a byte limit.
+        let asked = if what.bytes == 0 && !what.at.is_empty() { LARGE_PAGE_BYTES } else { what.bytes };
+        let wanted = asked.min(if small_only { SMALL_PAGE_BYTES } else { LARGE_PAGE_BYTES });
+        let room =
+            (wanted > PAGE_BYTES).then(|| self.inner.inbound.large_pages.take(&tenant, wanted as usize)).flatten();
+        what.bytes = if room.is_some() { wanted } else { wanted.min(PAGE_BYTES) };
         what.at.truncate(PAGE_POSITIONS);
         let service = self.inner.cluster.links.mailbox_handler();
         let service = service.ok_or_else(|| Status::unavailable("this node is starting or has stopped"))?;
-        Ok(until_sent(service.pull(Some(store), what).await.map_err(Status::unavailable)?, permit))
+        let page = service.pull(Some(store), what).await.map_err(Status::unavailable)?;
+        let length = page.encoded_len();
+        if small_only && length > SMALL_PAGE_BYTES as usize {
+            return Err(Status::failed_precondition("the page is not small"));
+        }
+        Ok(until_sent(page, (permit, room.filter(|_| length > PAGE_BYTES as usize))))
     }
 
     type OffloadStream = offload::Answers;
 
     async fn offload(&self, request: Request<Streaming<OffloadPart>>) -> Result<Response<Self::OffloadStream>, Status> {
         let (requester, mut parts) = Requester::of(request);
-        let hello = self.first(&mut parts).await?.and_then(|part| part.hello);
-        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let hello = self.first(&requester, &mut parts).await?.and_then(|part| part.hello);
+        let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("offers", &self.inner.inbound.offers, &tenant)?;
         requester.admission.admit(OFFER_LIMIT, &self.inner.inbound.reading, &tenant);
-        Ok(Response::new(offload::answer(&self.inner, permit, requester.origin.shown, parts)))
+        Ok(Response::new(offload::answer(&self.inner, permit, &hello, requester.transport(), parts)))
     }
 
     type CircuitStream = BoxStream<'static, Result<CircuitPart, Status>>;
 
     async fn circuit(&self, request: Request<Streaming<CircuitCall>>) -> Result<Response<Self::CircuitStream>, Status> {
         let (requester, mut calls) = Requester::of(request);
-        let CircuitCall { hello, part } = self.first(&mut calls).await?.unwrap_or_default();
+        let CircuitCall { hello, part } = self.first(&requester, &mut calls).await?.unwrap_or_default();
         let (_, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let of_relay = self.relay_circuits.take_one(relay.clone(), RELAY_CIRCUITS);
         let of_relay = of_relay.ok_or_else(|| self.quota_exceeded("circuits", &tenant))?;
@@ -185,8 +227,9 @@ impl Federation for Service {
 
 impl Service {
     /// Waits for the first message of a call.
-    async fn first<T>(&self, messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
-        let first = tokio::time::timeout(self.inner.settings.config.peer_timeout, messages.message()).await;
+    async fn first<T>(&self, requester: &Requester, messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
+        let timeout = self.inner.patience();
+        let first = requester.progress.watch(timeout, timeout * TIMEOUTS_PER_ANSWER, messages.message()).await;
         first.map_err(|_| Status::deadline_exceeded("no hello in time"))?
     }
 
@@ -219,14 +262,20 @@ impl Service {
 /// The sender of a request.
 struct Requester {
     origin: Origin,
+    progress: Progress,
     admission: Admission,
 }
 
 impl Requester {
     fn of<T>(request: Request<T>) -> (Self, T) {
-        let origin = request.extensions().get::<Origin>().cloned().unwrap_or_default();
+        let TransportInfo { origin, progress } =
+            request.extensions().get::<TransportInfo>().cloned().unwrap_or_default();
         let admission = request.extensions().get::<Admission>().cloned().unwrap_or_default();
-        (Self { origin, admission }, request.into_inner())
+        (Self { origin, progress, admission }, request.into_inner())
+    }
+
+    fn transport(self) -> TransportInfo {
+        TransportInfo { origin: self.origin, progress: self.progress }
     }
 }
 

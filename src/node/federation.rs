@@ -4,16 +4,18 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
 use tokio::net::TcpSocket;
 
+use super::agreements::{self, ClientKeys};
+use super::start::Start;
 use super::{StartError, identity, settings};
 use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
 use crate::config::{Config, FederationAuth, FederationConfig};
 use crate::domain::ids::{ClusterId, NodeId};
 use crate::federation::{Capacity, ClusterAuth, Federation, FederationSettings};
-use crate::observe::metrics::Metrics;
-use crate::runtime::supervisor::Supervisor;
+use crate::security::cluster_secret::ClusterSecret;
 use crate::security::tls::ClusterTls;
 use crate::store::Records;
 
@@ -40,16 +42,22 @@ fn bind_to(address: SocketAddr) -> io::Result<TcpSocket> {
 
 /// Calls the configured clusters. `port` is for calls from other clusters.
 pub fn start(
-    config: &Config,
+    Start { config, metrics, supervisor, .. }: &Start<'_>,
     cluster: &Cluster,
     membership: &Membership,
     records: Arc<dyn Records>,
     port: TcpSocket,
-    metrics: &Arc<Metrics>,
-    supervisor: &Supervisor,
+    secret: &ClusterSecret,
+    keys: ClientKeys,
 ) -> Result<Federation, StartError> {
     let relay_id = identity::relay_id(config)?;
+    let instance = instance(config, secret, &cluster.me.node, &relay_id)?;
+    let identity = format!("{}/{}/{instance}", config.cluster.cluster_id, config.cluster.region);
+    let compared = Config::clone(config);
     let settings = FederationSettings {
+        instance,
+        roots: config.outbound_roots.clone(),
+        agreements: Arc::new(move || agreements::current(&compared, &keys, &identity)),
         config: config.federation.clone(),
         auth: cluster_auth(&config.federation, &relay_id)?,
         relay_id,
@@ -58,6 +66,17 @@ pub fn start(
         capacity: capacity(membership.clone()),
     };
     Ok(Federation::start(settings, cluster, records, port, metrics, supervisor))
+}
+
+/// Returns what tells this cluster from others if its operator has named neither it nor its region. The nodes of a
+/// cluster have their secret in common, and a single node has its ids.
+fn instance(config: &Config, secret: &ClusterSecret, node: &NodeId, relay: &NodeId) -> Result<String, StartError> {
+    let cluster = &config.cluster;
+    Ok(match (cluster.is_named(), secret.protects(), cluster.seeds.is_empty()) {
+        (false, true, _) => secret.fingerprint(&cluster.cluster_id)?,
+        (false, false, true) => hex::encode(&Sha256::digest(format!("{node}/{relay}"))[..8]),
+        _ => String::new(),
+    })
 }
 
 fn cluster_auth(config: &FederationConfig, relay_id: &NodeId) -> Result<ClusterAuth, StartError> {

@@ -81,6 +81,7 @@ impl Start<'_> {
             turn: turn.map(Arc::new),
             vault: node.vault.clone(),
             mailbox: node.mailbox.clone(),
+            federation: node.federation.clone(),
             joined: self.joined.clone(),
             readiness: node.readiness.clone(),
             noise_public_key: noise.key().public_text().into(),

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
+use super::agreements::ClientKeys;
 use super::evacuation::Evacuation;
 use super::load::LoadReport;
 use super::move_in::MoveIn;
@@ -113,8 +114,12 @@ impl<'a> Start<'a> {
         let mailbox = self.start_mailbox(&cluster, &membership, &stores, noise.clone()).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
+        let keys = ClientKeys {
+            noise: noise.key().public_text(),
+            turn: turn_credentials.as_ref().map(|credentials| credentials.secret.clone()),
+        };
         let federate =
-            |port| federation::start(config, &cluster, &membership, stores.records.clone(), port, metrics, supervisor);
+            |port| federation::start(self, &cluster, &membership, stores.records.clone(), port, &secret, keys);
         let federation = ports.federation.map(federate).transpose()?;
 
         let drain = DrainState::default();

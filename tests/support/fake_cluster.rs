@@ -57,6 +57,11 @@ impl FakeLink {
         self.send_frame(0, frame::Body::Reply(Reply { ask, body: Some(body) }));
     }
 
+    /// The next frame of any kind.
+    pub async fn next_frame(&mut self) -> frame::Body {
+        self.find(|_, body| Some(body)).await
+    }
+
     /// The next frame about a vault, and its number if it is a request. Other frames are skipped.
     pub async fn next(&mut self) -> (u64, Body) {
         self.find(|ask, body| match body {
@@ -196,7 +201,8 @@ pub async fn narrow_connection(node: &TestNode) -> Channel {
 pub async fn pull_on(channel: Channel, at: &StoreId, what: proto::PullRequest) -> Result<Streaming<PullPage>, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(64 << 20);
     grpc.ready().await.unwrap();
-    let request = PullRequest { hello: Some(hello_of("remote")), node: at.to_string(), what: Some(what) };
+    let request =
+        PullRequest { hello: Some(hello_of("remote")), node: at.to_string(), what: Some(what), small_only: false };
     let codec = ProstCodec::<PullRequest, PullPage>::default();
     Ok(grpc.server_streaming(Request::new(request), PathAndQuery::from_static(PULL), codec).await?.into_inner())
 }
@@ -213,8 +219,10 @@ impl FakeCluster {
     pub async fn listen() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
+        // A node takes two URLs at which the same relay answers for one cluster.
+        let relay = format!("remote-{}", listener.local_addr().unwrap().port());
         let (sender, links) = mpsc::unbounded_channel();
-        let service = FederationServer::new(Acceptor(sender));
+        let service = FederationServer::new(Acceptor(sender, relay));
         tokio::spawn(Server::builder().add_service(service).serve_with_incoming(TcpListenerStream::new(listener)));
         Self { url, links }
     }
@@ -245,7 +253,7 @@ pub async fn patient_node(clusters: &str, settings: &[(&str, &str)]) -> TestNode
     TestNode::start(&[&own[..], &[("RELAY_FEDERATION_PEER_TIMEOUT", "3600")], settings].concat()).await
 }
 
-struct Acceptor(UnboundedSender<FakeLink>);
+struct Acceptor(UnboundedSender<FakeLink>, String);
 
 #[tonic::async_trait]
 impl Federation for Acceptor {
@@ -253,7 +261,7 @@ impl Federation for Acceptor {
 
     async fn link(&self, request: Request<Streaming<Batch>>) -> Result<Response<Self::LinkStream>, Status> {
         let (outgoing, batches) = mpsc::unbounded_channel();
-        outgoing.send(Batch { hello: Some(hello_of("remote")), frames: Vec::new() }).unwrap();
+        outgoing.send(Batch { hello: Some(hello_of(&self.1)), frames: Vec::new() }).unwrap();
         let incoming = frames_of(request.into_inner());
         // Nobody waits for links any more when the test ends.
         self.0.send(FakeLink { outgoing, incoming }).unwrap_or_default();
@@ -300,7 +308,7 @@ pub fn hello_of(relay: &str) -> Hello {
         cluster_id: "remote".to_owned(),
         region: "remote".to_owned(),
         version: "0".to_owned(),
-        public_url: String::new(),
+        ..Hello::default()
     }
 }
 

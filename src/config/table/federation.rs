@@ -16,7 +16,8 @@ settings! {
     FEDERATION_PEERS = Setting::new(
         "RELAY_FEDERATION_PEERS",
         Kind::Peers,
-        "URLs of the federated clusters to which this node connects",
+        "URLs of the federated clusters, each leading to a federation port or a client port. The list may include this \
+         cluster",
     );
     FEDERATION_ADDR = Setting::new(
         "RELAY_FEDERATION_ADDR",
@@ -25,6 +26,12 @@ settings! {
     )
     .or("127.0.0.1:7402")
     .aliases(&[Alias::whole("RELAY_FEDERATION_MTLS_ADDR")]);
+    FEDERATION_WEBSOCKET = Setting::new(
+        "RELAY_FEDERATION_WEBSOCKET",
+        Kind::Boolean,
+        "Whether the client port accepts authenticated clusters at /federation. By default, it does if \
+         RELAY_FEDERATION_PEERS lists a client port",
+    );
     FEDERATION_TLS_CERT = Setting::new(
         "RELAY_FEDERATION_TLS_CERT",
         Kind::Path,
@@ -78,7 +85,7 @@ settings! {
         seconds(1, 3600),
         "How long to wait for a federated cluster's first response, and how long its link may stay silent",
     )
-    .or("30");
+    .or("8");
     FEDERATION_CAPACITY_INTERVAL = Setting::new(
         "RELAY_FEDERATION_CAPACITY_INTERVAL",
         seconds(1, 86_400),

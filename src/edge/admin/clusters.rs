@@ -4,12 +4,12 @@ use futures::Stream;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::proto::{Peer, PeerChange, PeerEvent, PeerState};
+use super::proto::{Peer, PeerChange, PeerEvent, PeerProblem, PeerState};
 use super::service::Service;
 use super::watch::{Change, Entries, watch};
 use crate::cluster::federation_api::ClusterName;
 use crate::config::{Kind, PeerUrl};
-use crate::federation::{AddClusterError, ClusterStatus, Federation};
+use crate::federation::{AddClusterError, ClusterStatus, Federation, Role};
 
 /// Parses the URL of a cluster.
 pub(super) fn parse_url(url: &str) -> Result<PeerUrl, Status> {
@@ -88,10 +88,13 @@ fn clusters_by_url(federation: &Federation) -> Entries<Peer> {
 fn message(cluster: ClusterStatus) -> Peer {
     let capacity = cluster.capacity.unwrap_or_default();
     let state = match (cluster.up, capacity.draining) {
+        _ if cluster.role == Role::Own => PeerState::Self_,
+        _ if cluster.role != Role::Called => PeerState::Standby,
         (false, _) => PeerState::Down,
         (true, true) => PeerState::Draining,
         (true, false) => PeerState::Up,
     };
+    let problems = cluster.report.iter().flat_map(|report| &report.problems);
     Peer {
         url: cluster.url,
         state: state.into(),
@@ -107,5 +110,10 @@ fn message(cluster: ClusterStatus) -> Peer {
         last_error: cluster.last_error.unwrap_or_default(),
         last_error_ms: cluster.last_error_at.0,
         added: cluster.added,
+        standby_for: if let Role::Standby(first) = &cluster.role { first.to_string() } else { String::new() },
+        reports: cluster.report.is_some(),
+        problems: problems.map(|one| PeerProblem { kind: one.kind.clone(), detail: one.detail.clone() }).collect(),
+        problems_left_out: cluster.report.as_ref().map_or(0, |report| report.problems_left_out),
+        warnings: cluster.warnings,
     }
 }

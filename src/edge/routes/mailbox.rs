@@ -1,20 +1,26 @@
-//! The fallback for all paths without a route: WebSockets there belong to mailbox clients.
+//! The fallback for all paths without a route: WebSockets there belong to mailbox clients, except at `/federation`.
 
 use axum::extract::{OriginalUri, Request, State};
 use axum::response::Response;
 use http::header::UPGRADE;
 
 use super::{Services, websocket};
-use crate::config::Service;
+use crate::config::{PeerUrl, Service};
 use crate::edge::errors;
-
-/// On this path, other relays of the mailbox protocol accept federation. This relay does so on a separate port.
-const FEDERATION: &str = "/federation";
+use crate::edge::upgrade::upgrade_cluster;
+use crate::federation::Federation;
 
 /// Upgrades a WebSocket handshake. All other requests get 404.
 pub async fn socket(State(services): State<Services>, OriginalUri(uri): OriginalUri, request: Request) -> Response {
-    if !request.headers().contains_key(UPGRADE) || uri.path() == FEDERATION {
+    if !request.headers().contains_key(UPGRADE) {
         return errors::not_found(request.method(), &uri);
+    }
+    if uri.path() == PeerUrl::WEBSOCKET_PATH {
+        // A cluster needs no token, because it authenticates inside the WebSocket.
+        return match services.federation.filter(Federation::accepts_websockets) {
+            Some(federation) => upgrade_cluster(request, &services.edge, federation),
+            None => errors::not_found(request.method(), &uri),
+        };
     }
     if let Some(refusal) = services.gate.refusal(Service::Mailbox) {
         return refusal;

@@ -24,6 +24,7 @@ use super::auth::Auth;
 use super::cors::{self, Cors};
 use super::{Edge, errors, rate};
 use crate::config::Service;
+use crate::federation::Federation;
 use crate::mailbox::MailboxService;
 use crate::p2p::TurnCredentialsSettings;
 use crate::runtime::readiness::Readiness;
@@ -49,6 +50,8 @@ pub struct Services {
     pub vault: VaultService,
     /// The mailbox service.
     pub mailbox: MailboxService,
+    /// Takes the WebSockets of other clusters; `None` if federation is disabled.
+    pub federation: Option<Federation>,
     /// Cancelled once this node has joined its cluster. Until then all requests but health probes wait.
     pub joined: CancellationToken,
     /// Whether the node is ready for clients.

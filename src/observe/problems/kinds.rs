@@ -136,8 +136,8 @@ kinds! {
          RELAY_TLS_PUBLIC_ADDR. If you do not use libp2p, set RELAY_P2P_ENABLED=false.";
     /// There is no link to a federated cluster. The subject is its URL.
     FederationDown = "federation_down", LASTING,
-        "Check that the other cluster is running, that the firewall allows TCP to its RELAY_FEDERATION_ADDR, and that \
-         both sides have the same secret or accept each other's certificates.";
+        "Check that the other cluster is running, that the URL reaches its RELAY_FEDERATION_ADDR or its client port, \
+         and that both sides have the same secret or accept each other's certificates.";
     /// Nodes of another cluster are refused. The subject is the reason.
     FederationRefused = "federation_refused", REPEATED,
         "If you want to federate with that cluster, check that both sides have the same RELAY_FEDERATION_SECRET, or \
@@ -146,6 +146,10 @@ kinds! {
     FederationOneSided = "federation_one_sided", LASTING.with_warning(),
         "Add the other cluster's URL to RELAY_FEDERATION_PEERS on all nodes of this cluster. To connect one node right \
          away, until its next restart, run `waystation admin --addr ADDRESS peers add URL` with its admin address.";
+    /// A federated cluster has a link to one that this node does not list. The subject is the identity of that one.
+    FederationLinkMissing = "federation_link_missing", LASTING.with_warning(),
+        "Clusters do not forward for each other, so list all regions in RELAY_FEDERATION_PEERS on all nodes. The same \
+         list works everywhere.";
     /// A certificate expires within a week, or has expired. The subject is its port.
     CertificateExpires = "certificate_expires", AT_ONCE.with_warning(),
         "Renew the certificate and replace its files. The node loads them without a restart.";

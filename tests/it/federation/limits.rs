@@ -88,8 +88,12 @@ async fn the_open_calls_of_a_connection_are_limited() {
             tokio::spawn(async move { client.stream::<Batch, Batch>("Link", stream::pending()).await.map(|_| ()) })
         })
         .collect();
-    let ask =
-        PullRequest { hello: Some(hello_of("remote")), node: "nobody".to_owned(), what: Some(Default::default()) };
+    let ask = PullRequest {
+        hello: Some(hello_of("remote")),
+        node: "nobody".to_owned(),
+        what: Some(Default::default()),
+        small_only: false,
+    };
     let mut asked = Box::pin(client.pull(ask.clone()));
     // Those on other connections are answered meanwhile.
     FakeClient::connect(&node).await.pull(ask).await.unwrap_err();
@@ -166,7 +170,7 @@ async fn long_messages_are_refused_before_authentication() {
     let part = OffloadPart { hello: Some(hello.clone()), blob: None };
     let offered = client.stream::<OffloadPart, MailMoved>("Offload", stream::iter([part])).await;
     assert_eq!(code(offered), Some(Code::OutOfRange));
-    let ask = PullRequest { hello: Some(hello), node: "nobody".to_owned(), what: None };
+    let ask = PullRequest { hello: Some(hello), node: "nobody".to_owned(), ..PullRequest::default() };
     assert_eq!(code(client.pull(ask).await), Some(Code::OutOfRange));
     metric_is(node.public, &refused("too_long"), |value| value == 3.0).await;
 }

@@ -43,10 +43,10 @@ async fn an_unauthenticated_cluster_is_refused_and_counted() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_calls_itself_gets_an_error_that_names_the_setting() {
-    let port = free_port();
-    let (address, url) = (format!("127.0.0.1:{port}"), format!("http://127.0.0.1:{port}"));
-    let node = TestNode::start(&federation_settings("a", &address, &url)).await;
+async fn a_cluster_that_calls_one_with_its_own_names_gets_an_error_that_names_the_setting() {
+    let called = TestNode::named("one", "same-names", "", &federation_settings("a", "127.0.0.1:0", "")).await;
+    let url = format!("http://{}", called.node().federated.unwrap());
+    let node = TestNode::named("other", "same-names", "", &federation_settings("a", "127.0.0.1:0", &url)).await;
     let knows = || other_cluster(&node).last_error.is_some_and(|error| error.contains("RELAY_REGION"));
     until("it knows why", knows).await;
     assert!(!other_cluster(&node).up);
@@ -84,14 +84,18 @@ async fn a_link_that_flaps_reconnects_and_leaks_nothing() {
     let url = proxy.url();
     let caller = TestNode::start(&federation_settings("eu", "127.0.0.1:0", &url)).await;
     let failed = format!(r#"waystation_federation_failed_total{{peer="{url}"}}"#);
+    // Two connections for pages are opened with the link.
+    let all_are_open = async || until("all connections are open", || proxy.connections().open == 3).await;
     for cuts in 1..=CUTS {
         is_federated(&caller, 1).await;
         metric_is(called.public, "waystation_federation_callers", |callers| callers == 1.0).await;
+        all_are_open().await;
         proxy.cut();
         metric_is(caller.public, &failed, |failed| failed == cuts as f64).await;
     }
     is_federated(&caller, 1).await;
-    assert_eq!(proxy.connections(), Connections { open: 1, most: 1 }, "there are never two");
+    all_are_open().await;
+    assert_eq!(proxy.connections(), Connections { open: 3, most: 3 }, "there are never two links");
     metric_is(called.public, "waystation_federation_callers", |callers| callers == 1.0).await;
     for node in [&caller, &called] {
         metric_is(node.public, "waystation_federation_queued_bytes", |bytes| bytes == 0.0).await;

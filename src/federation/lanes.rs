@@ -1,0 +1,155 @@
+//! Cuts large frames into pieces and paces these, so that small frames overtake them.
+//!
+//! Bytes that the kernel or a proxy has accepted cannot be overtaken. The receiver therefore confirms pieces, and the
+//! sender keeps only as many in flight as the line carries without a long queue. Frames that must keep their order share
+//! a *lane*, and the lanes take turns.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes};
+use prometheus_client::metrics::gauge::Gauge;
+use prost::Message;
+
+use super::proto::{Frame, Piece};
+use crate::cluster::links::{LinkRefused, QUEUE_BYTES};
+
+/// Frames up to this length are sent at once, unless others wait in their lane.
+const SMALL_BYTES: usize = 8 << 10;
+
+/// Most bytes in a piece.
+pub const PIECE_BYTES: usize = 16 << 10;
+
+/// Memory that a frame or a piece uses besides its own bytes.
+const OVERHEAD_BYTES: usize = 128;
+
+/// Most bytes of large frames that wait in all lanes. The small frames behind them may use a quarter more.
+pub const WAITING_BYTES: usize = 2 * QUEUE_BYTES;
+
+/// Bytes in flight: at least, at first, and at most. The most fill 100 Mbit/s at a round trip of half a second.
+const MIN_WINDOW: usize = 64 << 10;
+const FIRST_WINDOW: usize = 256 << 10;
+const MAX_WINDOW: usize = 6 << 20;
+
+/// The window shrinks while queues add more than this to the round trip.
+const TARGET_DELAY: Duration = Duration::from_millis(100);
+
+/// The frames that wait to be sent in pieces.
+pub struct Lanes {
+    lanes: HashMap<u64, VecDeque<Waiting>>,
+    turns: VecDeque<u64>,
+    /// Bytes that count towards [`WAITING_BYTES`].
+    charged: usize,
+    window: Window,
+    queued_bytes: Gauge,
+}
+
+/// An encoded frame.
+struct Waiting {
+    length: usize,
+    unsent: Bytes,
+}
+
+struct Window {
+    size: usize,
+    in_flight: usize,
+    /// For each unconfirmed piece: when it was sent, its bytes, and the bytes that were in flight before it.
+    sent: VecDeque<(Instant, usize, usize)>,
+    /// The round trip without a queue.
+    base: Duration,
+}
+
+impl Window {
+    fn confirm(&mut self, pieces: usize, now: Instant) {
+        for (at, bytes, ahead) in self.sent.drain(..pieces.min(self.sent.len())) {
+            let trip = now.saturating_duration_since(at);
+            // A piece that travelled alone also shows when the route has become longer.
+            self.base = if ahead == 0 { trip } else { self.base.min(trip) };
+            if trip > self.base + TARGET_DELAY {
+                self.size = (self.size - bytes / 2).max(MIN_WINDOW);
+            } else if 2 * self.in_flight.max(ahead) >= self.size {
+                self.size = (self.size + bytes).min(MAX_WINDOW);
+            }
+            self.in_flight -= bytes;
+        }
+    }
+}
+
+/// Two frames of any size fit into the lanes, and smaller ones beside them.
+fn charge(length: usize) -> usize {
+    (length + OVERHEAD_BYTES).min(WAITING_BYTES / 8 * 3)
+}
+
+impl Lanes {
+    /// Empty lanes. The bytes that wait in them are added to `queued_bytes`.
+    pub fn new(queued_bytes: Gauge) -> Self {
+        let window = Window { size: FIRST_WINDOW, in_flight: 0, sent: VecDeque::new(), base: Duration::ZERO };
+        Self { lanes: HashMap::new(), turns: VecDeque::new(), charged: 0, window, queued_bytes }
+    }
+
+    /// Whether a frame of this lane has to wait here.
+    pub fn must_wait(&self, lane: u64, frame: &Frame) -> bool {
+        self.lanes.contains_key(&lane) || frame.encoded_len() > SMALL_BYTES
+    }
+
+    /// Adds a frame at the end of its lane.
+    pub fn push(&mut self, lane: u64, frame: &Frame) -> Result<(), LinkRefused> {
+        let length = frame.encoded_len();
+        let limit = if length > SMALL_BYTES { WAITING_BYTES } else { WAITING_BYTES / 4 * 5 };
+        if self.charged + charge(length) > limit {
+            return Err(LinkRefused::Full);
+        }
+        self.charged += charge(length);
+        self.queued_bytes.inc_by(length as i64);
+        let frames = self.lanes.entry(lane).or_default();
+        if frames.is_empty() {
+            self.turns.push_back(lane);
+        }
+        frames.push_back(Waiting { length, unsent: frame.encode_to_vec().into() });
+        Ok(())
+    }
+
+    /// Records that the receiver has confirmed so many further pieces.
+    pub fn confirm(&mut self, pieces: usize) {
+        self.window.confirm(pieces, Instant::now());
+    }
+
+    /// Opens the window as far as possible, because the link is about to end.
+    pub fn hurry(&mut self) {
+        self.window.size = 2 * WAITING_BYTES;
+    }
+
+    /// Passes pieces to `send` until the window is full, or `send` returns false for one that it cannot take.
+    pub fn release(&mut self, mut send: impl FnMut(Piece) -> bool) {
+        while self.window.in_flight < self.window.size
+            && let Some(&lane) = self.turns.front()
+            && let Some(frames) = self.lanes.get_mut(&lane)
+            && let Some(Waiting { length, unsent }) = frames.front_mut()
+        {
+            let bytes = unsent.len().min(PIECE_BYTES);
+            if !send(Piece { lane, length: *length as u64, data: unsent.slice(..bytes) }) {
+                return;
+            }
+            unsent.advance(bytes);
+            self.queued_bytes.dec_by(bytes as i64);
+            self.window.sent.push_back((Instant::now(), bytes + OVERHEAD_BYTES, self.window.in_flight));
+            self.window.in_flight += bytes + OVERHEAD_BYTES;
+            if unsent.is_empty() {
+                self.charged -= charge(*length);
+                frames.pop_front();
+            }
+            self.turns.pop_front();
+            if frames.is_empty() {
+                self.lanes.remove(&lane);
+            } else {
+                self.turns.push_back(lane);
+            }
+        }
+    }
+}
+
+impl Drop for Lanes {
+    fn drop(&mut self) {
+        self.queued_bytes.dec_by(self.lanes.values().flatten().map(|frame| frame.unsent.len() as i64).sum());
+    }
+}

@@ -1,0 +1,119 @@
+//! Carries a connection between clusters in a WebSocket, so that it passes the port and the proxies of clients.
+//!
+//! The WebSocket only replaces TCP. The mutual TLS of the federation runs inside it, so a proxy can neither read the
+//! traffic nor pose as a cluster.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use http::header::USER_AGENT;
+use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use rustls_pki_types::ServerName;
+use tokio::net::TcpStream;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_tungstenite::tungstenite::{self, client::IntoClientRequest};
+use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
+
+use super::connection::ConnectError;
+use super::transport::Transport;
+use super::{Federation, Inner};
+use crate::cluster::links::accept::{TLS_TIMEOUT, quota_exceeded};
+use crate::cluster::links::stream::Origin;
+use crate::cluster::quota::{Limits, Permits, Tenant};
+use crate::config::PeerUrl;
+use crate::runtime::listener::Socket;
+use crate::runtime::websocket::WebSocket;
+use crate::security::federation_tls::{PresentedCertificates, handshake_error_label};
+use crate::security::outbound;
+
+/// WebSockets whose callers have yet to authenticate, by address. Each may buffer one message of 256 KiB.
+const HANDSHAKES: Limits = Limits { tenant: 32, all: 256 };
+
+/// The WebSockets that other clusters open to this node.
+pub struct Tunnels {
+    /// Whether this node lists another cluster by its client port, and so expects to be called the same way.
+    are_expected: AtomicBool,
+    handshakes: Permits,
+    opened: mpsc::Sender<Transport>,
+    /// The authenticated connections, until the gRPC server takes this end.
+    pub incoming: Mutex<Option<mpsc::Receiver<Transport>>>,
+}
+
+impl Default for Tunnels {
+    fn default() -> Self {
+        let (opened, incoming) = mpsc::channel(1);
+        let handshakes = Permits::new(HANDSHAKES);
+        Self { are_expected: AtomicBool::new(false), handshakes, opened, incoming: Mutex::new(Some(incoming)) }
+    }
+}
+
+impl Tunnels {
+    /// Records that this node lists another cluster by its client port.
+    pub fn expect_callers(&self) {
+        self.are_expected.store(true, Ordering::Relaxed);
+    }
+}
+
+impl Federation {
+    /// Whether the client port accepts other clusters. It never does without authentication.
+    #[must_use]
+    pub fn accepts_websockets(&self) -> bool {
+        let Inner { settings, tunnels, .. } = &*self.inner;
+        let is_wanted = settings.config.websocket.unwrap_or_else(|| tunnels.are_expected.load(Ordering::Relaxed));
+        is_wanted && settings.auth.server().is_some()
+    }
+
+    /// Authenticates the caller on a WebSocket, and passes the connection to the gRPC server.
+    pub async fn accept_websocket(&self, socket: WebSocket, from: IpAddr) {
+        if let Err(error) = accept(&self.inner, socket, from).await {
+            // Anybody reaches the client port, so a refusal there raises no problem.
+            self.inner.refuse(handshake_error_label(&error), &format!("{error} (WebSocket from {from})"));
+        }
+    }
+}
+
+async fn accept(inner: &Inner, socket: WebSocket, from: IpAddr) -> io::Result<()> {
+    let tls = inner.settings.auth.server().ok_or(io::ErrorKind::PermissionDenied)?;
+    let _handshake = inner.tunnels.handshakes.take(&Tenant::at(from), 1).ok_or_else(quota_exceeded)?;
+    let stream = timeout(TLS_TIMEOUT, TlsAcceptor::from(tls).accept(socket.compat())).await??;
+    let origin = Origin { shown: PresentedCertificates::of(stream.get_ref().1), address: Some(from) };
+    let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
+    let permit = inner.inbound.connections.take(&tenant, 1).ok_or_else(quota_exceeded)?;
+    // Sending fails only when the server has stopped.
+    drop(inner.tunnels.opened.send(Transport::new(stream, origin, Some(permit))).await);
+    Ok(())
+}
+
+/// Opens a WebSocket on a connection to the client port of a cluster.
+pub async fn open(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<Compat<WebSocket>, ConnectError> {
+    let opened = timeout(TLS_TIMEOUT, handshake(inner, url, tcp)).await;
+    let opened = opened.map_err(|late| ConnectError::NoWebSocket(late.into()))?.map_err(|error| match error {
+        tungstenite::Error::Http(response) if response.status() == StatusCode::NOT_FOUND => ConnectError::NotServed,
+        tungstenite::Error::Http(response) => ConnectError::Http(response.status()),
+        tungstenite::Error::Io(error) => ConnectError::NoWebSocket(error),
+        other => ConnectError::NoWebSocket(io::Error::other(other)),
+    });
+    // Of two clusters that list each other this way, the first to call gets 404.
+    if matches!(opened, Ok(_) | Err(ConnectError::NotServed)) {
+        inner.tunnels.expect_callers();
+    }
+    Ok(opened?.compat())
+}
+
+async fn handshake(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<WebSocket, tungstenite::Error> {
+    let mut request = url.websocket().into_client_request()?;
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(outbound::USER_AGENT));
+    let socket = if url.tls {
+        let tls = outbound::tls(inner.settings.roots.clone()).map_err(io::Error::other)?;
+        let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
+        Socket::Right(Box::new(TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?.into()))
+    } else {
+        Socket::Left(tcp)
+    };
+    WebSocket::connect(request, socket).await
+}

@@ -1,0 +1,72 @@
+//! The settings and keys on which all regions of one application must agree, in a form that other clusters may see.
+
+use sha2::{Digest, Sha256};
+
+use crate::config::{AuthConfig, Config, JwksSource, Secret, Service};
+use crate::federation::Agreement;
+
+/// Length of a fingerprint. It shows a difference, but is too short to identify a secret among many guesses.
+const FINGERPRINT_BYTES: usize = 3;
+
+/// The keys that clients get from this node.
+pub struct ClientKeys {
+    /// The public Noise key.
+    pub noise: String,
+    /// The secret that signs TURN credentials, if the node issues any.
+    pub turn: Option<Secret>,
+}
+
+/// Returns the agreements of the services that this node offers. `identity` differs between clusters.
+pub fn current(config: &Config, keys: &ClientKeys, identity: &str) -> Vec<Agreement> {
+    let mut all = Vec::new();
+    for (name, service) in [("vault-admission", Service::Vault), ("mailbox-admission", Service::Mailbox)] {
+        all.extend(config.services.has(service).then(|| admission(config, name, service)));
+    }
+    all.extend(config.auth.iter().flat_map(tokens));
+    if config.services.has(Service::Mailbox) {
+        let harm = "clients that know one region's Noise key are refused in the other";
+        all.push(same("RELAY_NOISE_STATIC_KEY", keys.noise.as_bytes(), harm));
+        // A cluster without a configured key generates one that no other has.
+        let key = config.web_push.key.as_ref().map_or(identity, |key| key.public());
+        let key = if config.web_push.contact.is_some() { key } else { "" };
+        all.push(same("RELAY_WEB_PUSH_KEY", key.as_bytes(), "one region cannot wake the devices of the other"));
+    }
+    if let Some(secret) = &keys.turn {
+        let harm = "TURN credentials of one region are refused in the other";
+        all.push(same("RELAY_TURN_SECRET", secret.current().expose(), harm));
+    }
+    all
+}
+
+fn admission(config: &Config, name: &'static str, service: Service) -> Agreement {
+    let needs_token = config.auth.as_ref().is_some_and(|auth| auth.services.has(service));
+    let (closed, open) = if needs_token { ("here", "there") } else { ("there", "here") };
+    let warning = format!(
+        "admission differs: {} clients need a token {closed} but not {open}, so strangers reach both regions",
+        service.name()
+    );
+    Agreement { name, value: needs_token.to_string(), warning }
+}
+
+fn tokens(auth: &AuthConfig) -> Vec<Agreement> {
+    const HARM: &str = "admission tokens for one region may be refused in the other";
+    let secret = auth.secret.as_ref().map(Secret::current);
+    let mut all = vec![
+        same("RELAY_AUTH_SECRET", secret.as_ref().map(Secret::expose).unwrap_or_default(), HARM),
+        same("RELAY_AUTH_AUDIENCE", auth.audience.as_deref().unwrap_or_default().as_bytes(), HARM),
+        same("RELAY_AUTH_ISSUER", auth.issuer.as_deref().unwrap_or_default().as_bytes(), HARM),
+    ];
+    match &auth.jwks {
+        None => all.push(same("RELAY_AUTH_JWKS", b"", HARM)),
+        Some(JwksSource::Url(url)) => all.push(same("RELAY_AUTH_JWKS", url.to_string().as_bytes(), HARM)),
+        // A file may hold the keys of any URL.
+        Some(JwksSource::File(_)) => {}
+    }
+    all
+}
+
+fn same(setting: &'static str, value: &[u8], harm: &str) -> Agreement {
+    let hash = Sha256::new().chain_update(setting).chain_update(value).finalize();
+    let warning = format!("{setting} differs, so {harm}");
+    Agreement { name: setting, value: hex::encode(&hash[..FINGERPRINT_BYTES]), warning }
+}
