@@ -57,6 +57,7 @@ def the_page_shows_the_nodes_their_links_and_the_other_region(watch: Watch) -> N
     expect(watch.page.locator("#links .up")).to_have_count(3)
     expect(watch.page.locator("#federated h3")).to_have_text("Region us")
     expect(watch.page.locator("#federated .connector")).to_have_text("3 of 3 up")
+    expect(watch.page.locator("#federated [data-kind=warning]")).to_contain_text("RELAY_NOISE_STATIC_KEY differs")
 
 
 def markup_from_another_cluster_is_text(watch: Watch) -> None:

@@ -13,7 +13,7 @@ from regions import HIGH_LIMITS
 from until import until
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
-# The only free text that one cluster tells another. Ids and regions have a few characters only.
+# Free text that one cluster tells another. Ids and regions have a few characters only.
 REMOTE_URL = f"wss://us.example/#{MARKUP}"
 
 COMMON = {"RELAY_FEDERATION_ENABLED": "true", "RELAY_STORAGE_BACKEND": "memory"}

@@ -217,7 +217,7 @@ pub(super) enum Call {
 pub(super) enum ClustersChange {
     /// Connect to another cluster, until the node restarts.
     Add {
-        /// An http, https, ws or wss URL without a path
+        /// An http, https, ws or wss URL without a path or ending in /federation
         url: String,
     },
     /// Stop connecting to a cluster, until the node restarts.

@@ -20,7 +20,17 @@ const HEADINGS: [&str; 10] =
 impl AdminCli {
     pub(super) async fn clusters(&mut self) -> anyhow::Result<()> {
         let clusters = self.client.list_peers(ListPeersRequest {}).await?.into_inner().peers;
-        self.list(&HEADINGS, &clusters, cells)
+        self.list(&HEADINGS, &clusters, cells)?;
+        for cluster in clusters.iter().filter(|_| !self.json) {
+            let remarks = remarks(cluster);
+            if !remarks.is_empty() {
+                say!("\nregion {}:", printable(&cluster.region));
+            }
+            for remark in remarks {
+                say!("  {}", printable(&remark));
+            }
+        }
+        Ok(())
     }
 
     pub(super) async fn watch_clusters(&mut self) -> anyhow::Result<()> {
@@ -62,10 +72,24 @@ impl AdminCli {
     }
 }
 
+/// The problems of a cluster and the warnings about it, a line each.
+fn remarks(cluster: &Peer) -> Vec<String> {
+    let mut lines: Vec<_> =
+        cluster.problems.iter().map(|one| format!("problem {}: {}", one.kind, one.detail)).collect();
+    if cluster.problems_left_out > 0 {
+        lines.push(format!("and {} more problems", cluster.problems_left_out));
+    }
+    if cluster.state() == PeerState::Up && !cluster.reports {
+        lines.push("its problems and settings are not known, because one side runs an earlier release".to_owned());
+    }
+    lines.extend(cluster.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines
+}
+
 fn cells(cluster: &Peer) -> Vec<String> {
     let added = if cluster.added { " (added)" } else { "" };
     // Without a link, the last measurements say nothing about the present.
-    let is_down = cluster.state() == PeerState::Down;
+    let is_down = !matches!(cluster.state(), PeerState::Up | PeerState::Draining);
     let round_trip = match cluster.round_trip_us {
         time if time == 0 || is_down => String::new(),
         time => format!("{:.1?}", Duration::from_micros(time)),

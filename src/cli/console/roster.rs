@@ -10,7 +10,7 @@ use super::history::SPAN;
 use super::node::Reading;
 use super::series::{CLIENTS, FEDERATION_UP, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
 use crate::domain::clock::Millis;
-use crate::edge::admin::proto::{Member, NodeMetrics, Peer, Vitals};
+use crate::edge::admin::proto::{Member, NodeMetrics, Peer, PeerState, Vitals};
 use crate::observe::problems::Kind;
 
 /// Most vanished nodes that are shown. Nodes without a volume get a new id at each start.
@@ -107,7 +107,9 @@ impl Roster {
         }
         self.nodes = nodes.into_values().collect();
         self.databases = databases(&reading.metrics.nodes);
-        self.federated = reading.federated.iter().map(|cluster| federated(cluster, &reading.metrics.nodes)).collect();
+        let is_region = |cluster: &&Peer| !matches!(cluster.state(), PeerState::Standby | PeerState::Self_);
+        let regions = reading.federated.iter().filter(is_region);
+        self.federated = regions.map(|cluster| federated(cluster, &reading.metrics.nodes)).collect();
     }
 
     /// Returns whether the live node with this id is the one that the console calls; `None` if there is no such node.

@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 
 use anyhow::Context;
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::TryFutureExt;
 use tokio::sync::watch;
 
 use super::session::Entrance;
 use crate::config::{Config, PeerUrl};
 use crate::node::Node;
+use crate::security::noise::StaticKey;
 
 /// Size of the cluster.
 pub const NODES: usize = 3;
@@ -44,6 +47,8 @@ type Settings = BTreeMap<&'static str, String>;
 pub struct DemoCluster {
     has_all_services: bool,
     turn_secret: String,
+    /// The private Noise key, which both regions share.
+    noise_key: [u8; 32],
     /// The running nodes by number.
     nodes: BTreeMap<usize, Node>,
     /// The addresses of each node that has run. It gets them again, because the reader was told them.
@@ -59,6 +64,7 @@ impl DemoCluster {
         Self {
             has_all_services,
             turn_secret: hex::encode(rand::random::<[u8; 16]>()),
+            noise_key: rand::random(),
             nodes: BTreeMap::new(),
             addresses: BTreeMap::new(),
             remote: None,
@@ -73,7 +79,7 @@ impl DemoCluster {
 
     /// Starts the node with this number, which joins those that run.
     pub async fn start(&mut self, number: usize) -> anyhow::Result<Entrance> {
-        let mut settings = settings(&format!("demo-{number}"), "eu");
+        let mut settings = settings(&format!("demo-{number}"), "eu", self.noise_key)?;
         let seeds: Vec<_> = self.nodes.values().map(|node| node.membership.gossip_address().to_string()).collect();
         settings.insert("RELAY_CLUSTER_SEEDS", seeds.join(","));
         if self.has_all_services {
@@ -114,7 +120,7 @@ impl DemoCluster {
 
     /// Starts a second region of one node, and federates the two.
     pub async fn add_region(&mut self) -> anyhow::Result<()> {
-        let mut settings = settings("demo-us", "us");
+        let mut settings = settings("demo-us", "us", self.noise_key)?;
         settings.extend(owned(NO_PEERS_OR_CALLS));
         settings.insert("RELAY_FEDERATION_ENABLED", "true".to_owned());
         let remote = self.remote.insert(start(&settings).await?);
@@ -139,9 +145,10 @@ impl DemoCluster {
     }
 }
 
-fn settings(id: &str, region: &str) -> Settings {
-    let names = [("RELAY_NODE_ID", id), ("RELAY_REGION", region)];
-    owned(COMMON).chain(owned(PORTS.map(|port| (port, FREE_PORT)))).chain(owned(names)).collect()
+fn settings(id: &str, region: &str, noise_key: [u8; 32]) -> anyhow::Result<Settings> {
+    let noise_key = URL_SAFE_NO_PAD.encode(StaticKey::from_private(noise_key)?.to_bytes());
+    let names = [("RELAY_NODE_ID", id), ("RELAY_REGION", region), ("RELAY_NOISE_STATIC_KEY", noise_key.as_str())];
+    Ok(owned(COMMON).chain(owned(PORTS.map(|port| (port, FREE_PORT)))).chain(owned(names)).collect())
 }
 
 fn owned<const N: usize>(pairs: [(&'static str, &str); N]) -> impl Iterator<Item = (&'static str, String)> {

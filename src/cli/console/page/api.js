@@ -36,6 +36,9 @@
  * @property {number} bytes_max
  * @property {string} last_error
  * @property {number} links
+ * @property {{kind: string, detail: string}[]} problems
+ * @property {number} problems_left_out
+ * @property {string[]} warnings
  * @property {number} links_up
  */
 

@@ -1,4 +1,4 @@
-// Draws the box of a federated cluster, with the state of the links to it.
+// Draws the box of a federated cluster, with the state of the links to it, its problems and the warnings about it.
 
 import { entry, html } from "./dom.js";
 import * as format from "./format.js";
@@ -18,8 +18,11 @@ export function federatedBox({
   last_error,
   links,
   links_up,
+  problems,
+  problems_left_out,
+  warnings,
 }) {
-  const isWhole = state === "up" && links_up === links;
+  const isWhole = state === "up" && links_up === links && problems.length === 0;
   const tone = isWhole ? "good" : state === "down" && links_up === 0 ? "bad" : "warn";
   const facts = html(
     "dl",
@@ -39,7 +42,26 @@ export function federatedBox({
       cluster_id !== "" && html("p", { class: "note" }, cluster_id),
       html("p", { class: "note" }, state === "down" ? url : public_url || url),
       facts,
+      remarks(
+        "problem",
+        problems.map(({ kind, detail }) => [kind, detail]),
+      ),
+      problems_left_out > 0 && html("p", { class: "note" }, `and ${problems_left_out} more problems`),
+      remarks(
+        "warning",
+        warnings.map((warning) => [warning.split(/[,:]/)[0], warning]),
+      ),
       state === "down" && html("p", { class: "note" }, last_error),
     ),
   );
+}
+
+/**
+ * The box is narrow, so each remark has a short label, and its sentence as a tooltip.
+ * @param {string} kind
+ * @param {string[][]} entries Labels with their sentences.
+ */
+function remarks(kind, entries) {
+  const lines = entries.map(([label, title]) => html("p", { title }, label));
+  return lines.length > 0 && html("div", { class: "remarks", "data-kind": kind }, ...lines);
 }

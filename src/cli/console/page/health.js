@@ -29,6 +29,7 @@ const WARNINGS = [
   "federation_down",
   "federation_refused",
   "federation_one_sided",
+  "federation_link_missing",
   "certificate_expires",
   "certificate_order_failed",
   "files_invalid",
