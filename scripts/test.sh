@@ -49,6 +49,7 @@ provide() {
     fi
     ! needs coturn || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/turnutils.sh)
     ! needs pebble || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/unpack.sh pebble pebble)
+    ! needs nginx || PATH+=:$(scripts/prepare.sh --only-paths scripts/tools/unpack.sh nginx nginx)
     ! needs 'the last release' || WAYSTATION_RELEASED=$(scripts/with-release.sh --print)
     export WAYSTATION_RELEASED
 }
@@ -71,7 +72,7 @@ case ${1:-all} in
         say "this fetches whatever is missing of the following, and uses sudo for the first two:
     libraries for PostgreSQL, openssl and iproute2   installed by apt-get
     PostgreSQL and PgBouncer                         unpacked into /usr/local/lib/waystation-postgres
-    coturn's clients and Pebble                      unpacked into the cache
+    coturn's clients, Pebble and nginx               unpacked into the cache
     the last release of the relay                    compiled into the cache"
         provide --
         [ "${1:-}" = rest ] || run_half 8

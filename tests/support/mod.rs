@@ -21,6 +21,7 @@ pub mod mailbox; // a mailbox client
 pub mod mailbox_client; // the same for nodes that may die at any moment
 pub mod mailbox_load; // blobs while nodes restart
 pub mod metrics; // metrics of a node
+pub mod nginx; // a real proxy that ends TLS
 pub mod node; // a node in this process
 pub mod offload; // blobs that move to federated clusters
 pub mod p2p; // nodes that serve libp2p peers

@@ -3,6 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -25,6 +27,11 @@ struct State {
     /// Number of cuts so far. A connection ends with the next one.
     cuts: u64,
     is_silent: bool,
+    /// The time that a byte takes.
+    byte_time: Duration,
+    /// The bytes that a connection may carry in one direction, and whether one has reached them.
+    budget: Option<usize>,
+    has_stalled: Arc<AtomicBool>,
 }
 
 /// Number of connections.
@@ -87,6 +94,21 @@ impl TcpProxy {
     /// Forwards the data that it has held back, and all that follows.
     pub fn resume(&self) {
         self.state.send_modify(|state| state.is_silent = false);
+    }
+
+    /// Limits each direction of each connection to this rate.
+    pub fn throttle(&self, bytes_per_second: u32) {
+        self.state.send_modify(|state| state.byte_time = Duration::from_secs(1) / bytes_per_second);
+    }
+
+    /// Holds back what a connection carries in one direction beyond so many bytes.
+    pub fn stall_after(&self, bytes: usize) {
+        self.state.send_modify(|state| state.budget = Some(bytes));
+    }
+
+    /// Whether that has happened.
+    pub fn has_stalled(&self) -> bool {
+        self.state.borrow().has_stalled.load(Ordering::Relaxed)
     }
 
     /// How many connections there are and were.
@@ -155,8 +177,19 @@ async fn copy(
     mut state: watch::Receiver<State>,
 ) -> io::Result<()> {
     let mut buffer = vec![0; 64 << 10];
+    let mut carried = 0;
     while let length @ 1.. = from.read(&mut buffer).await? {
-        let is_open = state.wait_for(|state| !state.is_silent).await.is_ok();
+        carried += length;
+        let delay = state.borrow().byte_time * length as u32;
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+        let may_pass = |state: &State| {
+            let stalls = state.budget.is_some_and(|budget| carried > budget);
+            state.has_stalled.fetch_or(stalls, Ordering::Relaxed);
+            !state.is_silent && !stalls
+        };
+        let is_open = state.wait_for(may_pass).await.is_ok();
         if !is_open {
             break;
         }

@@ -1,11 +1,13 @@
 //! Federated clusters.
 
 mod busy; // clusters that refuse requests for the moment
+mod client_port; // links inside WebSockets
 mod drain; // clusters and nodes that leave service
 mod failover; // links that break, and vaults that move
 mod hostile; // clusters that lie or flood
 mod limits; // quotas of other clusters
 mod links; // how links begin and end
+mod lists; // own, repeated and missing regions in the list of clusters
 mod mailbox; // mailboxes of several clusters
 mod offload; // blobs that move to another cluster
 mod offload_failures; // offers that fail midway
@@ -13,6 +15,8 @@ mod offload_targets; // several clusters or nodes to offer blobs to
 mod pairing; // agents that pair with vaults in other clusters
 mod pulls; // sizes of pages for other clusters
 mod purges; // purges while blobs are offloaded
+mod reports; // problems and settings of other regions
 mod rolling_restart; // rolling restarts of two clusters under load
+mod slow_lines; // progress, stalls, and small things that overtake large ones
 mod tls; // certificates
 mod vault; // requests between clusters
