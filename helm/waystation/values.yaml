@@ -167,7 +167,7 @@ webPush:
 federation:
   # -- Federate with clusters in other regions
   enabled: false
-  # -- Addresses of the other clusters, as `https://HOST:7402`
+  # -- Addresses of all regions, as `https://HOST:7402` or as `wss://HOST` of their ingresses. The list may include this region
   peers: []
   # -- Secret with `federation-secret`, which must be the same in all regions
   existingSecret: ""

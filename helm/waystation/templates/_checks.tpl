@@ -98,8 +98,8 @@ RELAY_WEB_PUSH_KEY_FILE: set webPush.existingSecret instead
 {{- $named := or (ne .Values.region "default") $settings.RELAY_CLUSTER_ID -}}
 {{- with .Values.federation }}
 {{- range .peers }}
-{{- if not (regexMatch "^(https?|wss?)://[^/]+/?$" .) }}
-- federation.peers: {{ . }} is no URL without a path; write it like https://relay.example:7402
+{{- if not (regexMatch "^(https?|wss?)://[^/]+((/[^/?]+)*/federation)?/?$" .) }}
+- federation.peers: {{ . }} is no URL, or its path does not end in /federation; write it like https://relay.example:7402
 {{- end }}
 {{- end }}
 {{- if and .peers (not .enabled) }}
