@@ -33,6 +33,9 @@ pub fn encode(blob: &TransferBlob, hops: u8, at: Moment) -> MailMoving {
         device_id: String::new(),
         shared_store: String::new(),
         leaving: false,
+        offered: false,
+        source_used: 0,
+        source_max: 0,
     };
     moving.sha256 = Bytes::copy_from_slice(&sum(&moving));
     moving

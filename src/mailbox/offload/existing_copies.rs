@@ -52,6 +52,9 @@ impl Offload {
     }
 
     pub async fn answer_copies(&self, asked: &MailCopies) -> Result<reply::Body, StoreError> {
+        if asked.messages.is_empty() {
+            return Ok(reply::Body::MailStandings(MailStandings { standings: Vec::new(), room: self.room().await? }));
+        }
         let messages = convert::mailboxes_from(&asked.mailboxes).zip(convert::messages_from(&asked.messages));
         let messages: Vec<_> = messages.take(MAX_MESSAGES).collect();
         let tombstones = messages.iter().map(|(mailbox, message)| self.acks.has_tombstone(*mailbox, *message));
@@ -69,7 +72,7 @@ impl Offload {
                 MailStanding { id, ends_ms: ends.0, ..MailStanding::default() }
             }
         });
-        Ok(reply::Body::MailStandings(MailStandings { standings: standings.collect() }))
+        Ok(reply::Body::MailStandings(MailStandings { standings: standings.collect(), room: None }))
     }
 }
 

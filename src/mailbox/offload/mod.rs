@@ -2,7 +2,8 @@
 //!
 //! The oldest blobs go first, a few batches at a time, to the target with the most room. The next target gets those
 //! that it refuses. Unless an operator requests it, no blob goes to a target that would not stay clearly emptier than
-//! this node: two equally full clusters would only swap blobs.
+//! this node: two equally full clusters would only swap blobs. A target reports the sum of its stores, so the store
+//! that gets a blob checks this again for itself.
 //!
 //! Before a batch is sent, a durable journal entry records which blobs are offered to which target. The target stores
 //! them durably before it confirms. Then this node deletes them, in one write with the record of where they are now. If
@@ -33,6 +34,7 @@
 //! | `evacuate` | moves all blobs away from a node that is being removed |
 //! | `entries` | reads and imports the tombstones and forwarding entries of such a node |
 //! | `move_in` | moves all blobs from the store that this node had before into its present one |
+//! | `place` | passes offered blobs on to the stores of this cluster that have room |
 //! | `receive` | accepts blobs from federated clusters, and from evacuated nodes of this cluster |
 //! | `existing_copies` | finds copies of offered blobs on other nodes of this cluster |
 //! | `span` | trace spans of blobs that move |
@@ -44,6 +46,7 @@ mod existing_copies;
 mod in_flight;
 mod journal;
 mod move_in;
+mod place;
 mod receive;
 mod reconcile;
 mod recover;
@@ -79,7 +82,6 @@ use crate::store::{Moment, Records, StoreError, TransferBlob};
 
 use in_flight::InFlight;
 use journal::Journal;
-pub use receive::Origin;
 pub use run::{Goal, Progress};
 use targets::Targets;
 use unmovable::Unmovable;

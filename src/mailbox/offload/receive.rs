@@ -86,6 +86,8 @@ impl Offload {
         let at = self.context.moment();
         let mut purged = HashMap::<MailboxKey, Millis>::new();
         let mut last = Stamp::default();
+        let sources: Vec<_> =
+            moving.iter().map(|blob| StorageCapacity { used: blob.source_used, max: blob.source_max }).collect();
         let mut taking = Vec::with_capacity(moving.len());
         for one in moving {
             let device = (one.client_id.clone(), one.device_id.clone());
@@ -126,11 +128,11 @@ impl Offload {
         let offered = &self.journal.offered().await?;
         let mut capacity = self.capacity().await?;
         let mut existing = existing.into_iter();
-        let taken = join_all(taking.into_iter().map(|taking| {
+        let taken = join_all(taking.into_iter().zip(sources).map(|(taking, source)| {
             let existing = existing.next().unwrap_or_default();
             let fits = taking.as_ref().is_some_and(|(blob, ..)| {
                 let bytes = charge(blob.body.len());
-                let fits = !capacity.would_exceed(refuse, bytes);
+                let fits = !capacity.would_exceed(refuse, bytes) && !self.would_swap(source, capacity, bytes);
                 let used = capacity.used.saturating_add(if fits { bytes } else { 0 });
                 capacity = StorageCapacity { used, ..capacity };
                 fits
@@ -154,6 +156,14 @@ impl Offload {
             }
         }));
         Ok(taken.await)
+    }
+
+    /// Whether a blob of `bytes` would only make this store move one of its own away, although the store that offers it
+    /// is hardly fuller. A `source` without a maximum needs the blob gone in any case, or runs an older release.
+    fn would_swap(&self, source: StorageCapacity, here: StorageCapacity, bytes: u64) -> bool {
+        source.max > 0
+            && self.threshold().is_some_and(|threshold| here.would_exceed(threshold, bytes))
+            && source.transferable_to(&here) == 0
     }
 
     /// `client`: the owner of the device, for a device mailbox.

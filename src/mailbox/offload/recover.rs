@@ -86,7 +86,7 @@ impl Offload {
         if answers && !blobs.is_empty() {
             let count = blobs.len();
             tracing::info!(cluster = %entry.target, blobs = count, "repeating an offer of blobs whose answer was lost");
-            let sent = self.offer(entry, blobs, lease).await?;
+            let sent = self.offer(entry, blobs, None, lease).await?;
             tracing::debug!(?sent, "recovered an offer of blobs");
             answers = !sent.broken_off;
         }

@@ -159,7 +159,7 @@ impl Offload {
         let target = batch.entry.target.clone();
         let bytes = batch.bytes();
         let stop = self.context.supervisor.token();
-        let sent = stop.run_until_cancelled(self.offer(batch.entry, batch.blobs, &lease)).await?;
+        let sent = stop.run_until_cancelled(self.offer(batch.entry, batch.blobs, batch.here, &lease)).await?;
         drop(batch.guard);
         Some(Finished { target, bytes, refusers: batch.refusers, sent })
     }

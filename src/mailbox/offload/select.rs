@@ -59,6 +59,8 @@ struct OpenTarget {
 pub struct Batch {
     pub entry: JournalEntry,
     pub blobs: Vec<TransferBlob>,
+    /// See [`Selection::here`].
+    pub here: Option<StorageCapacity>,
     pub guard: OfferGuard,
     /// Targets that refused some of the blobs before.
     pub refusers: HashMap<Item, Refusers>,
@@ -116,7 +118,7 @@ impl Offload {
                 }
                 blobs.push(blob);
             }
-            return Ok(Some(Batch { entry, blobs, guard, refusers }));
+            return Ok(Some(Batch { entry, blobs, here: selection.here, guard, refusers }));
         }
     }
 

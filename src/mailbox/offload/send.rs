@@ -7,6 +7,7 @@ use super::select::may_move;
 use super::{Devices, Offload, span};
 use crate::cluster::proto::{MailMoveOutcome, MailMoved};
 use crate::domain::mailbox::{BlobId, charge};
+use crate::domain::offload::StorageCapacity;
 use crate::mailbox::ClusterName;
 use crate::mailbox::local_store::LeaseGuard;
 use crate::mailbox::nodes::convert;
@@ -35,16 +36,24 @@ impl Offload {
     /// Offers blobs to a target, and deletes those that are durable there. The journal entry must be durable before
     /// this call, because the target may store blobs whose answer is lost. The caller marks the offer as [in
     /// flight](super::in_flight::InFlight) meanwhile. After an error of the store, the journal entry is kept.
+    ///
+    /// `here` is the storage use before the first blob leaves, if the blobs should only go to an emptier store.
     pub(super) async fn offer(
         &self,
         entry: JournalEntry,
         blobs: Vec<TransferBlob>,
+        here: Option<StorageCapacity>,
         lease: &LeaseGuard,
     ) -> Result<Sent, StoreError> {
         let JournalEntry { key, target, items } = entry;
         let devices = if blobs.iter().all(may_move) { Devices::new() } else { self.store.devices().await? };
         let at = self.context.moment();
-        let moving = blobs.iter().map(|blob| self.encode(blob, HOPS, &devices, at)).collect();
+        let mut moving: Vec<_> = blobs.iter().map(|blob| self.encode(blob, HOPS, &devices, at)).collect();
+        let mut here = here.unwrap_or_default();
+        for blob in &mut moving {
+            (blob.source_used, blob.source_max) = (here.used, here.max);
+            here = here.minus(charge(blob.body.len()));
+        }
         let timer = Timer::start();
         let offered = self.context.federation().map(|federation| federation.offload(&target, moving, OFFER_TIMEOUT));
         let (answers, error) = match offered {

@@ -15,7 +15,7 @@ use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::LocalStore;
 use super::nodes::{AckResult, NODE_TIMEOUT, Nodes, Remote, convert};
-use super::offload::{Offload, Origin};
+use super::offload::Offload;
 use super::parts::Parts;
 use super::purges::{Purges, Subject};
 use super::session::{Location, Receipts};
@@ -135,12 +135,12 @@ impl MailboxHandler for Arc<Server> {
 
     fn store_moved(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
         let offload = self.offload.clone();
-        async move { offload.receive(blobs, Origin::Node).await }.boxed()
+        async move { offload.receive_from_node(blobs).await }.boxed()
     }
 
     fn store_offered(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
         let offload = self.offload.clone();
-        async move { offload.receive(blobs, Origin::Cluster).await }.boxed()
+        async move { offload.place(blobs).await }.boxed()
     }
 }
 

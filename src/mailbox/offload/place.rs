@@ -1,0 +1,129 @@
+//! Passes the blobs that a federated cluster offers on to the stores of this cluster that have room.
+//!
+//! A cluster reports the room of all its stores, but an offer reaches whichever node answers. That node keeps blobs
+//! while it stays below its threshold. Beyond that they would only push its own blobs out.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::Offload;
+use super::receive::Origin;
+use crate::cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, MailRoom, frame::Body, reply};
+use crate::domain::ids::NodeRun;
+use crate::domain::mailbox::charge;
+use crate::mailbox::nodes::NODE_TIMEOUT;
+use crate::store::StoreError;
+
+/// Timeout for another node to store blobs. It ends before the cluster that has offered them gives up.
+const STORE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A store that accepts blobs of other clusters.
+struct Candidate {
+    /// The node that is asked for it; `None` for this one.
+    node: Option<NodeRun>,
+    room: MailRoom,
+    /// The indices of the blobs that it gets next.
+    share: Vec<usize>,
+}
+
+impl Offload {
+    /// Like [`Offload::receive`] for an offer of a federated cluster, with the room of this whole cluster.
+    pub async fn place(&self, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
+        let cluster = &self.context.cluster;
+        let is_own = blobs.iter().any(|blob| blob.shared_store == cluster.store.as_str());
+        if is_own || self.context.is_draining() || self.nodes.other_stores().is_empty() {
+            return self.receive(blobs, Origin::Cluster).await;
+        }
+        let mut answers: Vec<Option<MailMoved>> = vec![None; blobs.len()];
+        let mut candidates = self.candidates().await;
+        // A store may refuse despite its room, for example because its disk is full. Each further round lacks one such.
+        while assign(&mut candidates, &blobs, &answers) {
+            let stored = candidates.iter().map(|to| self.store_at(to.node.as_ref(), pick(&blobs, &to.share)));
+            let stored = join_all(stored).await;
+            for (candidate, outcomes) in candidates.iter().zip(stored) {
+                for (index, answer) in candidate.share.iter().zip(outcomes) {
+                    let lacks_room = matches!(answer.outcome(), MailMoveOutcome::Full | MailMoveOutcome::Closed);
+                    answers[*index] = (!lacks_room).then_some(answer);
+                }
+            }
+            candidates.retain(|candidate| candidate.share.iter().all(|index| answers[*index].is_some()));
+        }
+        // The rest is refused here, except for the messages that this cluster has already.
+        let rest: Vec<_> = (0..blobs.len()).filter(|index| answers[*index].is_none()).collect();
+        let mut rest = self.store_at(None, pick(&blobs, &rest)).await.into_iter();
+        answers.into_iter().map_while(|answer| answer.or_else(|| rest.next())).collect()
+    }
+
+    /// Stores the blobs of an evacuated node, or those that another node passes on. They go no further.
+    pub async fn receive_from_node(&self, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
+        let from = if blobs.iter().any(|blob| blob.offered) { Origin::Cluster } else { Origin::Node };
+        self.receive(blobs, from).await
+    }
+
+    /// Returns how full this node's store is; `None` if it accepts no blobs of other clusters.
+    pub(super) async fn room(&self) -> Result<Option<MailRoom>, StoreError> {
+        let is_open = self.context.accepts_blobs() && !self.context.is_draining();
+        let Some(settings) = self.settings.filter(|_| is_open) else { return Ok(None) };
+        let here = self.capacity().await?;
+        let [threshold, limit] = [settings.threshold, settings.refuse].map(|part| (here.max as f64 * part) as u64);
+        Ok(Some(MailRoom { used: here.used, max: here.max, threshold, limit }))
+    }
+
+    /// Returns the stores that accept blobs: that of this node, and then the others from the emptiest on.
+    async fn candidates(&self) -> Vec<Candidate> {
+        let question = Body::MailCopies(MailCopies::default());
+        let (here, others) = tokio::join!(self.room(), self.context.cluster.ask_stores(&question, NODE_TIMEOUT));
+        let here = here.inspect_err(|error| self.context.store_failed("import", error)).ok().flatten();
+        let others = others.into_iter().filter_map(|(store, answer)| match answer {
+            Ok(reply::Body::MailStandings(answer)) => Some((Some(self.nodes.node_of(&store)?), answer.room?)),
+            _ => None,
+        });
+        let mut all: Vec<_> = others.chain(here.map(|room| (None, room))).collect();
+        all.sort_by_key(|(node, room)| (node.is_some(), fill_level(room)));
+        all.into_iter().map(|(node, room)| Candidate { node, room, share: Vec::new() }).collect()
+    }
+
+    /// Has another node, or this one (`None`), store blobs. Returns an outcome for each.
+    async fn store_at(&self, node: Option<&NodeRun>, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
+        if blobs.is_empty() {
+            return Vec::new();
+        }
+        let Some(node) = node else { return self.receive(blobs, Origin::Cluster).await };
+        let passed = blobs.iter().map(|blob| MailMoving { offered: true, ..blob.clone() }).collect();
+        match self.context.cluster.links.move_to(node, passed, STORE_TIMEOUT).await {
+            Ok(answers) if answers.len() == blobs.len() => answers,
+            answer => {
+                tracing::debug!(node = %node.node, error = ?answer.err(), "could not pass offered blobs on to a node");
+                // The node may have stored them. With this outcome they are offered again, and to this cluster only.
+                let failed = MailMoved { outcome: MailMoveOutcome::Failed.into(), ..MailMoved::default() };
+                let ids = blobs.into_iter().map(|blob| blob.place.unwrap_or_default().id);
+                ids.map(|id| MailMoved { id, ..failed.clone() }).collect()
+            }
+        }
+    }
+}
+
+/// Gives each blob without an answer to the first store that stays below its threshold, or else to the emptiest that
+/// takes it. Returns false if no store has got any.
+fn assign(candidates: &mut [Candidate], blobs: &[MailMoving], answers: &[Option<MailMoved>]) -> bool {
+    candidates.iter_mut().for_each(|candidate| candidate.share.clear());
+    for (index, blob) in blobs.iter().enumerate().filter(|(index, _)| answers[*index].is_none()) {
+        let after = |room: &MailRoom| room.used.saturating_add(charge(blob.body.len()));
+        let fitting = candidates.iter_mut().filter(|to| after(&to.room) <= to.room.limit);
+        if let Some(to) = fitting.min_by_key(|to| (after(&to.room) > to.room.threshold).then(|| fill_level(&to.room))) {
+            to.room.used = after(&to.room);
+            to.share.push(index);
+        }
+    }
+    candidates.iter().any(|candidate| !candidate.share.is_empty())
+}
+
+/// Returns the used part of a store as a fixed-point number.
+fn fill_level(room: &MailRoom) -> u128 {
+    (u128::from(room.used) << 64) / u128::from(room.max.max(1))
+}
+
+fn pick(blobs: &[MailMoving], indices: &[usize]) -> Vec<MailMoving> {
+    indices.iter().map(|index| blobs[*index].clone()).collect()
+}
