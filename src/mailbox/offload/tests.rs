@@ -10,8 +10,9 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 
 use super::journal::{Item, JournalEntry};
+use super::receive::Origin;
 use super::select::BATCH;
-use super::{Goal, Offload, Origin, codec};
+use super::{Goal, Offload, codec};
 use crate::cluster::federation_api::tests::FakeClient;
 use crate::cluster::proto::MailMoveOutcome;
 use crate::config::{Config, FederationConfig};

@@ -3,6 +3,8 @@
 //!
 //! Tests without `on_both_backends` are about blobs that only one node of a cluster has, which a shared store rules out.
 
+mod room; // the nodes of a cluster that get the blobs
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -100,6 +102,8 @@ async fn a_blob_that_a_full_node_refuses_moves_to_another_node_of_its_cluster() 
     let nodes = [full.join(&[&eu[..], &[HUGE_STORAGE]].concat()).await, full];
     all_meet(&nodes).await;
     let [roomy, full] = nodes;
+    // Otherwise the full node would pass the blob on.
+    room::hide(&roomy);
     let proxy = TcpProxy::start(&[full.node().federated.unwrap()]).await;
     let url = proxy.url();
     let us = [&federation_settings("us", "127.0.0.1:0", &url)[..], &[STORAGE, ZERO_THRESHOLD]].concat();
