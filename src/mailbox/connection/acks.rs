@@ -14,7 +14,10 @@ use crate::mailbox::nodes::AckResult;
 use crate::mailbox::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use crate::observe::work::Work;
 use crate::runtime::backoff::Backoff;
+use crate::security::address::AddressKey;
+use crate::security::quota::Permit;
 use crate::store::StoreError;
+use crate::wire::vauchi::payload::ClientPayload;
 
 /// Retry delays, from first to longest, for an acknowledgment that the store failed to write.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
@@ -25,9 +28,29 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 /// Polling interval while a session waits for a permit to query all nodes.
 const PERMIT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Most acknowledgments of all clients that are in the background. Further ones stay in their connection's pipeline.
+const MAX_BACKGROUND: usize = 8192;
+
+/// The keys under which those are counted.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum AckShare {
+    Session(u64),
+    Address(AddressKey),
+    All,
+}
+
+/// Whether the answer to a message tells the client that all its earlier acknowledgments have been processed.
+pub fn confirms_acks(payload: &ClientPayload<'_>) -> bool {
+    use ClientPayload::{AccountRevoked, Acknowledgment, DeviceSyncAck, DeviceSyncMessage, EncryptedUpdate};
+    !matches!(
+        payload,
+        EncryptedUpdate(_) | DeviceSyncMessage(_) | AccountRevoked(_) | Acknowledgment(_) | DeviceSyncAck(_)
+    )
+}
+
 impl Connections {
     /// Handles the acknowledgment of a blob, or of a message to the session's device. Later messages of the client are
-    /// answered only after the message is deleted.
+    /// answered only after the message is deleted, except that `Stored` waits for no federated cluster.
     pub(super) fn acknowledge(self: &Arc<Self>, request: Request<'_>, kind: MailboxKind, id: &str, received: bool) {
         let (Ok(id), Some(mailbox)) = (id.parse::<BlobId>(), request.session.mailbox(kind)) else {
             self.context.metrics.mailbox.acknowledged_nothing.inc();
@@ -35,13 +58,34 @@ impl Connections {
         };
         let this = self.clone();
         let session = request.session.clone();
+        let background =
+            self.background_permit(&session, kind, id).map(|permit| (permit, request.pipeline.background.enter()));
         request.run(false, async move {
             if session.may_read(kind).await {
-                let receipts = session.receipts_for(kind, received);
-                this.delete_all(&session, mailbox, id, PendingAck { kind, message: id.message(), receipts }).await;
+                let ack = PendingAck { kind, message: id.message(), receipts: session.receipts_for(kind, received) };
+                match background {
+                    Some(guards) => this.context.clone().supervisor.spawn_quiet(async move {
+                        this.delete_all(&session, mailbox, id, ack).await;
+                        drop(guards);
+                    }),
+                    None => this.delete_all(&session, mailbox, id, ack).await,
+                }
             }
             Outcome::default()
         });
+    }
+
+    /// Lets an acknowledgment go on in the background if it may have to reach a federated cluster, and there is room.
+    fn background_permit(&self, session: &Session, kind: MailboxKind, id: BlobId) -> Option<Permit<AckShare>> {
+        if !self.context.cluster.federation.is_federated() || session.delivery.lock().is_near(kind, id.message()) {
+            return None;
+        }
+        let limits = [
+            (AckShare::Session(session.number), MAX_BACKGROUND / 8, ()),
+            (AckShare::Address(session.address), MAX_BACKGROUND / 2, ()),
+            (AckShare::All, MAX_BACKGROUND, ()),
+        ];
+        self.background_acks.take(1, limits).ok()
     }
 
     /// Deletes all copies of a message, in every store that may have one.

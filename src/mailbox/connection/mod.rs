@@ -37,10 +37,12 @@ use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::noise::Responder;
+use crate::security::quota::Quota;
 use crate::security::subject::Subject;
 use crate::wire::vauchi::incoming::Incoming as Message;
 use crate::wire::vauchi::payload::{ClientPayload, Status};
 
+use acks::AckShare;
 use address_share::AddressShare;
 use answers::RefusalBudget;
 pub use post::Post;
@@ -73,6 +75,8 @@ pub struct Connections {
     push: Option<Arc<WebPush>>,
     rates: Rates,
     shares: AddressShare,
+    /// Counts the acknowledgments that are in the background.
+    background_acks: Quota<AckShare>,
     /// Each post holds this for reading while its blob is stored.
     posts: RwLock<()>,
 }
@@ -138,7 +142,7 @@ impl Protocol for MailboxProtocol {
         let limits = &self.shared.context.limits;
         let is_draining = self.shared.context.is_draining();
         match self.session.get() {
-            Some(_) if !self.pipeline.is_idle() => Step::Continue,
+            Some(_) if !self.pipeline.is_settled() => Step::Continue,
             _ if is_draining => Step::Close(1012, "service restart"),
             Some(session) if session.idle() >= limits.idle_timeout => Step::Close(1000, "Idle timeout"),
             None if !self.greeted && self.opened.elapsed() >= limits.handshake_timeout => {
@@ -150,7 +154,7 @@ impl Protocol for MailboxProtocol {
 
     fn rest(&self) -> Option<Rest> {
         let context = &self.shared.context;
-        let session = self.session.get().filter(|_| self.pipeline.is_idle())?;
+        let session = self.session.get().filter(|_| self.pipeline.is_settled())?;
         Some(context.alarm.rest(context.limits.idle_timeout.saturating_sub(session.idle())))
     }
 
@@ -223,6 +227,7 @@ impl Connections {
             push,
             rates,
             shares,
+            background_acks: Quota::default(),
             posts: RwLock::default(),
         })
     }
@@ -235,6 +240,9 @@ impl Connections {
             Ok(message) => message,
             Err(why) => return self.ignore_frame(session, pipeline, frame, why),
         };
+        if acks::confirms_acks(&message.payload) {
+            pipeline.wait_for_background();
+        }
         let request = Request { session, pipeline, id: &message.message_id, bytes: frame.len() };
         if let Err(limited) = self.rates.check(session, &message.payload) {
             return request.drop_with(limited);

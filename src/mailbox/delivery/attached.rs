@@ -23,6 +23,10 @@ impl Delivery {
     /// Wakes this node's sessions of a mailbox with a new blob of another store, or of its own (`None`).
     pub fn wake_all_with(self: &Arc<Self>, mailbox: MailboxKey, location: Option<&Location>, attached: &Attached) {
         for session in self.sessions.of(&mailbox) {
+            // Another cluster cannot tell a message of version zero to a device from a blob.
+            if session.kind_of(&mailbox) == MailboxKind::Devices {
+                return self.wake_all(mailbox, location, Some(attached.blob.position), false);
+            }
             // A session without access would keep the blob in memory.
             match session.may_read_now(MailboxKind::Blobs) {
                 true => session.delivery.lock().add_attached(location, attached),
@@ -38,7 +42,7 @@ impl Delivery {
         if batch.is_empty() {
             return Ok(());
         }
-        let is_usable = is_next && self.is_as_good_as_a_page(to, &batch);
+        let is_usable = is_next && self.is_as_good_as_a_page(to, &batch) && !self.needs_clock(to, &batch).await;
         let sent = if is_usable { self.send_attached(to, &batch).await } else { Ok(()) };
         let mut state = to.session.delivery.lock();
         if is_usable && sent.is_ok() {
@@ -56,6 +60,13 @@ impl Delivery {
             _ => None,
         };
         self.send_batch(to, batch, ack.map_or(Marks::MayBeUnanswered, Marks::Delayed)).await
+    }
+
+    /// Whether a distant blob may be older than a purge. A page tells its holder's clock, which usually rules that out
+    /// in fewer round trips than repeating the purge takes.
+    async fn needs_clock(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
+        let is_distant = batch.iter().any(|(holder, _)| to.session.delivery.lock().is_distant(*holder));
+        is_distant && !matches!(self.missed_purge(to, batch).await, Ok(None))
     }
 
     /// A blob may have been purged, or have expired, since it was announced. So it must be younger than the time for

@@ -10,23 +10,21 @@ use crate::wire::vauchi::outgoing::RelayPayload;
 impl Delivery {
     /// Finds the stores that hold the backlog of a new session. On return, those of this cluster are known.
     pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) {
-        if !session.wants_answers() {
-            return self.nodes.find_holders(session).await;
-        }
         // A store that returns during the search has not been asked.
-        let sees_all = self.nodes.sees_all_stores();
-        self.nodes.find_holders(session).await;
-        if !self.context.cluster.federation.is_federated() {
-            return end_search(session, sees_all);
+        let sees_all = session.wants_answers() && self.nodes.sees_all_stores();
+        if self.context.cluster.federation.is_federated() {
+            // The blobs of this cluster do not wait for the answers of distant ones.
+            let (this, session) = (self.clone(), session.clone());
+            self.context.until_stopped(async move {
+                let all_answered = this.nodes.find_federated_holders(&session).await;
+                end_search(&session, sees_all && all_answered);
+                this.wake(&session);
+            });
+        } else {
+            end_search(session, sees_all);
         }
-        // The blobs of this cluster do not wait for the answers of distant ones.
-        let this = self.clone();
-        let session = session.clone();
-        self.context.until_stopped(async move {
-            let all_answered = this.nodes.find_federated_holders(&session).await;
-            end_search(&session, sees_all && all_answered);
-            this.wake(&session);
-        });
+        // No pass begins before this returns, so the search may count as ended already.
+        self.nodes.find_holders(session).await;
     }
 
     /// Sends `CaughtUp` if the pass that has just ended was the one through the backlog.

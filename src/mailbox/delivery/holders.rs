@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use super::{Delivery, RETRY, Recipient};
+use super::{Delivery, RETRY, Recipient, Stop};
 use crate::cluster::links::AskError;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, MessageKey};
 use crate::mailbox::acks::KnownMessages;
-use crate::mailbox::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, Receipts, Session};
+use crate::mailbox::session::{
+    ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, QueuedMarks, Receipts, Session,
+};
 use crate::runtime::time;
 use crate::store::{MAX_MESSAGES, StoreError, StoredBlob};
 
@@ -41,6 +43,15 @@ impl Delivery {
         let old: Vec<_> = old.map(BlobId::message).collect();
         // A node that is alone looks up the tombstones that others have left here.
         if old.is_empty() { Ok(KnownMessages::default()) } else { self.acks.look_up(to.mailbox, old).await }
+    }
+
+    /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that may not be read now. They may have come
+    /// unasked, or a while ago.
+    pub(super) fn check_distant(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
+        let holders = batch.chunk_by(|(a, _), (b, _)| a == b).map(|part| part[0].0);
+        let mut distant = holders.filter(|holder| to.session.delivery.lock().is_distant(*holder));
+        let are_readable = distant.all(|holder| self.nodes.readable_holder(to.session, holder).is_some());
+        if are_readable { Ok(()) } else { Err(Stop::Stale) }
     }
 
     /// Deletes a copy of a message that is already acknowledged.
@@ -94,7 +105,8 @@ impl Delivery {
                     }
                 }
                 Some((holder, _)) => {
-                    let is_marked = self.mark_next(to.session, *holder, &messages, needs_answer).await;
+                    let is_marked = self.mark_in_background(to.session, *holder, &messages)
+                        || self.mark_next(to.session, *holder, &messages, needs_answer).await;
                     if !is_marked {
                         self.leave_out(to, *holder);
                     }
@@ -105,11 +117,33 @@ impl Delivery {
         .await;
     }
 
+    /// Has marks sent to a distant holder while the delivery goes on. Returns false if the caller has to send them.
+    fn mark_in_background(self: &Arc<Self>, session: &Arc<Session>, holder: Holder, messages: &[MessageKey]) -> bool {
+        let queued = session.delivery.lock().queue_marks(holder, messages);
+        if queued == QueuedMarks::First {
+            self.context.until_stopped(self.clone().send_queued_marks(session.clone(), holder));
+        }
+        queued != QueuedMarks::Refused
+    }
+
+    async fn send_queued_marks(self: Arc<Self>, session: Arc<Session>, holder: Holder) {
+        let next = || session.delivery.lock().take_queued_marks(holder);
+        while let Some(marks) = next() {
+            let marked = join_all(marks.chunks(MAX_MESSAGES).map(|part| self.mark_at(&session, holder, part))).await;
+            if marked.contains(&false) {
+                self.leave_out(
+                    Recipient { session: &session, kind: MailboxKind::Blobs, mailbox: session.blobs },
+                    holder,
+                );
+            }
+        }
+    }
+
     /// Like [`Delivery::mark_at`], but needs no answer if all earlier marks are confirmed: the acknowledgment usually
     /// makes one needless. Until that comes the marks count as not confirmed, so they cannot pile up at the holder.
     async fn mark_next(&self, session: &Session, holder: Holder, messages: &[MessageKey], needs_answer: bool) -> bool {
         let earlier = session.delivery.lock().pending_acks(holder).map(PendingAcks::take_marks).unwrap_or_default();
-        if needs_answer || !earlier.is_empty() {
+        if needs_answer || !earlier.is_empty() || session.delivery.lock().is_distant(holder) {
             let all = [&earlier, messages].concat();
             // Any that do not fit are marked with their acknowledgments.
             return self.mark_at(session, holder, &all[all.len().saturating_sub(MAX_MESSAGES)..]).await;

@@ -61,6 +61,16 @@ impl Merge {
         self.holders.iter().filter(|pages| pages.more && pages.blobs.is_empty()).map(|pages| pages.holder)
     }
 
+    /// Returns the holders that have further pages, each with the blobs that are left of its last.
+    pub fn unfinished(&self) -> impl Iterator<Item = (Holder, &VecDeque<StoredBlob>)> {
+        self.holders.iter().filter(|pages| pages.more).map(|pages| (pages.holder, &pages.blobs))
+    }
+
+    /// Whether a holder has blobs left, here or in further pages.
+    pub fn expects(&self, holder: Holder) -> bool {
+        self.holders.iter().any(|pages| pages.holder == holder && (pages.more || !pages.blobs.is_empty()))
+    }
+
     pub fn add(&mut self, holder: Holder, page: Page) {
         if let Some(pages) = self.holders.iter_mut().find(|pages| pages.holder == holder) {
             // A holder that announces more but returns an empty page has no more blobs.

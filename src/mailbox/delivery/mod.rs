@@ -12,18 +12,20 @@ mod merge;
 mod missed;
 mod pages;
 mod purged;
+mod read_ahead;
 #[cfg(test)]
 mod tests;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 
 use super::acks::Acks;
 use super::context::Context;
 use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
-use super::nodes::{Nodes, Unreadable};
+use super::nodes::{MIN_PAGE_BYTES, Nodes, Unreadable};
 use super::purges::Purges;
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session};
 use super::span::{self, Timer};
@@ -36,6 +38,7 @@ use crate::wire::vauchi::outgoing::RelayPayload;
 
 use holders::Marks;
 use merge::Merge;
+use read_ahead::{MAX_READ_AHEAD_BYTES, ReadAhead};
 
 /// Maximum bytes of deliveries queued for the socket; one larger blob may exceed it alone.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -45,7 +48,7 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_
 
 /// Limits of one page. JSON encoding may make it four times as long; with the blob that reaches the byte limit it still
 /// fits the half of a default outbox that deliveries may use.
-const PAGE: PageLimit = PageLimit { blobs: 64, bytes: 128 << 10 };
+const PAGE: PageLimit = PageLimit { blobs: 64, bytes: MIN_PAGE_BYTES };
 
 /// Delivers blobs of all stores to the sessions of this one.
 pub struct Delivery {
@@ -59,6 +62,8 @@ pub struct Delivery {
     missed: Notify,
     /// Wakes the deliveries that wait to try the store again.
     store_recovered: Notify,
+    /// Permits for the bytes that sessions read ahead from distant holders.
+    read_ahead: Arc<Semaphore>,
 }
 
 /// A session, and the one of its mailboxes that is delivered.
@@ -104,6 +109,7 @@ impl Delivery {
             acks: acks.clone(),
             missed: Notify::new(),
             store_recovered: Notify::new(),
+            read_ahead: Arc::new(Semaphore::new(MAX_READ_AHEAD_BYTES)),
         })
     }
 
@@ -257,10 +263,12 @@ impl Delivery {
         Ok(())
     }
 
-    /// Reads one page at a time from each holder, and the next one only when the last is written to the socket.
+    /// Reads one page at a time from each holder, and the next one only when the last is written to the socket. Only
+    /// distant holders are [read ahead](read_ahead).
     async fn deliver_pages(self: &Arc<Self>, to: Recipient<'_>, merge: &mut Merge) -> Result<(), Stop> {
+        let mut ahead = ReadAhead::new(self, to);
         while to.session.may_read(to.kind).await {
-            self.read_pages(to, merge).await?;
+            self.read_pages(to, merge, &mut ahead).await?;
             if to.kind == MailboxKind::Blobs {
                 // Blobs move oldest first, so these come before those that their former holder still has.
                 let moved = to.session.delivery.lock().take_passed(to.kind);
@@ -270,7 +278,8 @@ impl Delivery {
             if batch.is_empty() {
                 break;
             }
-            self.send_batch(to, &batch, Marks::Answered).await?;
+            ahead.watch(merge, &batch, pin!(self.send_batch(to, &batch, Marks::Answered))).await?;
+            ahead.request_next(merge);
             let mut state = to.session.delivery.lock();
             batch.iter().for_each(|(holder, blob)| state.advance(to.kind, *holder, blob.position));
         }
@@ -294,6 +303,7 @@ impl Delivery {
         let known = self.known_messages(to, batch).await?;
         // This comes second: the look-up waits for the purges of nodes whose link is new.
         self.check_purges(to, batch).await?;
+        self.check_distant(to, batch)?;
         // With a single holder its cursor suffices to recognize repeats.
         let remember = kind == MailboxKind::Devices || self.nodes.has_remotes();
         let mut sent: Vec<(Holder, MessageKey)> = Vec::with_capacity(batch.len());

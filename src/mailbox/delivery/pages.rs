@@ -9,12 +9,12 @@ use futures::future::join_all;
 use smallvec::SmallVec;
 
 use super::merge::Merge;
+use super::read_ahead::{Fetched, ReadAhead, Source};
 use super::{Delivery, PAGE, Recipient};
 use crate::cluster::proto::MailMove;
 use crate::domain::ids::StoreId;
 use crate::mailbox::local_store::MAX_MOVES;
-use crate::mailbox::nodes::Pulled;
-use crate::mailbox::session::{Holder, Holders, Location};
+use crate::mailbox::session::{Holder, Holders, Location, Pulled};
 use crate::store::StoreError;
 
 /// Maximum number of times that holders are read again for one batch. Blobs may have moved on from their new holder, or
@@ -23,33 +23,48 @@ const MAX_REREADS: usize = 3;
 
 impl Delivery {
     /// Reads the pages that the next batch needs.
-    pub(super) async fn read_pages(self: &Arc<Self>, to: Recipient<'_>, merge: &mut Merge) -> Result<(), StoreError> {
-        let mut targets = self.read_missing(to, merge).await?;
+    pub(super) async fn read_pages(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        merge: &mut Merge,
+        ahead: &mut ReadAhead<'_>,
+    ) -> Result<(), StoreError> {
+        let mut targets = self.read_missing(to, merge, ahead).await?;
         // Older releases and other clusters do not tell where they move blobs, but the new holder announces them.
         targets.extend(to.session.delivery.lock().take_targets(to.kind));
         for _ in 0..MAX_REREADS {
             if targets.is_empty() {
                 break;
             }
-            targets.into_iter().for_each(|target| merge.read_again(target));
-            targets = self.read_missing(to, merge).await?;
+            for target in targets {
+                merge.read_again(target);
+                ahead.blobs_moved_to(target);
+            }
+            targets = self.read_missing(to, merge, ahead).await?;
         }
         Ok(())
     }
 
     /// Reads the missing pages. Returns the holders to which blobs have moved that these pages may lack.
-    async fn read_missing(self: &Arc<Self>, to: Recipient<'_>, merge: &mut Merge) -> Result<Holders, StoreError> {
+    async fn read_missing(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        merge: &mut Merge,
+        ahead: &mut ReadAhead<'_>,
+    ) -> Result<Holders, StoreError> {
         let missing: Holders = merge.missing().collect();
-        let pages = join_all(missing.iter().map(|holder| self.read_page(to, *holder))).await;
+        let pages =
+            join_all(missing.iter().map(|holder| self.read_page(to, *holder, ahead.source(merge, *holder)))).await;
         let mut all_targets = SmallVec::new();
         for (holder, page) in missing.into_iter().zip(pages) {
-            let Some(Pulled { page, moved_to }) = page? else {
+            let Some((Pulled { page, moved_to, .. }, room)) = page? else {
                 // The retry of the holder that has failed reads these again.
                 let waiting = merge.leave_out(holder);
                 waiting.into_iter().for_each(|source| to.session.delivery.lock().interrupted(to.kind, source));
                 continue;
             };
             merge.add(holder, page);
+            ahead.hold(holder, room);
             let targets = moved_to.iter().take(MAX_MOVES).filter_map(|moved| self.target(to, holder, moved));
             let targets: Holders = targets.filter(|target| *target != holder).collect();
             all_targets.extend(targets.iter().copied());
@@ -71,12 +86,17 @@ impl Delivery {
     }
 
     /// Reads the next page after the session's cursor from a holder; `None` if another node did not answer.
-    async fn read_page(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) -> Result<Option<Pulled>, StoreError> {
+    async fn read_page(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        holder: Holder,
+        source: Source,
+    ) -> Result<Option<Fetched>, StoreError> {
         let Recipient { session, kind, mailbox } = to;
         let after = session.delivery.lock().cursor(kind, holder);
         if holder == Holder::Here {
             let page = self.store.blobs.page(mailbox, after, PAGE, self.context.moment()).await?;
-            return Ok(Some(Pulled { page, moved_to: self.store.moves.recent(&mailbox) }));
+            return Ok(Some((Pulled { page, moved_to: self.store.moves.recent(&mailbox), ..Pulled::default() }, None)));
         }
         if session.delivery.lock().is_paused(holder) {
             // The node failed since the last page, and waits for its retry.
@@ -85,7 +105,7 @@ impl Delivery {
         }
         if self.flush_marks(session, holder).await
             && self.flush_acks(session, holder).await
-            && let Ok(page) = self.nodes.pull(session, holder, mailbox, after, PAGE).await
+            && let Ok(page) = source.fetch(&self.nodes, to, holder, after).await
         {
             session.delivery.lock().answered(holder);
             return Ok(Some(page));

@@ -12,7 +12,7 @@ use crate::cluster::proto::MailPurge;
 use crate::domain::clock::Millis;
 use crate::mailbox::purges::Subject;
 use crate::mailbox::session::{Holder, Holders, MailboxKind};
-use crate::store::StoredBlob;
+use crate::store::{StoreError, StoredBlob};
 
 impl Delivery {
     /// Fails with [`Stop::Stale`] if the batch may have purged blobs. Usually this reads one record and sends nothing.
@@ -24,11 +24,7 @@ impl Delivery {
         if batch.iter().all(|(holder, _)| *holder == Holder::Here) {
             return Ok(());
         }
-        let subject = match to.kind {
-            MailboxKind::Blobs => Subject::Mailbox(to.mailbox),
-            MailboxKind::Devices => Subject::Devices(&to.session.who.client_id),
-        };
-        let purge = match self.purges.latest(subject, |purge| !suspects(to, batch, purge).is_empty()).await {
+        let purge = match self.missed_purge(to, batch).await {
             Ok(Some(purge)) => purge,
             Ok(None) => return Ok(()),
             // A damaged record must not hold up the mailbox for good.
@@ -40,6 +36,19 @@ impl Delivery {
         };
         join_all(suspects(to, batch, &purge).into_iter().map(|holder| self.send_purge(to, holder, &purge))).await;
         Err(Stop::Stale)
+    }
+
+    /// Returns the latest purge that may still have to delete a blob of the batch.
+    pub(super) async fn missed_purge(
+        &self,
+        to: Recipient<'_>,
+        batch: &[(Holder, StoredBlob)],
+    ) -> Result<Option<MailPurge>, StoreError> {
+        let subject = match to.kind {
+            MailboxKind::Blobs => Subject::Mailbox(to.mailbox),
+            MailboxKind::Devices => Subject::Devices(&to.session.who.client_id),
+        };
+        self.purges.latest(subject, |purge| !suspects(to, batch, purge).is_empty()).await
     }
 
     async fn send_purge(self: &Arc<Self>, to: Recipient<'_>, holder: Holder, purge: &MailPurge) {

@@ -2,18 +2,21 @@
 //! recipient reads them page by page, unless they have come attached to the announcement.
 
 use std::sync::Arc;
+use std::time::Instant;
 
+use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::callers::blob_bytes;
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
 use super::{ClockOffset, Nodes, Remote, convert};
 use crate::cluster::index::Topic;
 use crate::cluster::links::LinkRefused;
-use crate::cluster::proto::{MailMove, MailWaiting, PullPage, PullRequest, frame::Body};
+use crate::cluster::proto::{MailWaiting, PullPage, PullRequest, frame::Body};
 use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::mailbox::session::{Attached, Holder, Session};
+use crate::mailbox::session::{Attached, Holder, Pulled, Session};
 use crate::mailbox::span::{self, Timer};
 use crate::runtime::time;
 use crate::store::{Page, PageLimit, StoredBlob};
@@ -29,12 +32,6 @@ pub(super) const MAX_ATTACHING_BYTES: usize = 16 << 20;
 #[derive(Debug)]
 pub struct Unreadable;
 
-/// A page of a holder, and the stores to which that has moved blobs which the page may lack.
-pub struct Pulled {
-    pub page: Page,
-    pub moved_to: Vec<MailMove>,
-}
-
 impl Nodes {
     /// Notifies the subscribers of a mailbox that a blob was stored on this node.
     pub fn announce_blob(self: &Arc<Self>, mailbox: MailboxKey, position: BlobPosition, out_of_order: bool) {
@@ -44,7 +41,7 @@ impl Nodes {
         self.announce_with(mailbox, position, out_of_order, None);
     }
 
-    /// Like [`Nodes::announce_blob`], and sends the blob along to nodes of this cluster.
+    /// Like [`Nodes::announce_blob`], and sends the blob along.
     pub fn announce_attached(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
         self.announce_with(mailbox, attached.blob.position, false, Some(attached));
     }
@@ -55,13 +52,16 @@ impl Nodes {
             mailbox: convert::mailbox(&mailbox),
             place: Some(convert::position(at)),
             late,
-            attached: None,
+            ..MailWaiting::default()
         };
         let notify = move |this: &Self, subscriber: Remote| {
             this.notify_once(&subscriber, &this.context.cluster.store, mailbox, waiting());
         };
         self.subscriptions.of(&mailbox).into_iter().for_each(|run| notify(self, Remote::Node(run)));
-        self.callers.of(&mailbox).into_iter().for_each(|caller| notify(self, Remote::Caller(caller)));
+        self.notify_callers(&self.context.cluster.store, mailbox, || MailWaiting {
+            attached: attached.clone().map(|blob| Box::new(convert::attached(blob))),
+            ..waiting()
+        });
         let attached =
             attached.and_then(|attached| self.reserve(attached.blob.body.len()).map(|room| (attached, room)));
         self.tell_subscribers(mailbox, move |this, runs| {
@@ -87,13 +87,6 @@ impl Nodes {
         takes_it && cluster.links.queue_if_room(to, Body::MailWaiting(waiting)).is_ok()
     }
 
-    /// Notifies the callers that subscribed to a mailbox which store has blobs of it.
-    pub fn notify_callers(&self, holder: &StoreId, mailbox: MailboxKey, waiting: &MailWaiting) {
-        for caller in self.callers.of(&mailbox) {
-            self.notify_once(&Remote::Caller(caller), holder, mailbox, waiting.clone());
-        }
-    }
-
     /// Notifies a subscriber that a store has blobs of a mailbox, with the positions of out-of-order arrivals.
     pub fn notify(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, out_of_order: &[BlobPosition]) {
         let waiting = MailWaiting { mailbox: convert::mailbox(&mailbox), ..MailWaiting::default() };
@@ -106,7 +99,7 @@ impl Nodes {
         }
     }
 
-    fn notify_once(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, waiting: MailWaiting) {
+    pub(super) fn notify_once(&self, to: &Remote, holder: &StoreId, mailbox: MailboxKey, waiting: MailWaiting) {
         // Messages ordered by version, and blobs moved from another store, may sort before blobs already delivered.
         let out_of_order =
             waiting.place.as_ref().and_then(convert::position_from).filter(|at| waiting.late || at.rank > 0);
@@ -127,14 +120,7 @@ impl Nodes {
         after: Option<BlobPosition>,
         limit: PageLimit,
     ) -> Result<Pulled, Unreadable> {
-        let request = PullRequest {
-            mailbox: convert::mailbox(&mailbox),
-            after: after.map(convert::position),
-            blobs: u32::try_from(limit.blobs).unwrap_or(u32::MAX),
-            bytes: u32::try_from(limit.bytes).unwrap_or(u32::MAX),
-            ..PullRequest::default()
-        };
-        self.pull_page(session, holder, request).await
+        self.pull_page(session, holder, convert::page_request(mailbox, after, limit)).await
     }
 
     /// Reads the blob at a position from another holder; `None` if it no longer exists.
@@ -153,6 +139,9 @@ impl Nodes {
 
     /// Like [`Nodes::holder`], for one that has confirmed all purges. Until then it may store blobs that were purged
     /// while it was away.
+    ///
+    /// This is asked before each pull, and again before any blob of a federated cluster is sent to the client, whichever
+    /// way the blob has come.
     pub fn readable_holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
         self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from))
     }
@@ -163,24 +152,40 @@ impl Nodes {
         let page = match &from {
             Remote::Node(run) => self.context.cluster.links.pull(run, request, NODE_TIMEOUT).await,
             Remote::Cluster(cluster) => {
-                self.context.federation().ok_or(Unreadable)?.pull(cluster, &store, request, CLUSTER_TIMEOUT).await
+                let (federation, begun) = (self.context.federation().ok_or(Unreadable)?, Instant::now());
+                let page = federation.pull(cluster, &store, request, CLUSTER_TIMEOUT).await;
+                self.page_sizes.record(cluster, page.as_ref().map_or(0, blob_bytes), begun.elapsed());
+                page
             }
             Remote::Caller(_) => return Err(Unreadable),
         };
         match page {
-            Ok(PullPage { blobs, more, now_ms, moved_to }) => {
-                let lead = (now_ms > 0).then(|| ClockOffset::between(sent, Millis(now_ms), time::now()).most());
-                session.delivery.lock().set_clock_lead(holder, lead);
-                self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
-                let blobs: Vec<_> = blobs.into_iter().filter_map(convert::blob_from).collect();
-                span::pull(timer, &blobs, store.as_str());
-                Ok(Pulled { page: Page { blobs, more }, moved_to })
+            Ok(page) => {
+                let pulled = self.decode_page(page, &from, sent);
+                span::pull(timer, &pulled.page.blobs, store.as_str());
+                session.delivery.lock().learn_from(holder, &pulled);
+                Ok(pulled)
             }
             Err(error) => {
                 tracing::debug!(?from, %store, %error, "could not read blobs from another node; will retry");
                 Err(Unreadable)
             }
         }
+    }
+
+    /// Decodes a page that has just arrived, and whose request was `sent` at that time.
+    pub(super) fn decode_page(&self, page: PullPage, from: &Remote, sent: Millis) -> Pulled {
+        let PullPage { blobs, more, now_ms, moved_to, orders_receipts } = page;
+        let clock_lead = (now_ms > 0).then(|| ClockOffset::between(sent, Millis(now_ms), time::now()).most());
+        self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
+        let mut blobs: Vec<_> = blobs.into_iter().filter_map(convert::blob_from).collect();
+        if matches!(from, Remote::Cluster(_)) {
+            // The bytes are slices of a large message, all of which one blob for a slow client would keep in memory.
+            for blob in &mut blobs {
+                (blob.header, blob.body) = (Bytes::copy_from_slice(&blob.header), Bytes::copy_from_slice(&blob.body));
+            }
+        }
+        Pulled { page: Page { blobs, more }, moved_to, clock_lead, orders_receipts }
     }
 }
 

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 
 use super::{Nodes, Remote, convert};
 use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{MailAck, MailAuthor, MailMark, frame::Body, reply};
+use crate::cluster::proto::{Done, MailAck, MailAuthor, MailMark, frame::Body, reply};
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::mailbox::session::{Holder, Location, PendingAck, Receipts, Session};
@@ -62,7 +62,12 @@ impl Nodes {
         }
     }
 
-    async fn ask_holder(&self, session: &Session, holder: Holder, body: Body) -> Result<reply::Body, AskError> {
+    pub(super) async fn ask_holder(
+        &self,
+        session: &Session,
+        holder: Holder,
+        body: Body,
+    ) -> Result<reply::Body, AskError> {
         let (to, store) = self.holder(session, holder).ok_or(LinkRefused::Gone)?;
         self.ask_store(&to, Some(&store), body).await
     }
@@ -85,9 +90,20 @@ impl Nodes {
 
     /// Deletes a message at another holder, and returns the result; `None` if it does not answer.
     pub async fn acknowledge_at(&self, session: &Session, holder: Holder, pending: PendingAck) -> Option<AckResult> {
-        let author = author::of(session, pending.kind);
-        let body = ack(session.mailbox(pending.kind)?, pending.message, pending.receipts, author.as_ref());
-        ack_result(self.ask_holder(session, holder, body).await).ok()
+        let queue = session.delivery.lock().ack_queue(holder);
+        match queue {
+            Some(queue) => self.acknowledge_in_turn(session, holder, &queue, pending).await,
+            None => self.acknowledge_alone(session, holder, pending).await,
+        }
+    }
+
+    pub(super) async fn acknowledge_alone(
+        &self,
+        session: &Session,
+        holder: Holder,
+        ack: PendingAck,
+    ) -> Option<AckResult> {
+        ack_result(self.ask_holder(session, holder, Body::MailAck(ack_of(session, ack)?)).await).ok()
     }
 
     /// Deletes a message in all other stores of this cluster that have a live node.
@@ -158,6 +174,18 @@ impl AckResult {
     }
 }
 
+impl From<Done> for AckResult {
+    fn from(done: Done) -> Self {
+        Self { deleted: done.count, has_tombstone: done.yes }
+    }
+}
+
+impl From<AckResult> for Done {
+    fn from(result: AckResult) -> Self {
+        Self { count: result.deleted, yes: result.has_tombstone }
+    }
+}
+
 /// Stores and federated clusters that confirmed an acknowledgment, and so have deleted the message.
 #[derive(Debug, Default)]
 pub struct Confirmed {
@@ -190,19 +218,29 @@ fn marks(session: &Session, messages: &[MessageKey]) -> Body {
 }
 
 pub fn ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, author: Option<&MailAuthor>) -> Body {
-    Body::MailAck(MailAck {
+    Body::MailAck(encode_ack(mailbox, message, receipts, author.cloned()))
+}
+
+/// Encodes an acknowledgment of a session; `None` if it has no such mailbox.
+pub(super) fn ack_of(session: &Session, ack: PendingAck) -> Option<MailAck> {
+    Some(encode_ack(session.mailbox(ack.kind)?, ack.message, ack.receipts, author::of(session, ack.kind)))
+}
+
+fn encode_ack(mailbox: MailboxKey, message: MessageKey, receipts: Receipts, author: Option<MailAuthor>) -> MailAck {
+    MailAck {
         mailbox: convert::mailbox(&mailbox),
         message: convert::message(message),
         quiet: receipts == Receipts::None,
         received: receipts == Receipts::Received,
-        author: author.cloned(),
-    })
+        author,
+        further: Vec::new(),
+    }
 }
 
 /// Decodes the reply to an acknowledgment.
 pub fn ack_result(reply: Result<reply::Body, AskError>) -> Result<AckResult, AskError> {
     match reply? {
-        reply::Body::Done(done) => Ok(AckResult { deleted: done.count, has_tombstone: done.yes }),
+        reply::Body::Done(done) => Ok(done.into()),
         _ => Err(AskError::Failed("it says something else".to_owned())),
     }
 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::cluster::proto::{MailAttached, MailBlob, MailPlace};
+use crate::cluster::proto::{MailAttached, MailBlob, MailPlace, PullRequest};
 use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
 use crate::mailbox::ClusterName;
 use crate::mailbox::session::Attached;
-use crate::store::StoredBlob;
+use crate::store::{PageLimit, StoredBlob};
 
 const MAILBOX_BYTES: usize = 32;
 
@@ -60,6 +60,16 @@ pub fn blob(blob: StoredBlob) -> MailBlob {
 
 pub fn blob_from(blob: MailBlob) -> Option<StoredBlob> {
     Some(StoredBlob { position: position_from(blob.place.as_ref()?)?, header: blob.header, body: blob.body })
+}
+
+pub fn page_request(of: MailboxKey, after: Option<BlobPosition>, limit: PageLimit) -> PullRequest {
+    PullRequest {
+        mailbox: mailbox(&of),
+        after: after.map(position),
+        blobs: u32::try_from(limit.blobs).unwrap_or(u32::MAX),
+        bytes: u32::try_from(limit.bytes).unwrap_or(u32::MAX),
+        ..PullRequest::default()
+    }
 }
 
 pub fn attached(Attached { blob, follows }: Attached) -> MailAttached {

@@ -7,13 +7,16 @@ use bytes::Bytes;
 use futures::future::join_all;
 use smallvec::SmallVec;
 
+use super::callers::{MAX_FRAME_BLOB_BYTES, blob_bytes};
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
 use crate::cluster::index::Topic;
 use crate::cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
 use crate::domain::ids::{NodeId, NodeRun, StoreId};
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::ClusterName;
-use crate::mailbox::session::{Location, Session};
+use crate::mailbox::session::{Location, MailboxKind, Session};
+use crate::mailbox::span::{self, Timer};
+use crate::runtime::time;
 
 /// Maximum number of holders that are taken from the answer of a federated cluster.
 const MAX_HOLDERS: usize = 256;
@@ -40,36 +43,62 @@ impl Nodes {
         }
     }
 
-    /// Finds out the same in all federated clusters. They also report their blobs unasked, but then nothing says that
-    /// they have reported all. Returns true if every store of every cluster was asked.
+    /// Finds out the same in all federated clusters, which send their first blobs along. Returns true if every store of
+    /// every cluster was asked.
     pub async fn find_federated_holders(&self, session: &Session) -> bool {
+        let may_read = session.may_read(MailboxKind::Blobs).await
+            && (session.device.is_none() || session.may_read(MailboxKind::Devices).await);
         let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
-        let answers = join_all(clusters.into_iter().map(|cluster| self.find_holders_in(cluster, session))).await;
-        !answers.contains(&false)
+        let asked = clusters.into_iter().map(|cluster| async move {
+            let is_complete = self.find_holders_in(&cluster, session, may_read).await;
+            if is_complete.is_none() {
+                mailboxes_of(session).iter().for_each(|mailbox| self.request_report(&cluster, mailbox));
+            }
+            is_complete == Some(true)
+        });
+        !join_all(asked).await.contains(&false)
     }
 
-    async fn find_holders_in(&self, cluster: ClusterName, session: &Session) -> bool {
-        let question = Body::MailHolds(MailHolds { mailboxes: convert::mailboxes(&mailboxes_of(session)) });
+    /// Returns whether all stores of the cluster are live; `None` if even the holders among the live ones are not known.
+    async fn find_holders_in(&self, cluster: &ClusterName, session: &Session, may_read: bool) -> Option<bool> {
+        let remote = Remote::Cluster(cluster.clone());
+        let with_pages = may_read && self.pending.has_confirmed_purges(&remote);
+        let question = Body::MailHolds(MailHolds { mailboxes: convert::mailboxes(&mailboxes_of(session)), with_pages });
+        let (timer, sent) = (Timer::start(), time::now());
         // A cluster of an older release refuses the question.
-        let Ok(reply::Body::MailHeld(held)) = self.ask(&Remote::Cluster(cluster.clone()), question).await else {
-            return false;
-        };
-        for holder in held.holders.iter().take(MAX_HOLDERS) {
-            let Ok(store) = holder.store.parse() else { return false };
-            add_holder(session, &Location::Federated(cluster.clone(), store), &holder.mailboxes);
+        let Ok(reply::Body::MailHeld(held)) = self.ask(&remote, question).await else { return None };
+        self.confirm_blobs(cluster, held.confirm);
+
+        let pages = held.holders.iter().flat_map(|holder| &holder.pages).filter_map(|first| first.page.as_ref());
+        let keeps_pages = with_pages && pages.map(blob_bytes).sum::<usize>() <= MAX_FRAME_BLOB_BYTES;
+        let are_all = held.holders.len() <= MAX_HOLDERS;
+        let kind_of = |mailbox: MailboxKey| session.reads(&mailbox).then(|| session.kind_of(&mailbox));
+        // The holders are added under one lock, so that one pass merges their blobs.
+        let mut state = session.delivery.lock();
+        for MailHolder { store, mailboxes, pages } in held.holders.into_iter().take(MAX_HOLDERS) {
+            let pages = pages.into_iter().filter(|_| keeps_pages).filter_map(|first| {
+                let pulled = self.decode_page(first.page?, &remote, sent);
+                span::pull(timer, &pulled.page.blobs, &store);
+                Some((kind_of(convert::mailbox_from(&first.mailbox)?)?, pulled))
+            });
+            let location = Location::Federated(cluster.clone(), store.parse().ok()?);
+            state.add_distant(&location, convert::mailboxes_from(&mailboxes).filter_map(kind_of), pages);
         }
-        held.complete && held.holders.len() <= MAX_HOLDERS
+        are_all.then_some(held.complete)
     }
 
     /// Answers that question of a federated cluster.
     pub async fn holders_in_cluster(&self, mailboxes: &[MailboxKey]) -> MailHeld {
         let saw_all = self.sees_all_stores();
-        let others = async { self.ask_other_stores(mailboxes, &self.listed_for(mailboxes).await).await };
-        let (mut stores, here) = tokio::join!(others, self.store.with_blobs(mailboxes));
+        let mut stores = self.ask_other_stores(mailboxes, &self.listed_for(mailboxes).await).await;
+        // This comes second, because other nodes of this store announce their blobs only from now on.
+        let here = self.store.with_blobs(mailboxes).await;
         stores.push((self.context.cluster.store.clone(), convert::mailboxes(here.as_deref().unwrap_or(mailboxes))));
         let holders = stores.into_iter().filter(|(_, held)| !held.is_empty());
         MailHeld {
-            holders: holders.map(|(store, mailboxes)| MailHolder { store: store.to_string(), mailboxes }).collect(),
+            holders: holders
+                .map(|(store, mailboxes)| MailHolder { store: store.to_string(), mailboxes, pages: Vec::new() })
+                .collect(),
             complete: saw_all && self.sees_all_stores(),
             ..MailHeld::default()
         }
@@ -84,7 +113,7 @@ impl Nodes {
     /// Returns other stores of this cluster, each with those of the mailboxes that it may have blobs of.
     async fn ask_other_stores(&self, mailboxes: &[MailboxKey], listed: &[NodeRun]) -> Vec<(StoreId, Bytes)> {
         let all = convert::mailboxes(mailboxes);
-        let question = Body::MailHolds(MailHolds { mailboxes: all.clone() });
+        let question = Body::MailHolds(MailHolds { mailboxes: all.clone(), with_pages: false });
 
         // All nodes that write to a store must find the subscription before that store is asked or read.
         self.confirm_subscriptions().await;

@@ -13,18 +13,23 @@
 //!
 //! Nodes subscribe at federated clusters too, as *callers* of the node that answers there. That node repeats the
 //! subscription inside its cluster as its own, and returns which of its stores have blobs. Requests to any store of a
-//! federated cluster go through the node that answers there.
+//! federated cluster go through the node that answers there. A holder in a federated cluster is called *distant*.
 
+mod ack_batches;
 mod blobs;
+mod callers;
 mod client;
 mod clocks;
 pub mod convert;
 mod holders;
 mod lookups;
+mod page_sizes;
+mod pages;
 mod pending;
 mod receipts;
 mod subscribe;
 mod subscriptions;
+mod windows;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,14 +47,19 @@ pub use crate::cluster::remote::Remote;
 use crate::domain::ids::{NodeId, NodeRun, StoreId};
 use crate::domain::mailbox::MailboxKey;
 
-pub use blobs::{Pulled, Unreadable};
+pub use ack_batches::MAX_ACK_BATCH;
+pub use blobs::Unreadable;
+use callers::Reads;
 pub use client::{AckResult, Confirmed, NODE_TIMEOUT, ack, ack_result};
 use clocks::Readings;
 pub use clocks::{ClockOffset, Reading};
 use lookups::Lookups;
+use page_sizes::PageSizes;
+pub use page_sizes::{MIN_PAGE_BYTES, PAGE_TIME};
 use pending::Pending;
 pub use subscribe::confirmed;
 use subscriptions::Subscriptions;
+use windows::Windows;
 
 /// Client of the other nodes, and table of their subscriptions.
 pub struct Nodes {
@@ -68,6 +78,9 @@ pub struct Nodes {
     views: AtomicU64,
     lookups: Lookups,
     readings: Readings,
+    windows: Windows,
+    reads: Reads,
+    pub page_sizes: PageSizes,
     /// Resyncs and notifications that wait to be sent.
     pub pending: Pending,
 }
@@ -86,6 +99,9 @@ impl Nodes {
             views: AtomicU64::default(),
             lookups: Lookups::default(),
             readings: Readings::default(),
+            windows: Windows::default(),
+            reads: Reads::default(),
+            page_sizes: PageSizes::default(),
             pending: Pending::default(),
         })
     }

@@ -15,6 +15,7 @@ use crate::cluster::proto::{Bound, MailInterest, frame::Body};
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::MailboxKey;
 use crate::domain::principal::Principal;
+use crate::mailbox::ClusterName;
 use crate::mailbox::session::SHARDS;
 
 /// Maximum number of mailboxes in one frame.
@@ -28,7 +29,19 @@ impl Nodes {
     /// lock of the [registry](crate::mailbox::session::Registry).
     pub fn subscribe(&self, mailbox: &MailboxKey) {
         self.announce(mailbox, MailInterest { asks: true, ..MailInterest::default() });
-        self.announce_to_federation(mailbox, MailInterest { fresh: true, ..MailInterest::default() });
+        let interest = MailInterest { asks: true, fresh: true, takes_blobs: true, ..MailInterest::default() };
+        self.announce_to_federation(mailbox, interest);
+    }
+
+    /// Has a federated cluster report its blobs of a mailbox, because a new session's question for them has failed.
+    pub(super) fn request_report(&self, cluster: &ClusterName, mailbox: &MailboxKey) {
+        let to = Remote::Cluster(cluster.clone());
+        // Without a link, the resync of the next one does this.
+        if self.is_live(&to) {
+            self.sessions.locked(mailbox, |has_sessions| {
+                self.announce_to(has_sessions.then_some(to).into_iter(), mailbox, MailInterest::default());
+            });
+        }
     }
 
     /// Ends the subscription to a mailbox without sessions on this node. Call this under the lock of the registry.
@@ -114,7 +127,8 @@ impl Nodes {
     /// callers too; if it has an index, it only looks them up.
     pub async fn send_subscriptions(&self, to: &Remote) -> Result<(), LinkRefused> {
         // This is a request and not a notification, because a node that is still starting drops frames.
-        let anew = MailInterest { anew: true, ..MailInterest::default() };
+        let anew =
+            MailInterest { anew: true, takes_blobs: matches!(to, Remote::Cluster(_)), ..MailInterest::default() };
         confirmed(self.ask(to, Body::MailInterest(anew)).await)?;
         let mut sent = 0;
         let once = self.has_index(to);
@@ -164,6 +178,10 @@ impl Nodes {
 
     /// Handles a change of a caller's subscriptions, and repeats it inside this cluster.
     pub fn caller_subscribes(self: &Arc<Self>, caller: Caller, interest: MailInterest) {
+        if interest.takes_blobs {
+            self.windows.open(caller);
+        }
+        self.windows.confirm(caller, interest.confirmed);
         if interest.anew {
             self.callers.reset(&caller);
             self.has_void_listings.store(true, Ordering::Relaxed);
@@ -181,7 +199,9 @@ impl Nodes {
                 let is_kept = self.callers.add(&caller, mailbox);
                 if is_kept {
                     self.announce(&mailbox, MailInterest { fresh: interest.fresh, ..MailInterest::default() });
-                    self.find_holders_for(caller, mailbox, interest.fresh);
+                    if !interest.asks {
+                        self.find_holders_for(caller, mailbox, interest.fresh);
+                    }
                     self.tell_subscribers(mailbox, move |this, runs| this.report_session(runs, &mailbox));
                 }
                 is_kept
@@ -190,7 +210,7 @@ impl Nodes {
                 self.context.metrics.drop_one("mailbox", "interests");
             }
         }
-        if !interest.over && !interest.mailboxes.is_empty() {
+        if !interest.over && !interest.asks && !interest.mailboxes.is_empty() {
             self.lookups.add(Remote::Caller(caller), interest.mailboxes, interest.fresh);
         }
     }
@@ -198,6 +218,7 @@ impl Nodes {
     /// Ends all subscriptions of a caller that has disconnected.
     pub fn caller_left(&self, caller: Caller) {
         self.callers.keep(|other| *other != caller);
+        self.windows.close(caller);
         // This node repeated the caller's subscriptions as its own, so it sends the older nodes all subscriptions anew.
         let older = self.others().into_iter().map(Remote::Node).filter(|node| !self.has_index(node));
         older.for_each(|node| self.pending.resync.request(node));

@@ -44,6 +44,7 @@ impl FederationHandler for Arc<Server> {
     fn cluster_frame(&self, cluster: &ClusterName, about: Option<StoreId>, body: Body) {
         match (body, about) {
             (Body::MailWaiting(waiting), Some(store)) => {
+                self.nodes.confirm_blobs(cluster, waiting.confirm);
                 self.blob_waits(Some(&Location::Federated(cluster.clone(), store)), &waiting);
             }
             (Body::MailNotice(notice), _) => {
@@ -65,6 +66,7 @@ impl FederationHandler for Arc<Server> {
 
     fn cluster_removed(&self, cluster: &ClusterName) {
         self.nodes.pending.remove(&Remote::Cluster(cluster.clone()));
+        self.nodes.page_sizes.remove(cluster);
     }
 }
 
@@ -103,7 +105,11 @@ impl Server {
                 Ok(ack_reply(result))
             }
             Body::MailHolds(holds) => {
-                Ok(reply::Body::MailHeld(self.nodes.holders_in_cluster(&decode_holds(&holds)).await))
+                let mut held = self.nodes.holders_in_cluster(&decode_holds(&holds)).await;
+                if holds.with_pages {
+                    self.nodes.add_first_pages(caller, &mut held).await;
+                }
+                Ok(reply::Body::MailHeld(held))
             }
             Body::MailKnown(known) => match decode_known(&known) {
                 Some((mailbox, messages)) => {

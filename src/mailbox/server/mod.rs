@@ -6,7 +6,7 @@ mod resync;
 use std::sync::Arc;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tokio::sync::Semaphore;
 
 use super::access::AccessControl;
@@ -14,34 +14,28 @@ use super::acks::Acks;
 use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::LocalStore;
-use super::nodes::{AckResult, NODE_TIMEOUT, Nodes, Remote, convert};
+use super::nodes::{AckResult, MAX_ACK_BATCH, Nodes, Remote, convert};
 use super::offload::Offload;
 use super::parts::Parts;
 use super::purges::{Purges, Subject};
 use super::session::{Location, Receipts};
-use super::span::{self, Timer};
 use crate::cluster::FrameHandler;
 use crate::cluster::links::MailboxHandler;
 use crate::cluster::links::pending_requests::busy;
 use crate::cluster::proto::{
-    Done, MailAck, MailHeld, MailHolds, MailKnown, MailMark, MailMoved, MailMoving, MailPurge, MailWaiting, PullPage,
-    PullRequest, frame::Body, reply,
+    Done, MailAck, MailAcked, MailHeld, MailHolds, MailKnown, MailMark, MailMoved, MailMoving, MailPurge, MailWaiting,
+    PullPage, PullRequest, frame::Body, reply,
 };
 use crate::cluster::view::View;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::observe::work::Work;
-use crate::runtime::time;
-use crate::store::{MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
+use crate::store::{MAX_MESSAGES, StoreError};
 
 /// Maximum number of requests from other nodes that use the disk at a time; more are refused as busy.
 const MAX_REQUESTS: usize = 4096;
 
 /// Maximum number of mailboxes in one query: a session has two.
 const MAX_MAILBOXES: usize = 16;
-
-/// Maximum number of blobs that one request reads by position.
-const MAX_POSITIONS: usize = 64;
 
 pub struct Server {
     context: Arc<Context>,
@@ -63,18 +57,12 @@ impl FrameHandler for Arc<Server> {
                 self.nodes.node_subscribes(from, interest);
                 links.reply(from, ask, done(0));
             }
-            Body::MailWaiting(mut waiting) => {
+            Body::MailWaiting(waiting) => {
                 // A node that is not in the view yet reports its blobs again once it is.
                 let Some(store) = self.nodes.store_of(&from.node) else { return };
                 let location = (store != self.context.cluster.store).then(|| Location::Store(store.clone()));
-                let attached = waiting.attached.take().zip(waiting.place.as_ref());
-                let mailbox = match attached.and_then(|(blob, place)| convert::attached_from(*blob, place)) {
-                    Some(attached) => convert::mailbox_from(&waiting.mailbox)
-                        .inspect(|mailbox| self.delivery.wake_all_with(*mailbox, location.as_ref(), &attached)),
-                    None => self.blob_waits(location.as_ref(), &waiting),
-                };
-                if let Some(mailbox) = mailbox {
-                    self.nodes.notify_callers(&store, mailbox, &waiting);
+                if let Some(mailbox) = self.blob_waits(location.as_ref(), &waiting) {
+                    self.nodes.notify_callers(&store, mailbox, || waiting);
                 }
             }
             Body::MailNotice(notice) => {
@@ -122,15 +110,8 @@ impl FrameHandler for Arc<Server> {
 
 impl MailboxHandler for Arc<Server> {
     fn pull(&self, store: Option<StoreId>, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
-        let this = self.clone();
-        async move {
-            let Some(store) = store.filter(|store| *store != this.context.cluster.store) else {
-                return this.answer_pull(&request).await.map_err(|error| error.to_string());
-            };
-            let run = this.nodes.node_of(&store).ok_or_else(|| "that node is gone".to_owned())?;
-            this.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await.map_err(|error| error.to_string())
-        }
-        .boxed()
+        let nodes = self.nodes.clone();
+        async move { nodes.serve_page(store.as_ref(), request).await }.boxed()
     }
 
     fn store_moved(&self, blobs: Vec<MailMoving>) -> BoxFuture<'static, Vec<MailMoved>> {
@@ -175,13 +156,7 @@ impl Server {
     async fn answer(&self, question: Body) -> Result<reply::Body, StoreError> {
         match question {
             Body::MailMark(mark) => self.answer_mark(mark).await,
-            Body::MailAck(ack) => match decode_ack(&ack) {
-                Some(_) if self.acks.is_void(ack.author.as_ref()).await? => Ok(done(0)),
-                Some((mailbox, message, receipts)) => {
-                    Ok(ack_reply(self.acks.acknowledge(mailbox, message, receipts, ack.author.as_ref()).await?))
-                }
-                None => Ok(malformed()),
-            },
+            Body::MailAck(ack) => self.answer_ack(&ack).await,
             Body::MailHolds(holds) => self.answer_holds(&holds).await,
             Body::MailHints(hints) => self.delivery.answer_hints(&hints).await,
             Body::MailCopies(copies) => self.offload.answer_copies(&copies).await,
@@ -199,57 +174,30 @@ impl Server {
     fn blob_waits(&self, at: Option<&Location>, waiting: &MailWaiting) -> Option<MailboxKey> {
         let mailbox = convert::mailbox_from(&waiting.mailbox)?;
         let position = waiting.place.as_ref().and_then(convert::position_from);
-        self.delivery.wake_all(mailbox, at, position, waiting.late);
+        let attached = waiting.attached.as_deref().zip(waiting.place.as_ref());
+        match attached.and_then(|(blob, place)| convert::attached_from(blob.clone(), place)) {
+            Some(attached) => self.delivery.wake_all_with(mailbox, at, &attached),
+            None => self.delivery.wake_all(mailbox, at, position, waiting.late),
+        }
         Some(mailbox)
     }
 
-    /// Answers a request for a page of a mailbox, or for blobs by position.
-    async fn answer_pull(&self, request: &PullRequest) -> Result<PullPage, StoreError> {
-        let Some(mailbox) = convert::mailbox_from(&request.mailbox) else { return Ok(PullPage::default()) };
-        let timer = Timer::start();
-        let page = match request.at.is_empty() {
-            true => self.read_page(mailbox, request).await?,
-            false => self.read_positions(mailbox, request).await?,
-        };
-        span::read(timer, &page.blobs);
-        Ok(PullPage {
-            blobs: page.blobs.into_iter().map(convert::blob).collect(),
-            more: page.more,
-            now_ms: time::now().0,
-            moved_to: self.store.moves.recent(&mailbox),
-        })
-    }
-
-    async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
-        let limit = PageLimit {
-            blobs: (request.blobs as usize).clamp(1, MAX_PAGE_BLOBS),
-            bytes: (request.bytes as usize).clamp(1, MAX_PAGE_BLOB_BYTES),
-        };
-        let after = request.after.as_ref().and_then(convert::position_from);
-        let page = self.store.blobs.page(mailbox, after, limit, self.context.moment()).await;
-        self.context.metrics.work.record(Work::Deliveries, &page);
-        page
-    }
-
-    async fn read_positions(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
-        // A request by position need not have a byte limit.
-        let most =
-            if request.bytes == 0 { MAX_PAGE_BLOB_BYTES } else { MAX_PAGE_BLOB_BYTES.min(request.bytes as usize) };
-        let mut page = Page::default();
-        let mut bytes = 0;
-        for position in request.at.iter().filter_map(convert::position_from).take(MAX_POSITIONS) {
-            // The byte limit of pages applies: a few large blobs could exceed what the requester accepts, and the
-            // memory that one request may use here.
-            page.more = bytes >= most;
-            if page.more {
-                break;
-            }
-            if let Some(blob) = self.store.blobs.get(mailbox, position, self.context.moment()).await? {
-                bytes += blob.body.len();
-                page.blobs.push(blob);
-            }
+    async fn answer_ack(&self, ack: &MailAck) -> Result<reply::Body, StoreError> {
+        let decoded = decode_ack(ack).filter(|_| ack.further.len() < MAX_ACK_BATCH);
+        let further: Option<Vec<_>> = ack.further.iter().copied().map(convert::message_from).collect();
+        let Some(((mailbox, first, receipts), further)) = decoded.zip(further) else { return Ok(malformed()) };
+        let author = ack.author.as_ref();
+        if self.acks.is_void(author).await? {
+            return Ok(done(0));
         }
-        Ok(page)
+        let acknowledge = |message| self.acks.acknowledge(mailbox, message, receipts, author);
+        if further.is_empty() {
+            return Ok(ack_reply(acknowledge(first).await?));
+        }
+        // A failure must not cancel the others between their deletion and their receipts.
+        let results = join_all(std::iter::once(first).chain(further).map(acknowledge)).await;
+        let results = results.into_iter().map(|result| result.map(Done::from)).collect::<Result<_, _>>()?;
+        Ok(reply::Body::MailAcked(MailAcked { results }))
     }
 
     async fn answer_purge(&self, purge: MailPurge) -> Result<reply::Body, StoreError> {
@@ -307,7 +255,7 @@ fn done(count: u64) -> reply::Body {
 }
 
 fn ack_reply(result: AckResult) -> reply::Body {
-    reply::Body::Done(Done { count: result.deleted, yes: result.has_tombstone })
+    reply::Body::Done(result.into())
 }
 
 fn malformed() -> reply::Body {

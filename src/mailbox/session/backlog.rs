@@ -12,7 +12,7 @@ pub struct Backlog {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 enum Phase {
-    /// Not all holders are known yet. A session that wants no report stays here.
+    /// Not all holders are known yet.
     #[default]
     Searching,
     /// The next pass of the delivery reads all holders.

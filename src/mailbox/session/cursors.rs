@@ -1,5 +1,7 @@
 //! Delivery cursors of a session: how far each store with blobs of its mailboxes has been read.
 
+mod distant;
+
 use std::collections::HashSet;
 
 use smallvec::SmallVec;
@@ -16,6 +18,9 @@ use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey};
 use crate::mailbox::MAX_PURGE_AUTHORS;
 use crate::store::StoredBlob;
+
+use distant::Distant;
+pub use distant::QueuedMarks;
 
 /// Maximum number of out-of-order arrivals that wait for delivery. Beyond it, a holder of blobs is read again from the
 /// front; a message to a device is delivered on its next connection.
@@ -71,6 +76,7 @@ struct RemoteHolder {
     clock_lead: Option<i64>,
     /// The epochs of the last purges that it has confirmed for this session, the latest first, by [`MailboxKind`].
     purges: [Vec<u64>; 2],
+    distant: Option<Box<Distant>>,
 }
 
 impl DeliveryState {
@@ -110,6 +116,7 @@ impl DeliveryState {
     /// Like [`DeliveryState::add_holder`], for a store that has sent its new blob along.
     pub fn add_attached(&mut self, location: Option<&Location>, attached: &Attached) {
         let holder = self.heard_from(location);
+        self.set_orders_receipts(holder, true);
         if !self.attached.push(holder, attached) {
             self.interrupted(MailboxKind::Blobs, holder);
         }
@@ -142,6 +149,7 @@ impl DeliveryState {
                 pending: PendingAcks::default(),
                 clock_lead: None,
                 purges: Default::default(),
+                distant: matches!(location, Location::Federated(..)).then(Box::default),
             });
             self.others.len() - 1
         });
@@ -245,6 +253,8 @@ impl DeliveryState {
 
     /// Records that a read from a holder was interrupted, so it may still have blobs.
     pub fn interrupted(&mut self, kind: MailboxKind, holder: Holder) {
+        // A page from before this moment may lack them.
+        self.take_first_page(kind, holder);
         if let Some(cursor) = self.cursor_mut(kind, holder) {
             cursor.has_more = true;
         }
@@ -343,7 +353,7 @@ impl DeliveryState {
 
     /// Whether a message is skipped because the client fetches it from the holder's cluster itself.
     pub fn is_left_to_client(&self, message: MessageKey, holder: Holder) -> bool {
-        self.left_to_client.contains(&message) && matches!(self.location(holder), Some(Location::Federated(..)))
+        self.left_to_client.contains(&message) && self.is_distant(holder)
     }
 
     fn holder_of(&self, store: Option<&StoreId>) -> Option<Holder> {

@@ -4,8 +4,10 @@ use std::num::NonZeroU32;
 
 use smallvec::SmallVec;
 
+use crate::cluster::proto::MailMove;
 use crate::domain::ids::StoreId;
 use crate::mailbox::ClusterName;
+use crate::store::Page;
 
 /// A store with blobs of a session's mailboxes. It takes four bytes, far less than a [`Location`]. The store of this node
 /// sorts first.
@@ -37,6 +39,18 @@ impl Holder {
             Self::Other(HolderNumber(number)) => Some(number.get() as usize - 1),
         }
     }
+}
+
+/// A page, and what its holder has said with it.
+#[derive(Debug, Default)]
+pub struct Pulled {
+    pub page: Page,
+    /// The stores to which the holder has moved blobs that the page may lack.
+    pub moved_to: Vec<MailMove>,
+    /// The most by which its clock is ahead, in milliseconds; `None` if it does not tell its time.
+    pub clock_lead: Option<i64>,
+    /// Whether it keeps receipts in order when an acknowledgment follows a delivery mark at once.
+    pub orders_receipts: bool,
 }
 
 /// Location of another store than that of this node. Unlike a [`Remote`](crate::cluster::remote::Remote), it is of no

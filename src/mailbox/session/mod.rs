@@ -1,7 +1,9 @@
 //! State of a client connection after its handshake.
 
 mod access_state;
+mod ack_queue;
 mod attached;
+mod background;
 mod backlog;
 mod channel;
 mod cursors;
@@ -34,11 +36,12 @@ use crate::security::subject::Subject;
 use crate::wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
-pub use attached::Attached;
+pub use ack_queue::{AckQueue, QueuedAck};
+pub use attached::{Attached, MAX_ATTACHED};
 pub use channel::{Channel, acknowledgment, frame, frame_as, handshake_ack, random_id};
-pub use cursors::DeliveryState;
+pub use cursors::{DeliveryState, QueuedMarks};
 use elsewhere::Elsewhere;
-pub use holder::{Holder, Holders, Location};
+pub use holder::{Holder, Holders, Location, Pulled};
 pub use mark_delay::ExpectedAck;
 pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Stored, Turn};

@@ -20,6 +20,7 @@ use futures::{FutureExt, Stream};
 use tokio::sync::Notify;
 
 use super::Attached;
+use super::background::Background;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Maximum number of requests in progress on one connection; at the limit it stops reading.
@@ -125,6 +126,7 @@ pub struct Pipeline {
     is_full: Option<Arc<AtomicBool>>,
     /// `None` until the first blob.
     order: Option<Arc<Order>>,
+    pub background: Background,
 }
 
 impl Pipeline {
@@ -134,6 +136,18 @@ impl Pipeline {
         self.jobs += 1;
         self.bytes += bytes;
         self.queue.push_back(Job { exclusive, work });
+    }
+
+    /// Holds all later answers back until the requests that are in the background have ended.
+    pub fn wait_for_background(&mut self) {
+        if let Some(ended) = self.background.barrier() {
+            self.push(false, 0, ended.map(|()| Outcome::default()));
+        }
+    }
+
+    /// Whether no request is left, in the pipeline or in the background.
+    pub fn is_settled(&self) -> bool {
+        self.is_idle() && self.background.is_idle()
     }
 
     /// Returns the turn of the next request.

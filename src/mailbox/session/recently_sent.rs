@@ -54,6 +54,11 @@ impl RecentlySent {
         self.push(kind, id, holder, false);
     }
 
+    /// Returns the holders that are known to have copies of a message.
+    pub fn holders_of(&self, kind: MailboxKind, message: MessageKey) -> impl Iterator<Item = Holder> {
+        self.ring.iter().filter(move |copy| copy.kind == kind && copy.id.message() == message).map(|copy| copy.holder)
+    }
+
     /// Records an acknowledgment. Returns the holders that are known to have copies of the message, this node first.
     pub fn acknowledge(&mut self, kind: MailboxKind, message: MessageKey) -> SmallVec<[Holder; 2]> {
         let copies = self.ring.iter_mut().filter(|copy| copy.kind == kind && copy.id.message() == message);

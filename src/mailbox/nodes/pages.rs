@@ -1,0 +1,74 @@
+//! Reads pages of this cluster's stores for other nodes and for federated clusters.
+
+use super::{NODE_TIMEOUT, Nodes, convert};
+use crate::cluster::proto::{PullPage, PullRequest};
+use crate::domain::ids::StoreId;
+use crate::domain::mailbox::MailboxKey;
+use crate::mailbox::span::{self, Timer};
+use crate::observe::work::Work;
+use crate::runtime::time;
+use crate::store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
+
+/// Maximum number of blobs that one request reads by position.
+const MAX_POSITIONS: usize = 64;
+
+impl Nodes {
+    /// Reads a page of any store of this cluster, or of this node's (`None`).
+    pub async fn serve_page(&self, store: Option<&StoreId>, request: PullRequest) -> Result<PullPage, String> {
+        let Some(store) = store.filter(|store| **store != self.context.cluster.store) else {
+            return self.answer_pull(&request).await.map_err(|error| error.to_string());
+        };
+        let run = self.node_of(store).ok_or_else(|| "that node is gone".to_owned())?;
+        self.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await.map_err(|error| error.to_string())
+    }
+
+    /// Answers a request for a page of a mailbox, or for blobs by position.
+    async fn answer_pull(&self, request: &PullRequest) -> Result<PullPage, StoreError> {
+        let Some(mailbox) = convert::mailbox_from(&request.mailbox) else { return Ok(PullPage::default()) };
+        let timer = Timer::start();
+        let page = match request.at.is_empty() {
+            true => self.read_page(mailbox, request).await?,
+            false => self.read_positions(mailbox, request).await?,
+        };
+        span::read(timer, &page.blobs);
+        Ok(PullPage {
+            blobs: page.blobs.into_iter().map(convert::blob).collect(),
+            more: page.more,
+            now_ms: time::now().0,
+            moved_to: self.store.moves.recent(&mailbox),
+            orders_receipts: true,
+        })
+    }
+
+    async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
+        let limit = PageLimit {
+            blobs: (request.blobs as usize).clamp(1, MAX_PAGE_BLOBS),
+            bytes: (request.bytes as usize).clamp(1, MAX_PAGE_BLOB_BYTES),
+        };
+        let after = request.after.as_ref().and_then(convert::position_from);
+        let page = self.store.blobs.page(mailbox, after, limit, self.context.moment()).await;
+        self.context.metrics.work.record(Work::Deliveries, &page);
+        page
+    }
+
+    async fn read_positions(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {
+        // A request by position need not have a byte limit.
+        let most =
+            if request.bytes == 0 { MAX_PAGE_BLOB_BYTES } else { MAX_PAGE_BLOB_BYTES.min(request.bytes as usize) };
+        let mut page = Page::default();
+        let mut bytes = 0;
+        for position in request.at.iter().filter_map(convert::position_from).take(MAX_POSITIONS) {
+            // The byte limit of pages applies: a few large blobs could exceed what the requester accepts, and the
+            // memory that one request may use here.
+            page.more = bytes >= most;
+            if page.more {
+                break;
+            }
+            if let Some(blob) = self.store.blobs.get(mailbox, position, self.context.moment()).await? {
+                bytes += blob.body.len();
+                page.blobs.push(blob);
+            }
+        }
+        Ok(page)
+    }
+}
