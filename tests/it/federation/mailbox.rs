@@ -1,5 +1,9 @@
 //! Mailboxes of federated clusters: blobs that one cluster stores reach recipients in another.
 
+mod backlogs; // large pages, and acknowledgments that hold nothing up
+mod regions; // two regions whose frames a test counts and holds
+mod shortcuts; // blobs that come without a pull
+
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::federation::{FEDERATION_SECRET, federated_clusters, federation_link_is, two_clusters};
 use crate::support::mailbox::{device_message, proven_id};

@@ -8,10 +8,11 @@ use waystation::cluster::proto::{self, MailPlace, PullPage, PullRequest, frame::
 use waystation::domain::mailbox::{BlobId, MailboxKey};
 use waystation::federation::proto::{Mail, frame};
 
+use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_cluster::{FakeLink, narrow_connection, patient_node, pull_on, pull_unread};
 use crate::support::federation::is_federated;
-use crate::support::{LONG_TIMEOUT, TestMailbox, TestNode, id, in_time, until_async};
+use crate::support::{LONG_TIMEOUT, TestNode, id, in_time, until_async};
 
 /// A node that stores `count` blobs of these sizes for `b`, and their ids.
 async fn filled(count: u8, bytes: usize) -> (TestNode, Vec<BlobId>) {
@@ -21,7 +22,7 @@ async fn filled(count: u8, bytes: usize) -> (TestNode, Vec<BlobId>) {
         ("RELAY_MAX_SENDER_SHARE", "1"),
     ];
     let node = TestNode::start(&settings).await;
-    let mut sender = TestMailbox::plain(node.public, &id('a')).await;
+    let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
     for number in 0..count {
         sender.store(&number.to_string(), &id('b'), &vec![number; bytes]).await;
     }
@@ -50,11 +51,11 @@ async fn page(mut answer: Streaming<PullPage>) -> PullPage {
 
 #[apply(on_both_backends)]
 #[tokio::test]
-async fn a_page_for_a_caller_ends_with_the_blob_that_reaches_a_mebibyte() {
-    let (node, _) = filled(8, 200_000).await;
+async fn a_page_for_a_caller_ends_with_the_blob_that_reaches_eight_mebibytes() {
+    let (node, _) = filled(44, 200_000).await;
     let ask = |bytes| PullRequest { blobs: 1024, bytes, ..asked() };
     let many = page(pull_unread(&node, store_id(&node), ask(u32::MAX)).await.unwrap()).await;
-    assert_eq!((many.blobs.len(), many.more), (6, true), "the sixth brings it past 1 MiB");
+    assert_eq!((many.blobs.len(), many.more), (42, true), "the last brings it past 8 MiB");
     let few = page(pull_unread(&node, store_id(&node), ask(300_000)).await.unwrap()).await;
     assert_eq!((few.blobs.len(), few.more), (2, true), "less may be asked for");
 }

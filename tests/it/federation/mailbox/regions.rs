@@ -1,0 +1,153 @@
+//! A recipient's region and a distant one with two nodes, at whose answering node a test counts and holds requests.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::FutureExt;
+use parking_lot::Mutex;
+use serde_json::json;
+use waystation::cluster::federation_api::{Caller, ClusterName, FederationHandler};
+use waystation::cluster::proto::frame::Body;
+use waystation::domain::ids::StoreId;
+
+use crate::support::application::{Application, handshake, update};
+use crate::support::cluster::all_settle;
+use crate::support::federation::federated_clusters;
+use crate::support::mailbox::{proof, proven_id};
+use crate::support::{TestNode, id, intercept, until_async};
+
+const WIDE: [(&str, &str); 4] = [
+    ("RELAY_RATE_LIMIT", "10000000"),
+    ("RELAY_ADDRESS_RATE_LIMIT", "10000000"),
+    ("RELAY_CONNECTION_RATE_LIMIT", "10000000"),
+    ("RELAY_MAX_SENDER_SHARE", "1"),
+];
+
+pub struct Regions {
+    pub near: TestNode,
+    /// The first of these answers for its region.
+    pub far: Vec<TestNode>,
+    pulls: Arc<AtomicUsize>,
+}
+
+impl Regions {
+    /// Returns once the links are no longer new, so that no resync reports blobs.
+    pub async fn start() -> Self {
+        let mut regions = federated_clusters(&[1, 2], &WIDE).await;
+        let this = Self { far: regions.remove(1), near: regions.remove(0).remove(0), pulls: Arc::default() };
+        all_settle(&this.far).await;
+        let pulls = this.pulls.clone();
+        intercept::pages(&this.far[0], false, move |_| {
+            pulls.fetch_add(1, Ordering::Relaxed);
+            async {}.boxed()
+        });
+        Application::idle(this.far[1].public, handshake(&id('a'))).await.store("first", &id('f'), b"x").await;
+        until_async("a backlog is complete without a pull", async || {
+            let (_, verdict) = Application::open(this.near.public, handshake(&id('f'))).await.backlog().await;
+            this.take_pulls() == 0 && verdict == "complete"
+        })
+        .await;
+        this
+    }
+
+    /// Returns the number of pulls between the regions since the last call.
+    pub fn take_pulls(&self) -> usize {
+        self.pulls.swap(0, Ordering::Relaxed)
+    }
+
+    pub async fn recipient(&self) -> Application {
+        Application::open(self.near.public, proof(1)).await
+    }
+}
+
+pub fn body(number: usize, bytes: usize) -> Vec<u8> {
+    [number.to_be_bytes().to_vec(), vec![0; bytes]].concat()
+}
+
+/// Stores numbered blobs for the recipient, and returns their sender.
+pub async fn fill(node: &TestNode, numbers: Range<usize>, bytes: usize) -> Application {
+    let mut sender = Application::idle(node.public, handshake(&format!("a{:063x}", numbers.start))).await;
+    let update = update(&proven_id(1));
+    for number in numbers.clone() {
+        sender.send(&number.to_string(), &update, &body(number, bytes)).await;
+    }
+    for number in numbers {
+        sender.expect_stored(&number.to_string()).await;
+    }
+    sender
+}
+
+/// Expects these blobs and then the end of a complete backlog. Returns their ids.
+pub async fn expect_backlog(recipient: &mut Application, numbers: Range<usize>, bytes: usize) -> Vec<String> {
+    let mut ids = Vec::new();
+    for number in numbers {
+        ids.push(recipient.expect_blob(&body(number, bytes)).await.id);
+    }
+    assert_eq!(recipient.backlog().await, (Vec::new(), "complete".to_owned()));
+    ids
+}
+
+pub async fn acknowledge(recipient: &mut Application, blob: &str) {
+    let ack = json!({"type": "Acknowledgment", "message_id": blob, "status": "ReceivedByRecipient"});
+    recipient.send("ack", &ack, b"").await;
+}
+
+type Delivery = Box<dyn FnOnce() + Send>;
+
+/// Stands before the mailbox service of a node, and holds frames of other regions back until it is opened.
+pub struct Gate {
+    service: Arc<dyn FederationHandler>,
+    selects: fn(&mut Body) -> bool,
+    selected: AtomicUsize,
+    /// `None` once the gate is open.
+    held: Mutex<Option<Vec<Delivery>>>,
+}
+
+impl Gate {
+    /// `selects` says which frames are counted and held, and may change any frame.
+    pub fn install(node: &TestNode, selects: fn(&mut Body) -> bool) -> Arc<Self> {
+        let slot = &node.node().cluster.federation.mailbox;
+        let held = Mutex::new(Some(Vec::new()));
+        let gate = Arc::new(Self { service: slot.get().unwrap(), selects, selected: AtomicUsize::new(0), held });
+        slot.replace(gate.clone());
+        gate
+    }
+
+    pub fn count(&self) -> usize {
+        self.selected.load(Ordering::Relaxed)
+    }
+
+    pub fn open(&self) {
+        self.held.lock().take().into_iter().flatten().for_each(|deliver| deliver());
+    }
+
+    fn pass(&self, mut body: Body, deliver: impl FnOnce(Body) + Send + 'static) {
+        let is_selected = (self.selects)(&mut body);
+        self.selected.fetch_add(is_selected.into(), Ordering::Relaxed);
+        match self.held.lock().as_mut().filter(|_| is_selected) {
+            Some(held) => held.push(Box::new(move || deliver(body))),
+            None => deliver(body),
+        }
+    }
+}
+
+impl FederationHandler for Gate {
+    fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body) {
+        let service = self.service.clone();
+        self.pass(body, move |body| service.caller_frame(caller, ask, store, body));
+    }
+
+    fn caller_gone(&self, caller: Caller) {
+        self.service.caller_gone(caller);
+    }
+
+    fn cluster_frame(&self, cluster: &ClusterName, about: Option<StoreId>, body: Body) {
+        let (service, cluster) = (self.service.clone(), cluster.clone());
+        self.pass(body, move |body| service.cluster_frame(&cluster, about, body));
+    }
+
+    fn cluster_up(&self, cluster: &ClusterName) {
+        self.service.cluster_up(cluster);
+    }
+}

@@ -1,0 +1,135 @@
+//! Blobs that reach another region with their announcement, or with the answer to a new session.
+
+use serde_json::json;
+use waystation::cluster::proto::frame::Body;
+
+use super::regions::{Gate, Regions, acknowledge, body, expect_backlog, fill};
+use crate::support::application::Application;
+use crate::support::backends::{apply, on_both_backends};
+use crate::support::fake_federation::FakeFederation;
+use crate::support::mailbox::proven_id;
+use crate::support::metrics::counter_is;
+use crate::support::{TestMailbox, id, until, until_async};
+
+async fn caught_up() -> (Regions, Application) {
+    let regions = Regions::start().await;
+    let mut recipient = regions.recipient().await;
+    expect_backlog(&mut recipient, 0..0, 0).await;
+    (regions, recipient)
+}
+
+fn has_blob(body: &mut Body) -> bool {
+    matches!(body, Body::MailWaiting(waiting) if waiting.attached.is_some())
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_new_blob_of_any_node_needs_no_pull_also_behind_unacknowledged_ones() {
+    let (regions, mut recipient) = caught_up().await;
+    let mut number = 0;
+    for node in regions.far.iter().chain(&regions.far) {
+        // On a busy machine a blob may be too old for the shortcut when it arrives.
+        until_async("a blob comes without a pull", async || {
+            number += 1;
+            fill(node, number..number + 1, 1000).await;
+            recipient.expect_blob(&body(number, 1000)).await;
+            regions.take_pulls() == 0
+        })
+        .await;
+    }
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_short_backlog_of_several_nodes_needs_no_pull_and_keeps_its_order() {
+    let regions = Regions::start().await;
+    for number in 0..4 {
+        fill(&regions.far[number % 2], number..number + 1, 1000).await;
+    }
+    until_async("the backlog comes without a pull", async || {
+        expect_backlog(&mut regions.recipient().await, 0..4, 1000).await;
+        regions.take_pulls() == 0
+    })
+    .await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_blob_does_not_overtake_one_whose_announcement_is_late_and_that_one_comes_once() {
+    let (regions, mut recipient) = caught_up().await;
+    let late = Gate::install(
+        &regions.near,
+        |frame| matches!(frame, Body::MailWaiting(news) if news.attached.as_ref().is_some_and(|blob| blob.body == body(0, 1))),
+    );
+    for number in 0..2 {
+        fill(&regions.far[1], number..number + 1, 1).await;
+    }
+    for number in 0..2 {
+        recipient.expect_blob(&body(number, 1)).await;
+    }
+    late.open();
+    fill(&regions.far[1], 2..3, 1).await;
+    recipient.expect_blob(&body(2, 1)).await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_blob_that_is_purged_on_its_way_is_not_delivered() {
+    let (regions, mut recipient) = caught_up().await;
+    let late = Gate::install(&regions.near, has_blob);
+    fill(&regions.far[0], 0..1, 1).await;
+    counter_is(|| late.count(), 1).await;
+    recipient.send("purge", &json!({"type": "PurgeRequest"}), b"").await;
+    recipient.expect("PurgeResponse").await;
+    late.open();
+    fill(&regions.far[0], 1..2, 1).await;
+    recipient.expect_blob(&body(1, 1)).await;
+}
+
+#[tokio::test]
+async fn no_blob_is_attached_while_half_a_mebibyte_is_unconfirmed() {
+    const BYTES: usize = 64 << 10;
+    let (regions, mut recipient) = caught_up().await;
+    let confirmations =
+        Gate::install(&regions.far[0], |body| matches!(body, Body::MailInterest(it) if it.confirmed > 0));
+    let attached = Gate::install(&regions.near, has_blob);
+    attached.open();
+    let mut deliver = async |number: usize| {
+        fill(&regions.far[0], number..number + 1, BYTES).await;
+        let blob = recipient.expect_blob(&body(number, BYTES)).await;
+        acknowledge(&mut recipient, &blob.id).await;
+        recipient.ping().await;
+    };
+    for number in 0..12 {
+        deliver(number).await;
+    }
+    assert_eq!(attached.count(), 8);
+    confirmations.open();
+    deliver(12).await;
+    counter_is(|| attached.count(), 9).await;
+}
+
+#[tokio::test]
+async fn a_backlog_is_reported_after_the_question_for_it_has_failed() {
+    let regions = Regions::start().await;
+    TestMailbox::plain(regions.far[1].public, &id('a')).await.store("m", &proven_id(1), b"x").await;
+    FakeFederation::transparent(&regions.near).fail(|body| matches!(body, Body::MailHolds(_)));
+    TestMailbox::proven(regions.near.public, 1).await.expect_blob(b"x").await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_local_blob_sends_nothing_to_another_region() {
+    let (regions, mut recipient) = caught_up().await;
+    let frames = Gate::install(&regions.far[0], |body| {
+        matches!(body, Body::MailWaiting(_) | Body::MailMark(_) | Body::MailAck(_) | Body::MailNotice(_))
+    });
+    fill(&regions.near, 0..1, 1).await;
+    let blob = recipient.expect_blob(&body(0, 1)).await;
+    acknowledge(&mut recipient, &blob.id).await;
+    until("it is deleted", || regions.near.node().metrics.mailbox.acknowledged.get() == 1).await;
+    // The answers to these sessions follow all earlier frames on both links.
+    fill(&regions.near, 1..1, 0).await;
+    fill(&regions.far[0], 2..2, 0).await;
+    assert_eq!((frames.count(), regions.take_pulls()), (0, 0));
+}
