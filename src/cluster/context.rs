@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use super::copy_queues::CopyQueues;
 use super::index::Index;
 use super::links::Links;
 use super::pauses::Pauses;
@@ -18,6 +19,7 @@ pub(super) struct Context {
     pub links: Links,
     pub pauses: Arc<Pauses>,
     pub index: Index,
+    pub copy_queues: Arc<CopyQueues>,
     pub metrics: Arc<Metrics>,
 }
 
@@ -26,6 +28,6 @@ impl Context {
     pub fn new(view: watch::Receiver<Arc<View>>, links: Links, metrics: Arc<Metrics>) -> Self {
         let pauses = Arc::new(Pauses::new(view.borrow().clone(), time::monotonic(), metrics.cluster.pauses.clone()));
         let index = Index::new(view.clone(), links.clone(), pauses.clone(), metrics.clone());
-        Self { view, links, pauses, index, metrics }
+        Self { view, links, pauses, index, copy_queues: Arc::default(), metrics }
     }
 }

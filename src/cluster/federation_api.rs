@@ -21,6 +21,7 @@ use super::proto::{
     CircuitOpen, Locate, MailMoved, MailMoving, OwnersQuery, PullPage, PullRequest, frame::Body, reply,
 };
 use super::quota::Tenant;
+use crate::domain::clock::Epoch;
 use crate::domain::ids::StoreId;
 use crate::domain::offload::StorageCapacity;
 use crate::domain::principal::{Liveness, Principal};
@@ -40,8 +41,8 @@ const BUSY_PAUSE: Duration = Duration::from_millis(200);
 /// Answer of a federated cluster to whether it serves a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterAnswer {
-    /// It serves the client, with this liveness.
-    Serves(Liveness),
+    /// It serves the client, with this liveness and epoch. Older releases give an epoch of zero.
+    Serves(Liveness, Epoch),
     /// It does not serve the client.
     Absent,
     /// It is overloaded and has not answered, or this node has no permit left for another such request. Ask again
@@ -148,8 +149,12 @@ pub trait FederationClient: Send + Sync {
     /// The same name for the cluster of a caller, or `None` once the caller has disconnected.
     fn caller_identity(&self, caller: Caller) -> Option<String>;
 
-    /// The callers that are connected to this node.
-    fn callers(&self) -> Vec<Caller>;
+    /// The listed cluster of which a node has this identity.
+    fn cluster_with(&self, identity: &str) -> Option<ClusterName>;
+
+    /// Whether a cluster takes [copies](super::copies) and the ranks of vaults, which older releases do not. `None` until
+    /// it has answered once.
+    fn takes_copies(&self, cluster: &ClusterName) -> Option<bool>;
 }
 
 /// A service that exchanges messages with federated clusters. Called in the order of arrival; must not block.
@@ -185,6 +190,8 @@ pub struct FederationApi {
     pub mailbox: Slot<dyn FederationHandler>,
     /// Handler of the vault service.
     pub vault: Slot<dyn FederationHandler>,
+    /// Handler of key bindings and records.
+    pub copies: Slot<dyn FederationHandler>,
 }
 
 impl FederationApi {
@@ -196,7 +203,7 @@ impl FederationApi {
 
     /// The handlers that have started.
     pub fn handlers(&self) -> impl Iterator<Item = Arc<dyn FederationHandler>> {
-        [&self.mailbox, &self.vault].into_iter().filter_map(Slot::get)
+        [&self.copies, &self.mailbox, &self.vault].into_iter().filter_map(Slot::get)
     }
 
     /// Whether federation is enabled.
@@ -214,35 +221,38 @@ impl FederationApi {
         let locate = Body::Locate(Locate { principal: Some(convert::principal(principal)) });
         // The wait for the permit does not count: a cluster that is asked late has not been silent.
         match ask_until(&*client, cluster, &locate, Instant::now() + CLUSTER_TIMEOUT).await {
-            Ok(reply::Body::Located(located)) => {
-                convert::liveness_from(located.standing()).map_or(ClusterAnswer::Absent, ClusterAnswer::Serves)
-            }
+            Ok(reply::Body::Located(located)) => convert::liveness_from(located.standing())
+                .map_or(ClusterAnswer::Absent, |liveness| ClusterAnswer::Serves(liveness, Epoch(located.epoch))),
             Err(AskError::Busy) => ClusterAnswer::Busy,
             Ok(_) | Err(_) => ClusterAnswer::Silent,
         }
     }
 
-    /// Asks all clusters whose link is up, or was until a moment ago, which key owns a name. Returns the first that
-    /// names a key, and the key.
+    /// The clusters whose link is up, or was until a moment ago.
+    #[must_use]
+    pub fn reachable_clusters(&self) -> BTreeSet<ClusterName> {
+        let serving = self.client.get().map(|client| client.serving_clusters()).unwrap_or_default();
+        self.linked_clusters().into_iter().chain(serving).collect()
+    }
+
+    /// See [`FederationClient::cluster_with`].
+    #[must_use]
+    pub fn cluster_with(&self, identity: &str) -> Option<ClusterName> {
+        self.client.get()?.cluster_with(identity)
+    }
+
+    /// Asks these clusters which key owns a name. Returns the first that names a key, and the key. Calls `is_silent` for
+    /// each cluster that has not answered.
     ///
     /// # Errors
     /// [`AskError::Busy`] if none names a key and one is overloaded: the name may be owned there.
-    pub async fn owner(&self, principal: &Principal) -> Result<Option<(ClusterName, Bytes)>, AskError> {
-        self.owner_noting_silence(principal, |_| {}).await
-    }
-
-    /// Like [`FederationApi::owner`], and calls `is_silent` for each cluster that has not answered.
-    ///
-    /// # Errors
-    /// As [`FederationApi::owner`].
-    pub async fn owner_noting_silence(
+    pub async fn owner(
         &self,
+        clusters: BTreeSet<ClusterName>,
         principal: &Principal,
         is_silent: impl Fn(&ClusterName),
     ) -> Result<Option<(ClusterName, Bytes)>, AskError> {
         let is_silent = &is_silent;
-        let serving = self.client.get().map(|client| client.serving_clusters()).unwrap_or_default();
-        let clusters = BTreeSet::from_iter(self.linked_clusters().into_iter().chain(serving));
         let asked = clusters.into_iter().map(|cluster| async move {
             let owners = self.owners_at(&cluster, std::slice::from_ref(principal)).await;
             if owners.as_ref().is_err_and(AskError::is_silence) {
@@ -283,6 +293,7 @@ impl FederationApi {
         self.client.clear();
         self.mailbox.clear();
         self.vault.clear();
+        self.copies.clear();
     }
 }
 

@@ -18,6 +18,8 @@
 pub mod claims;
 mod context;
 pub mod convert;
+pub mod copies;
+mod copy_queues;
 mod dispatch;
 pub mod federation_api;
 pub mod gossip;
@@ -55,6 +57,7 @@ use crate::store::{Record, Records, StoreError};
 
 use claims::Claims;
 use context::Context;
+use copies::Copies;
 use federation_api::FederationApi;
 use handover::ReplacedViews;
 use index::{Index, Topics};
@@ -105,6 +108,8 @@ pub struct Cluster {
     pub services: Arc<Services>,
     /// Interface to federated clusters.
     pub federation: Arc<FederationApi>,
+    /// Copies key bindings and records to federated clusters.
+    pub copies: Arc<Copies>,
     /// Permits for requests of other nodes.
     permits: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -131,9 +136,10 @@ impl Cluster {
         let context = Context::new(view, links, metrics.clone());
         let presence = Presence::new(me.clone(), context.clone(), grace);
         let claims = Claims::new(context.clone(), presence.clone(), records.clone(), supervisor.clone());
-        let records = ReplicatedRecords::new(me.clone(), context.clone(), records);
-        let Context { view, links, pauses, index, .. } = context;
+        let replicated = ReplicatedRecords::new(me.clone(), context.clone(), records.clone());
         let federation = Arc::default();
+        let copies = Copies::start(&context, &claims, &replicated, records, &federation, &supervisor);
+        let Context { view, links, pauses, index, .. } = context;
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
             me,
@@ -144,9 +150,10 @@ impl Cluster {
             presence,
             index,
             claims,
-            records,
+            records: replicated,
             services,
             federation,
+            copies,
             permits,
             metrics,
             supervisor,
@@ -261,6 +268,9 @@ impl Cluster {
             self.services.all().for_each(|service| service.view_changed(&before, &now));
             if now.stores_that_lost_a_node(&before).any(|store| *store == self.store) {
                 self.claims.announce_missed();
+            }
+            if before.others().any(|node| !now.is_live(&node.run)) {
+                self.copies.node_lost();
             }
             replaced.add(before);
             linked.send_replace(now);

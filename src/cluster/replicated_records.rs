@@ -18,6 +18,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
+use super::copy_queues::CopyQueues;
+use super::federation_api::ClusterName;
+use super::proto::row::Row;
 use crate::cluster::context::Context;
 use crate::cluster::handover::LaggingNodes;
 use crate::cluster::index::{Index, Topic};
@@ -33,6 +36,12 @@ use crate::runtime::time;
 use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
 use subscribers::Subscribers;
 pub use subscribers::{PUSHES, SUBSCRIPTION};
+
+/// The kind of the records that are recovery proofs. Their id is the hash of a key in hexadecimal.
+pub const RECOVERY_PROOF: &str = "recovery";
+
+/// The kinds of records that are [copied](super::copies) to federated clusters.
+pub(super) const COPIED: [&str; 2] = [SUBSCRIPTION, RECOVERY_PROOF];
 
 /// Prefixes of the keys of records, and of their index by tag.
 const PREFIX: &str = RecordKind::Replicated.prefix();
@@ -65,14 +74,25 @@ pub struct ReplicatedRecords {
     /// Nodes that did not answer when records were sent to them.
     lagging: Arc<Mutex<LaggingNodes>>,
     subscribers: Arc<Subscribers>,
+    copy_queues: Arc<CopyQueues>,
 }
 
 impl ReplicatedRecords {
     /// Keeps this node's copies in `records`.
     #[must_use]
     pub(super) fn new(me: NodeRun, context: Context, records: Arc<dyn Records>) -> Self {
-        let Context { view, links, pauses, index, .. } = context;
-        Self { me, view, links, pauses, index, records, lagging: Arc::default(), subscribers: Arc::default() }
+        let Context { view, links, pauses, index, copy_queues, .. } = context;
+        Self {
+            me,
+            view,
+            links,
+            pauses,
+            index,
+            records,
+            lagging: Arc::default(),
+            subscribers: Arc::default(),
+            copy_queues,
+        }
     }
 
     /// Stores a record. When this returns it is durable here, and on the owners that answered.
@@ -89,7 +109,24 @@ impl ReplicatedRecords {
     /// # Errors
     /// When this node's store fails.
     pub async fn store_without(&self, record: &SharedRecord, gone: &[StoreId]) -> Result<bool, StoreError> {
+        self.store_from(None, record, gone).await
+    }
+
+    /// Like [`ReplicatedRecords::store`], for a record that a federated cluster has sent.
+    pub(super) async fn store_copy(&self, record: &SharedRecord, from: &ClusterName) -> Result<(), StoreError> {
+        self.store_from(Some(from), record, &[]).await.map(drop)
+    }
+
+    async fn store_from(
+        &self,
+        from: Option<&ClusterName>,
+        record: &SharedRecord,
+        gone: &[StoreId],
+    ) -> Result<bool, StoreError> {
         self.merge(record).await?;
+        if COPIED.contains(&record.kind.as_str()) {
+            self.copy_queues.add(|| Row::Replicated(record.clone()), from, time::now());
+        }
         if !record.tag.is_empty() {
             // This confirms that this node is listed for the tag.
             self.nodes_with_tag(&record.kind, &record.tag).await;
@@ -375,6 +412,11 @@ fn by_id(kind: &str, id: &str) -> Body {
 #[must_use]
 pub fn hash(kind: &str, id: &str) -> KeyHash {
     KeyHash::of(&[b"shared", kind.as_bytes(), id.as_bytes()])
+}
+
+/// The prefix of the keys of all records of a kind.
+pub(super) fn prefix_of_kind(kind: &str) -> Bytes {
+    row(kind, "")
 }
 
 fn row(kind: &str, id: &str) -> Bytes {

@@ -47,6 +47,14 @@ impl Millis {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Default)]
 pub struct Epoch(pub u64);
 
+impl Epoch {
+    /// The time at which the epoch was made.
+    #[must_use]
+    pub fn time(self) -> Millis {
+        Millis(self.0 >> 16)
+    }
+}
+
 impl fmt::Debug for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.0 >> 16, self.0 & 0xffff)

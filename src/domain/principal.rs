@@ -65,6 +65,12 @@ impl Principal {
         Self { kind: Kind::Mailbox, name: format!("token/{token}").into() }
     }
 
+    /// The routing token, if this is one.
+    #[must_use]
+    pub fn token(&self) -> Option<&str> {
+        self.name.strip_prefix("token/").filter(|_| self.kind == Kind::Mailbox)
+    }
+
     /// A libp2p peer, by its id in base 58.
     #[must_use]
     pub fn peer(id: &str) -> Self {

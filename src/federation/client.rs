@@ -138,8 +138,17 @@ impl FederationClient for Federation {
         self.inner.inbound.get(caller).map(|link| link.names.to_string())
     }
 
-    fn callers(&self) -> Vec<Caller> {
-        self.inner.inbound.callers()
+    fn cluster_with(&self, identity: &str) -> Option<ClusterName> {
+        let has_said = |cluster: &FederatedCluster| cluster.names().is_some_and(|names| names.to_string() == identity);
+        // The nodes of one cluster may be in several regions.
+        let has_reported = |cluster: &FederatedCluster| {
+            cluster.report().is_some_and(|report| report.identities.iter().any(|one| one == identity))
+        };
+        self.names(has_said).pop().or_else(|| self.names(has_reported).pop())
+    }
+
+    fn takes_copies(&self, cluster: &ClusterName) -> Option<bool> {
+        Some(self.cluster(cluster).ok()?.hello()?.is_current())
     }
 
     fn tenant(&self, caller: Caller) -> Option<Tenant> {

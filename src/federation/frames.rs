@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use super::proto::{Mail, Vault, frame};
 use crate::cluster::proto::{Principal, frame::Body, reply};
 use crate::domain::ids::StoreId;
+use crate::store::MAX_KEY_BYTES;
 use crate::wire::dcp::claim::MAX_CLAIM_BYTES;
 
 /// Wraps a frame of the services for a link: as one about vaults, or else about mailboxes.
@@ -33,9 +34,17 @@ pub fn is_mailbox_request(body: &Body) -> bool {
     )
 }
 
+/// Whether this frame of a caller copies key bindings and records.
+pub fn is_copy_request(body: &Body) -> bool {
+    matches!(body, Body::CopyRows(_) | Body::CompareRows(_))
+}
+
 /// Whether a caller may send this frame about a vault or a libp2p peer.
 pub fn is_vault_request(body: &Body) -> bool {
-    matches!(body, Body::Locate(_) | Body::Deliver(_) | Body::PairingClaim(_) | Body::PairingQuery(_))
+    matches!(
+        body,
+        Body::Locate(_) | Body::Deliver(_) | Body::VaultRank(_) | Body::PairingClaim(_) | Body::PairingQuery(_)
+    )
 }
 
 /// Whether a called cluster may send this frame about a vault.
@@ -61,6 +70,7 @@ pub fn lane_of(body: &frame::Body) -> Option<u64> {
     match body {
         frame::Body::Ping(_) | frame::Body::Capacity(_) | frame::Body::Leaving(_) => return None,
         frame::Body::Reply(reply) if matches!(reply.body, Some(reply::Body::Located(_))) => return None,
+        frame::Body::Mail(mail) if is_copy_request(mail.frame.as_ref()?.body.as_ref()?) => return Some(1),
         // A reply may promise that the news of mailboxes before it has arrived.
         frame::Body::Mail(_) | frame::Body::Reply(_) => return Some(0),
         frame::Body::Vault(vault) => vault_of(vault.frame.as_ref()?.body.as_ref()?)?.hash(&mut lane),
@@ -91,6 +101,8 @@ pub fn has_short_names(body: &Body) -> bool {
         Body::Locate(locate) => locate.principal.iter().all(is_short),
         Body::OwnersQuery(query) => query.principals.iter().all(is_short),
         Body::Deliver(deliver) => deliver.vault_id.len().max(deliver.request_id.len()) <= MAX_NAME_BYTES,
+        Body::VaultRank(rank) => rank.vault_id.len().max(rank.key.len()) <= MAX_NAME_BYTES,
+        Body::CompareRows(range) => range.after.len().max(range.until.len()) <= MAX_KEY_BYTES,
         Body::PairingClaim(claim) => claim.claim.len() <= MAX_CLAIM_BYTES,
         Body::PairingQuery(query) => query.claim_id.len() <= MAX_NAME_BYTES,
         _ => true,

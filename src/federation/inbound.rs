@@ -120,11 +120,6 @@ impl Inbound {
         }
     }
 
-    /// The nodes that have links to this one.
-    pub fn callers(&self) -> Vec<Caller> {
-        self.links.lock().keys().copied().collect()
-    }
-
     /// The clusters that have links to this node.
     pub fn caller_names(&self) -> BTreeSet<Names> {
         self.links.lock().values().map(|link| link.names.clone()).collect()

@@ -6,6 +6,8 @@ use std::sync::atomic::Ordering;
 
 use super::identity::Names;
 use super::{ClusterStatus, Federation, Inner};
+use crate::cluster::federation_api::ClusterName;
+use crate::domain::principal::Principal;
 use crate::observe::problems::{Kind, Problem};
 
 /// Most missing links that are listed, and the longest subject of one. Other clusters choose these subjects.
@@ -36,6 +38,19 @@ impl Federation {
         };
         problems.replace(Kind::FederationOneSided, one_sided.map(describe));
         inner.find_missing_links();
+        let conflicts = called.iter().filter_map(|cluster| {
+            let (url, count) = (&cluster.name, inner.cluster.copies.count_conflicts(&cluster.name));
+            let names = if count == 1 { "name" } else { "names" };
+            (count > 0).then(|| (url.to_string(), format!("the cluster at {url} has other keys for {count} {names}")))
+        });
+        problems.replace(Kind::FederationConflict, conflicts);
+    }
+
+    /// The names that federated clusters bind to other keys, each with that cluster.
+    pub fn conflicts(&self) -> impl Iterator<Item = (ClusterName, Principal)> {
+        self.inner.called().into_iter().flat_map(|cluster| {
+            std::iter::repeat(cluster.name.clone()).zip(self.inner.cluster.copies.conflicts(&cluster.name))
+        })
     }
 
     /// Tells other clusters of these problems, which are those of all nodes of this one.

@@ -10,7 +10,7 @@ use tonic::{Code, Streaming};
 
 use super::Inner;
 use super::auth::Side;
-use super::frames::{has_short_names, is_mailbox_request, is_vault_request};
+use super::frames::{has_short_names, is_copy_request, is_mailbox_request, is_vault_request};
 use super::inbound::InboundLink;
 use super::proto::{Batch, Frame, Hello, Mail, Vault, frame};
 use super::queue::Queue;
@@ -87,9 +87,15 @@ fn handle_frame(inner: &Arc<Inner>, caller: Caller, Frame { ask, body }: Frame) 
 }
 
 fn handle_mail(inner: &Arc<Inner>, caller: Caller, ask: u64, Mail { node, frame }: Mail) {
-    let body = frame.and_then(|frame| frame.body).filter(|body| is_mailbox_request(body) && has_short_names(body));
+    let body = frame
+        .and_then(|frame| frame.body)
+        .filter(|body| (is_mailbox_request(body) || is_copy_request(body)) && has_short_names(body));
     match (body, inner.cluster.federation.mailbox.get()) {
         (Some(Body::OwnersQuery(_) | Body::MoveRows(_)), _) if ask == 0 => refuse(inner, caller, ask),
+        (Some(body), _) if is_copy_request(&body) => match inner.cluster.federation.copies.get() {
+            Some(copies) if ask != 0 => copies.caller_frame(caller, ask, None, body),
+            _ => refuse(inner, caller, ask),
+        },
         (Some(Body::OwnersQuery(query)), _) => {
             inner.supervisor.spawn_quiet(answer_owners(inner.clone(), caller, ask, query));
         }
@@ -106,6 +112,7 @@ fn handle_vault(inner: &Arc<Inner>, caller: Caller, ask: u64, Vault { frame }: V
         (Some(Body::Locate(_) | Body::PairingClaim(_) | Body::PairingQuery(_)), _) if ask == 0 => {
             refuse(inner, caller, ask);
         }
+        (Some(Body::VaultRank(_)), _) if ask != 0 => refuse(inner, caller, ask),
         (Some(Body::Locate(locate)), _) if locate.principal.as_ref().is_some_and(|p| p.kind() == proto::Kind::Peer) => {
             inner.supervisor.spawn_quiet(locate_peer(inner.clone(), caller, ask, locate));
         }

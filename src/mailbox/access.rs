@@ -79,7 +79,7 @@ impl AccessControl {
             // A claim in this cluster takes precedence over claims in federated clusters.
             let is_here = claims.is_owned(&token).await;
             if is_here != Ok(true) {
-                let owner = self.context.cluster.federation.owner(&token).await;
+                let owner = self.context.cluster.copies.uncopied_owner(&token, |_| {}).await;
                 if owner.map_err(|_| HandshakeRefusal::Unavailable)?.is_some_and(|(_, owner)| owner != proof.key) {
                     // If a node of this cluster is silent, the token may be claimed here all the same.
                     return Err(is_here.map_or(HandshakeRefusal::Unavailable, |_| HandshakeRefusal::KeyMismatch));
@@ -243,7 +243,7 @@ impl AccessControl {
             match self.context.cluster.claims.is_owned(principal).await {
                 Ok(true) => return Some(true),
                 // An overloaded federated cluster has not said that the name has no owner there, so this is retried.
-                Ok(false) => match self.context.cluster.federation.owner_noting_silence(principal, ask_later).await {
+                Ok(false) => match self.context.cluster.copies.uncopied_owner(principal, ask_later).await {
                     Ok(owner) => return Some(owner.is_some()),
                     Err(error) => tracing::debug!(%error, "could not ask a federated cluster who owns a mailbox name"),
                 },
@@ -323,7 +323,7 @@ impl AccessControl {
     fn take_from_others(&self, principal: &Principal, key: &Bytes, is_judged: impl Fn(&Session) -> bool) {
         let key = <[u8; 32]>::try_from(&**key).ok();
         let is_other = |session: &Session| is_judged(session) && session.who.key.map(|key| key.0) != key;
-        if let Some(token) = principal.name.strip_prefix("token/") {
+        if let Some(token) = principal.token() {
             for session in self.sessions.of(&MailboxKey::blobs(token)) {
                 // A client whose proven id equals the token keeps its access.
                 let is_id = session.who.key.is_some() && session.who.client_id == token;

@@ -25,6 +25,11 @@ pub fn of(session: &Session, kind: MailboxKind) -> Option<MailAuthor> {
     Some(MailAuthor { name: name.clone(), key, of_devices })
 }
 
+/// The names whose keys decide whether an author has access.
+pub fn names(author: &MailAuthor) -> [Principal; 2] {
+    [Principal::mailbox_client(&author.name), Principal::mailbox_token(&author.name)]
+}
+
 /// Whether the store of this node binds the name of an author to another key.
 pub async fn is_void(context: &Context, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
     let Some(author) = author else { return Ok(false) };

@@ -2,7 +2,7 @@
 //! answers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -28,6 +28,8 @@ pub struct FakeFederation {
     answers: Arc<Mutex<Box<ChangeAnswers>>>,
     is_asked: Mutex<fn(&Body) -> bool>,
     fails: Mutex<Box<Fails>>,
+    never_answers: AtomicBool,
+    is_patient: AtomicBool,
     /// Clusters that answer neither offers nor requests.
     silent: Mutex<Vec<ClusterName>>,
     /// Number of offers to them.
@@ -50,6 +52,8 @@ impl FakeFederation {
             answers: Arc::new(Mutex::new(Box::new(answers))),
             is_asked: Mutex::new(|_| true),
             fails: Mutex::new(Box::new(|_| false)),
+            never_answers: AtomicBool::new(false),
+            is_patient: AtomicBool::new(false),
             silent: Mutex::default(),
             unanswered: AtomicUsize::new(0),
             full: Mutex::default(),
@@ -91,6 +95,16 @@ impl FakeFederation {
     /// Passes only such requests on. The others time out.
     pub fn ask_only(&self, is_asked: fn(&Body) -> bool) {
         *self.is_asked.lock() = is_asked;
+    }
+
+    /// Lets all requests wait for ever, so that whatever depends on one hangs.
+    pub fn never_answer(&self) {
+        self.never_answers.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets no request time out, however long a test holds it back.
+    pub fn be_patient(&self) {
+        self.is_patient.store(true, Ordering::Relaxed);
     }
 
     /// Answers such requests with an error.
@@ -138,6 +152,9 @@ impl FederationClient for FakeFederation {
         body: Body,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<reply::Body, AskError>> {
+        if self.never_answers.load(Ordering::Relaxed) {
+            return std::future::pending().boxed();
+        }
         if !(self.is_asked.lock())(&body) {
             return async { Err(AskError::TimedOut) }.boxed();
         }
@@ -147,6 +164,7 @@ impl FederationClient for FakeFederation {
         if self.silent.lock().contains(cluster) {
             return tokio::time::sleep(timeout).map(|()| Err(AskError::TimedOut)).boxed();
         }
+        let timeout = if self.is_patient.load(Ordering::Relaxed) { Duration::from_secs(3600) } else { timeout };
         self.real.ask(cluster, store, body, timeout)
     }
 
@@ -221,8 +239,12 @@ impl FederationClient for FakeFederation {
         self.real.caller_identity(caller)
     }
 
-    fn callers(&self) -> Vec<Caller> {
-        self.real.callers()
+    fn cluster_with(&self, identity: &str) -> Option<ClusterName> {
+        self.real.cluster_with(identity)
+    }
+
+    fn takes_copies(&self, cluster: &ClusterName) -> Option<bool> {
+        self.real.takes_copies(cluster)
     }
 
     fn tenant(&self, caller: Caller) -> Option<Tenant> {

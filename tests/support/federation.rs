@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 
 use futures::future::join_all;
+use waystation::cluster::federation_api::Caller;
 use waystation::federation::ClusterStatus;
 
 use super::metrics::metric_is;
@@ -10,6 +11,9 @@ use super::{TcpProxy, TestNode, free_port, until};
 
 /// Proves clusters to each other.
 pub const FEDERATION_SECRET: (&str, &str) = ("RELAY_FEDERATION_SECRET", "a secret that only these clusters know");
+
+/// The first link that another cluster opens to a node.
+pub const FIRST_CALLER: Caller = Caller(1);
 
 /// Has a cluster call no other one.
 pub const NO_PEERS: (&str, &str) = ("RELAY_FEDERATION_PEERS", "");

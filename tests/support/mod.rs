@@ -31,6 +31,7 @@ pub mod peer; // a stock libp2p peer
 pub mod postgres; // real PostgreSQL servers
 pub mod problems; // the problems that a node lists, and its readiness
 pub mod process; // a node in a process of its own
+pub mod regions; // regions whose links a test breaks
 pub mod release; // the binary of an earlier release
 pub mod restartable_node; // nodes that are restarted as the same
 pub mod scripted_authority; // a certificate authority that behaves as a test tells it to

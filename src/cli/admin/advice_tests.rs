@@ -2,7 +2,7 @@
 
 use clap::Parser;
 
-use super::args::Call;
+use super::args::{Call, ClustersCommand};
 use crate::cli::args::{Arguments, Command};
 use crate::observe::problems::Kind;
 
@@ -23,7 +23,8 @@ fn danger(code: &str) -> Option<&'static str> {
     let is_placeholder = |word: &String| word.bytes().all(|byte| byte.is_ascii_uppercase());
     let is_safe = match &arguments.call {
         Call::Status | Call::Members { .. } | Call::Tasks | Call::Config { .. } | Call::Backups => true,
-        Call::Clusters { change: None, .. } | Call::Certificates { renew: None } => true,
+        Call::Clusters { change: None | Some(ClustersCommand::Conflicts), .. } => true,
+        Call::Certificates { renew: None } => true,
         // These have the same effect at every node.
         Call::Dismiss { node } => is_placeholder(node),
         Call::Certificates { renew: Some(names) } => !names.is_empty() && names.iter().all(is_placeholder),

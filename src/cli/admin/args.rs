@@ -99,7 +99,7 @@ pub(super) enum Call {
         #[arg(long)]
         watch: bool,
         #[command(subcommand)]
-        change: Option<ClustersChange>,
+        change: Option<ClustersCommand>,
     },
     /// List the vaults, mailbox clients and libp2p peers connected to the node.
     Sessions {
@@ -212,9 +212,9 @@ pub(super) enum Call {
     },
 }
 
-/// Changes to the clusters that the node calls.
+/// Commands about the clusters that the node calls.
 #[derive(Debug, Subcommand)]
-pub(super) enum ClustersChange {
+pub(super) enum ClustersCommand {
     /// Connect to another cluster, until the node restarts.
     Add {
         /// An http, https, ws or wss URL without a path or ending in /federation
@@ -225,6 +225,8 @@ pub(super) enum ClustersChange {
         /// The cluster's URL, as `peers` prints it
         url: String,
     },
+    /// List the names that another cluster binds to another key.
+    Conflicts,
 }
 
 /// Changes to the TURN allocations.

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 
-use super::args::ClustersChange;
+use super::args::ClustersCommand;
 use super::print::{ago, bytes, printable};
 use super::{AdminCli, print_json};
 use crate::cli::url::check_port;
 use crate::edge::admin::names::label;
 use crate::edge::admin::proto::{
-    AddPeerRequest, ListPeersRequest, Peer, PeerState, RemovePeerRequest, WatchPeersRequest,
+    AddPeerRequest, ListConflictsRequest, ListPeersRequest, Peer, PeerState, RemovePeerRequest, WatchPeersRequest,
 };
 
 const HEADINGS: [&str; 10] =
@@ -48,15 +48,15 @@ impl AdminCli {
         bail!("the node has stopped")
     }
 
-    pub(super) async fn change_clusters(&mut self, change: ClustersChange) -> anyhow::Result<()> {
-        let (ClustersChange::Add { url } | ClustersChange::Remove { url }) = &change;
-        check_port(url)?;
+    pub(super) async fn change_clusters(&mut self, change: ClustersCommand) -> anyhow::Result<()> {
         match change {
-            ClustersChange::Add { url } => {
+            ClustersCommand::Add { url } => {
+                check_port(&url)?;
                 let added = self.client.add_peer(AddPeerRequest { url }).await?;
                 self.print(added.get_ref(), || "added, until the process ends".to_owned())
             }
-            ClustersChange::Remove { url } => {
+            ClustersCommand::Remove { url } => {
+                check_port(&url)?;
                 let removed = self.client.remove_peer(RemovePeerRequest { url }).await?;
                 if let blobs @ 1.. = removed.get_ref().offloaded_blobs {
                     let warning = format!(
@@ -67,6 +67,12 @@ impl AdminCli {
                     writeln!(std::io::stderr(), "{warning}").unwrap_or_default();
                 }
                 self.print(removed.get_ref(), || "removed".to_owned())
+            }
+            ClustersCommand::Conflicts => {
+                let conflicts = self.client.list_conflicts(ListConflictsRequest {}).await?.into_inner().conflicts;
+                self.list(&["PEER", "KIND", "NAME"], &conflicts, |one| {
+                    vec![one.peer.clone(), one.kind.clone(), one.name.clone()]
+                })
             }
         }
     }

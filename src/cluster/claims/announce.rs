@@ -46,6 +46,7 @@ impl Claims {
     /// has failed.
     pub fn announce_missed(&self) {
         self.fall_behind();
+        self.inner.copy_queues.add_gap();
         self.inner.missed.notify_one();
     }
 
@@ -127,7 +128,7 @@ impl Claims {
         if principal.kind != Kind::Mailbox {
             return index.nodes_with(Topic::Presence, Principal::session(&principal.name).hash()).await;
         }
-        let mailbox = MailboxKey::blobs(principal.name.strip_prefix("token/").unwrap_or(&principal.name));
+        let mailbox = MailboxKey::blobs(principal.token().unwrap_or(&principal.name));
         let (readers, clients) = tokio::join!(
             index.nodes_with(Topic::Subscriptions, mailbox.into()),
             index.nodes_with(Topic::Presence, principal.hash())

@@ -148,12 +148,25 @@ impl Bindings {
     /// # Errors
     /// When the store fails.
     pub async fn merge(&self, principal: &Principal, offered: Binding) -> Result<Merged, StoreError> {
+        self.merge_sparing(principal, offered, |_| false).await
+    }
+
+    /// Like [`Bindings::merge`], but a binding that `is_spared` selects keeps its key even against an older one.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn merge_sparing(
+        &self,
+        principal: &Principal,
+        offered: Binding,
+        is_spared: impl Fn(&Binding) -> bool,
+    ) -> Result<Merged, StoreError> {
         let key = row(PREFIX, principal);
         loop {
             let known = self.records.get(&key, time::now()).await?;
             let binding = known.as_ref().and_then(|record| decode(&record.value));
             if let Some(binding) = &binding
-                && (*binding == offered || binding.beats(&offered))
+                && (!offered.beats(binding) || (binding.key != offered.key && is_spared(binding)))
             {
                 return Ok(Merged { binding: binding.clone(), before: Some(binding.clone()) });
             }

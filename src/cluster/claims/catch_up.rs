@@ -79,6 +79,15 @@ impl Claims {
         ranked(&self.view()).first().is_none_or(|best| self.inner.neighbours.lock().follows_unbroken(&best.run))
     }
 
+    /// Whether this store has all bindings of its cluster, except for those that are spreading just now.
+    pub(in crate::cluster) fn has_all(&self) -> bool {
+        let view = self.view();
+        let has_same_nodes = |earlier: &Arc<View>| view.others().all(|node| earlier.is_live(&node.run));
+        self.inner.cluster_size.get().is_some()
+            && view.others().all(|node| node.info.has_all_bindings || view.shares_store(node))
+            && self.inner.progress.lock().caught_up.as_ref().is_some_and(has_same_nodes)
+    }
+
     /// Has the stores compared again if `node` is the upstream, because frames between the two may be lost.
     pub(in crate::cluster) fn may_have_missed(&self, node: &NodeRun) {
         if self.inner.neighbours.lock().follows(node) {

@@ -49,6 +49,11 @@ impl Claims {
         Ok(self.inner.bindings.get(principal).await?.map(|binding| binding.key))
     }
 
+    /// The same with the date of the binding.
+    pub(in crate::cluster) async fn binding_here(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
+        self.inner.bindings.get(principal).await
+    }
+
     /// The key that owns `principal`, as far as this node and the live nodes that answer know.
     ///
     /// # Errors

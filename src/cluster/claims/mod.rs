@@ -42,6 +42,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore, watch};
 
+use super::copy_queues::CopyQueues;
 use crate::cluster::context::Context;
 use crate::cluster::handover::LaggingNodes;
 use crate::cluster::index::Index;
@@ -99,6 +100,7 @@ struct Inner {
     clock: Mutex<HybridClock>,
     rebound: RwLock<Vec<Arc<Rebound>>>,
     neighbours: Mutex<Neighbours>,
+    copy_queues: Arc<CopyQueues>,
     /// Sends the batches, one at a time to each neighbour.
     batches: Resync<NodeRun>,
     /// Wakes the task that catches up with the upstream node.
@@ -130,7 +132,7 @@ impl Claims {
     /// Keeps bindings in `records`.
     #[must_use]
     pub(super) fn new(context: Context, presence: Presence, records: Arc<dyn Records>, supervisor: Supervisor) -> Self {
-        let Context { view, links, pauses, index, metrics } = context;
+        let Context { view, links, pauses, index, copy_queues, metrics } = context;
         let first = view.borrow().clone();
         let inner = Inner {
             me: first.me.clone(),
@@ -144,6 +146,7 @@ impl Claims {
             clock: Mutex::default(),
             rebound: RwLock::default(),
             neighbours: Mutex::default(),
+            copy_queues,
             batches: Resync::default(),
             behind: Notify::new(),
             progress: Mutex::default(),

@@ -5,6 +5,7 @@ use tokio::sync::oneshot;
 
 use super::Claims;
 use super::bindings::{Binding, bound};
+use super::spread::Source;
 use crate::cluster::convert;
 use crate::cluster::index::Topic;
 use crate::cluster::proto::claim_verdict::Outcome;
@@ -91,7 +92,7 @@ impl Claims {
         // A write that has failed may be durable all the same.
         let binding = created.inspect_err(|_| self.announce_missed())?;
         self.notify(principal, &binding);
-        self.pass_on(principal, &binding, None);
+        self.pass_on(principal, &binding, Source::Here);
         let mut nodes = self.nodes_with_sessions(principal).await;
         let (view, owners) = self.inner.index.owners_and_unsettled(Topic::Bindings, principal.hash());
         nodes.extend(owners);

@@ -10,8 +10,10 @@ use futures::future::try_join_all;
 use super::bindings::{Binding, Merged, bound, bound_from};
 use super::neighbours::Batch;
 use super::{Claims, PAGE, PAGE_TIMEOUT};
+use crate::cluster::federation_api::ClusterName;
 use crate::cluster::links::AskError;
-use crate::cluster::proto::{BindingsSpread, BindingsTaken, Bound, frame::Body, reply};
+use crate::cluster::proto::{BindingsSpread, BindingsTaken, Bound, frame::Body, reply, row::Row};
+use crate::domain::clock::Epoch;
 use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
 use crate::runtime::time;
@@ -26,30 +28,64 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Retry delays, from first to longest, for a neighbour that has not confirmed a batch.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
+/// Where a binding comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Source<'a> {
+    /// This node has made it, or has asked for it.
+    Here,
+    /// Another node has sent it.
+    Node(&'a NodeRun),
+    /// A federated cluster has sent it. Only a binding after the epoch yields to it, and none if there is no epoch.
+    Cluster(&'a ClusterName, Option<Epoch>),
+}
+
 impl Claims {
     /// Merges a binding into the store. If that is news, it ends the sessions of other keys and passes the binding on.
-    /// All bindings that this node has not made itself come in here.
     pub(super) async fn learn(
         &self,
         principal: &Principal,
         binding: Binding,
         from: Option<&NodeRun>,
     ) -> Result<Merged, StoreError> {
+        self.learn_from(principal, binding, from.map_or(Source::Here, Source::Node)).await
+    }
+
+    /// The same for the binding of a federated cluster, which can take a name only from a key that was bound after
+    /// `watermark`. Returns the binding that the name has now.
+    pub(in crate::cluster) async fn learn_from_cluster(
+        &self,
+        principal: &Principal,
+        binding: Binding,
+        from: &ClusterName,
+        watermark: Option<Epoch>,
+    ) -> Result<Binding, StoreError> {
+        Ok(self.learn_from(principal, binding, Source::Cluster(from, watermark)).await?.binding)
+    }
+
+    /// All bindings that this node has not made itself come in here.
+    async fn learn_from(
+        &self,
+        principal: &Principal,
+        binding: Binding,
+        from: Source<'_>,
+    ) -> Result<Merged, StoreError> {
+        let is_spared = |own: &Binding| matches!(from, Source::Cluster(_, watermark) if watermark.is_none_or(|known| own.bound_at <= known));
         self.inner.clock.lock().observe(time::now(), binding.bound_at);
         let merging = async {
             self.inner.standing.before_write().await?;
-            self.inner.bindings.merge(principal, binding).await
+            self.inner.bindings.merge_sparing(principal, binding, is_spared).await
         };
         let merged = merging.await.inspect_err(|error| {
             self.log_store(error);
             // The store lacks the binding now, or has it without having passed it on.
             self.fall_behind();
+            self.inner.copy_queues.add_gap();
         })?;
         if merged.is_news() {
             self.inner.metrics.cluster.bindings_received.inc();
             self.pass_on(principal, &merged.binding, from);
         }
-        self.announce_merged(principal, &merged, from.is_some()).await;
+        self.announce_merged(principal, &merged, matches!(from, Source::Node(_))).await;
         Ok(merged)
     }
 
@@ -59,10 +95,16 @@ impl Claims {
         try_join_all(bindings.into_iter().filter_map(bound_from).map(learn)).await.map(drop)
     }
 
-    /// Queues a binding for the neighbours, except the one that it came from.
-    pub(super) fn pass_on(&self, principal: &Principal, binding: &Binding, from: Option<&NodeRun>) {
+    /// Queues a binding for the neighbours and the federated clusters, except the one that it came from.
+    pub(super) fn pass_on(&self, principal: &Principal, binding: &Binding, from: Source<'_>) {
+        let (node, cluster) = match from {
+            Source::Here => (None, None),
+            Source::Node(node) => (Some(node), None),
+            Source::Cluster(cluster, _) => (None, Some(cluster)),
+        };
+        self.inner.copy_queues.add(|| Row::Binding(bound(principal, binding)), cluster, time::now());
         self.had_news();
-        let woken = self.inner.neighbours.lock().add(bound(principal, binding), from);
+        let woken = self.inner.neighbours.lock().add(bound(principal, binding), node);
         woken.into_iter().for_each(|node| self.inner.batches.request(node));
     }
 

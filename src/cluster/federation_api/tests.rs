@@ -113,8 +113,12 @@ impl FederationClient for FakeClient {
         None
     }
 
-    fn callers(&self) -> Vec<Caller> {
-        Vec::new()
+    fn cluster_with(&self, _: &str) -> Option<ClusterName> {
+        None
+    }
+
+    fn takes_copies(&self, _: &ClusterName) -> Option<bool> {
+        Some(false)
     }
 
     fn tenant(&self, _: Caller) -> Option<Tenant> {
@@ -175,5 +179,8 @@ async fn a_name_is_not_free_while_the_link_to_the_cluster_that_owns_it_is_opened
     let key = Bytes::from_static(b"k");
     let owners = reply::Body::Owners(OwnersFound { keys: vec![key.clone()] });
     let (federation, _) = federation([Ok(owners)]);
-    assert_eq!(federation.owner(&Principal::vault("v")).await, Ok(Some((eu(), key))));
+    assert_eq!(
+        federation.owner(federation.reachable_clusters(), &Principal::vault("v"), |_| {}).await,
+        Ok(Some((eu(), key)))
+    );
 }

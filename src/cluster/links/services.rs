@@ -126,6 +126,7 @@ impl Services {
             | Body::Refused(_)
             | Body::Answer(_)
             | Body::Adopt(_)
+            | Body::VaultRank(_)
             | Body::Find(_)
             | Body::Poll(_)
             | Body::ForwardAnswer(_)
@@ -136,8 +137,13 @@ impl Services {
             | Body::SessionData(_)
             | Body::SessionClose(_)
             | Body::SessionSync(_) => Some(&self.vault),
-            // The link handles replies itself, and the other three travel only between federated clusters.
-            Body::Reply(_) | Body::OwnersQuery(_) | Body::PairingClaim(_) | Body::PairingQuery(_) => None,
+            // The link handles replies itself, and the others travel only between federated clusters.
+            Body::Reply(_)
+            | Body::OwnersQuery(_)
+            | Body::PairingClaim(_)
+            | Body::PairingQuery(_)
+            | Body::CopyRows(_)
+            | Body::CompareRows(_) => None,
         }
     }
 

@@ -100,7 +100,7 @@ impl Presence {
     /// Starts with an empty directory. `grace` is how long vault requests wait for a principal whose node has died.
     #[must_use]
     pub(super) fn new(me: NodeRun, context: Context, grace: Duration) -> Self {
-        let Context { view, links, pauses, index, metrics } = context;
+        let Context { view, links, pauses, index, metrics, .. } = context;
         let seen = view.borrow().clone();
         let now = time::monotonic();
         let inner = Inner {

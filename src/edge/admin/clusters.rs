@@ -4,12 +4,15 @@ use futures::Stream;
 use tokio::sync::watch;
 use tonic::Status;
 
-use super::proto::{Peer, PeerChange, PeerEvent, PeerProblem, PeerState};
+use super::proto::{Conflict, Peer, PeerChange, PeerEvent, PeerProblem, PeerState};
 use super::service::Service;
 use super::watch::{Change, Entries, watch};
 use crate::cluster::federation_api::ClusterName;
 use crate::config::{Kind, PeerUrl};
 use crate::federation::{AddClusterError, ClusterStatus, Federation, Role};
+
+/// Most conflicts in a response.
+const MAX_CONFLICTS: usize = 10_000;
 
 /// Parses the URL of a cluster.
 pub(super) fn parse_url(url: &str) -> Result<PeerUrl, Status> {
@@ -25,6 +28,15 @@ impl Service {
     /// Returns the federated clusters, sorted by URL.
     pub(super) fn clusters(&self) -> Result<Vec<Peer>, Status> {
         Ok(clusters_by_url(self.federation()?).into_values().collect())
+    }
+
+    /// Returns the names that federated clusters bind to other keys.
+    pub(super) fn conflicts(&self) -> Result<Vec<Conflict>, Status> {
+        let conflicts = self.federation()?.conflicts().take(MAX_CONFLICTS).map(|(cluster, name)| {
+            let (kind, name) = name.token().map_or(("vault", &*name.name), |token| ("routing token", token));
+            Conflict { peer: cluster.to_string(), kind: kind.to_owned(), name: name.to_owned() }
+        });
+        Ok(conflicts.collect())
     }
 
     /// Streams the federated clusters, then each change.

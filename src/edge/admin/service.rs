@@ -17,13 +17,13 @@ use super::proto::{
     DismissNodeResponse, DrainRequest, DrainResponse, DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest,
     EndAllocationsResponse, GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest,
     ListAllocationsResponse, ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest,
-    ListCertificatesResponse, ListMailboxesRequest, ListMailboxesResponse, ListMembersRequest, ListMembersResponse,
-    ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListPeersResponse, ListProblemsRequest,
-    ListProblemsResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter,
-    MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent,
-    PurgeMailboxRequest, PurgeMailboxResponse, RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest,
-    RenewCertificateResponse, SetLogFilterRequest, UndrainRequest, UndrainResponse, VerifyBackupRequest,
-    VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
+    ListCertificatesResponse, ListConflictsRequest, ListConflictsResponse, ListMailboxesRequest, ListMailboxesResponse,
+    ListMembersRequest, ListMembersResponse, ListMetricsRequest, ListMetricsResponse, ListPeersRequest,
+    ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSessionsRequest, ListSessionsResponse,
+    ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest, NodeStatusResponse,
+    OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, RemovePeerRequest,
+    RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest, UndrainRequest,
+    UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -164,6 +164,14 @@ boxed_calls!(
         async fn list_peers(&self, request: Request<ListPeersRequest>) -> Result<Response<ListPeersResponse>, Status> {
             self.record_read("ListPeers", &request)?;
             Ok(Response::new(ListPeersResponse { peers: self.clusters()? }))
+        }
+
+        async fn list_conflicts(
+            &self,
+            request: Request<ListConflictsRequest>,
+        ) -> Result<Response<ListConflictsResponse>, Status> {
+            self.record_read("ListConflicts", &request)?;
+            Ok(Response::new(ListConflictsResponse { conflicts: self.conflicts()? }))
         }
 
         async fn watch_peers(

@@ -1,4 +1,4 @@
-//! Recovery proofs, kept as replicated records so that every node finds them.
+//! Recovery proofs, kept as replicated records so that every node of every region finds them.
 //!
 //! A proof stored by a client with a proven key can be replaced and purged with that key only. Every client may read
 //! any proof.
@@ -11,6 +11,7 @@ use futures::future::join_all;
 
 use super::{Connections, Request};
 use crate::cluster::proto::SharedRecord;
+use crate::cluster::replicated_records::RECOVERY_PROOF;
 use crate::domain::clock::{Epoch, HybridClock, Millis};
 use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
 use crate::mailbox::session::{Outcome, Session, acknowledgment, frame};
@@ -20,8 +21,6 @@ use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 use crate::store::StoreError;
 use crate::wire::vauchi::outgoing::{RecoveryProof, RelayPayload};
 use crate::wire::vauchi::payload::{RecoveryKeyHash, RecoveryProofQuery, RecoveryProofStore, Status};
-
-const KIND: &str = "recovery";
 
 const TTL: Duration = Duration::from_secs(90 * 24 * 3600);
 
@@ -135,7 +134,7 @@ impl Connections {
             |record: &SharedRecord| decode(&record.value, record.version).is_some_and(|stored| stored.proof.is_some());
         let metric = &self.context.metrics.mailbox.recovery_proofs;
         let before = metric.get();
-        match self.context.cluster.records.count_owned(KIND, has_proof).await {
+        match self.context.cluster.records.count_owned(RECOVERY_PROOF, has_proof).await {
             // Adds the difference, so that changes made during the count stay in the metric.
             Ok(proofs) => {
                 metric.inc_by(i64::try_from(proofs).unwrap_or(i64::MAX).saturating_sub(before));
@@ -146,7 +145,7 @@ impl Connections {
 
     /// Adds to the metric of stored proofs if this node is the one that counts this proof.
     fn count_proof(&self, hash: RecoveryKeyHash, change: i64) {
-        if self.context.cluster.records.is_first_owner(KIND, &hash.to_string()) {
+        if self.context.cluster.records.is_first_owner(RECOVERY_PROOF, &hash.to_string()) {
             self.context.metrics.mailbox.recovery_proofs.inc_by(change);
         }
     }
@@ -172,7 +171,7 @@ impl Connections {
         };
         let owner = session.who.key.filter(|_| proof.is_some());
         let record = SharedRecord {
-            kind: KIND.to_owned(),
+            kind: RECOVERY_PROOF.to_owned(),
             id: hash.to_string(),
             tag: String::new(),
             value: encode(owner.as_ref(), proof.as_deref()),
@@ -184,7 +183,7 @@ impl Connections {
     }
 
     async fn read_proof(&self, hash: RecoveryKeyHash) -> Result<Option<StoredProof>, StoreError> {
-        let found = self.context.cluster.records.fetch(KIND, &hash.to_string()).await?;
+        let found = self.context.cluster.records.fetch(RECOVERY_PROOF, &hash.to_string()).await?;
         Ok(found.and_then(|record| decode(&record.value, record.version)))
     }
 }

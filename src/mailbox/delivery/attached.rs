@@ -42,7 +42,10 @@ impl Delivery {
         if batch.is_empty() {
             return Ok(());
         }
-        let is_usable = is_next && self.is_as_good_as_a_page(to, &batch) && !self.needs_clock(to, &batch).await;
+        let is_usable = is_next
+            && self.has_all_consents(to, &batch).await
+            && self.is_as_good_as_a_page(to, &batch)
+            && !self.needs_clock(to, &batch).await;
         let sent = if is_usable { self.send_attached(to, &batch).await } else { Ok(()) };
         let mut state = to.session.delivery.lock();
         if is_usable && sent.is_ok() {
@@ -60,6 +63,15 @@ impl Delivery {
             _ => None,
         };
         self.send_batch(to, batch, ack.map_or(Marks::MayBeUnanswered, Marks::Delayed)).await
+    }
+
+    async fn has_all_consents(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
+        for (holder, _) in batch {
+            if !self.nodes.has_consent_of(to.session, to.kind, *holder).await {
+                return false;
+            }
+        }
+        true
     }
 
     /// Whether a distant blob may be older than a purge. A page tells its holder's clock, which usually rules that out

@@ -250,6 +250,7 @@ impl Delivery {
         }
         let found = match holder {
             Holder::Here => Ok(self.store.blobs.get(mailbox, position, self.context.moment()).await?),
+            Holder::Other(_) if !self.nodes.has_consent_of(session, kind, holder).await => Err(Unreadable),
             Holder::Other(_) => self.nodes.pull_at(session, holder, mailbox, position).await,
         };
         match found {

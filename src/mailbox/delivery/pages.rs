@@ -103,7 +103,8 @@ impl Delivery {
             session.delivery.lock().interrupted(kind, holder);
             return Ok(None);
         }
-        if self.flush_marks(session, holder).await
+        if self.nodes.has_consent_of(session, kind, holder).await
+            && self.flush_marks(session, holder).await
             && self.flush_acks(session, holder).await
             && let Ok(page) = source.fetch(&self.nodes, to, holder, after).await
         {

@@ -50,7 +50,13 @@ impl Nodes {
             && (session.device.is_none() || session.may_read(MailboxKind::Devices).await);
         let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
         let asked = clusters.into_iter().map(|cluster| async move {
-            let is_complete = self.find_holders_in(&cluster, session, may_read).await;
+            // The delivery needs the consent, which would cost it another round trip if it asked only then.
+            let consent = async |kind| may_read && self.has_consent(session, kind, &cluster).await;
+            let (_, _, is_complete) = tokio::join!(
+                consent(MailboxKind::Blobs),
+                consent(MailboxKind::Devices),
+                self.find_holders_in(&cluster, session, may_read)
+            );
             if is_complete.is_none() {
                 mailboxes_of(session).iter().for_each(|mailbox| self.request_report(&cluster, mailbox));
             }

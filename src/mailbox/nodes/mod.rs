@@ -20,6 +20,7 @@ mod blobs;
 mod callers;
 mod client;
 mod clocks;
+mod consent;
 pub mod convert;
 mod holders;
 mod lookups;

@@ -167,7 +167,13 @@ impl Offload {
             let hops = if selection.scope == Scope::Unmoved { 0 } else { u8::MAX };
             let oldest = self.store.blobs.oldest(selection.after, hops, BATCH, self.context.moment()).await?;
             (selection.after, selection.is_done) = (oldest.next, oldest.next.is_none());
-            let blobs = oldest.blobs.into_iter().filter(|blob| scope == Scope::Everything || may_move(blob));
+            // In another cluster, the blobs of a mailbox in conflict would go to another key.
+            let is_in_conflict =
+                |blob: &TransferBlob| self.context.cluster.copies.is_mailbox_in_conflict(&blob.mailbox);
+            let blobs = oldest
+                .blobs
+                .into_iter()
+                .filter(|blob| scope == Scope::Everything || (may_move(blob) && !is_in_conflict(blob)));
             selection.waiting.extend(blobs.map(|blob| (blob, Refusers::new())));
         }
         Ok(true)

@@ -42,6 +42,8 @@ impl Subscriptions {
         let expires = time::now().plus(self.ttl);
         let (known, is_certain) = cluster.records.look_up(SUBSCRIPTION, &id).await?;
         let known = known.unwrap_or_default();
+        // Another region may have a newer subscription that has not arrived here, so a removal is always written.
+        let is_certain = is_certain && (subscription.is_some() || !cluster.federation.is_federated());
         if is_certain && known.value == value && expires.since(Millis(known.expires_ms)) < self.ttl / RENEWAL_DIVISOR {
             cluster.records.confirm_subscriber(mailbox);
             return Ok(());

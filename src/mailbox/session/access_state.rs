@@ -1,8 +1,12 @@
 //! Access of a session to its mailboxes, and the receipts that wait until it is decided.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use tokio::sync::OnceCell;
 
 use super::{MailboxKind, Session};
+use crate::mailbox::ClusterName;
 
 /// Maximum number of receipts that are queued until the session's access is decided.
 const MAX_RECEIPTS: usize = 64;
@@ -21,12 +25,16 @@ enum Access {
     Unknown,
 }
 
+/// Is set once a federated cluster has said that it gives the mailbox to no other key.
+type Consent = Arc<OnceCell<()>>;
+
 #[derive(Default)]
 pub struct AccessState {
     blobs: Access,
     devices: Access,
     /// Receipts for the session's own messages, queued until its access is decided.
     receipts: Vec<Bytes>,
+    consents: Vec<(ClusterName, [Consent; 2])>,
 }
 
 impl AccessState {
@@ -99,6 +107,15 @@ impl Session {
     /// of a slow reader, which would close the connection.
     fn send_if_room(&self, receipt: Bytes) -> bool {
         self.channel.outbox.has_room(receipt.len()) && self.send(receipt)
+    }
+
+    pub fn consent_of(&self, cluster: &ClusterName, kind: MailboxKind) -> Consent {
+        let consents = &mut self.access.lock().consents;
+        let at = consents.iter().position(|(asked, _)| asked == cluster).unwrap_or_else(|| {
+            consents.push((cluster.clone(), Default::default()));
+            consents.len() - 1
+        });
+        consents[at].1[kind as usize].clone()
     }
 
     pub fn is_decided(&self) -> bool {

@@ -7,6 +7,7 @@ use super::Evacuation;
 use super::kinds::Kind;
 use crate::acme;
 use crate::cluster::claims::bindings;
+use crate::cluster::copies::is_progress_record;
 use crate::cluster::proto::row::Row;
 use crate::cluster::proto::{MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
 use crate::cluster::{convert, replicated_records};
@@ -109,8 +110,8 @@ pub fn hash(row: &Row) -> KeyHash {
 pub fn crossing(row: Row) -> Option<Row> {
     match row {
         _ if kind_of(&row).rule().is_none_or(|rule| !rule.crosses) => None,
-        // Each cluster decides for itself which relays it trusts.
-        Row::Replicated(record) if is_trust_record(&record.kind) => None,
+        // Each cluster decides for itself which relays it trusts, and knows what it has exchanged with them.
+        Row::Replicated(record) if is_trust_record(&record.kind) || is_progress_record(&record.kind) => None,
         // Private keys stay in their cluster, even sealed ones.
         Row::Replicated(record) if record.kind == acme::RECORD_KIND => None,
         // Only this cluster knows the name of the destination, which has the blob and delivers it by itself.

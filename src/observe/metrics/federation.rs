@@ -41,6 +41,9 @@ metrics! {
     requests_open: Gauge = "federation_requests_open", "Requests of other clusters that are still open";
     claims_sent: Counter = "federation_pairing_claims_sent", "Pairing claims that other clusters accepted";
     claims_received: Counter = "federation_pairing_claims_received", "Pairing claims accepted from other clusters";
+    rows_sent: Counter = "federation_copies_sent",
+        "Key bindings, push subscriptions and recovery proofs that were sent to other clusters";
+    comparisons: Counter = "federation_comparisons", "Finished comparisons of key bindings with other clusters";
     round_trip_seconds: Histogram = "federation_round_trip_seconds",
         "Seconds from a message to a federated cluster until its answer",
         // 0.5 ms to 16 s.

@@ -150,6 +150,10 @@ kinds! {
     FederationLinkMissing = "federation_link_missing", LASTING.with_warning(),
         "Clusters do not forward for each other, so list all regions in RELAY_FEDERATION_PEERS on all nodes. The same \
          list works everywhere.";
+    /// A federated cluster binds names to other keys than this one. The subject is its URL.
+    FederationConflict = "federation_conflict", LASTING.with_warning(),
+        "Each cluster keeps its own keys, so the owners of these names are reached in their own regions only. Run \
+         `waystation admin peers conflicts` to list the names, and have their owners choose new ones.";
     /// A certificate expires within a week, or has expired. The subject is its port.
     CertificateExpires = "certificate_expires", AT_ONCE.with_warning(),
         "Renew the certificate and replace its files. The node loads them without a restart.";

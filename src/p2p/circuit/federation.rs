@@ -72,7 +72,7 @@ impl FederatedCircuits {
             }
             tokio::select! {
                 Some((answer, cluster)) = lookups.next() => match answer {
-                    ClusterAnswer::Serves(_) => found.push_back(cluster),
+                    ClusterAnswer::Serves(..) => found.push_back(cluster),
                     ClusterAnswer::Absent => self.remember_absence(&target, &cluster),
                     ClusterAnswer::Busy => {}
                     ClusterAnswer::Silent => drop(metrics.silent.inc()),

@@ -96,7 +96,7 @@ impl Federation {
     }
 
     async fn offer_claim(&self, cluster: &ClusterName, claim: &Claim) -> ForwardResult {
-        let claim = proto::PairingClaim { claim: claim.submitted.get().to_owned().into() };
+        let claim = proto::PairingClaim { claim: claim.submitted.get().to_owned().into(), age_ms: 0 };
         let taken = match self.ask_about_claim(cluster, Body::PairingClaim(claim)).await {
             Ok(reply::Body::PairingTaken(taken)) => taken,
             // An older version, which does not know this message, replies that it failed.

@@ -33,7 +33,7 @@ impl Federation {
         if !cluster.federation.is_federated() || cluster.claims.is_owned(principal).await == Ok(true) {
             return Ok(None);
         }
-        cluster.federation.owner(principal).await
+        cluster.copies.uncopied_owner(principal, |_| {}).await
     }
 
     /// Counts and logs that a vault is refused because a federated cluster reports another owner of its name. The
@@ -58,6 +58,7 @@ impl Federation {
         let lookups = &self.metrics.federation.lookups;
         let client = self.cluster.federation.client.get()?;
         let mut clusters = client.serving_clusters();
+        clusters.retain(|cluster| !self.cluster.copies.is_in_conflict(cluster, &Principal::vault(vault.as_str())));
         let now = time::monotonic();
         clusters.retain(|cluster| !self.absent_vaults.lock().contains(vault, cluster, now));
         if clusters.is_empty() {
@@ -74,7 +75,7 @@ impl Federation {
         let mut busy = false;
         while let Some((answer, cluster)) = asked.next().await {
             match answer {
-                ClusterAnswer::Serves(liveness) => best = best.max(Some((liveness, cluster))),
+                ClusterAnswer::Serves(liveness, _) => best = best.max(Some((liveness, cluster))),
                 // Not cached, so it is asked for the vault again the next time.
                 ClusterAnswer::Busy => busy = true,
                 ClusterAnswer::Absent => self.cache_absence(vault, &cluster),

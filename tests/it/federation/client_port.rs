@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use waystation::config::Config;
 
 use crate::support::application::{Application, handshake};
-use crate::support::federation::{FEDERATION_SECRET, federation_settings, is_federated, other_cluster};
+use crate::support::federation::{FEDERATION_SECRET, FIRST_CALLER, federation_settings, is_federated, other_cluster};
 use crate::support::metrics::{metric, metric_is};
 use crate::support::nginx::Nginx;
 use crate::support::tls::{Authority, TlsFiles};
@@ -47,7 +47,7 @@ async fn two_relays_without_names_need_only_a_secret_and_the_client_ports() {
     let identities = [&one, &other].map(|node| {
         let client = node.node().cluster.federation.client.get().unwrap();
         let identity = client.identity(&client.linked_clusters()[0]).unwrap();
-        assert_eq!(client.caller_identity(client.callers()[0]).as_ref(), Some(&identity));
+        assert_eq!(client.caller_identity(FIRST_CALLER).as_ref(), Some(&identity));
         identity
     });
     assert_ne!(identities[0], identities[1]);

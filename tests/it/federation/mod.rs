@@ -9,12 +9,14 @@ mod limits; // quotas of other clusters
 mod links; // how links begin and end
 mod lists; // own, repeated and missing regions in the list of clusters
 mod mailbox; // mailboxes of several clusters
+mod names; // key bindings of all regions
 mod offload; // blobs that move to another cluster
 mod offload_failures; // offers that fail midway
 mod offload_targets; // several clusters or nodes to offer blobs to
 mod pairing; // agents that pair with vaults in other clusters
 mod pulls; // sizes of pages for other clusters
 mod purges; // purges while blobs are offloaded
+mod recovery; // recovery proofs of all regions
 mod reports; // problems and settings of other regions
 mod rolling_restart; // rolling restarts of two clusters under load
 mod slow_lines; // progress, stalls, and small things that overtake large ones

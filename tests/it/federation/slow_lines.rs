@@ -14,7 +14,7 @@ use waystation::federation::proto::{Batch, Frame, Hello, Piece, frame};
 
 use crate::support::application::{Application, handshake};
 use crate::support::fake_cluster::{FakeClient, FakeCluster, FakeLink, hello_of, patient_node};
-use crate::support::federation::{federation_settings, is_federated, other_cluster};
+use crate::support::federation::{FIRST_CALLER, federation_settings, is_federated, other_cluster};
 use crate::support::metrics::metric_is;
 use crate::support::{LONG_TIMEOUT, TcpProxy, TestNode, id, in_time, until};
 
@@ -134,7 +134,7 @@ async fn a_small_frame_overtakes_a_large_one_unless_both_are_for_one_vault() {
     let mut link = link_with_pieces(&node).await;
     let sent = [answer("busy", 2 << 20), answer("busy", 1), answer("other", 1)];
     for body in sent.clone() {
-        client(&node).notify(client(&node).callers()[0], &node.node().cluster.store, body).unwrap();
+        client(&node).notify(FIRST_CALLER, &node.node().cluster.store, body).unwrap();
     }
     let (mut received, mut bytes) = (Vec::new(), Vec::new());
     while received.len() < sent.len() {
@@ -159,7 +159,7 @@ async fn a_small_frame_overtakes_a_large_one_unless_both_are_for_one_vault() {
 async fn an_older_release_gets_large_frames_whole() {
     let node = patient_node("", &[]).await;
     let mut link = FakeLink::open(&node).await;
-    client(&node).notify(client(&node).callers()[0], &node.node().cluster.store, answer("busy", 1 << 20)).unwrap();
+    client(&node).notify(FIRST_CALLER, &node.node().cluster.store, answer("busy", 1 << 20)).unwrap();
     assert!(link.next().await.1 == answer("busy", 1 << 20));
 }
 
@@ -167,7 +167,7 @@ async fn an_older_release_gets_large_frames_whole() {
 async fn frames_for_a_caller_that_confirms_nothing_are_bounded() {
     let node = patient_node("", &[]).await;
     let link = link_with_pieces(&node).await;
-    let send = |body| client(&node).notify(client(&node).callers()[0], &node.node().cluster.store, body);
+    let send = |body| client(&node).notify(FIRST_CALLER, &node.node().cluster.store, body);
     assert_eq!((0..20).filter(|_| send(answer("busy", 1 << 20)).is_ok()).count(), 15);
     assert_eq!(send(answer("other", 1)), Ok(()));
     drop(link);

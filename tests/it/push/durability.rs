@@ -83,13 +83,11 @@ async fn they_outlive_the_evacuation_of_their_node_whose_last_blob_still_gets_it
 
 #[apply(on_both_backends)]
 #[tokio::test]
-async fn a_subscription_holds_in_its_region_and_moves_with_its_key_when_that_closes() {
+async fn a_subscription_outlasts_its_region_together_with_its_key() {
     let mut setup = Setup::new().await;
     let (closing, staying) = two_clusters(&setup.with(&[]), [&[], &[]]).await;
     let keys = [setup.subscribe(&closing, 1).await, setup.subscribe(&staying, 2).await];
     assert_ne!(keys[0], keys[1]);
-    store(&staying, 1).await;
-    setup.expect_no_push(&staying).await;
     printed(closing.node().admin, EVACUATE).await;
     closing.kill();
     assert_eq!([setup.wake(&staying, 1).await, setup.wake(&staying, 2).await], keys);

@@ -1,6 +1,7 @@
 //! Web Push for mailboxes. `tests/client/` has Firefox decrypt a push.
 
 mod durability; // restarts, backups, evacuations and regions
+mod regions; // subscriptions that are made and ended in other regions
 mod services; // push services that fail, and addresses that are refused
 mod upgrade; // beside a released version
 mod waking; // which blobs cause a push

@@ -2,7 +2,7 @@
 
 import json
 
-from checks.run import Finding
+from checks.run import Finding, Run
 from timing import SERVICE_SECONDS, SPREAD_SECONDS
 
 HALF_FAILURES = ("tcp", "pair")
@@ -19,6 +19,9 @@ def check(run):
     for probe in run.of["probe"]:
         yield from _check_probe(run, probe)
     for event in run.of["problem"]:
+        # The checker of ownership judges each name that has two keys.
+        if event["problem"]["kind"] == "federation_conflict" and _may_keep_conflicts(run):
+            continue
         kind = "loss of a wiped node is listed" if _is_about_a_wipe(run, event) else "a problem is listed after healing"
         yield Finding(kind, f"{event['node']}: {json.dumps(event['problem'])[:300]}")
     for event in run.of["trouble"]:
@@ -45,3 +48,7 @@ def _meets_one_half_failure(run, since, till):
 def _is_about_a_wipe(run, event):
     problem = event["problem"]
     return problem["kind"] == "data_lost" and run.was_wiped(problem["subject"], 0, event["t"])
+
+
+def _may_keep_conflicts(run: Run) -> bool:
+    return bool(run.old_cluster or run.skew) or any(run.was_wiped(node, 0) for node in run.cluster_of)

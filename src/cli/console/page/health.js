@@ -30,6 +30,7 @@ const WARNINGS = [
   "federation_refused",
   "federation_one_sided",
   "federation_link_missing",
+  "federation_conflict",
   "certificate_expires",
   "certificate_order_failed",
   "files_invalid",

@@ -7,6 +7,7 @@ use waystation::cluster::proto::frame::Body;
 
 use super::regions::{Gate, Regions, acknowledge, body, expect_backlog, fill};
 use crate::support::backends::{apply, on_both_backends};
+use crate::support::fake_federation::FakeFederation;
 use crate::support::id;
 use crate::support::metrics::metric_is;
 
@@ -18,6 +19,7 @@ const CHUNK: usize = 512 << 10;
 async fn many_small_blobs_come_in_few_pulls_while_no_mark_is_answered() {
     let regions = Regions::start().await;
     let mut sender = fill(&regions.far[1], 0..1000, 256).await;
+    FakeFederation::transparent(&regions.near).be_patient();
     let marks = Gate::install(&regions.far[0], |body| matches!(body, Body::MailMark(_)));
     let mut recipient = regions.recipient().await;
     expect_backlog(&mut recipient, 0..1000, 256).await;
@@ -49,6 +51,7 @@ async fn acknowledge_behind(selects: fn(&mut Body) -> bool) -> usize {
     fill(&regions.far[1], 0..500, 1).await;
     let mut recipient = regions.recipient().await;
     let blobs = expect_backlog(&mut recipient, 0..500, 1).await;
+    FakeFederation::transparent(&regions.near).be_patient();
     let acks = Gate::install(&regions.far[0], selects);
     for blob in &blobs {
         acknowledge(&mut recipient, blob).await;

@@ -1,0 +1,122 @@
+//! The names that another cluster binds to another key than this one. The list is kept in memory, because each new link
+//! begins with a comparison that finds them again.
+
+use std::collections::{BTreeSet, HashSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Copies;
+use crate::cluster::federation_api::ClusterName;
+use crate::domain::mailbox::MailboxKey;
+use crate::domain::principal::Principal;
+
+/// Most names that are listed for one cluster. The others keep their keys all the same.
+const MAX_CONFLICTS: usize = 10_000;
+
+/// The first and the longest pause before the other cluster is asked whether it has yielded.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(600));
+
+/// The conflicts with one cluster.
+#[derive(Default)]
+pub struct Conflicts {
+    names: BTreeSet<Principal>,
+    /// The mailboxes of the routing tokens among them.
+    mailboxes: HashSet<MailboxKey>,
+    due: Option<Instant>,
+    pause: Duration,
+}
+
+impl Conflicts {
+    /// Lists a name. Returns false if the list is full.
+    pub fn insert(&mut self, name: &Principal, now: Instant) -> bool {
+        if self.names.len() < MAX_CONFLICTS && self.names.insert(name.clone()) {
+            self.mailboxes.extend(name.token().map(MailboxKey::blobs));
+            (self.due, self.pause) = (Some(now), PAUSES.0);
+        }
+        self.names.contains(name)
+    }
+
+    pub fn remove(&mut self, name: &Principal) {
+        if self.names.remove(name)
+            && let Some(token) = name.token()
+        {
+            self.mailboxes.remove(&MailboxKey::blobs(token));
+        }
+    }
+
+    /// When the names are to be sent to the other cluster again.
+    pub fn due(&self) -> Option<Instant> {
+        self.due.filter(|_| !self.names.is_empty())
+    }
+
+    /// Returns the names if they are due, and doubles the pause until the next time.
+    pub fn take_due(&mut self, now: Instant) -> Vec<Principal> {
+        if self.due().is_none_or(|due| due > now) {
+            return Vec::new();
+        }
+        (self.due, self.pause) = (Some(now + self.pause), (2 * self.pause).min(PAUSES.1));
+        self.names.iter().cloned().collect()
+    }
+}
+
+impl Copies {
+    /// The names that a cluster binds to other keys.
+    #[must_use]
+    pub fn conflicts(&self, cluster: &ClusterName) -> Vec<Principal> {
+        self.peers
+            .read()
+            .get(cluster)
+            .map(|peer| peer.conflicts.lock().names.iter().cloned().collect())
+            .unwrap_or_default()
+    }
+
+    /// The number of those names.
+    #[must_use]
+    pub fn count_conflicts(&self, cluster: &ClusterName) -> usize {
+        self.peers.read().get(cluster).map_or(0, |peer| peer.conflicts.lock().names.len())
+    }
+
+    /// Whether a cluster binds this name to another key.
+    #[must_use]
+    pub fn is_in_conflict(&self, cluster: &ClusterName, name: &Principal) -> bool {
+        self.peers.read().get(cluster).is_some_and(|peer| peer.conflicts.lock().names.contains(name))
+    }
+
+    /// Whether any cluster gives this mailbox to another key.
+    #[must_use]
+    pub fn is_mailbox_in_conflict(&self, mailbox: &MailboxKey) -> bool {
+        self.peers.read().values().any(|peer| peer.conflicts.lock().mailboxes.contains(mailbox))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_list_is_bounded() {
+        let (mut conflicts, now) = (Conflicts::default(), Instant::now());
+        let name = |number: usize| Principal::mailbox_token(&number.to_string());
+        assert!((0..MAX_CONFLICTS).all(|number| conflicts.insert(&name(number), now)));
+        assert!(!conflicts.insert(&name(MAX_CONFLICTS), now) && conflicts.insert(&name(0), now));
+        conflicts.remove(&name(0));
+        assert!(conflicts.insert(&name(MAX_CONFLICTS), now));
+        assert_eq!(conflicts.mailboxes.len(), MAX_CONFLICTS);
+    }
+
+    #[test]
+    fn a_lasting_conflict_is_checked_less_and_less_often() {
+        let (mut conflicts, mut now, name) = (Conflicts::default(), Instant::now(), Principal::vault("a"));
+        let mut pauses = Vec::new();
+        for _ in 0..20 {
+            conflicts.insert(&name, now);
+            assert_eq!((conflicts.take_due(now).len(), conflicts.take_due(now).len()), (1, 0));
+            pauses.push(conflicts.due().unwrap() - now);
+            now = conflicts.due().unwrap();
+        }
+        assert_eq!((pauses[0], pauses[19]), PAUSES);
+        conflicts.remove(&name);
+        assert_eq!(conflicts.due(), None);
+    }
+}

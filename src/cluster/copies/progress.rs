@@ -1,0 +1,123 @@
+//! How far the copying between this cluster and another has come. It is kept in replicated records, because a node that
+//! was away must not go by what it knew then.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Copies;
+use crate::cluster::federation_api::ClusterName;
+use crate::cluster::links::AskError;
+use crate::cluster::proto::SharedRecord;
+use crate::domain::clock::Epoch;
+use crate::domain::principal::Principal;
+use crate::runtime::time;
+use crate::store::StoreError;
+
+/// The kind of the records whose version is a cluster's watermark.
+const WATERMARK: &str = "peer-watermark";
+
+/// The kind of the records that say that a cluster has once sent all its rows.
+const SENT_ALL: &str = "peer-sent-all";
+
+const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
+
+/// Whether replicated records of this kind describe the copying, and so mean nothing to another cluster.
+#[must_use]
+pub fn is_progress_record(kind: &str) -> bool {
+    [WATERMARK, SENT_ALL].contains(&kind)
+}
+
+impl Copies {
+    /// Asks the clusters whose bindings this one lacks which key owns a name: those of an older release, and those that
+    /// have yet to send them. Returns the first that names a key, and calls `is_silent` for each that has not answered.
+    ///
+    /// # Errors
+    /// [`AskError::Busy`] if none names a key and one is overloaded: the name may be owned there.
+    pub async fn uncopied_owner(
+        &self,
+        principal: &Principal,
+        is_silent: impl Fn(&ClusterName),
+    ) -> Result<Option<(ClusterName, Bytes)>, AskError> {
+        let mut uncopied = BTreeSet::new();
+        for cluster in self.federation.reachable_clusters() {
+            if !self.has_copied(&cluster).await {
+                uncopied.insert(cluster);
+            }
+        }
+        self.federation.owner(uncopied, principal, is_silent).await
+    }
+
+    /// Whether a cluster has sent this one all its rows, and sends new ones whenever it can.
+    pub async fn has_copied(&self, cluster: &ClusterName) -> bool {
+        let peer = self.peer(cluster);
+        let is_older = self.federation.client.get().and_then(|client| client.takes_copies(cluster)) == Some(false);
+        if is_older || peer.is_one_sided.load(Ordering::Relaxed) {
+            return false;
+        }
+        if !peer.has_sent_all.load(Ordering::Relaxed)
+            && self.records.is_here(SENT_ALL, &self.id(cluster)).await == Ok(true)
+        {
+            peer.has_sent_all.store(true, Ordering::Relaxed);
+        }
+        peer.has_sent_all.load(Ordering::Relaxed)
+    }
+
+    /// Records at all nodes that a cluster has sent all its rows.
+    pub(super) async fn set_sent_all(&self, cluster: &ClusterName) -> Result<(), StoreError> {
+        self.peer(cluster).is_one_sided.store(false, Ordering::Relaxed);
+        for id in self.ids(cluster) {
+            self.records.store_at_all(record(SENT_ALL, id, Epoch(1))).await?;
+        }
+        Ok(())
+    }
+
+    /// Learns from the other nodes what this one has missed. A cluster that none of them knows gets its first watermark,
+    /// so that all present bindings stay as they are.
+    pub(super) async fn load_progress(&self, cluster: &ClusterName) -> Result<(), StoreError> {
+        if !self.has_copied(cluster).await {
+            self.records.fetch_from_all(SENT_ALL, &self.id(cluster)).await?;
+        }
+        if matches!(self.records.look_up(WATERMARK, &self.id(cluster)).await?, (None, true)) {
+            self.raise_watermark(cluster, self.claims.next_epoch(Epoch::default())).await?;
+        }
+        Ok(())
+    }
+
+    /// The epoch up to which a cluster knows the bindings of this one, if a node has recorded any.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn watermark(&self, cluster: &ClusterName) -> Result<Option<Epoch>, StoreError> {
+        let mut highest = None;
+        for id in self.ids(cluster) {
+            let (found, _) = self.records.fetch_from_all(WATERMARK, &id).await?;
+            highest = highest.max(found.map(|record| Epoch(record.version)));
+        }
+        Ok(highest)
+    }
+
+    pub(super) async fn raise_watermark(&self, cluster: &ClusterName, to: Epoch) -> Result<(), StoreError> {
+        for id in self.ids(cluster) {
+            self.records.store(record(WATERMARK, id, to)).await?;
+        }
+        Ok(())
+    }
+
+    /// A cluster's records are kept under its URL too, so that it gains nothing by giving another name.
+    fn ids(&self, cluster: &ClusterName) -> [String; 2] {
+        [cluster.to_string(), self.id(cluster)]
+    }
+
+    /// The name that a cluster has given, or its URL if it has not answered since this node started.
+    fn id(&self, cluster: &ClusterName) -> String {
+        self.federation.client.get().and_then(|client| client.identity(cluster)).unwrap_or_else(|| cluster.to_string())
+    }
+}
+
+fn record(kind: &str, id: String, version: Epoch) -> SharedRecord {
+    let expires_ms = time::now().plus(LIFETIME).0;
+    SharedRecord { kind: kind.to_owned(), id, version: version.0, expires_ms, ..SharedRecord::default() }
+}

@@ -1,0 +1,45 @@
+//! A subscription holds in every region, and ends in all of them.
+
+use serde_json::json;
+use waystation::cluster::replicated_records::SUBSCRIPTION;
+use waystation::domain::mailbox::MailboxKey;
+
+use super::{Setup, connect, request, store};
+use crate::support::backends::{apply, on_both_backends};
+use crate::support::mailbox::{proof, proven_id};
+use crate::support::regions::Regions;
+use crate::support::{TestNode, until_async};
+
+/// Waits until a node finds the subscription of this seed, or its end.
+async fn is_subscribed(node: &TestNode, seed: u8, wanted: bool) {
+    let (records, mailbox) = (&node.node().cluster.records, MailboxKey::blobs(&proven_id(seed)));
+    until_async("the subscription is copied", async || {
+        let record = records.fetch(SUBSCRIPTION, &hex::encode(mailbox.0)).await.unwrap();
+        record.is_some_and(|record| record.value.is_empty() != wanted) && records.may_be_subscribed(mailbox)
+    })
+    .await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_blob_in_any_region_wakes_the_device_until_it_unsubscribes_in_any() {
+    let mut setup = Setup::new().await;
+    let regions = Regions::start(&[1, 3], &setup.with(&[])).await;
+    let key = setup.subscribe(&regions[0][0], 1).await;
+    for node in regions.nodes() {
+        is_subscribed(node, 1, true).await;
+    }
+    regions.split().await;
+    for node in regions.nodes() {
+        assert_eq!(setup.wake(node, 1).await, key);
+    }
+
+    let (mut device, _) = connect(&regions[1][2], proof(1)).await;
+    request(&mut device, &json!({"type": "PushUnsubscribe"})).await;
+    regions.heal().await;
+    for node in regions.nodes() {
+        is_subscribed(node, 1, false).await;
+        store(node, 1).await;
+        setup.expect_no_push(node).await;
+    }
+}

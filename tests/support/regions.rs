@@ -1,0 +1,86 @@
+//! Regions that copy key bindings and records to each other, over links that a test can break.
+
+use std::ops::Deref;
+
+use waystation::domain::principal::Principal;
+
+use super::federation::{federated_clusters_by_proxy, federation_settings, is_federated};
+use super::vault::key;
+use super::{TcpProxy, TestNode, until_async};
+
+/// The nodes of each region. Other regions call the first of them.
+pub struct Regions {
+    nodes: Vec<Vec<TestNode>>,
+    proxies: Vec<TcpProxy>,
+}
+
+impl Deref for Regions {
+    type Target = [Vec<TestNode>];
+
+    fn deref(&self) -> &Self::Target {
+        &self.nodes
+    }
+}
+
+impl Regions {
+    /// Starts regions of these sizes, and waits until they have compared their stores.
+    pub async fn start(sizes: &[usize], settings: &[(&str, &str)]) -> Self {
+        let (nodes, proxies) = federated_clusters_by_proxy(sizes, settings).await;
+        let this = Self { nodes, proxies };
+        this.have_compared().await;
+        this
+    }
+
+    /// Starts two regions of one node that list each other, and do not meet before [`Regions::heal`].
+    pub async fn apart(settings: &[(&str, &str)]) -> Self {
+        let proxies = vec![TcpProxy::start(&[]).await, TcpProxy::start(&[]).await];
+        let mut nodes = Vec::new();
+        for (region, other) in [("eu", proxies[1].url()), ("us", proxies[0].url())] {
+            nodes.push(vec![
+                TestNode::start(&[&federation_settings(region, "127.0.0.1:0", &other), settings].concat()).await,
+            ]);
+        }
+        Self { nodes, proxies }
+    }
+
+    /// The nodes of all regions.
+    pub fn nodes(&self) -> impl Iterator<Item = &TestNode> {
+        self.nodes.iter().flatten()
+    }
+
+    /// Breaks all links, and waits until the nodes know.
+    pub async fn split(&self) {
+        self.proxies.iter().for_each(TcpProxy::disconnect);
+        for node in self.nodes() {
+            is_federated(node, 0).await;
+        }
+    }
+
+    /// Waits until all links are up again.
+    pub async fn heal(&self) {
+        for (proxy, nodes) in self.proxies.iter().zip(&self.nodes) {
+            proxy.forward_to(&[nodes[0].node().federated.unwrap()]);
+        }
+        for node in self.nodes() {
+            is_federated(node, self.len() - 1).await;
+        }
+    }
+
+    /// Waits until every region has once sent all its rows to every other.
+    pub async fn have_compared(&self) {
+        for cluster in self.nodes().map(|node| &node.node().cluster) {
+            for other in cluster.federation.linked_clusters() {
+                until_async("the regions have compared", async || cluster.copies.has_copied(&other).await).await;
+            }
+        }
+    }
+}
+
+/// Waits until these nodes bind a name to the key of this seed.
+pub async fn is_bound(nodes: impl IntoIterator<Item = &TestNode>, name: &Principal, seed: u8) {
+    let wanted = Some(key(seed).public_key().0.to_vec().into());
+    for node in nodes {
+        let claims = &node.node().cluster.claims;
+        until_async(&format!("{} is bound", name.name), async || claims.key_here(name).await.unwrap() == wanted).await;
+    }
+}
