@@ -25,6 +25,7 @@ const ROWS: &str = "rows";
 const ADMIN: &str = "admin";
 const BINDINGS: &str = "bindings";
 const LIVE_MAIL: &str = "live-mail";
+const VAULT_RANKS: &str = "vault-ranks";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
@@ -63,6 +64,8 @@ pub struct NodeInfo {
     /// Whether the node takes attached blobs, and reports its mailbox sessions to nodes that have the same mailbox
     /// connected. Older releases do neither.
     pub has_live_mail: bool,
+    /// Whether the node takes the reports of other clusters about the sessions of vaults. Older releases do not.
+    pub follows_vaults: bool,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -108,6 +111,7 @@ impl NodeInfo {
             answers_admin: true,
             has_all_bindings: true,
             has_live_mail: true,
+            follows_vaults: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -152,8 +156,10 @@ impl NodeInfo {
         let admin = self.answers_admin.then(|| (ADMIN, flag(true).to_owned()));
         let bindings = self.has_all_bindings.then(|| (BINDINGS, flag(true).to_owned()));
         let live_mail = self.has_live_mail.then(|| (LIVE_MAIL, flag(true).to_owned()));
+        let ranks = self.follows_vaults.then(|| (VAULT_RANKS, flag(true).to_owned()));
         let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
-        let optional = store.chain(index).chain(rows).chain(admin).chain(bindings).chain(live_mail).chain(unwritable);
+        let optional =
+            store.chain(index).chain(rows).chain(admin).chain(bindings).chain(live_mail).chain(ranks).chain(unwritable);
         optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
@@ -190,6 +196,7 @@ impl NodeInfo {
             answers_admin: is_on(ADMIN).unwrap_or(false),
             has_all_bindings: is_on(BINDINGS).unwrap_or(false),
             has_live_mail: is_on(LIVE_MAIL).unwrap_or(false),
+            follows_vaults: is_on(VAULT_RANKS).unwrap_or(false),
             version: text(VERSION)?.to_owned(),
             protocol,
             draining: is_on(DRAINING)? && !is_unwritable,
@@ -294,6 +301,7 @@ mod tests {
             answers_admin: true,
             has_all_bindings: true,
             has_live_mail: true,
+            follows_vaults: true,
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,

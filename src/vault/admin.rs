@@ -3,7 +3,7 @@
 use super::service::VaultService;
 use super::state::Session;
 use super::vaults::SHARDS;
-use crate::domain::clock::{Epoch, Millis};
+use crate::domain::clock::Epoch;
 use crate::domain::ids::VaultId;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::session_info::{self, PageQuery, SessionInfo};
@@ -73,7 +73,7 @@ fn info(number: u64, vault: &VaultId, epoch: Epoch, outbox: Option<&Outbox>, pro
         polling: outbox.is_none(),
         proven,
         sealed: false,
-        since: Some(Millis(epoch.0 >> 16)),
+        since: Some(epoch.time()),
         idle: None,
         queued: outbox.map_or(0, Outbox::queued_bytes),
         relayed: None,

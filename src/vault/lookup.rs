@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures::StreamExt;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::cluster::index::Topic;
 use crate::cluster::presence::Located;
 use crate::cluster::proto::{Done, Find, Notify, frame::Body};
 use crate::cluster::remote::Remote;
+use crate::domain::clock::Epoch;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
 use crate::domain::principal::{Liveness, Principal};
 use crate::runtime::time;
@@ -49,8 +51,14 @@ impl Vaults {
     }
 
     pub async fn ask_federation(self: Arc<Self>, vault: VaultId) {
-        let found = self.context.federation.find_vault(&vault).await;
+        let (found, mut reports) = self.context.federation.find_vault(&vault).await;
         self.with_known(vault.as_str(), |state, context| state.handle_federation_lookup(found, context));
+        while let Some((cluster, rank)) = reports.next().await {
+            // Older releases give no epoch.
+            if rank.0 > Liveness::Waiting && rank.1 != Epoch::default() {
+                self.with_known(vault.as_str(), |state, context| state.handle_rank_in(&cluster, rank, context));
+            }
+        }
     }
 
     /// Asks the nodes that keep answers of the vault for that of the request. A node that has it sends it before it

@@ -145,9 +145,12 @@ impl Polling {
             }
             poller.number
         };
-        // An operator, or a new key for the name, may have ended the session since the last poll.
+        // An operator, or a new key for the name, may have ended the session since the last poll. A vault that
+        // returns from another region needs a newer one.
         self.vaults
-            .with_known(vault.as_str(), |state, _| state.is_registered(session).then(|| state.delivers_here()))
+            .with_known(vault.as_str(), |state, _| {
+                (state.is_registered(session) && !state.is_suspended()).then(|| state.delivers_here())
+            })
             .flatten()
     }
 

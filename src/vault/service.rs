@@ -177,6 +177,7 @@ impl FrameHandler for Parts {
                     vaults.with_known(&principal.name, VaultState::handle_outranked);
                 }
             }
+            Body::VaultRank(report) => vaults.handle_rank(&report),
             Body::Find(find) => reply(reply::Body::Done(vaults.handle_find(from, &find))),
             Body::Poll(poll) => reply(reply::Body::Poll(self.answers.handle_poll(&poll))),
             Body::ForwardAnswer(answer) => reply(reply::Body::Done(self.answers.handle_forwarded(answer))),

@@ -79,15 +79,16 @@ impl Federation {
         tokio::time::timeout(TIMEOUT, offer_to_all).await.unwrap_or(ForwardResult::NotFound)
     }
 
-    /// The other cluster in which the vault is connected, or else the one in which a key owns its name. `None` if the
-    /// vault is connected or expected in this cluster.
+    /// The other cluster in which the vault is connected, or else the only one in which a key owns its name. `None` if
+    /// the vault is connected or expected in this cluster.
     async fn cluster_of(&self, vault: &VaultId) -> Option<ClusterName> {
         let principal = Principal::vault(vault.as_str());
         let presence = &self.cluster.presence;
         if presence.session(&principal).is_some() || presence.locate(&principal).await != Located::Absent {
             return None;
         }
-        if let Some((_, cluster)) = self.find_vault(vault).await {
+        let (found, _) = self.find_vault(vault).await;
+        if let Some((_, cluster)) = found {
             return Some(cluster);
         }
         // A cluster that is too busy to reply is treated as one that does not reply.
@@ -96,7 +97,8 @@ impl Federation {
     }
 
     async fn offer_claim(&self, cluster: &ClusterName, claim: &Claim) -> ForwardResult {
-        let claim = proto::PairingClaim { claim: claim.submitted.get().to_owned().into(), age_ms: 0 };
+        let age_ms = time::now().0.saturating_sub(claim.received_at.0);
+        let claim = proto::PairingClaim { claim: claim.submitted.get().to_owned().into(), age_ms };
         let taken = match self.ask_about_claim(cluster, Body::PairingClaim(claim)).await {
             Ok(reply::Body::PairingTaken(taken)) => taken,
             // An older version, which does not know this message, replies that it failed.
@@ -144,7 +146,7 @@ impl Federation {
 
     /// Answers a calling cluster that sends a claim for a vault of this cluster.
     pub async fn answer_claim(&self, caller: Caller, ask: u64, claim: proto::PairingClaim, pairing: &Pairing) {
-        let (outcome, claim_id, vault_id) = match self.receive_claim(caller, &claim.claim, pairing).await {
+        let (outcome, claim_id, vault_id) = match self.receive_claim(caller, &claim, pairing).await {
             Ok(stored) => (Outcome::Taken, stored.claim_id, stored.vault_id.unwrap_or_default()),
             Err(refused) => (refused, String::new(), String::new()),
         };
@@ -152,7 +154,12 @@ impl Federation {
         self.reply(caller, ask, reply::Body::PairingTaken(taken));
     }
 
-    async fn receive_claim(&self, caller: Caller, claim: &[u8], pairing: &Pairing) -> Result<StoredClaim, Outcome> {
+    async fn receive_claim(
+        &self,
+        caller: Caller,
+        claim: &proto::PairingClaim,
+        pairing: &Pairing,
+    ) -> Result<StoredClaim, Outcome> {
         let now = time::now();
         let claims = &self.claims;
         // `None` if the link has closed meanwhile: there is no tenant to charge.
@@ -162,7 +169,7 @@ impl Federation {
             permit = tenant.and_then(|tenant| claims.take(&tenant, now));
             permit.is_some()
         };
-        let taken = pairing.receive_claim(claim, has_quota, now).await;
+        let taken = pairing.receive_claim(&claim.claim, Duration::from_millis(claim.age_ms), has_quota, now).await;
         match (&taken, permit) {
             (Ok(_), Some(permit)) => {
                 self.metrics.federation.claims_received.inc();

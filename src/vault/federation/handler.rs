@@ -33,6 +33,7 @@ impl FederationHandler for Parts {
         let pairing = self.pairing.clone();
         match body {
             Body::Deliver(deliver) => self.receive_request(caller, *deliver),
+            Body::VaultRank(report) => self.receive_rank(caller, report),
             Body::Locate(locate) => {
                 self.context.spawn(async move { context.federation.answer_locate(caller, ask, locate).await });
             }
@@ -103,12 +104,18 @@ impl FederationHandler for Parts {
 
     fn cluster_up(&self, cluster: &ClusterName) {
         self.context.federation.absent_vaults.lock().remove_cluster(cluster);
-        self.vaults.for_each(VaultState::handle_federation_notice);
+        self.vaults.for_each(|state, context| {
+            self.context.federation.repeat_rank(cluster, state);
+            state.handle_federation_notice(context);
+        });
     }
 
     fn cluster_down(&self, cluster: &ClusterName) {
         let lost = Remote::Cluster(cluster.clone());
-        self.vaults.for_each(|state, context| state.handle_node_lost(&lost, context));
+        self.vaults.for_each(|state, context| {
+            state.handle_node_lost(&lost, context);
+            state.handle_gone_from(cluster, context);
+        });
     }
 }
 

@@ -1,10 +1,11 @@
 //! Looks up vaults in federated clusters, and answers the lookups of calling clusters.
 
+use std::future::ready;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::stream::FuturesUnordered;
+use futures::stream::{self, BoxStream, FuturesUnordered};
 
 use crate::cluster::convert;
 use crate::cluster::federation_api::{Caller, ClusterAnswer, ClusterName};
@@ -12,16 +13,21 @@ use crate::cluster::index::Topic;
 use crate::cluster::links::AskError;
 use crate::cluster::presence::Located;
 use crate::cluster::proto::{self, Locate, frame::Body, reply};
+use crate::domain::clock::Epoch;
 use crate::domain::ids::VaultId;
 use crate::domain::principal::{Kind, Liveness, Principal};
 use crate::observe::metrics::{ClusterLabel, count};
 use crate::runtime::time;
+use crate::vault::state::Rank;
 
 use super::Federation;
 
+/// The sessions of a vault in federated clusters, as these report them.
+pub type Reports<'a> = BoxStream<'a, (ClusterName, Rank)>;
+
 impl Federation {
-    /// The key that owns a name according to a federated cluster, and that cluster. Clusters that cannot be reached are
-    /// ignored. If the name is bound in this cluster, none is asked: no other cluster can take the name away.
+    /// The key that owns a name according to a federated cluster whose bindings this one lacks, and that cluster. Those
+    /// that cannot be reached are ignored. If the name is bound in this cluster, none is asked.
     ///
     /// The report cannot be verified, because any cluster can create a key and sign the name with it. It is believed
     /// because a wrong refusal can be undone by removing that cluster, while a wrong binding is permanent.
@@ -53,17 +59,18 @@ impl Federation {
         self.metrics.federation.unanswered.get_or_create(&ClusterLabel { peer: cluster.to_string() }).inc();
     }
 
-    /// The federated cluster that has the vault with the highest liveness, if one replies in time.
-    pub async fn find_vault(&self, vault: &VaultId) -> Option<(Liveness, ClusterName)> {
+    /// The federated cluster that has the vault with the highest liveness, if one replies in time. The first socket ends
+    /// the wait. A more distant cluster may have a newer one, so this also returns all reports, including later ones.
+    pub async fn find_vault<'a>(&'a self, vault: &'a VaultId) -> (Option<(Liveness, ClusterName)>, Reports<'a>) {
         let lookups = &self.metrics.federation.lookups;
-        let client = self.cluster.federation.client.get()?;
+        let Some(client) = self.cluster.federation.client.get() else { return (None, stream::empty().boxed()) };
         let mut clusters = client.serving_clusters();
         clusters.retain(|cluster| !self.cluster.copies.is_in_conflict(cluster, &Principal::vault(vault.as_str())));
         let now = time::monotonic();
         clusters.retain(|cluster| !self.absent_vaults.lock().contains(vault, cluster, now));
         if clusters.is_empty() {
             count(lookups, "known");
-            return None;
+            return (None, stream::empty().boxed());
         }
         let ask = |cluster: ClusterName| async move {
             let principal = Principal::vault(vault.as_str());
@@ -75,7 +82,7 @@ impl Federation {
         let mut busy = false;
         while let Some((answer, cluster)) = asked.next().await {
             match answer {
-                ClusterAnswer::Serves(liveness, _) => best = best.max(Some((liveness, cluster))),
+                ClusterAnswer::Serves(liveness, epoch) => best = best.max(Some(((liveness, epoch), cluster))),
                 // Not cached, so it is asked for the vault again the next time.
                 ClusterAnswer::Busy => busy = true,
                 ClusterAnswer::Absent => self.cache_absence(vault, &cluster),
@@ -84,7 +91,7 @@ impl Federation {
                     self.cache_absence(vault, &cluster);
                 }
             }
-            if matches!(best, Some((Liveness::Live, _))) {
+            if matches!(best, Some(((Liveness::Live, _), _))) {
                 break;
             }
         }
@@ -94,7 +101,14 @@ impl Federation {
             (None, false) => "absent",
         };
         count(lookups, outcome);
-        best
+        let later = asked.filter_map(|(answer, cluster)| {
+            ready(match answer {
+                ClusterAnswer::Serves(liveness, epoch) => Some((cluster, (liveness, epoch))),
+                _ => None,
+            })
+        });
+        let reports = stream::iter(best.clone().map(|(rank, cluster)| (cluster, rank))).chain(later);
+        (best.map(|((liveness, _), cluster)| (liveness, cluster)), reports.boxed())
     }
 
     /// Caches that the cluster does not have the vault, so that it is not asked again for a while.
@@ -119,12 +133,12 @@ impl Federation {
         let listing = self.cluster.index.list(Topic::Watchers, principal.hash());
         for is_last in [false, true] {
             let registrations = self.callers.lock().registrations();
-            let liveness = match presence.session(principal) {
-                Some((_, liveness)) => Some(liveness),
+            let rank = match presence.session(principal) {
+                Some((epoch, liveness)) => Some((liveness, epoch)),
                 None => match presence.locate(principal).await {
-                    Located::At { liveness, .. } => Some(liveness),
+                    Located::At { liveness, epoch, .. } => Some((liveness, epoch)),
                     // The vault's requests wait in this cluster.
-                    Located::Lost(_) => Some(Liveness::Waiting),
+                    Located::Lost(_) => Some((Liveness::Waiting, Epoch::default())),
                     Located::Absent => None,
                     Located::Unreachable => {
                         return self.reply(caller, ask, reply::Body::Failed("a node is silent".to_owned()));
@@ -134,15 +148,16 @@ impl Federation {
             // The lock is held until the reply is queued, so that the notice of a vault that registers later follows
             // the reply.
             let mut callers = self.callers.lock();
-            if liveness.is_none() {
+            if rank.is_none() {
                 if callers.registrations() != registrations && !is_last {
                     continue;
                 }
                 callers.watch(caller, &VaultId::from(&*principal.name), time::monotonic());
                 callers.keep_listed(listing, time::monotonic());
             }
+            let (liveness, epoch) = rank.unzip();
             let standing = liveness.map_or(proto::Standing::Unspecified, convert::liveness).into();
-            let located = proto::Located { standing, ..proto::Located::default() };
+            let located = proto::Located { standing, epoch: epoch.unwrap_or_default().0, ..proto::Located::default() };
             return self.reply(caller, ask, reply::Body::Located(located));
         }
     }

@@ -6,17 +6,20 @@
 //! |---|---|
 //! | `handler` | requests of callers, and outcomes of requests that were sent to federated clusters |
 //! | `lookup` | looks up a vault in federated clusters, and answers the lookups of callers |
+//! | `moves` | reports of sessions that begin and end, by which requests follow a vault to another cluster |
 //! | `quota` | memory quota for the requests of calling clusters |
 //! | `claims` | pairing claims that are forwarded to the cluster of their vault |
 
 mod claims;
 mod handler;
 mod lookup;
+mod moves;
 mod quota;
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
 use crate::cluster::Cluster;
 use crate::cluster::federation_api::{Caller, ClusterName};
@@ -46,6 +49,8 @@ pub struct Federation {
     queries: Semaphores<ClusterName, MAX_QUERIES>,
     callers: Mutex<Callers>,
     claims: CallerClaims,
+    /// Permits for the reports of callers that are being passed on.
+    reports: Arc<Semaphore>,
     log: Mutex<LogLimiter>,
 }
 
@@ -59,6 +64,7 @@ impl Federation {
             queries: Semaphores::default(),
             callers: Mutex::new(Callers::new(bytes)),
             claims: CallerClaims::default(),
+            reports: Arc::new(Semaphore::new(moves::MAX_REPORTS)),
             log: Mutex::new(LogLimiter::once_a_minute()),
         }
     }

@@ -114,6 +114,15 @@ impl Pairing {
     /// # Errors
     /// [`PairingError`].
     pub async fn pending_claims(&self, vault: &VaultId, now: Millis) -> Result<Vec<Bytes>, PairingError> {
+        self.pending(vault, now).await?.iter().map(|found| payload(&found.value)).collect()
+    }
+
+    /// The pending claims of a vault, oldest first.
+    pub(super) async fn pending(
+        &self,
+        vault: &VaultId,
+        now: Millis,
+    ) -> Result<Vec<StoredRecord<StoredClaim>>, PairingError> {
         let mut ids = Vec::new();
         for tag in [Queue::Invited(vault), Queue::Named(vault)].iter().filter_map(Queue::tag) {
             ids.extend(
@@ -121,10 +130,10 @@ impl Pairing {
             );
         }
         let found = try_join_all(ids.iter().map(|id| self.claim(id, now))).await?;
-        let mut claims: Vec<_> = found.into_iter().flatten().map(|found| found.value).collect();
-        claims.retain(|claim| claim.status == ClaimStatus::Pending);
-        claims.sort_by(|a, b| (a.received_at, &a.claim_id).cmp(&(b.received_at, &b.claim_id)));
-        claims.iter().map(payload).collect()
+        let mut claims: Vec<_> = found.into_iter().flatten().collect();
+        claims.retain(|claim| claim.value.status == ClaimStatus::Pending);
+        claims.sort_by_cached_key(|claim| (claim.value.received_at, claim.value.claim_id.clone()));
+        Ok(claims)
     }
 
     /// Handles a `pairing_result` frame from a socket that is registered for `socket_vault`, if it is registered.
@@ -248,7 +257,7 @@ impl Pairing {
     }
 
     /// Removes a claim from its queue, if it is in one.
-    async fn dequeue(&self, claim_id: &str, now: Millis) -> Result<(), PairingError> {
+    pub(super) async fn dequeue(&self, claim_id: &str, now: Millis) -> Result<(), PairingError> {
         let Some(found) = records::read::<bool>(self.records(), QUEUED, claim_id, now).await? else { return Ok(()) };
         let StoredRecord { tag, version, expires, .. } = found;
         let header = RecordHeader { kind: QUEUED, id: claim_id, tag: &tag, replaces: version, expires };

@@ -2,13 +2,15 @@
 //! asked for the decision whenever the agent polls. A copy is stored in this cluster, so that the agent can poll at any
 //! node; a node of an older version takes it for a pending claim.
 
+use std::time::Duration;
+
 use super::claims::is_limit_reached;
 use super::{Pairing, PairingError, PairingResponse};
 use crate::cluster::proto::pairing_taken::Outcome;
 use crate::domain::clock::Millis;
 use crate::domain::ids::VaultId;
 use crate::wire::dcp::claim::Claim;
-use crate::wire::dcp::stored_claim::{ClaimStatus, SentTo, StoredClaim, claim_id};
+use crate::wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus, SentTo, StoredClaim, claim_id};
 
 /// The result of offering a claim to other clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +85,26 @@ impl Pairing {
         Ok(Some(copy))
     }
 
+    /// Sends the claims that wait here for a vault to the cluster in which it has registered.
+    ///
+    /// # Errors
+    /// [`PairingError`].
+    pub async fn forward_pending(&self, vault: &VaultId, now: Millis) -> Result<(), PairingError> {
+        let Some(_permit) = self.inner.in_progress.take_one(format!("forwarded/{vault}"), 1) else { return Ok(()) };
+        for mut found in self.pending(vault, now).await? {
+            let stored = &mut found.value;
+            if let Ok(claim) = Claim::verify(stored.claim.get().as_bytes(), Millis(stored.received_at))
+                && claim.vault_id.as_ref() == Some(vault)
+                && let ForwardResult::Accepted(sent_to, _) = self.inner.vaults.forward_claim(&claim).await
+            {
+                stored.sent_to = Some(sent_to);
+                self.store_claim(stored, found.version).await?;
+                self.dequeue(&stored.claim_id, now).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// The claim of that id. If another cluster has it and the copy here is pending, that cluster is asked for the
     /// decision.
     pub(super) async fn refresh_claim(&self, claim_id: &str, now: Millis) -> Result<Option<StoredClaim>, PairingError> {
@@ -97,18 +119,20 @@ impl Pairing {
         Ok(Some(found.value))
     }
 
-    /// Accepts a claim from another cluster for a vault of this one. `has_quota` checks that cluster's quota, and is
-    /// called last.
+    /// Accepts a claim that has waited in another cluster for `age`, for a vault of this one. `has_quota` checks that
+    /// cluster's quota, and is called last.
     ///
     /// # Errors
     /// The reason, as that cluster is told it.
     pub async fn receive_claim(
         &self,
         body: &[u8],
+        age: Duration,
         has_quota: impl FnOnce() -> bool + Send,
         now: Millis,
     ) -> Result<StoredClaim, Outcome> {
-        let claim = Claim::verify(body, now).map_err(|_| Outcome::Unfit)?;
+        let received_at = Millis(now.0.saturating_sub(age.min(CLAIM_TIMEOUT).as_millis() as u64));
+        let claim = Claim::verify(body, received_at).map_err(|_| Outcome::Unfit)?;
         let invited = self.vault_of_invite(&claim.invite_id, now).await.map_err(|_| Outcome::Unavailable)?;
         let is_known = match (&invited, &claim.vault_id) {
             (Some(_), _) => true,
@@ -130,8 +154,9 @@ impl Pairing {
     /// # Errors
     /// [`PairingError`].
     pub async fn claim_of_caller(&self, claim_id: &str, now: Millis) -> Result<Option<Decision>, PairingError> {
-        let found = self.claim(claim_id, now).await?;
-        Ok(found.map(|found| Decision { status: found.value.status, agent_id: found.value.agent_id }))
+        // The claim may have followed its vault to yet another cluster.
+        let found = self.refresh_claim(claim_id, now).await?;
+        Ok(found.map(|found| Decision { status: found.status, agent_id: found.agent_id }))
     }
 }
 
@@ -188,8 +213,9 @@ mod tests {
     #[tokio::test]
     async fn a_claim_from_another_cluster_stays_if_its_vault_belongs_here_and_there_is_room() {
         let fixture = Fixture::new();
-        let receive =
-            async |body: Vec<u8>, has_quota: bool| fixture.pairing.receive_claim(&body, || has_quota, NOW).await;
+        let receive = async |body: Vec<u8>, has_quota: bool| {
+            fixture.pairing.receive_claim(&body, Duration::ZERO, || has_quota, NOW).await
+        };
         let here = || claim("inv_1", Some("vault_demo01"));
         assert!(matches!(receive(here(), false).await, Err(Outcome::Full)));
         assert!(matches!(receive(claim("inv_1", AWAY), true).await, Err(Outcome::NotHere)));
@@ -202,5 +228,13 @@ mod tests {
             assert!(receive(here(), true).await.is_ok());
         }
         assert!(matches!(receive(here(), true).await, Err(Outcome::Full)), "as many as of agents of this cluster");
+    }
+
+    #[tokio::test]
+    async fn a_claim_may_have_waited_in_another_cluster_for_as_long_as_claims_last() {
+        let (fixture, body) = (Fixture::new(), claim("inv_1", Some("vault_demo01")));
+        for (age, is_taken) in [(CLAIM_TIMEOUT, true), (2 * CLAIM_TIMEOUT, false)] {
+            assert_eq!(fixture.pairing.receive_claim(&body, age, || true, NOW.plus(age)).await.is_ok(), is_taken);
+        }
     }
 }

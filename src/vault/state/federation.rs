@@ -1,8 +1,9 @@
 //! Federation: requests for vaults in other clusters, and requests from other clusters.
 //!
 //! Federated clusters are asked for a vault once no node of this cluster has it, or an answer. One that has the vault
-//! is then sent requests like a node, but any session in this cluster outranks its session. For a request from a
-//! calling cluster, the node that receives it is the origin, and routes it within this cluster only.
+//! is then sent requests like a node, until a node of this cluster or [another cluster](super::moves) has a newer
+//! session. For a request from a calling cluster, the node that receives it is the origin, and routes it within this
+//! cluster only.
 
 use std::time::Duration;
 
@@ -23,8 +24,8 @@ use super::{Context, Effect, RETRY_INTERVAL, Rank, Route, VaultState};
 /// How long requests are sent to a federated cluster that has reported the vault, before the vault is looked up again.
 const FEDERATION_ROUTE_TTL: Duration = Duration::from_secs(30);
 
-/// The rank of a session in another cluster: below any session in this one.
-const FEDERATION_RANK: Rank = (Liveness::Waiting, Epoch(0));
+/// The rank of a route to another cluster: below any session in this one that is not suspended.
+pub(super) const FEDERATION_RANK: Rank = (Liveness::Waiting, Epoch(0));
 
 /// The state of lookups in other clusters.
 #[derive(Debug, Default)]
@@ -33,7 +34,7 @@ pub(super) struct FederationLookup {
     /// Requests that are given up if no other cluster has the vault.
     requests: Vec<(RequestId, RecordId)>,
     /// When the federated cluster to which the route leads reported the vault.
-    found_at: Millis,
+    pub(super) found_at: Millis,
 }
 
 impl VaultState {
@@ -59,7 +60,7 @@ impl VaultState {
         }
     }
 
-    fn ask_federation(&mut self, context: &mut Context<'_>) {
+    pub(super) fn ask_federation(&mut self, context: &mut Context<'_>) {
         if !std::mem::replace(&mut self.federation_lookup.is_pending, true) {
             context.effects.push(Effect::AskFederation);
         }
@@ -69,6 +70,7 @@ impl VaultState {
     /// none.
     pub fn handle_federation_lookup(&mut self, found: Option<(Liveness, ClusterName)>, context: &mut Context<'_>) {
         self.federation_lookup.is_pending = false;
+        self.resume_unless(found.as_ref().map(|(liveness, _)| *liveness), context);
         let requests = std::mem::take(&mut self.federation_lookup.requests);
         // If two clusters both only wait for the vault, neither may send its requests to the other.
         let waits = self.waiting_until.is_some() || self.lost_until.is_some_and(|until| until > context.monotonic);
@@ -143,6 +145,10 @@ impl VaultState {
         }
         if self.has_no_room(&received.submitter, received.frame.len(), context) {
             return self.refuse_to(caller, &request, id, &Refusal::Full, context);
+        }
+        if matches!(self.route, Route::At(Remote::Cluster(_), _)) && !context.alone {
+            // The caller may have heard of a session at another node of this cluster before this node has.
+            self.route = Route::Unknown;
         }
         self.insert(new_record(ReceivedRecord { accepted: false, ..received }, context), context);
         self.route_request(&request, id, context);

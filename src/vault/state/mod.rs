@@ -20,9 +20,11 @@
 //! | `registered_at`, `higher_rank` and `handover_done` of other nodes | `handover` |
 //! | `located`, `answer_not_found`, `outranked`, `node_lost`, `link_up`, `send_failed`, `timer` | `routing` |
 //! | `federated_request`, `federation_lookup`, `federation_notice` | `federation` |
+//! | `rank_in` and `gone_from` of other clusters | `moves` |
 
 mod federation;
 mod handover;
+mod moves;
 mod outcomes;
 mod requests;
 mod routing;
@@ -194,6 +196,7 @@ pub struct VaultState {
     /// [`Context::pauses`] when this node last asked the others for the newest session.
     pauses: u64,
     federation_lookup: federation::FederationLookup,
+    moves: moves::Moves,
     /// Reconnect grace after the loss of the vault's node: requests wait until then.
     lost_until: Option<Millis>,
     /// When [`VaultState::handle_timer`] is due.
@@ -230,6 +233,7 @@ impl VaultState {
             route: Route::Unknown,
             pauses: 0,
             federation_lookup: federation::FederationLookup::default(),
+            moves: moves::Moves::default(),
             lost_until: None,
             timer_at: None,
             retry_answers_at: None,
@@ -250,7 +254,7 @@ impl VaultState {
 
     /// Whether a live socket of the vault is registered here.
     pub fn has_socket(&self) -> bool {
-        self.sessions.iter().any(|session| session.outbox.is_some())
+        self.sockets().next().is_some()
     }
 
     /// Whether this node is the vault's home: it has a session here, or requests wait here for it to reconnect.
@@ -332,6 +336,6 @@ impl VaultState {
     pub fn is_idle(&self, now: Millis) -> bool {
         /// How long an unused route is remembered.
         const ROUTE_TTL: Duration = Duration::from_secs(60);
-        !self.is_home() && self.records.is_empty() && now >= self.last_used.plus(ROUTE_TTL)
+        !self.is_home() && !self.is_suspended() && self.records.is_empty() && now >= self.last_used.plus(ROUTE_TTL)
     }
 }

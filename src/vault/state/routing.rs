@@ -239,6 +239,7 @@ impl VaultState {
         self.retry_answers(context);
         self.end_handover_wait(context);
         self.flush_backlog(context);
+        self.check_suspended(context);
         if let Some(until) = self.waiting_until.filter(|_| self.sessions.is_empty()) {
             if until <= context.monotonic {
                 return self.end_grace(context);

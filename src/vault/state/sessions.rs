@@ -28,6 +28,7 @@ impl VaultState {
     pub fn handle_session_opened(&mut self, session: Session, context: &mut Context<'_>) {
         self.last_used = context.monotonic;
         self.last_activity = context.monotonic;
+        self.sessions.append(&mut self.moves.suspended);
         self.sessions.retain(|known| known.number != session.number);
         // Probe the older sockets: they may be dead without having closed. If so, their requests go to the new session.
         self.sockets().for_each(|(_, outbox)| outbox.probe());
@@ -57,8 +58,8 @@ impl VaultState {
 
     /// The vault's name is now bound to `key`. Sends `refusal` to the sessions of other keys, and ends them.
     pub fn handle_key_bound(&mut self, key: &[u8], refusal: &Utf8Bytes, context: &mut Context<'_>) {
-        let revoked: SmallVec<[u64; 4]> = self.sessions.iter().filter(|s| s.key != key).map(|s| s.number).collect();
-        for outbox in self.sessions.iter().filter(|s| s.key != key).filter_map(|s| s.outbox.as_ref()) {
+        let revoked: SmallVec<[u64; 4]> = self.sessions().filter(|s| s.key != key).map(|s| s.number).collect();
+        for outbox in self.sessions().filter(|s| s.key != key).filter_map(|s| s.outbox.as_ref()) {
             // A refused frame means that the socket is closing.
             outbox.text(refusal.clone()).unwrap_or_default();
         }
@@ -67,6 +68,7 @@ impl VaultState {
 
     /// Ends several sessions at once, so that none of them is sent the unanswered requests of another.
     fn end_sessions(&mut self, numbers: &[u64], permanent: bool, context: &mut Context<'_>) {
+        self.moves.suspended.retain(|session| !numbers.contains(&session.number));
         let before = self.sessions.len();
         let rank = self.rank();
         self.sessions.retain(|session| !numbers.contains(&session.number));
@@ -167,7 +169,7 @@ impl VaultState {
     }
 
     /// Tells the presence owners the highest rank here.
-    fn announce(&mut self, context: &mut Context<'_>) {
+    pub(super) fn announce(&mut self, context: &mut Context<'_>) {
         let Some((liveness, epoch)) = self.rank() else { return };
         if epoch < self.epoch {
             context.effects.push(Effect::ReleasePresence(self.epoch));
@@ -220,7 +222,7 @@ impl VaultState {
     /// Whether the vault's sockets here have missed their heartbeats. Always false if a newer socket is registered
     /// elsewhere, because that one gets the heartbeats.
     pub fn is_silent(&self, now: Millis) -> bool {
-        let gets_heartbeats = self.has_socket() && !matches!(self.route, Route::At(..));
+        let gets_heartbeats = self.has_socket() && !self.is_suspended() && !matches!(self.route, Route::At(..));
         gets_heartbeats && self.last_activity.plus(HEARTBEAT_TIMEOUT) < now
     }
 
@@ -237,17 +239,17 @@ impl VaultState {
     }
 
     pub fn is_registered(&self, number: u64) -> bool {
-        self.sessions.iter().any(|session| session.number == number)
+        self.sessions().any(|session| session.number == number)
     }
 
-    /// The vault's sessions here, newest last.
+    /// The vault's sessions here, suspended or not, newest last.
     pub fn sessions(&self) -> impl Iterator<Item = &Session> {
-        self.sessions.iter()
+        self.moves.suspended.iter().chain(&self.sessions)
     }
 
     /// The outboxes of the vault's sockets here, newest last.
     pub fn sockets(&self) -> impl Iterator<Item = (u64, &Outbox)> {
-        self.sessions.iter().filter_map(|session| Some((session.number, session.outbox.as_ref()?)))
+        self.sessions().filter_map(|session| Some((session.number, session.outbox.as_ref()?)))
     }
 
     /// Whether the socket of that number has unanswered requests.

@@ -75,9 +75,11 @@ impl Vaults {
             }
             Effect::HoldPresence(epoch, liveness) => {
                 context.cluster.presence.announce(&Principal::vault(vault.as_str()), epoch, liveness);
+                context.federation.report_rank(state);
             }
             Effect::ReleasePresence(epoch) => {
                 context.cluster.presence.withdraw(&Principal::vault(vault.as_str()), epoch);
+                context.federation.report_rank(state);
             }
             Effect::IndexRequest(request) => self.index_request(request, vault),
             Effect::UnindexRequest(request) => self.unindex_request(&request, &vault),

@@ -58,6 +58,8 @@ pub struct Claim {
     pub agent_version: Option<String>,
     /// The claim exactly as sent, unknown members included.
     pub submitted: Box<RawValue>,
+    /// The time with which its timestamp was compared.
+    pub received_at: Millis,
 }
 
 impl Claim {
@@ -90,6 +92,7 @@ impl Claim {
             agent_public_key,
             agent_version: fields.text("agent_version").map(String::from),
             submitted: serde_json::from_slice(body).map_err(|_| ClaimError::MissingFields)?,
+            received_at: now,
         })
     }
 

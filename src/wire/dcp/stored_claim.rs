@@ -202,6 +202,7 @@ mod tests {
 
     fn stored(vault: Option<&str>) -> StoredClaim {
         let claim = Claim {
+            received_at: Millis::default(),
             invite_id: "inv_test123".into(),
             vault_id: Some("vault_of_claim".into()),
             agent_public_key: PublicKey([1; 32]),

@@ -2,10 +2,12 @@
 //! answered once, or end with an error.
 
 use serde_json::json;
+use waystation::domain::principal::Principal;
 
 use crate::support::cluster::{LONG_GRACE, expect_requests};
 use crate::support::federation::{federated_clusters_by_proxy, federation_link_is, is_federated};
 use crate::support::metrics::metric_is;
+use crate::support::regions::is_bound;
 use crate::support::{SEED, TcpProxy, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, registration};
 
 const NOT_CONNECTED: (&str, &str) = ("RELAY_VAULT_NOT_CONNECTED", "Vault vault_demo01 is not connected");
@@ -160,26 +162,6 @@ async fn requests_follow_a_vault_from_one_region_to_another_and_back() {
 }
 
 #[tokio::test]
-async fn a_vault_in_two_regions_gets_requests_in_the_region_of_the_agent() {
-    let regions = Regions::start(&[]).await;
-    let mut in_eu = TestVault::registered(regions.eu[1].public, VAULT, SEED).await;
-    let mut agent = TestAgent::connect(regions.us[0].public).await;
-    exchange(&mut agent, &mut in_eu, "req_1").await;
-    let mut in_us = TestVault::registered(regions.us[1].public, VAULT, SEED).await;
-    in_us.handed_over().await;
-    exchange(&mut agent, &mut in_us, "req_2").await;
-    let mut at_home = TestAgent::connect(regions.eu[0].public).await;
-    exchange(&mut at_home, &mut in_eu, "req_3").await;
-    // The vault's other socket takes over.
-    agent.ask(VAULT, "req_4").await;
-    in_us.expect_request("req_4").await;
-    in_us.close().await;
-    in_eu.expect_request("req_4").await;
-    in_eu.respond("req_4", "EjRW").await;
-    agent.expect_response("req_4").await;
-}
-
-#[tokio::test]
 async fn an_absent_vault_is_reported_although_another_cluster_is_silent_or_down() {
     let regions = Regions::start(&[("RELAY_FEDERATION_PEER_TIMEOUT", "3600")]).await;
     let mut agent = TestAgent::connect(regions.us[0].public).await;
@@ -216,6 +198,7 @@ async fn no_accepted_request_fails_when_the_node_with_the_link_drains() {
 async fn a_name_bound_to_a_key_in_one_region_requires_it_in_all_others() {
     let regions = Regions::start(&[]).await;
     TestVault::registered(regions.eu[1].public, VAULT, SEED).await.close().await;
+    is_bound(&regions.us, &Principal::vault(VAULT), SEED).await;
     for (n, node) in regions.us.iter().enumerate() {
         let mut stranger = TestVault::connect(node.public).await;
         stranger.send_frame("register", registration(VAULT, SEED + 1)).await;

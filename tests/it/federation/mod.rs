@@ -9,6 +9,7 @@ mod limits; // quotas of other clusters
 mod links; // how links begin and end
 mod lists; // own, repeated and missing regions in the list of clusters
 mod mailbox; // mailboxes of several clusters
+mod moves; // vaults that register in another region
 mod names; // key bindings of all regions
 mod offload; // blobs that move to another cluster
 mod offload_failures; // offers that fail midway

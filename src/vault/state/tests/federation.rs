@@ -203,7 +203,11 @@ fn the_vault_of_a_callers_request_is_looked_up_in_this_cluster_only() {
     // The vault was found in another cluster, where a caller's request must not be sent.
     let (mut node, _) = origin();
     found(&mut node, Some("as"));
-    assert_eq!(frames_to(&deliver(&mut node, 1, "r2"), &caller(1)), ["not here"]);
+    assert!(deliver(&mut node, 1, "r2").contains(&Effect::LocateVault { anew: false }), "it may have come back");
+    node.located(LookupResult::Absent);
+    let id = Agent::new(1).id("r2");
+    let effects = node.call(|state, context| state.handle_answer_not_found(&"r2".into(), id, context));
+    assert_eq!(frames_to(&effects, &caller(1)), ["not connected"]);
     assert_eq!(node.counters()[3], 1);
 }
 
@@ -346,4 +350,47 @@ fn a_cluster_times_out_if_a_request_expires_there_but_not_if_its_link_is_lost() 
         node.now = START.plus(TTL);
         assert_eq!(node.call(VaultState::expire).contains(&Effect::RecordTimeout(cluster("eu"))), !is_lost);
     }
+}
+
+fn reported(node: &mut Node, at: &str, liveness: Liveness, epoch: u64) -> Vec<Remote> {
+    let effects = node.call(|state, context| state.handle_rank_in(&cluster(at), (liveness, Epoch(epoch)), context));
+    let sent_to = |effect| if let Effect::SendFrame(to, Body::Deliver(_)) = effect { Some(to) } else { None };
+    effects.into_iter().filter_map(sent_to).collect()
+}
+
+/// A node whose socket of the epoch 5 has an unanswered request.
+fn home() -> (Node, Client, Agent) {
+    let (mut node, vault, agent) = (Node { federated: true, ..Node::alone() }, Client::new(), Agent::new(1));
+    drop(node.open(session(1, 5, &vault)));
+    drop(node.submit(agent.request("r1")));
+    assert_eq!(vault.received().len(), 1);
+    (node, vault, agent)
+}
+
+#[test]
+fn requests_follow_only_the_reports_of_higher_ranks() {
+    let (mut node, _vault, _agent) = home();
+    assert!(reported(&mut node, "us", Liveness::Live, 4).is_empty());
+    assert!(reported(&mut node, "us", Liveness::Polling, 9).is_empty());
+    assert_eq!(reported(&mut node, "us", Liveness::Live, 7), [remote_cluster("us")]);
+    assert!(reported(&mut node, "ap", Liveness::Live, 6).is_empty());
+    assert_eq!(reported(&mut node, "ap", Liveness::Live, 8), [remote_cluster("ap")]);
+}
+
+#[test]
+fn a_suspended_socket_is_served_again_only_when_no_other_cluster_has_one() {
+    let (mut node, vault, _agent) = home();
+    reported(&mut node, "us", Liveness::Live, 7);
+    drop(found(&mut node, Some("us")));
+    assert!(node.state.is_suspended() && vault.received().is_empty());
+    assert!(found(&mut node, None).contains(&Effect::HoldPresence(Epoch(5), Liveness::Live)));
+    assert_eq!(vault.received().len(), 1);
+}
+
+#[test]
+fn a_suspended_socket_that_closes_takes_no_request_back() {
+    let (mut node, _vault, _agent) = home();
+    reported(&mut node, "us", Liveness::Live, 7);
+    assert_eq!(node.close(1, false), []);
+    assert!(!node.state.is_registered(1) && !node.state.is_waiting());
 }

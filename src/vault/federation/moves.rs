@@ -1,0 +1,109 @@
+//! Tells federated clusters when a vault's session begins or ends, and passes their reports on to the nodes that know
+//! the vault.
+
+use std::sync::Arc;
+
+use crate::cluster::convert;
+use crate::cluster::federation_api::{Caller, ClusterName};
+use crate::cluster::index::Topic;
+use crate::cluster::proto::{VaultRank, frame::Body};
+use crate::domain::clock::Epoch;
+use crate::domain::ids::VaultId;
+use crate::domain::principal::{Liveness, Principal};
+use crate::runtime::time;
+use crate::vault::service::Parts;
+use crate::vault::state::VaultState;
+use crate::vault::vaults::Vaults;
+use crate::wire::dcp::stored_claim::CLAIM_TIMEOUT;
+
+use super::Federation;
+
+/// Most reports that are being passed on. Without its report, a vault is found when its older socket times out.
+pub const MAX_REPORTS: usize = 16_384;
+
+impl Federation {
+    /// Reports the vault's best session at this node to all linked clusters.
+    pub fn report_rank(&self, state: &VaultState) {
+        self.cluster.federation.linked_clusters().iter().for_each(|cluster| self.report_rank_to(cluster, state));
+    }
+
+    /// Repeats the report on a new link, if an older socket or a pairing claim may still wait in that cluster.
+    pub(super) fn repeat_rank(&self, cluster: &ClusterName, state: &VaultState) {
+        if state.rank().is_some_and(|(_, epoch)| time::now().since(epoch.time()) < CLAIM_TIMEOUT) {
+            self.report_rank_to(cluster, state);
+        }
+    }
+
+    fn report_rank_to(&self, cluster: &ClusterName, state: &VaultState) {
+        let client = self.cluster.federation.client.get();
+        let Some(client) = client.filter(|client| client.takes_copies(cluster) == Some(true)) else { return };
+        let (liveness, epoch) = state.rank().unwrap_or((Liveness::Waiting, Epoch::default()));
+        let report = VaultRank {
+            vault_id: state.vault().to_string(),
+            key: state.sessions().last().map(|session| session.key.clone()).unwrap_or_default(),
+            standing: convert::liveness(liveness).into(),
+            epoch: epoch.0,
+            cluster: String::new(),
+        };
+        // The link counts a frame that it refuses.
+        client.send(cluster, None, Body::VaultRank(report)).unwrap_or_default();
+    }
+}
+
+impl Parts {
+    /// Passes a caller's report on to the nodes that know the vault, and sends the vault its pairing claims.
+    pub(super) fn receive_rank(&self, caller: Caller, report: VaultRank) {
+        let federation = &self.context.cluster.federation;
+        let Some(identity) = federation.client.get().and_then(|client| client.caller_identity(caller)) else { return };
+        let Ok(permit) = self.context.federation.reports.clone().try_acquire_owned() else {
+            return self.context.metrics.drop_one("afar", "ranks");
+        };
+        // The key is copied, so as not to keep the whole batch in memory.
+        let report = VaultRank { cluster: identity, key: report.key.to_vec().into(), ..report };
+        let (vaults, pairing) = (self.vaults.clone(), self.pairing.clone());
+        self.context.spawn(async move {
+            let has_session = convert::liveness_from(report.standing()) > Some(Liveness::Waiting);
+            if vaults.spread_rank(&report, has_session).await
+                && has_session
+                && let Err(error) = pairing.forward_pending(&report.vault_id.as_str().into(), time::now()).await
+            {
+                tracing::debug!(%error, "could not send pairing claims to the cluster to which their vault has moved");
+            }
+            drop(permit);
+        });
+    }
+}
+
+impl Vaults {
+    /// Returns false if the report is about the session of a key that does not own the name in this cluster.
+    async fn spread_rank(self: &Arc<Self>, report: &VaultRank, has_session: bool) -> bool {
+        let cluster = &self.context.cluster;
+        let principal = Principal::vault(&report.vault_id);
+        // If the store fails, the report counts: each node also compares its key with that of its own sessions.
+        if has_session && matches!(cluster.claims.key_here(&principal).await, Ok(Some(key)) if key != report.key) {
+            return false;
+        }
+        self.handle_rank(report);
+        let nodes = cluster.index.nodes_with(Topic::Vault, principal.hash()).await;
+        for node in cluster.nodes().others().filter(|node| node.info.follows_vaults && nodes.contains(&node.run)) {
+            cluster.links.send(&node.run, Body::VaultRank(report.clone())).unwrap_or_default();
+        }
+        true
+    }
+
+    /// Handles the report of a federated cluster at this node.
+    pub fn handle_rank(self: &Arc<Self>, report: &VaultRank) {
+        let Some(from) = self.context.cluster.federation.cluster_with(&report.cluster) else { return };
+        let liveness = convert::liveness_from(report.standing()).unwrap_or(Liveness::Waiting);
+        if liveness > Liveness::Waiting {
+            self.context.federation.absent_vaults.lock().remove_at(&VaultId::from(report.vault_id.as_str()), &from);
+            // A session that opens here later then ranks higher, even if the clock of this node is behind.
+            self.context.cluster.claims.next_epoch(Epoch(report.epoch));
+        }
+        self.with_known(&report.vault_id, |state, context| {
+            if liveness == Liveness::Waiting || state.sessions().all(|session| session.key == report.key) {
+                state.handle_rank_in(&from, (liveness, Epoch(report.epoch)), context);
+            }
+        });
+    }
+}

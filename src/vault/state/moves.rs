@@ -1,0 +1,111 @@
+//! Vaults that move between clusters. As between nodes, requests go to the session of the highest rank.
+//!
+//! Sessions that one in another cluster outranks are *suspended*: they stay open, but their node acts as if it did not
+//! have the vault. Other nodes and clusters then find the newer session by their usual look-ups, even those of older
+//! releases. The suspension ends when no other cluster serves the vault as well as these sessions would.
+
+use std::time::Duration;
+
+use crate::cluster::federation_api::ClusterName;
+use crate::cluster::remote::Remote;
+use crate::domain::clock::Millis;
+use crate::domain::principal::Liveness;
+use crate::vault::record::Location;
+
+use super::federation::FEDERATION_RANK;
+use super::{Context, Rank, Route, Session, VaultState};
+
+/// How often a node with suspended sessions looks for the newer one, whose node may die without a word.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What a node knows of the vault's sessions in other clusters.
+#[derive(Debug, Default)]
+pub(super) struct Moves {
+    /// The last reported session of the cluster to which requests were routed.
+    followed: Option<(ClusterName, Rank)>,
+    /// Sorted by rank, the highest last. While there are any, the node has no other sessions.
+    pub suspended: Vec<Session>,
+    check_at: Millis,
+}
+
+impl VaultState {
+    /// A federated cluster reports a session of this rank. Requests go there, unless a higher one is known.
+    pub fn handle_rank_in(&mut self, cluster: &ClusterName, rank: Rank, context: &mut Context<'_>) {
+        if rank.0 == Liveness::Waiting {
+            return self.handle_gone_from(cluster, context);
+        }
+        // If the clocks of the two clusters differ, a dead socket here may seem to be the newer one.
+        self.sockets().for_each(|(_, outbox)| outbox.probe());
+        if self.highest_known_rank() >= Some(rank) {
+            return;
+        }
+        let there = Remote::Cluster(cluster.clone());
+        for record in self.records.values_mut().flatten() {
+            if record.is_open() && record.is_in_federation() && !record.is_located_at(&there) {
+                record.set_location(Location::Unknown);
+            }
+        }
+        self.moves.followed = Some((cluster.clone(), rank));
+        (self.lost_until, self.federation_lookup.found_at) = (None, context.monotonic);
+        if !self.is_home() {
+            self.route = Route::At(there, FEDERATION_RANK);
+            return self.route_requests(context);
+        }
+        self.moves.suspended.append(&mut self.sessions);
+        self.moves.check_at = context.monotonic.plus(CHECK_INTERVAL);
+        self.move_to(there, FEDERATION_RANK, context);
+        self.check_suspended(context);
+    }
+
+    /// A session in a federated cluster has ended, or the link to that cluster has.
+    pub fn handle_gone_from(&mut self, cluster: &ClusterName, context: &mut Context<'_>) {
+        self.moves.followed.take_if(|(followed, _)| followed == cluster);
+        self.moves.check_at = context.monotonic;
+        self.check_suspended(context);
+    }
+
+    /// Whether the sessions here get no requests, because another cluster has a newer one.
+    pub fn is_suspended(&self) -> bool {
+        !self.moves.suspended.is_empty()
+    }
+
+    fn highest_known_rank(&self) -> Option<Rank> {
+        let routed = match (&self.route, &self.moves.followed) {
+            (Route::At(Remote::Cluster(at), _), Some((followed, rank))) if at == followed => Some(*rank),
+            (Route::At(_, rank), _) => Some(*rank),
+            _ => None,
+        };
+        routed.max(self.sessions().last().map(Session::rank))
+    }
+
+    /// Asks the federated clusters for the vault if sessions are suspended and that is due.
+    pub(super) fn check_suspended(&mut self, context: &mut Context<'_>) {
+        if !self.is_suspended() {
+            return;
+        }
+        if self.moves.check_at <= context.monotonic {
+            self.moves.check_at = context.monotonic.plus(CHECK_INTERVAL);
+            self.ask_federation(context);
+        }
+        self.set_timer(self.moves.check_at.since(context.monotonic), context);
+    }
+
+    /// Serves the suspended sessions again if they are more live than what a look-up has found in other clusters.
+    pub(super) fn resume_unless(&mut self, found: Option<Liveness>, context: &mut Context<'_>) {
+        let Some(rank) = self.moves.suspended.last().map(Session::rank).filter(|rank| Some(rank.0) > found) else {
+            return;
+        };
+        self.sessions.append(&mut self.moves.suspended);
+        (self.lost_until, self.last_activity) = (None, context.monotonic);
+        self.announce(context);
+        if matches!(&self.route, Route::At(Remote::Node(_), there) if *there > rank) {
+            return;
+        }
+        self.route = Route::Unknown;
+        for record in self.records.values_mut().flatten().filter(|record| record.is_open()) {
+            record.set_location(Location::Local(None));
+        }
+        self.flush(context);
+        self.find_higher_rank(context);
+    }
+}
