@@ -31,6 +31,7 @@ use crate::cluster::links::stream::{NodeStream, Origin};
 use crate::cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
 use crate::cluster::quota::{CallingRelay, Permit, Permits, Tenant};
 use crate::config::FederationAuth;
+use crate::domain::mailbox::MailboxKey;
 use crate::security::federation_tls::handshake_error_label;
 use crate::security::quota::Quota;
 
@@ -163,10 +164,17 @@ impl Federation for Service {
 
     async fn pull(&self, request: Request<PullRequest>) -> Result<Response<PullPage>, Status> {
         let (requester, PullRequest { hello, node, what, small_only }) = Requester::of(request);
-        let (_, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("pulls", &self.inner.inbound.pulls, &tenant)?;
         let store = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
         let mut what = what.ok_or_else(|| Status::invalid_argument("no request"))?;
+        // An older release does not ask whether its reader owns the mailbox in this cluster too.
+        if !hello.is_current()
+            && let Ok(mailbox) = what.mailbox[..].try_into().map(MailboxKey)
+            && self.inner.cluster.copies.has_other_owner_at(&Names::of(&hello).to_string(), &mailbox)
+        {
+            return Err(Status::unavailable("this cluster gives the mailbox to another key"));
+        }
         // A request by position need not have a byte limit.
         let asked = if what.bytes == 0 && !what.at.is_empty() { LARGE_PAGE_BYTES } else { what.bytes };
         let wanted = asked.min(if small_only { SMALL_PAGE_BYTES } else { LARGE_PAGE_BYTES });

@@ -199,10 +199,19 @@ pub async fn narrow_connection(node: &TestNode) -> Channel {
 
 /// Like [`pull_unread`], on this connection.
 pub async fn pull_on(channel: Channel, at: &StoreId, what: proto::PullRequest) -> Result<Streaming<PullPage>, Status> {
+    pull_as(hello_of("remote"), channel, at, what).await
+}
+
+/// Like [`pull_on`], as the caller with this hello.
+pub async fn pull_as(
+    hello: Hello,
+    channel: Channel,
+    at: &StoreId,
+    what: proto::PullRequest,
+) -> Result<Streaming<PullPage>, Status> {
     let mut grpc = Grpc::new(channel).max_decoding_message_size(64 << 20);
     grpc.ready().await.unwrap();
-    let request =
-        PullRequest { hello: Some(hello_of("remote")), node: at.to_string(), what: Some(what), small_only: false };
+    let request = PullRequest { hello: Some(hello), node: at.to_string(), what: Some(what), small_only: false };
     let codec = ProstCodec::<PullRequest, PullPage>::default();
     Ok(grpc.server_streaming(Request::new(request), PathAndQuery::from_static(PULL), codec).await?.into_inner())
 }

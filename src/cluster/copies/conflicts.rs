@@ -83,6 +83,13 @@ impl Copies {
         self.peers.read().get(cluster).is_some_and(|peer| peer.conflicts.lock().names.contains(name))
     }
 
+    /// Whether the cluster with this identity gives this mailbox to another key.
+    #[must_use]
+    pub fn has_other_owner_at(&self, identity: &str, mailbox: &MailboxKey) -> bool {
+        let cluster = self.federation.cluster_with(identity);
+        cluster.is_some_and(|cluster| self.peer(&cluster).conflicts.lock().mailboxes.contains(mailbox))
+    }
+
     /// Whether any cluster gives this mailbox to another key.
     #[must_use]
     pub fn is_mailbox_in_conflict(&self, mailbox: &MailboxKey) -> bool {
