@@ -37,6 +37,8 @@ pub struct CopyQueue {
 #[derive(Default)]
 struct State {
     rows: VecDeque<Arc<Row>>,
+    /// How many of these rows [`CopyQueue::peek_new`] has returned.
+    peeked: usize,
     bytes: usize,
     old_bindings: Vec<Arc<Row>>,
     needs_confirmation: bool,
@@ -102,8 +104,16 @@ impl CopyQueue {
     /// Takes the rows that are to be sent at once.
     pub fn take_new(&self) -> Vec<Row> {
         let mut state = self.state.lock();
-        state.bytes = 0;
+        (state.bytes, state.peeked) = (0, 0);
         std::mem::take(&mut state.rows).into_iter().map(Arc::unwrap_or_clone).collect()
+    }
+
+    /// Returns each of those rows once, and leaves it in the queue.
+    pub fn peek_new(&self) -> Vec<Row> {
+        let mut state = self.state.lock();
+        let rows = state.rows.range(state.peeked..).map(|row| Row::clone(row)).collect();
+        state.peeked = state.rows.len();
+        rows
     }
 
     /// Takes the bindings that can wait for the next confirmation.

@@ -32,6 +32,9 @@ const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_s
 /// The pause after a batch, in which further rows gather.
 const BATCH_PAUSE: Duration = Duration::from_millis(50);
 
+/// How long new rows are held up while the sender waits for the other nodes of its own cluster.
+const MAX_HOLD_UP: Duration = Duration::from_millis(250);
+
 /// Most batches under way. They take a tenth of a second on a line of 10 Mbit/s.
 const MAX_BATCHES: usize = 4;
 
@@ -108,7 +111,25 @@ impl Sender {
             return Ok(());
         }
         self.peer.postponed.store(0, Ordering::Relaxed);
-        self.copies.raise_watermark(&self.cluster, epoch).await
+        self.keep_sending_during(self.copies.raise_watermark(&self.cluster, epoch)).await
+    }
+
+    /// Sends new rows while `work` waits for this node's cluster. A node that is cut off from that still binds names, and
+    /// the other cluster would give them away for good. The rows stay in the queue, so that they are sent again once
+    /// the reply can be merged.
+    async fn keep_sending_during<T>(&self, work: impl Future<Output = T>) -> T {
+        let sending = async {
+            loop {
+                sleep(MAX_HOLD_UP).await;
+                for batch in batches(self.queue.peek_new()) {
+                    self.copy(batch, false).await;
+                }
+            }
+        };
+        tokio::select! {
+            output = work => output,
+            never = sending => never,
+        }
     }
 
     async fn await_news(&self, at_most_until: Option<Instant>) {
@@ -141,21 +162,27 @@ impl Sender {
 
     /// Sends one batch, and merges the rows that the other cluster has kept instead.
     pub async fn send_batch(&self, rows: Vec<Row>, is_complete: bool) -> Result<(), StoreError> {
+        let mut agreed: HashSet<_> = rows.iter().filter_map(name_in).collect();
+        let mut kept = self.copy(rows, is_complete).await;
+        // The cluster may only dispute the names that it was sent just now.
+        kept.retain(|row| name_in(row).is_none_or(|name| agreed.remove(&name)));
+        agreed.iter().for_each(|name| self.peer.conflicts.lock().remove(name));
+        if kept.is_empty() { Ok(()) } else { self.keep_sending_during(self.merge_kept(kept)).await }
+    }
+
+    /// Has the other cluster store one batch, and returns the rows that it has kept instead.
+    async fn copy(&self, rows: Vec<Row>, is_complete: bool) -> Vec<Row> {
         // The semaphore is never closed.
         let _permit = self.batches.acquire().await;
-        let mut agreed: HashSet<_> = rows.iter().filter_map(name_in).collect();
         let count = rows.len();
         let rows = rows.into_iter().map(|row| proto::Row { row: Some(row) }).collect();
         let copied = self.ask(Body::CopyRows(CopyRows { rows, is_complete }), |reply| match reply {
             reply::Body::RowsCopied(copied) => Some(copied.kept),
             _ => None,
         });
-        let mut kept: Vec<_> = copied.await.into_iter().take(count).filter_map(|row| row.row).collect();
+        let kept = copied.await.into_iter().take(count).filter_map(|row| row.row).collect();
         self.copies.metrics.federation.rows_sent.inc_by(count as u64);
-        // The cluster may only dispute the names that it was sent just now.
-        kept.retain(|row| name_in(row).is_none_or(|name| agreed.remove(&name)));
-        agreed.iter().for_each(|name| self.peer.conflicts.lock().remove(name));
-        if kept.is_empty() { Ok(()) } else { self.merge_kept(kept).await }
+        kept
     }
 
     async fn merge_kept(&self, rows: Vec<Row>) -> Result<(), StoreError> {

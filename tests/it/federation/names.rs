@@ -17,6 +17,7 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_cluster::{FakeLink, hello_of, narrow_connection, patient_node, pull_as};
 use crate::support::fake_federation::FakeFederation;
 use crate::support::http::http;
+use crate::support::intercept::{Verdict, frames};
 use crate::support::mailbox::{TestMailbox, id, proof, proven_id, with};
 use crate::support::problems::listed;
 use crate::support::regions::{Regions, is_bound};
@@ -44,7 +45,11 @@ async fn bind(node: &TestNode, seed: u8) -> (TestVault, TestMailbox) {
 
 /// Binds a name as a region with a wrong clock would.
 async fn backdate(node: &TestNode, name: Principal, seed: u8) {
-    let binding = Binding { key: key(seed).public_key().0.to_vec().into(), bound_at: Epoch(1) };
+    bind_at(node, name, seed, Epoch(1)).await;
+}
+
+async fn bind_at(node: &TestNode, name: Principal, seed: u8, bound_at: Epoch) {
+    let binding = Binding { key: key(seed).public_key().0.to_vec().into(), bound_at };
     node.node().cluster.claims.take_over(&name, binding).await.unwrap();
 }
 
@@ -106,6 +111,24 @@ async fn a_name_that_two_keys_bound_during_a_break_goes_to_the_older_one() {
         exchange(&mut TestAgent::connect(node.public).await, &mut owner, &format!("req_{number}")).await;
     }
     spy.settle().await;
+}
+
+#[tokio::test]
+async fn a_node_that_is_cut_off_from_its_cluster_sends_new_bindings_although_one_is_disputed() {
+    let regions = Regions::start(&[2, 1], &[]).await;
+    let (cut_off, us) = (&regions[0][1], &regions[1][0]);
+    for node in &regions[0] {
+        frames(node, &node.node().cluster.services.cluster, |_, _| Verdict::Lose);
+    }
+    let claims = &cut_off.node().cluster.claims;
+    // The node has to catch up before it can settle a dispute.
+    claims.distrust().await;
+    let [disputed, later] = names();
+    backdate(us, disputed.clone(), OWNER).await;
+    bind_at(cut_off, disputed, STRANGER, claims.next_epoch(Epoch::default())).await;
+    until("the binding is disputed", || cut_off.node().metrics.federation.rows_sent.get() > 0).await;
+    bind_at(cut_off, later.clone(), OWNER, claims.next_epoch(Epoch::default())).await;
+    is_bound([us], &later, OWNER).await;
 }
 
 #[tokio::test]
