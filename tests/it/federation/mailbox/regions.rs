@@ -17,11 +17,13 @@ use crate::support::federation::federated_clusters;
 use crate::support::mailbox::{proof, proven_id};
 use crate::support::{TestNode, id, intercept, until_async};
 
-const WIDE: [(&str, &str); 4] = [
+const WIDE: [(&str, &str); 5] = [
     ("RELAY_RATE_LIMIT", "10000000"),
     ("RELAY_ADDRESS_RATE_LIMIT", "10000000"),
     ("RELAY_CONNECTION_RATE_LIMIT", "10000000"),
     ("RELAY_MAX_SENDER_SHARE", "1"),
+    // Some tests leave a client unread for as long as others need on a busy machine.
+    ("RELAY_WRITE_TIMEOUT_SECS", "3600"),
 ];
 
 pub struct Regions {
