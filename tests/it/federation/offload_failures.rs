@@ -276,8 +276,9 @@ async fn each_blob_is_stored_once_though_either_cluster_is_killed_during_an_offl
             _ => eu.kill_and_start().await,
         }
     }
-    metric_is(us.process.public, "waystation_mailbox_blobs", |count| count == 0.0).await;
     metric_is(eu.process.public, "waystation_mailbox_blobs", |count| count == MANY as f64).await;
+    // This comes second, because a node that has just started on PostgreSQL omits the count, which reads as zero.
+    metric_is(us.process.public, "waystation_mailbox_blobs", |count| count == 0.0).await;
     let mut recipient = TestMailbox::plain(us.process.public, &id('b')).await;
     let mut seen = Vec::new();
     for _ in 0..MANY {
