@@ -40,6 +40,7 @@ mod federation;
 mod identity;
 mod last_database;
 mod load;
+mod memory;
 mod move_in;
 mod noise_key;
 mod open_files;
@@ -152,7 +153,8 @@ impl Node {
     /// [`StartError`]; everything that had been started is stopped then.
     async fn open(config: &Config) -> Result<Self, StartError> {
         let supervisor = Supervisor::new();
-        let start = Start::new(config, supervisor.clone());
+        let config = memory::sized(config);
+        let start = Start::new(&config, supervisor.clone());
         let opened = start.run().await;
         if opened.is_err() {
             supervisor.stop(ABORT_TIMEOUT).await;

@@ -97,6 +97,7 @@ pub use table::gif::GifConfig;
 pub use table::gossip::GossipConfig;
 pub use table::limits::Limits;
 pub use table::mailbox::{MailboxConfig, NoiseConfig};
+pub use table::memory::MemoryConfig;
 pub use table::node::RocksConfig;
 pub use table::observe::{LogConfig, MetricsConfig};
 pub use table::p2p::P2pConfig;
@@ -143,6 +144,8 @@ pub struct Config {
     pub outbound_roots: Arc<RootCertStore>,
     /// Limits for clients.
     pub limits: Limits,
+    /// The size of the node's memory, and its budget for bytes in transit.
+    pub memory: MemoryConfig,
     /// Admission by tokens; `None`: everybody is admitted.
     pub auth: Option<AuthConfig>,
     /// Time-out of a drain before the process exits; zero: exit at once.
@@ -320,6 +323,7 @@ impl Config {
             admin: from_files.admin,
             outbound_roots: from_files.roots,
             limits: Limits::read(values)?,
+            memory: MemoryConfig::read(values)?,
             auth: from_files.auth,
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,
             drain_delay: values.duration(&table::DRAIN_DELAY_SECS)?,

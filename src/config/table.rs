@@ -53,6 +53,7 @@ mod groups;
 mod kinds;
 pub(super) mod limits;
 pub(super) mod mailbox;
+pub(super) mod memory;
 pub(super) mod node;
 pub(super) mod observe;
 pub(super) mod p2p;
@@ -86,7 +87,7 @@ pub(super) use vault::*;
 const MIN_SIMILARITY: f64 = 0.7;
 
 /// All parts of the table, in the order in which they are documented.
-const PARTS: [&[&Setting]; 22] = [
+const PARTS: [&[&Setting]; 23] = [
     NODE,
     TLS,
     ROCKSDB,
@@ -97,6 +98,7 @@ const PARTS: [&[&Setting]; 22] = [
     ADMIN,
     OUTBOUND,
     LIMITS,
+    memory::MEMORY,
     AUTH,
     VAULT,
     MAILBOX,

@@ -10,6 +10,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::Router;
+use futures::TryFutureExt;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Edge;
 use super::body;
-use super::client::ClientConnection;
+use super::client::{ClientConnection, account_of};
 use super::hangup::HttpSocket;
 use super::libp2p_peers::Handover;
 use super::paths::tidy_path;
@@ -112,7 +113,8 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     };
     edge.metrics.work.served(Work::Connections);
     // This frees connections whose client is gone or reads nothing, also while they speak HTTP.
-    if let Err(error) = platform::set_tcp_user_timeout(&stream, edge.settings.write_timeout) {
+    let timed = platform::set_tcp_user_timeout(&stream, edge.settings.write_timeout);
+    if let Err(error) = timed.and(platform::limit_unsent(&stream)) {
         tracing::debug!(%error, "cannot set socket options");
     }
     // A port for both families shows IPv4 clients in mapped form, and TURN tells clients their address.
@@ -223,7 +225,7 @@ async fn serve(port: &Port, stream: Socket, client: ClientConnection, libp2p: Op
     let opened = Instant::now();
     let has_request = AtomicBool::new(false);
     let address = client.address().ip();
-    let (stream, hangup) = HttpSocket::new(stream);
+    let (stream, hangup) = HttpSocket::new(stream, edge.budget.clone());
     let service = service_fn(|mut request: Request<Incoming>| {
         has_request.store(true, Ordering::Relaxed);
         if let Some(uri) = tidy_path(&request) {
@@ -234,7 +236,9 @@ async fn serve(port: &Port, stream: Socket, client: ClientConnection, libp2p: Op
         if let Some(libp2p) = &libp2p {
             request.extensions_mut().insert(libp2p.clone());
         }
-        body::respond(request, router.clone(), edge.settings.handshake_timeout)
+        let account = account_of(edge, &request);
+        let responding = body::respond(request, router.clone(), edge.settings.handshake_timeout);
+        responding.map_ok(|response| body::charged(response, account))
     });
     let connection = http1::Builder::new()
         .half_close(true)

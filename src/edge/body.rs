@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::{Body, HttpBody};
@@ -17,10 +17,12 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::{Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
+use tokio_tungstenite::tungstenite::Utf8Bytes;
 use tower::Service;
 
 use super::errors::BodyError;
 use super::settings::EdgeSettings;
+use crate::runtime::budget::{Account, Direction, Permit, SMALL_BYTES, Stall};
 use crate::runtime::pace::Pace;
 
 /// Most bytes of a body that are read and discarded: twice the highest `RELAY_MAX_MESSAGE_SIZE`.
@@ -30,8 +32,8 @@ const MAX_DISCARDED_BYTES: usize = 128 << 20;
 ///
 /// # Errors
 /// As `read`, and [`BodyError::InvalidJson`]. `null` counts as an empty body ([`BodyError::Empty`]).
-pub async fn json(request: Request, settings: &EdgeSettings) -> Result<String, BodyError> {
-    let text = String::from_utf8(read(request, settings).await?.into()).map_err(|_| BodyError::InvalidJson)?;
+pub async fn json(request: Request, settings: &EdgeSettings, account: &Account) -> Result<Utf8Bytes, BodyError> {
+    let text = Utf8Bytes::try_from(read(request, settings, account).await?).map_err(|_| BodyError::InvalidJson)?;
     match serde_json::from_str::<IgnoredAny>(&text) {
         Ok(_) if text.trim_ascii() == "null" => Err(BodyError::Empty),
         Ok(_) => Ok(text),
@@ -43,10 +45,10 @@ pub async fn json(request: Request, settings: &EdgeSettings) -> Result<String, B
 ///
 /// # Errors
 /// When the body is too long, too slow, incomplete, empty, or of another content type.
-async fn read(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyError> {
+async fn read(request: Request, settings: &EdgeSettings, account: &Account) -> Result<Bytes, BodyError> {
     check(request.headers(), settings.max_body_size)?;
     let has_type = request.headers().contains_key(CONTENT_TYPE);
-    let bytes = bytes(request, settings).await?;
+    let bytes = bytes(request, settings, account).await?;
     match (bytes.is_empty(), has_type) {
         (true, _) => Err(BodyError::Empty),
         (false, false) => Err(BodyError::MediaType("undefined".to_owned())),
@@ -54,16 +56,52 @@ async fn read(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyEr
     }
 }
 
-/// Reads a body of any content type.
+/// Reads a body of any content type. A large one waits for the budget, and keeps its permit until it is dropped.
 ///
 /// # Errors
 /// When the body is too long, too slow or incomplete.
-pub async fn bytes(request: Request, settings: &EdgeSettings) -> Result<Bytes, BodyError> {
+pub async fn bytes(request: Request, settings: &EdgeSettings, account: &Account) -> Result<Bytes, BodyError> {
     check_length(request.headers(), settings.max_body_size)?;
-    let pace = Pace::new(settings.handshake_timeout);
-    let body = Limited::new(request.into_body(), settings.max_body_size).map_frame(|frame| counted(&pace, frame));
-    let read = pace.limit(body.collect()).await.ok_or(BodyError::Timeout)?;
-    Ok(read.map_err(|error| classify(&*error))?.to_bytes())
+    let length = announced_length(request.headers()).unwrap_or(0) as usize;
+    let mut body = Limited::new(request.into_body(), settings.max_body_size);
+    let mut permit = account.acquire(Direction::Incoming, length).await;
+    let mut read = Vec::with_capacity(length);
+    let begin = || (Pace::new(settings.handshake_timeout), Stall::new(Instant::now()));
+    let (mut pace, mut stall) = begin();
+    loop {
+        let frame = tokio::select! {
+            biased;
+            frame = pace.limit(body.frame()) => frame.ok_or(BodyError::Timeout)?,
+            () = account.budget().evicts(stall), if permit.bytes() > 0 => return Err(BodyError::Timeout),
+        };
+        let Some(frame) = frame else { return Ok(permit.attach(read.into())) };
+        let data = frame.map_err(|error| classify(&*error))?.into_data().unwrap_or_default();
+        if read.len() + data.len() > permit.bytes().max(SMALL_BYTES) {
+            // A body in chunks has no length, so it needs room for the longest.
+            permit = account.acquire(Direction::Incoming, settings.max_body_size).await;
+            (pace, stall) = begin();
+        }
+        pace.moved(data.len());
+        stall.moved(data.len(), Instant::now());
+        read.extend_from_slice(&data);
+    }
+}
+
+/// Charges a large response to `account` until it is written. A route that has waited for a permit passes that
+/// as an extension.
+pub(super) fn charged(response: Response, account: Account) -> Response {
+    let length = response.body().size_hint().exact().unwrap_or(0);
+    if length <= SMALL_BYTES as u64 {
+        return response;
+    }
+    let (mut head, body) = response.into_parts();
+    head.headers.insert(CONTENT_LENGTH, length.into());
+    // No route streams its response, so the body is a single frame.
+    let mut permit = head.extensions.remove::<Arc<Permit>>().and_then(Arc::into_inner);
+    let mut charge = move |data: Bytes| {
+        permit.take().unwrap_or_else(|| account.charge(Direction::Outgoing, data.len())).attach(data)
+    };
+    Response::from_parts(head, Body::new(body.map_frame(move |frame| frame.map_data(&mut charge))))
 }
 
 /// Has `router` answer a request. Before the response is sent, the rest of the body is read and discarded, at the
@@ -162,6 +200,11 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::runtime::budget::Budget;
+
+    async fn json(request: Request, settings: &EdgeSettings) -> Result<Utf8Bytes, BodyError> {
+        super::json(request, settings, &Budget::unlimited().account(())).await
+    }
 
     fn settings() -> EdgeSettings {
         EdgeSettings { max_body_size: 16, ..EdgeSettings::default() }

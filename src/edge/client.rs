@@ -3,13 +3,15 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
-use http::{Extensions, HeaderMap};
+use http::{Extensions, HeaderMap, Request};
 
 use super::Edge;
-use super::counted::Counted;
+use crate::observe::metrics::Counted;
 use crate::observe::metrics::Metrics;
+use crate::runtime::budget::Account;
 use crate::security::address::AddressKey;
 use crate::security::admission::Permit;
+use crate::security::subject::Subject;
 
 /// The TCP connection of a request; an extension of every request.
 ///
@@ -61,5 +63,13 @@ impl ClientInfo {
         let source = connection.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |connection| connection.address.ip());
         let address = edge.proxies.client_ip(source, headers);
         Self { address, key: AddressKey::from(address), proxied: edge.proxies.contains(source) }
+    }
+}
+
+/// Returns the account for the memory of a request: that of its token's subject, or else that of its address.
+pub(super) fn account_of<B>(edge: &Edge, request: &Request<B>) -> Account {
+    match request.extensions().get::<Subject>() {
+        Some(subject) => edge.budget.account(subject.key()),
+        None => edge.budget.account(ClientInfo::of(edge, request.extensions(), request.headers()).key),
     }
 }

@@ -1,20 +1,17 @@
-//! Everything between tungstenite and the socket of a connection.
+//! Writes the frames of a WebSocket.
 //!
-//! tungstenite decodes incoming frames, and answers pings and closes. It would also copy every outgoing message into a
-//! buffer that never shrinks. So [`FrameQueue`] writes messages (RFC 6455, section 5.2) itself, many in one system
-//! call, and long ones directly from their payloads. [`Wire`], the stream under tungstenite, reads from the socket, and
-//! buffers the few bytes of control frames for the queue.
+//! tungstenite would copy every outgoing message into a buffer that never shrinks. So [`FrameQueue`] writes messages
+//! (RFC 6455, section 5.2) itself, many in one system call, and long ones directly from their payloads.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, IoSlice, Read, Write};
+use std::io::{self, ErrorKind, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, BufMut, Bytes};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use bytes::{BufMut, Bytes};
+use tokio::io::AsyncWrite;
 
-use crate::runtime::listener::Socket;
 use crate::runtime::outbox::Outgoing;
 
 /// Most bytes read from the socket at once. One buffer of this size serves all connections of a thread. Bytes that do
@@ -23,88 +20,7 @@ use crate::runtime::outbox::Outgoing;
 const SCRATCH_BYTES: usize = 16 * 1024;
 
 thread_local! {
-    static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; SCRATCH_BYTES]);
-}
-
-/// Most bytes of control frames that wait for the socket. A frame has 127 at most. If a client keeps sending pings
-/// without reading the pongs, only its last pings are answered (RFC 6455, section 5.5.3).
-const MAX_CONTROL_BYTES: usize = 1024;
-
-/// A socket, and control frames that wait to be written to it.
-#[derive(Debug)]
-pub(super) struct Wire {
-    pub(super) stream: Socket,
-    waker: Waker,
-    control: Vec<u8>,
-    /// Bytes from the socket that tungstenite has not read yet.
-    unread: Bytes,
-    received: u64,
-}
-
-impl Wire {
-    pub(super) fn new(stream: Socket) -> Self {
-        Self { stream, waker: Waker::noop().clone(), control: Vec::new(), unread: Bytes::new(), received: 0 }
-    }
-
-    /// Sets the waker of the task to wake when the socket is readable.
-    pub(super) fn set_waker(&mut self, waker: &Waker) {
-        self.waker.clone_from(waker);
-    }
-
-    /// Takes the control frames that wait to be written; they are complete.
-    pub(super) fn take_control(&mut self) -> Option<Vec<u8>> {
-        (!self.control.is_empty()).then(|| std::mem::take(&mut self.control))
-    }
-
-    /// Returns the number of bytes read from the socket so far.
-    pub(super) fn received(&self) -> u64 {
-        self.received
-    }
-
-    fn receive(&mut self, scratch: &mut [u8], buffer: &mut [u8]) -> io::Result<usize> {
-        let mut read = ReadBuf::new(scratch);
-        match Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(&self.waker), &mut read) {
-            Poll::Ready(result) => result?,
-            Poll::Pending => return Err(ErrorKind::WouldBlock.into()),
-        }
-        let read = read.filled();
-        let count = read.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&read[..count]);
-        if count < read.len() {
-            self.unread = Bytes::copy_from_slice(&read[count..]);
-        }
-        self.received += read.len() as u64;
-        Ok(count)
-    }
-}
-
-impl Read for Wire {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty() {
-            return SCRATCH.with_borrow_mut(|scratch| self.receive(scratch, buffer));
-        }
-        let count = self.unread.len().min(buffer.len());
-        self.unread.copy_to_slice(&mut buffer[..count]);
-        if self.unread.is_empty() {
-            // Frees the memory, which an empty part of it would keep.
-            self.unread = Bytes::new();
-        }
-        Ok(count)
-    }
-}
-
-impl Write for Wire {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.control.len() + bytes.len() > MAX_CONTROL_BYTES.max(bytes.len()) {
-            return Err(ErrorKind::WouldBlock.into());
-        }
-        self.control.extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
+    pub(super) static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; SCRATCH_BYTES]);
 }
 
 /// Most frames taken from the outbox at a time. Each is two slices of one vectored write.
@@ -200,6 +116,11 @@ impl FrameQueue {
         self.bytes
     }
 
+    /// Returns the bytes in memory, which include the written part of the first frame.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.bytes + self.offset
+    }
+
     pub(super) fn push_message(&mut self, message: Outgoing) {
         self.push(Frame::message(message));
     }
@@ -277,6 +198,7 @@ impl FrameQueue {
 
 #[cfg(test)]
 mod tests {
+
     use proptest::prelude::*;
     use tokio_tungstenite::tungstenite::Message;
     use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket};

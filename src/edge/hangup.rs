@@ -1,4 +1,4 @@
-//! Lets a handler see that its client has closed the connection.
+//! The socket of an HTTP connection. It ends a stalled response, and lets a handler see that its client has closed.
 //!
 //! A client that closes only its sending side still reads the response, and the server cannot tell it from one that is
 //! gone. So no request is cancelled for that, and a handler that waits for long asks here whether it should answer now.
@@ -7,30 +7,51 @@ use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use futures::FutureExt;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
+use crate::runtime::budget::{Budget, Stall};
 use crate::runtime::listener::{Socket, tcp_of};
 
 /// The socket of a connection while it speaks HTTP. Only the connection's task takes the lock.
-pub(super) struct HttpSocket(Arc<Mutex<Socket>>);
+pub(super) struct HttpSocket {
+    socket: Arc<Mutex<Socket>>,
+    budget: Budget,
+    /// The progress of a response that has filled the socket.
+    stall: Option<Stall>,
+    eviction: Option<BoxFuture<'static, ()>>,
+}
 
 /// An extension of each request.
 #[derive(Clone)]
 pub(super) struct Hangup(Weak<Mutex<Socket>>);
 
 impl HttpSocket {
-    pub(super) fn new(socket: Socket) -> (Self, Hangup) {
+    pub(super) fn new(socket: Socket, budget: Budget) -> (Self, Hangup) {
         let shared = Arc::new(Mutex::new(socket));
         let hangup = Hangup(Arc::downgrade(&shared));
-        (Self(shared), hangup)
+        (Self { socket: shared, budget, stall: None, eviction: None }, hangup)
     }
 
     /// Returns the socket when the connection has left HTTP. No handler looks at it then.
     pub(super) fn into_inner(self) -> Option<Socket> {
-        Arc::into_inner(self.0).map(Mutex::into_inner)
+        Arc::into_inner(self.socket).map(Mutex::into_inner)
+    }
+
+    /// Passes on the result of a write, or fails if the client keeps others waiting for memory.
+    fn watch(&mut self, context: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        if let Poll::Ready(bytes) = written? {
+            self.stall.iter_mut().for_each(|stall| stall.moved(bytes, Instant::now()));
+            self.eviction = None;
+            return Poll::Ready(Ok(bytes));
+        }
+        let (budget, stall) = (self.budget.clone(), *self.stall.get_or_insert(Stall::new(Instant::now())));
+        let eviction = self.eviction.get_or_insert_with(|| async move { budget.evicts(stall).await }.fuse().boxed());
+        eviction.poll_unpin(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 
@@ -45,13 +66,14 @@ impl Hangup {
 
 impl AsyncRead for HttpSocket {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.lock()).poll_read(context, buffer)
+        Pin::new(&mut *self.socket.lock()).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for HttpSocket {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0.lock()).poll_write(context, bytes)
+        let written = Pin::new(&mut *self.socket.lock()).poll_write(context, bytes);
+        self.get_mut().watch(context, written)
     }
 
     fn poll_write_vectored(
@@ -59,18 +81,21 @@ impl AsyncWrite for HttpSocket {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0.lock()).poll_write_vectored(context, slices)
+        let written = Pin::new(&mut *self.socket.lock()).poll_write_vectored(context, slices);
+        self.get_mut().watch(context, written)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.lock().is_write_vectored()
+        self.socket.lock().is_write_vectored()
     }
 
-    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.lock()).poll_flush(context)
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // Hyper flushes once it has written all that it has.
+        self.stall = None;
+        Pin::new(&mut *self.socket.lock()).poll_flush(context)
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut *self.0.lock()).poll_shutdown(context)
+        Pin::new(&mut *self.socket.lock()).poll_shutdown(context)
     }
 }

@@ -11,7 +11,6 @@ pub mod auth;
 pub mod body;
 pub mod client;
 pub mod cors;
-mod counted;
 pub mod errors;
 mod frames;
 mod hangup;
@@ -27,6 +26,7 @@ pub mod socket;
 mod timeouts;
 pub mod tls;
 pub mod upgrade;
+mod wire;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -38,6 +38,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
+use crate::runtime::budget::Budget;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::address::AddressKey;
 use crate::security::admission::Admission;
@@ -68,6 +69,8 @@ pub struct Parts {
     pub settings: EdgeSettings,
     /// Admission limits.
     pub admission: Arc<Admission>,
+    /// The memory for bytes in transit.
+    pub budget: Budget,
     /// Proxies that are trusted to report the client's address.
     pub proxies: TrustedProxies,
     /// Metrics.

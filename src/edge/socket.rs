@@ -5,6 +5,7 @@
 //! never waits for reading. The task ends when the connection ends, for whichever reason.
 
 mod closing;
+mod memory;
 mod tick;
 mod ticker;
 
@@ -16,14 +17,16 @@ use std::time::Instant;
 
 use tokio::io::AsyncWrite;
 use tokio_tungstenite::tungstenite::Message;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocket, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 
 use super::Edge;
-use super::counted::Counted;
-use super::frames::{FrameQueue, Wire};
+use super::frames::FrameQueue;
 use super::refusal::Closed;
 use super::timeouts::SocketTimeouts;
+use super::wire::{MessageLimits, Wire};
+use crate::observe::metrics::Counted;
 use crate::observe::metrics::count;
+use crate::runtime::budget::Stall;
 use crate::runtime::listener;
 use crate::runtime::outbox::{Next, Outbox, Outgoing};
 use crate::runtime::protocol::{Incoming, Protocol, Step};
@@ -32,7 +35,7 @@ use ticker::Ticker;
 
 /// Size of the buffer that tungstenite reads into, in bytes. tungstenite allocates and clears it at the first read, so
 /// its default of 128 KiB would be the cost of each idle connection. System calls read more than this at once (see
-/// [`Wire`]), and longer messages get their own buffer.
+/// [`Wire`]), and a buffer that a longer message has grown is replaced.
 const READ_BUFFER_BYTES: usize = 512;
 
 /// Most bytes of control frames that tungstenite holds back besides those in [`Wire`].
@@ -43,8 +46,13 @@ const MESSAGES_PER_POLL: usize = 64;
 
 /// The server's side of one WebSocket: a future that is ready when the connection has ended.
 pub struct Socket {
-    ws: WebSocket<Wire>,
+    ws: WebSocketContext,
+    /// Whether a message has grown the buffer of `ws`.
+    has_grown: bool,
+    wire: Wire,
     frames: FrameQueue,
+    /// The progress of `frames` while the socket is full.
+    write_stall: Option<Stall>,
     outbox: Outbox,
     protocol: Box<dyn Protocol>,
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
@@ -97,17 +105,21 @@ impl Socket {
         protocol: Box<dyn Protocol>,
         permits: Box<dyn Send>,
     ) -> Self {
-        let limit = Some(protocol.message_limit(edge.settings.max_message_size));
+        let accepted = edge.settings.max_message_size;
+        let limits = MessageLimits { accepted, read: protocol.message_limit(accepted) };
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
             .write_buffer_size(0)
             .max_write_buffer_size(MAX_HELD_CONTROL_BYTES)
-            .max_message_size(limit)
-            .max_frame_size(limit);
+            .max_message_size(Some(limits.read))
+            .max_frame_size(Some(limits.read));
         let ticker = Ticker::new(edge.inner.started, edge.settings.tick, Instant::now());
         let counted = Counted::new(&edge.metrics.edge.websockets);
         Self {
-            ws: WebSocket::from_partially_read(Wire::new(stream), already_read, Role::Server, Some(config)),
+            ws: WebSocketContext::new(Role::Server, Some(config)),
+            has_grown: false,
+            wire: Wire::new(stream, already_read.into(), limits, outbox.account().clone()),
+            write_stall: None,
             frames: FrameQueue::default(),
             outbox,
             protocol,
@@ -164,15 +176,15 @@ impl Socket {
         loop {
             self.fill_queue(context, now)?;
             if self.frames.is_empty() {
+                self.write_stall = None;
                 // TLS keeps the last bytes that the socket has not accepted. A failure shows at the next read.
-                return Ok(Pin::new(&mut self.ws.get_mut().stream).poll_flush(context).is_ready());
+                return Ok(Pin::new(&mut self.wire.stream).poll_flush(context).is_ready());
             }
-            match self.frames.poll_write(&mut self.ws.get_mut().stream, context) {
+            match self.frames.poll_write(&mut self.wire.stream, context) {
                 Poll::Ready(Ok(bytes)) => {
                     self.timeouts.written(now, bytes, self.frames.is_empty());
-                    if self.frames.is_empty() {
-                        self.outbox.wrote_all();
-                    }
+                    self.outbox.wrote(self.frames.held_bytes());
+                    self.write_stall.iter_mut().for_each(|stall| stall.moved(bytes, now));
                 }
                 Poll::Ready(Err(error)) if error.kind() == ErrorKind::TimedOut => return Err(self.timed_out()),
                 Poll::Ready(Err(_)) if self.phase == Phase::Open => {
@@ -184,6 +196,7 @@ impl Socket {
                 Poll::Ready(Err(_)) => return Err(Ended(None)),
                 Poll::Pending => {
                     self.timeouts.blocked(now);
+                    self.write_stall.get_or_insert(Stall::new(now));
                     return Ok(false);
                 }
             }
@@ -216,16 +229,20 @@ impl Socket {
     }
 
     fn queue_control(&mut self) -> Result<(), Ended> {
-        while let Some(control) = self.ws.get_mut().take_control() {
+        while let Some(control) = self.wire.take_control() {
             self.frames.push_encoded(control);
             // tungstenite holds back pongs that had no room beside these, and would send them only with the next one.
-            self.control(WebSocket::flush)?;
+            self.control(WebSocketContext::flush)?;
         }
         Ok(())
     }
 
-    /// Returns whether to read more: not while the protocol waits, or the client is slow to read.
+    /// Returns whether to read more: not while the protocol or a large message waits, or the client is slow to read.
     fn may_read(&mut self, context: &mut Context<'_>, now: Instant, drained: bool) -> bool {
+        if self.wire.awaits_budget() {
+            self.timeouts.reading_paused(now);
+            return false;
+        }
         if let Some(waiting) = &mut self.waiting {
             self.timeouts.reading_paused(now);
             if waiting.as_mut().poll(context).is_pending() {
@@ -246,26 +263,34 @@ impl Socket {
     /// Reads messages while there are any, the protocol accepts them and the budget lasts. Returns false if the socket
     /// has no more data, so that the task has to wait.
     fn read(&mut self, budget: &mut usize, now: Instant) -> Result<bool, Ended> {
-        let before = self.ws.get_ref().received();
+        let before = self.wire.received();
         let mut complete = false;
         let more = loop {
             if *budget == 0 {
                 break true;
             }
-            match self.ws.read() {
+            match self.ws.read(&mut self.wire) {
                 Ok(message) => {
                     *budget -= 1;
                     complete = true;
-                    if !self.handle_message(message, now)? {
+                    let length = (message.is_text() || message.is_binary()).then(|| message.len());
+                    let goes_on = self.handle_message(message, now)?;
+                    if let Some(length) = length {
+                        self.end_message(length)?;
+                    }
+                    if !goes_on {
                         break true;
                     }
                 }
                 Err(error) => break self.handle_error(error, now)?,
             }
         };
-        let bytes = self.ws.get_ref().received() - before;
+        let bytes = self.wire.received() - before;
         if bytes > 0 || complete {
             self.timeouts.received(now, bytes, complete);
+            if let Some(stall) = self.wire.stall() {
+                stall.moved(bytes as usize, now);
+            }
         }
         Ok(more)
     }
@@ -286,7 +311,7 @@ impl Socket {
             Message::Ping(_) => {
                 self.protocol.on_ping();
                 // The pong must not wait for the next read, which may be held back.
-                self.control(WebSocket::flush)?;
+                self.control(WebSocketContext::flush)?;
                 return Ok(true);
             }
             _ => return Ok(true),
@@ -335,7 +360,7 @@ impl Future for Socket {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let socket = &mut *self;
-        socket.ws.get_mut().set_waker(context.waker());
+        socket.wire.set_waker(context.waker());
         let outcome = socket.run(context);
         socket.report_traffic();
         match outcome {

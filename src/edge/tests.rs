@@ -25,6 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::observe::metrics::Reason;
+use crate::runtime::budget::Budget;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Step};
 use crate::security::admission::AdmissionLimits;
@@ -104,7 +105,7 @@ async fn ws(State(app): State<App>, request: Request) -> Response {
 }
 
 async fn read_body(State(app): State<App>, request: Request) -> Result<String, errors::BodyError> {
-    body::json(request, &app.edge.settings).await
+    body::json(request, &app.edge.settings, &app.edge.budget.account(())).await.map(|text| text.to_string())
 }
 
 struct Server {
@@ -136,6 +137,7 @@ async fn serve(settings: EdgeSettings, limits: AdmissionLimits, trusted: &[&str]
     let edge = Edge::new(Parts {
         settings,
         admission: std::sync::Arc::new(Admission::new(limits)),
+        budget: Budget::unlimited(),
         proxies: TrustedProxies { networks: trusted.iter().map(|net| net.parse().unwrap()).collect(), header: None },
         metrics: Metrics::new(),
         supervisor: Supervisor::new(),

@@ -18,7 +18,7 @@ use hyper_util::rt::TokioIo;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::Edge;
-use super::client::{ClientConnection, ClientInfo};
+use super::client::{ClientConnection, ClientInfo, account_of};
 use super::hangup::HttpSocket;
 use super::libp2p_peers::{self, Handover};
 use super::rate;
@@ -26,6 +26,7 @@ use super::refusal::Refused;
 use super::socket::Socket;
 use crate::federation::Federation;
 use crate::observe::metrics::count;
+use crate::runtime::budget::Account;
 use crate::runtime::listener;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::Protocol;
@@ -107,6 +108,7 @@ fn switch<F: Future<Output = ()> + Send + 'static>(
         Err(error) => return error.into_response(),
     };
     let client = ClientInfo::of(edge, request.extensions(), request.headers());
+    let account = account_of(edge, &request);
     let connection = request.extensions_mut().remove::<ClientConnection>();
     let permit = match client.proxied.then(|| edge.admission.proxied_client(client.key)).transpose() {
         Ok(permit) => permit,
@@ -117,7 +119,7 @@ fn switch<F: Future<Output = ()> + Send + 'static>(
         }
     };
     let p2p = request.extensions_mut().remove::<Handover>().filter(|_| request.uri().path() == "/");
-    let pending = PendingUpgrade { edge: edge.clone(), client, p2p, permits: Box::new((connection, permit)) };
+    let pending = PendingUpgrade { edge: edge.clone(), client, account, p2p, permits: Box::new((connection, permit)) };
     edge.supervisor.spawn_quiet(finish(pending, hyper::upgrade::on(&mut request)));
     switching_protocols(accept)
 }
@@ -136,6 +138,7 @@ fn switching_protocols(accept: HeaderValue) -> Response {
 struct PendingUpgrade {
     edge: Edge,
     client: ClientInfo,
+    account: Account,
     p2p: Option<Handover>,
     permits: Box<dyn Send>,
 }
@@ -155,7 +158,7 @@ impl PendingUpgrade {
                 return host.accept_websocket(stream, read.freeze(), *peer);
             }
         }
-        let outbox = Outbox::new(self.edge.settings.send_queue_bytes);
+        let outbox = Outbox::with_account(self.edge.settings.send_queue_bytes, self.account);
         let protocol = build(self.client, outbox.clone());
         let read = read.to_vec();
         let supervisor = self.edge.supervisor.clone();

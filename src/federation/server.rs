@@ -32,6 +32,7 @@ use crate::cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
 use crate::cluster::quota::{CallingRelay, Permit, Permits, Tenant};
 use crate::config::FederationAuth;
 use crate::domain::mailbox::MailboxKey;
+use crate::observe::metrics::Counted;
 use crate::security::federation_tls::handshake_error_label;
 use crate::security::quota::Quota;
 
@@ -189,7 +190,8 @@ impl Federation for Service {
         if small_only && length > SMALL_PAGE_BYTES as usize {
             return Err(Status::failed_precondition("the page is not small"));
         }
-        Ok(until_sent(page, (permit, room.filter(|_| length > PAGE_BYTES as usize))))
+        let counted = Counted::many(&self.inner.metrics.transit.page_bytes, length);
+        Ok(until_sent(page, (permit, counted, room.filter(|_| length > PAGE_BYTES as usize))))
     }
 
     type OffloadStream = offload::Answers;

@@ -14,6 +14,7 @@ use crate::domain::mailbox::Quota;
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
 use crate::runtime::alarm::Alarm;
+use crate::runtime::budget::Budget;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 use crate::security::noise::MAX_FRAME_BYTES;
@@ -28,6 +29,7 @@ pub struct Context {
     pub config: MailboxConfig,
     pub limits: Limits,
     pub quota: Quota,
+    pub budget: Budget,
     /// Whether `RELAY_SERVICES` has mailboxes.
     is_enabled: bool,
     pub cluster: Cluster,
@@ -41,11 +43,18 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn new(config: &Config, cluster: Cluster, metrics: Arc<Metrics>, supervisor: Supervisor) -> Self {
+    pub fn new(
+        config: &Config,
+        budget: Budget,
+        cluster: Cluster,
+        metrics: Arc<Metrics>,
+        supervisor: Supervisor,
+    ) -> Self {
         Self {
             config: config.mailbox.clone(),
             limits: config.limits.clone(),
             quota: quota(&config.mailbox),
+            budget,
             is_enabled: config.services.has(Service::Mailbox),
             cluster,
             metrics,
@@ -155,14 +164,14 @@ pub mod tests {
     pub fn context(records: Arc<dyn Records>) -> Context {
         let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
         let cluster = Cluster::alone(records, &metrics, &supervisor);
-        Context::new(&Config::from_pairs([]).unwrap(), cluster, metrics, supervisor)
+        Context::new(&Config::from_pairs([]).unwrap(), Budget::unlimited(), cluster, metrics, supervisor)
     }
 
     /// The context of a node that sees no other, and has the store `database`.
     pub fn sharing(node: &str, records: Arc<dyn Records>) -> Context {
         let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
         let cluster = Cluster::alone_as(Member::test(node, 1).sharing("database"), records, &metrics, &supervisor);
-        Context::new(&Config::from_pairs([]).unwrap(), cluster, metrics, supervisor)
+        Context::new(&Config::from_pairs([]).unwrap(), Budget::unlimited(), cluster, metrics, supervisor)
     }
 
     /// Binds a name in the store of a node that is alone, also if a younger binding is there.

@@ -28,6 +28,7 @@ use crate::config::Config;
 use crate::domain::ids::{NodeId, StoreId};
 use crate::domain::mailbox::{MailboxKey, Usage};
 use crate::observe::metrics::Metrics;
+use crate::runtime::budget::Budget;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::session_info::{self, PageQuery, SessionInfo};
 use crate::runtime::supervisor::Supervisor;
@@ -48,6 +49,8 @@ pub struct MailboxParts {
     pub records: Arc<dyn Records>,
     /// Responder for Noise handshakes.
     pub noise: Responder,
+    /// The memory for bytes in transit.
+    pub budget: Budget,
     /// This cluster: links to other nodes, claims and replicated records.
     pub cluster: Cluster,
     /// Metrics.
@@ -77,8 +80,8 @@ impl MailboxService {
     /// Creates the service; [`MailboxService::start`] starts its background tasks.
     #[must_use]
     pub fn new(config: &Config, parts: MailboxParts) -> Self {
-        let MailboxParts { store, records, noise, cluster, metrics, supervisor } = parts;
-        let parts = Parts::new(Context::new(config, cluster, metrics, supervisor), &store, &records);
+        let MailboxParts { store, records, noise, budget, cluster, metrics, supervisor } = parts;
+        let parts = Parts::new(Context::new(config, budget, cluster, metrics, supervisor), &store, &records);
         let context = parts.context.clone();
         let access = AccessControl::new(&parts);
         let push = WebPush::new(config, &parts);

@@ -55,11 +55,11 @@ pub fn pull(timer: Option<Timer>, blobs: &[StoredBlob], store: &str) {
 }
 
 /// Records that blobs were written to their recipient's socket, or that it closed before all of them were.
-pub fn deliver<'a>(timer: Option<Timer>, blobs: impl Iterator<Item = &'a StoredBlob>, is_written: bool) {
+pub fn deliver(timer: Option<Timer>, traces: &[DerivedTrace], is_written: bool) {
     let Some(timer) = timer else { return };
     let outcome = if is_written { Outcome::Done("written") } else { Outcome::Failed("closed") };
-    for blob in blobs {
-        trace_of(blob.position.id, &blob.body).child("mailbox.deliver", timer).outcome(outcome);
+    for trace in traces {
+        trace.child("mailbox.deliver", timer).outcome(outcome);
     }
 }
 

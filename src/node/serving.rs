@@ -41,6 +41,7 @@ impl Start<'_> {
                 ..EdgeSettings::from(&config.limits)
             },
             admission: Arc::new(Admission::new(settings::admission(config))),
+            budget: self.budget.clone(),
             proxies: TrustedProxies {
                 networks: config.trusted_proxies.clone(),
                 header: config.client_ip_header.clone(),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::config::{Config, Secret};
 use crate::edge::{EdgeSettings, Parts};
 use crate::observe::metrics::Metrics;
+use crate::runtime::budget::Budget;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::admission::{Admission, AdmissionLimits};
 use crate::security::cluster_secret::{ClusterSecret, SecretError};
@@ -61,6 +62,7 @@ pub fn metrics_port(supervisor: &Supervisor) -> Parts {
     Parts {
         settings: EdgeSettings::default(),
         admission: Arc::new(Admission::new(limits)),
+        budget: Budget::unlimited(),
         proxies: TrustedProxies::default(),
         metrics: Metrics::new(),
         supervisor: supervisor.clone(),

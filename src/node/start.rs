@@ -32,6 +32,7 @@ use crate::edge::tls::Certificates;
 use crate::mailbox::{MailboxParts, MailboxService};
 use crate::observe::metrics::Metrics;
 use crate::p2p::{Host, HostParts, TurnCredentialsSettings};
+use crate::runtime::budget::Budget;
 use crate::runtime::drain_state::DrainState;
 use crate::runtime::listener::TlsPort;
 use crate::runtime::readiness::Readiness;
@@ -49,6 +50,7 @@ pub struct Start<'a> {
     pub config: &'a Config,
     pub supervisor: Supervisor,
     pub metrics: Arc<Metrics>,
+    pub budget: Budget,
     pub joined: CancellationToken,
     pub closing: CancellationToken,
     /// The cluster, as soon as it has started. It must be cleared if a later phase fails.
@@ -69,10 +71,13 @@ impl<'a> Start<'a> {
         let metrics = Metrics::new();
         metrics.refusal_log.set_values(config);
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
+        let budget = config.memory.transit_bytes.map_or_else(Budget::unlimited, |bytes| Budget::new(bytes, &metrics));
+        supervisor.spawn_until_stopped("memory budget", budget.clone().run());
         Self {
             config,
             supervisor,
             metrics,
+            budget,
             joined: CancellationToken::new(),
             closing: CancellationToken::new(),
             cluster: OnceLock::new(),
@@ -227,6 +232,7 @@ impl<'a> Start<'a> {
             store: stores.mailboxes.clone(),
             records: stores.records.clone(),
             noise,
+            budget: self.budget.clone(),
             cluster: cluster.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),

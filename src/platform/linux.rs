@@ -51,20 +51,26 @@ pub fn set_tcp_user_timeout(stream: &impl AsFd, timeout: Duration) -> io::Result
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
 }
 
+/// Has the kernel accept only 64 KiB beyond what it can send at once. Otherwise it would keep megabytes for each slow
+/// reader, which count against the memory limit of a container, and which the node cannot see.
+pub fn limit_unsent(stream: &impl AsFd) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_notsent_lowat(64 << 10)
+}
+
 /// Whether a TCP connection still has bytes to send. Returns false if the kernel cannot tell, or would not end a
 /// connection without progress.
 ///
-/// The kernel accepts megabytes at once, and a slow client then reads for minutes while the relay sees no progress.
+/// A slow client may read for a minute what the kernel has accepted at once, while the relay sees no progress.
 /// After [`set_tcp_user_timeout`], a connection that is open and has bytes to send is making progress.
 pub fn has_unsent(stream: &impl AsFd) -> bool {
     // `SIOCOUTQNSD` would need unsafe code. With the lowest mark, a socket is writable only once all is sent.
     let socket = SockRef::from(stream);
+    let Ok(mark) = socket.tcp_notsent_lowat() else { return false };
     if !matches!(socket.tcp_user_timeout(), Ok(Some(_))) || socket.set_tcp_notsent_lowat(1).is_err() {
         return false;
     }
     let ready = poll(&mut [PollFd::new(stream.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO);
-    // Zero restores the default of the system.
-    socket.set_tcp_notsent_lowat(0).is_ok() && ready == Ok(0)
+    socket.set_tcp_notsent_lowat(mark).is_ok() && ready == Ok(0)
 }
 
 /// Lets routers fragment the IPv4 datagrams of a socket. Sandboxes that lack the option send them all the same.

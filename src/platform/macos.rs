@@ -37,6 +37,11 @@ pub fn set_tcp_user_timeout(_stream: &impl AsFd, _timeout: Duration) -> io::Resu
     Ok(())
 }
 
+/// The buffers of sockets count against no limit of the process here.
+pub fn limit_unsent(_stream: &impl AsFd) -> io::Result<()> {
+    Ok(())
+}
+
 /// Without a user timeout, unsent bytes are no sign of progress.
 pub fn has_unsent(_stream: &impl AsFd) -> bool {
     false

@@ -3,6 +3,7 @@
 //! | File | Contents |
 //! | --- | --- |
 //! | `linux`, `macos` | the same items for each system; `scripts/macos-check.sh` checks the second file on Linux |
+//! | `memory` | the memory limit of the container or machine, which is known only on Linux |
 //! | `usage` | the CPU time, memory and open files of a process, which are known only on Linux |
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
@@ -12,6 +13,7 @@ compile_error!("Waystation needs Linux or macOS. Elsewhere, build and run it in 
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
+pub mod memory;
 pub mod usage;
 
 use std::io;

@@ -5,6 +5,7 @@ pub(crate) mod ack_delay;
 pub mod alarm;
 pub mod backoff;
 pub mod bind_error;
+pub mod budget;
 pub mod drain_state;
 pub mod listener;
 pub mod loopback;

@@ -1,7 +1,8 @@
 //! The send queue of one client's connection, bounded by bytes.
 //!
 //! A relay has many connections of which few are busy, so an idle outbox owns no buffer. Pushing never waits: a client
-//! that reads too slowly to keep its outbox below the limit is disconnected, and counted.
+//! that reads too slowly to keep its outbox below the limit is disconnected, and counted. What it holds is charged
+//! to the node's [budget](super::budget).
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::ack_delay::AckDelay;
+use super::budget::{Account, Budget, Direction, Permit, SMALL_BYTES};
 
 /// The longest wait of an acknowledgment for the next message, in milliseconds. That of TCP is 40 to 200 on Linux.
 const ACK_DELAY_MILLIS: u64 = 50;
@@ -83,6 +85,7 @@ struct Inner {
     /// Wakes the task that waits for room, or for its messages to be written.
     progress: AtomicWaker,
     limit: usize,
+    account: Account,
 }
 
 #[derive(Debug, Default)]
@@ -93,6 +96,8 @@ struct Queue {
     queued: u64,
     taken: u64,
     written: u64,
+    /// The charge for the bytes that are queued and not written, unless they are few.
+    charge: Option<Box<Permit>>,
     /// Whether a task waits for room.
     awaits_room: bool,
     ack_delay: AckDelay<ACK_DELAY_MILLIS>,
@@ -114,15 +119,28 @@ enum Timing {
 const SPARE_SLOTS: usize = 64;
 
 impl Outbox {
-    /// Creates an outbox that holds at most `limit` bytes.
+    /// Creates an outbox that holds at most `limit` bytes, which count against no budget.
     #[must_use]
     pub fn new(limit: usize) -> Self {
+        Self::with_account(limit, Budget::unlimited().account(()))
+    }
+
+    /// The account that the connection's memory is charged to.
+    #[must_use]
+    pub fn account(&self) -> &Account {
+        &self.inner.account
+    }
+
+    /// Creates an outbox that holds at most `limit` bytes, and charges them to `account`.
+    #[must_use]
+    pub fn with_account(limit: usize, account: Account) -> Self {
         Self {
             inner: Arc::new(Inner {
                 queue: Mutex::default(),
                 waker: AtomicWaker::new(),
                 progress: AtomicWaker::new(),
                 limit,
+                account,
             }),
         }
     }
@@ -142,10 +160,12 @@ impl Outbox {
             return Err(PushError::Closed);
         }
         let bytes_before = queue.bytes;
-        if bytes_before + message.len() > self.inner.limit {
+        let is_full = bytes_before + message.len() > self.inner.limit;
+        // Messages from other nodes cannot wait for the budget, because they would hold up their link.
+        if is_full || (message.len() > SMALL_BYTES && self.account().budget().is_overdrawn()) {
             queue.messages = VecDeque::new();
             queue.bytes = 0;
-            queue.end = Some(Next::Overflow);
+            queue.end = Some(if is_full { Next::Overflow } else { Next::Cut("memory") });
             drop(queue);
             self.inner.waker.wake();
             self.inner.progress.wake();
@@ -154,6 +174,7 @@ impl Outbox {
         queue.bytes += message.len();
         queue.queued += message.len() as u64;
         queue.messages.push_back(message);
+        self.update_charge(&mut queue);
         let mut must_wake = true;
         match timing {
             Timing::Now => queue.ack_delay.message_queued(),
@@ -235,12 +256,23 @@ impl Outbox {
         outcome(&mut self.inner.queue.lock()).map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// For the connection: everything taken so far has been written.
-    pub fn wrote_all(&self) {
+    /// For the connection: everything taken so far has been written, except for messages of `held` bytes.
+    pub fn wrote(&self, held: usize) {
         let mut queue = self.inner.queue.lock();
-        queue.written = queue.taken;
+        queue.written = queue.written.max(queue.taken.saturating_sub(held as u64));
+        self.update_charge(&mut queue);
         drop(queue);
         self.inner.progress.wake();
+    }
+
+    fn update_charge(&self, queue: &mut Queue) {
+        // The charge changes in steps, so that most short messages do not touch the budget.
+        let bytes = (queue.bytes + (queue.taken - queue.written) as usize).next_multiple_of(SMALL_BYTES);
+        match &mut queue.charge {
+            charge if bytes <= SMALL_BYTES => *charge = None,
+            Some(charge) => charge.resize(bytes),
+            charge => *charge = Some(Box::new(self.account().charge(Direction::Outgoing, bytes))),
+        }
     }
 
     /// Most bytes that the outbox holds.
@@ -289,6 +321,8 @@ impl Outbox {
     pub fn abandon(&self) {
         let mut queue = self.inner.queue.lock();
         queue.gone = true;
+        queue.charge = None;
+        queue.taken = queue.written;
         queue.messages = VecDeque::new();
         queue.bytes = 0;
         drop(queue);

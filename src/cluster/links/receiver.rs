@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -18,6 +19,7 @@ use crate::cluster::proto::{
     Batch, CircuitPart, Frame, MoveReply, MoveRequest, PullPage, PullRequest, Welcome, frame::Body, reply,
 };
 use crate::domain::ids::NodeRun;
+use crate::observe::metrics::Counted;
 use crate::runtime::time;
 
 use super::client::MAX_CONNECT_TIMEOUT;
@@ -68,7 +70,8 @@ impl Cluster for Service {
         let from = self.check(from, request.hello.as_ref())?;
         let permit = self.inner.pull_permits.take(&from.node).await;
         let page = self.mailboxes()?.pull(None, request).await.map_err(Status::internal)?;
-        Ok(until_sent(page, permit))
+        let counted = Counted::many(&self.inner.metrics.transit.page_bytes, page.encoded_len());
+        Ok(until_sent(page, (permit, counted)))
     }
 
     async fn r#move(&self, request: Request<MoveRequest>) -> Result<Response<MoveReply>, Status> {

@@ -1,8 +1,8 @@
 //! Groups the settings by service, for the manual.
 
 use super::{
-    Setting, admin, auth, cluster, federation, gif, gossip, limits, mailbox, node, observe, p2p, postgres, tls, turn,
-    vault, web_push,
+    Setting, admin, auth, cluster, federation, gif, gossip, limits, mailbox, memory, node, observe, p2p, postgres, tls,
+    turn, vault, web_push,
 };
 
 /// Settings that the manual lists under one heading.
@@ -19,7 +19,7 @@ impl Group {
 
 /// All groups. Each part of the table is in exactly one.
 pub(super) static GROUPS: &[Group] = &[
-    Group { heading: "Node", parts: &[node::NODE, node::OUTBOUND] },
+    Group { heading: "Node", parts: &[node::NODE, memory::MEMORY, node::OUTBOUND] },
     Group { heading: "TLS", parts: &[tls::TLS] },
     Group { heading: "Client connections", parts: &[limits::LIMITS] },
     Group { heading: "Admission", parts: &[auth::AUTH] },

@@ -18,7 +18,7 @@ use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
 use super::auth::Connection;
-use crate::edge::counted::Counted;
+use crate::observe::metrics::Counted;
 use crate::observe::metrics::{Metrics, count};
 use crate::runtime::listener::{Listener, Slot, Socket, secure};
 use crate::runtime::supervisor::Supervisor;

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::{Services, disabled};
 use crate::config::Service;
-use crate::edge::client::ClientInfo;
+use crate::edge::client::{ClientInfo, account_of};
 use crate::edge::errors::{self, BodyError};
 use crate::edge::problem::Problem;
 use crate::edge::refusal::Refused;
@@ -39,8 +39,9 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
     let Query(Parameters { sender_id }) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
     let message_id = idempotency_key(request.headers())?;
     let address = ClientInfo::of(edge, request.extensions(), request.headers()).address;
+    let account = account_of(edge, &request);
     let subject = request.extensions_mut().remove();
-    let body = body::bytes(request, &edge.settings).await.inspect_err(|error| {
+    let body = body::bytes(request, &edge.settings, &account).await.inspect_err(|error| {
         if *error == BodyError::TooLarge {
             edge.refuse(Refused::TooBig, address);
         }

@@ -1,6 +1,7 @@
 //! The routes of the vault service.
 
 use std::convert::Infallible;
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request, State};
@@ -10,15 +11,17 @@ use axum::{Extension, Router};
 use http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use http::request::Parts;
 use http::{HeaderMap, StatusCode};
+use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{Services, websocket};
 use crate::config::Service;
-use crate::edge::client::ClientInfo;
+use crate::edge::client::{ClientInfo, account_of};
 use crate::edge::errors::BodyError;
 use crate::edge::hangup::Hangup;
 use crate::edge::refusal::Refused;
 use crate::edge::{Edge, body};
 use crate::observe::work::Work;
+use crate::runtime::budget::{Account, Direction};
 use crate::runtime::time;
 use crate::vault::http::HttpResponse;
 use crate::vault::pairing::Pairing;
@@ -88,8 +91,23 @@ async fn request(State(services): State<Services>, request: Request) -> Result<H
     }
 }
 
-async fn response(State(services): State<Services>, Path(id): Path<String>, request: Request) -> HttpResponse {
-    services.vault.get_response(&id, submitter(&services, &request)).await
+async fn response(State(services): State<Services>, Path(id): Path<String>, request: Request) -> Response {
+    let submitter = submitter(&services, &request);
+    within_budget(account_of(&services.edge, &request), || services.vault.get_response(&id, submitter)).await
+}
+
+/// Makes a response whose length is not known beforehand. If the budget has no room, it is made again in its turn.
+async fn within_budget<F: Future<Output = HttpResponse>>(account: Account, make: impl Fn() -> F) -> Response {
+    let response = make().await;
+    let length = response.body.len();
+    let (permit, response) = match account.try_acquire(Direction::Outgoing, length) {
+        Some(permit) => (permit, response),
+        None => {
+            drop(response);
+            (account.acquire(Direction::Outgoing, length).await, make().await)
+        }
+    };
+    (Extension(Arc::new(permit)), response).into_response()
 }
 
 async fn poll(State(services): State<Services>, request: Request) -> Result<HttpResponse, BodyError> {
@@ -145,7 +163,7 @@ async fn deny_phone(
     // The path is enough for a denial; its body may be missing.
     let body = match body {
         Ok(JsonBody(body)) => body,
-        Err(BodyError::Empty) => "{}".to_owned(),
+        Err(BodyError::Empty) => "{}".into(),
         Err(error) => return Err(error),
     };
     Ok(pairing.deny_phone_pairing(&id, body.as_bytes(), time::now()).await)
@@ -171,13 +189,14 @@ impl FromRequestParts<Services> for Pairing {
 }
 
 /// The text of a JSON body.
-struct JsonBody(String);
+struct JsonBody(Utf8Bytes);
 
 impl FromRequest<Services> for JsonBody {
     type Rejection = BodyError;
 
     async fn from_request(request: Request, services: &Services) -> Result<Self, BodyError> {
-        let body = body::json(request, &services.edge.settings).await;
+        let account = account_of(&services.edge, &request);
+        let body = body::json(request, &services.edge.settings, &account).await;
         if body == Err(BodyError::TooLarge) {
             services.edge.metrics.refusal_log.log(&Refused::TooBig, None);
         }

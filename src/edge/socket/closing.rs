@@ -8,11 +8,11 @@ use std::time::Instant;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_tungstenite::tungstenite::error::ProtocolError;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocket};
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, WebSocketContext};
 use tokio_tungstenite::tungstenite::{Error, Utf8Bytes};
 use tokio_util::either::Either;
 
-use super::super::frames::Wire;
+use super::super::wire::Wire;
 use super::{Ended, Phase, Socket};
 use crate::edge::refusal::Closed;
 use crate::runtime::outbox::Next;
@@ -32,6 +32,7 @@ impl Socket {
                 self.timeouts.closing(now);
                 return Ok(true);
             }
+            Error::Io(error) if error.kind() == ErrorKind::FileTooLarge => (1009, "message too big", Closed::TooBig),
             Error::Capacity(_) => (1009, "message too big", Closed::TooBig),
             Error::Utf8(_) => (1007, "invalid UTF-8", Closed::InvalidUtf8),
             Error::Protocol(error) if !is_disconnect(&error) => (1002, "protocol error", Closed::ProtocolError),
@@ -83,12 +84,15 @@ impl Socket {
         let frame = CloseFrame { code: CloseCode::from(code), reason: Utf8Bytes::from_static(reason) };
         // Pongs that wait there could leave no room for the close frame.
         self.queue_control()?;
-        self.control(|ws| ws.close(Some(frame)))
+        self.control(|ws, wire| ws.close(wire, Some(frame)))
     }
 
     /// Passes control frames to tungstenite, which may hold them back.
-    pub(super) fn control(&mut self, act: impl FnOnce(&mut WebSocket<Wire>) -> Result<(), Error>) -> Result<(), Ended> {
-        match act(&mut self.ws) {
+    pub(super) fn control(
+        &mut self,
+        act: impl FnOnce(&mut WebSocketContext, &mut Wire) -> Result<(), Error>,
+    ) -> Result<(), Ended> {
+        match act(&mut self.ws, &mut self.wire) {
             Ok(()) => Ok(()),
             Err(Error::Io(error)) if error.kind() == ErrorKind::WouldBlock => Ok(()),
             Err(Error::ConnectionClosed) => {
@@ -102,7 +106,7 @@ impl Socket {
 
     /// Ends TLS with its own close, if the socket takes that at once. Without it, clients report a cut connection.
     pub(super) fn notify_close(&mut self, context: &mut Context<'_>) {
-        if let Either::Right(tls) = &mut self.ws.get_mut().stream {
+        if let Either::Right(tls) = &mut self.wire.stream {
             drop(Pin::new(tls).poll_shutdown(context));
         }
     }
@@ -110,7 +114,7 @@ impl Socket {
     /// Shuts down the relay's side and discards further input. Closing with unread bytes would send a reset, and the
     /// client might lose the close frame.
     pub(super) fn discard(&mut self, context: &mut Context<'_>) -> Result<(), Ended> {
-        let mut stream = Pin::new(&mut self.ws.get_mut().stream);
+        let mut stream = Pin::new(&mut self.wire.stream);
         match stream.as_mut().poll_shutdown(context) {
             Poll::Ready(Ok(())) => {}
             Poll::Ready(Err(_)) => return Err(Ended(None)),

@@ -26,11 +26,14 @@ impl Socket {
     /// Checks the time-outs, and lets the protocol check its own. Messages that this queues are written when the task
     /// runs again: it is woken here, or by the outbox.
     pub(super) fn tick(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Ended> {
-        self.frames.free_memory();
-        self.outbox.free_memory();
-        self.timeouts.check_sending(now, || has_unsent(tcp_of(&self.ws.get_ref().stream)));
+        self.free_memory()?;
+        if self.is_in_the_way(now) {
+            return Err(Ended(Some("stalled")));
+        }
+        let awaits_budget = self.wire.is_queued();
+        self.timeouts.check_sending(now, || has_unsent(tcp_of(&self.wire.stream)));
         if self.phase == Phase::Open {
-            if self.timeouts.is_transferring() {
+            if awaits_budget || self.timeouts.is_transferring() {
                 self.protocol.on_transfer();
             }
             if self.edge.is_stopping() {
@@ -44,7 +47,7 @@ impl Socket {
             }
         }
         // A client that is slow to read is not idle: its messages may wait until it has read more.
-        let in_use = self.waiting.is_some() || !self.frames.is_empty() || self.protocol.in_use();
+        let in_use = awaits_budget || self.waiting.is_some() || !self.frames.is_empty() || self.protocol.in_use();
         match self.timeouts.due(now, &self.edge.settings, in_use) {
             Due::Nothing => {}
             Due::Cut(reason) => return Err(Ended((self.phase == Phase::Open).then_some(reason))),
@@ -54,7 +57,7 @@ impl Socket {
                 context.waker().wake_by_ref();
             }
         }
-        let rest = self.rest(now, in_use);
+        let rest = self.rest(now, in_use).filter(|_| !awaits_budget && self.wire.stall().is_none());
         self.ticker.schedule(context, self.edge.settings.tick, now, rest);
         Ok(())
     }
@@ -69,6 +72,6 @@ impl Socket {
     }
 
     pub(super) fn ping(&mut self) -> Result<(), Ended> {
-        self.control(|ws| ws.send(Message::Ping(Bytes::new())))
+        self.control(|ws, wire| ws.write(wire, Message::Ping(Bytes::new())).and_then(|()| ws.flush(wire)))
     }
 }

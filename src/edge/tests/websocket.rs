@@ -365,5 +365,5 @@ async fn a_close_that_is_not_answered_ends_anyway() {
 fn the_task_of_a_websocket_is_small() {
     let bytes = size_of::<socket::Socket>();
     println!("Socket: {bytes} bytes");
-    assert!(bytes <= 768, "{bytes} bytes");
+    assert!(bytes <= 896, "{bytes} bytes");
 }

@@ -222,13 +222,20 @@ mod tests {
     use crate::mailbox::context::Context;
     use crate::mailbox::parts::Parts;
     use crate::observe::metrics::Metrics;
+    use crate::runtime::budget::Budget;
     use crate::runtime::supervisor::Supervisor;
     use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 
     #[tokio::test]
     async fn a_look_up_does_not_spend_its_retries_on_a_silent_node() {
         let (cluster, silent) = Cluster::with_silent_node().await;
-        let context = Context::new(&Config::from_pairs([]).unwrap(), cluster, Metrics::new(), Supervisor::new());
+        let context = Context::new(
+            &Config::from_pairs([]).unwrap(),
+            Budget::unlimited(),
+            cluster,
+            Metrics::new(),
+            Supervisor::new(),
+        );
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
         let Parts { acks, .. } = Parts::new(context, &blobs, &records);

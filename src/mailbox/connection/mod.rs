@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
 use std::time::Instant;
 
-use futures::StreamExt;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::RwLock;
 
 use super::access::AccessControl;
@@ -34,6 +34,7 @@ use super::push::WebPush;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
 use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
+use crate::runtime::budget::{Direction, SMALL_BYTES, step_of};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::noise::Responder;
@@ -113,7 +114,14 @@ impl Protocol for MailboxProtocol {
             Ok(frame) => self.shared.handle(session, &mut self.pipeline, &frame),
             Err(why) => self.shared.ignore_frame(session, &mut self.pipeline, &[], why),
         }
-        if self.pipeline.has_room() { Step::Continue } else { Step::Wait(Box::pin(self.pipeline.wait_for_room())) }
+        // Many small requests of one connection add up.
+        let must_yield =
+            self.pipeline.bytes() > SMALL_BYTES && self.shared.context.budget.spare(Direction::Incoming) == 0;
+        if self.pipeline.has_room() && !must_yield {
+            Step::Continue
+        } else {
+            Step::Wait(Box::pin(self.pipeline.wait_for_room()))
+        }
     }
 
     fn proceed(&mut self, context: &mut task::Context<'_>) {
@@ -198,7 +206,10 @@ struct Request<'a> {
 impl Request<'_> {
     /// Adds the request to the connection's pipeline. With `exclusive`, no other request runs beside it.
     fn run(self, exclusive: bool, work: impl Future<Output = Outcome> + Send + 'static) {
-        self.pipeline.push(exclusive, self.bytes, work);
+        let account = self.session.channel.outbox.account();
+        // The store makes a second copy of the contents.
+        let charge = account.charge(Direction::Incoming, 2 * step_of(self.pipeline.bytes(), self.bytes));
+        self.pipeline.push(exclusive, self.bytes, work.inspect(move |_| drop(charge)));
     }
 }
 

@@ -281,7 +281,7 @@ async fn receive(outbox: Outbox, count: usize) -> Vec<Sent> {
     let mut received = Vec::new();
     for _ in 0..MAX_TURNS {
         while let Poll::Ready(Next::Write(Outgoing::Binary(frame))) = poll!(poll_fn(|task| outbox.poll_next(task))) {
-            outbox.wrote_all();
+            outbox.wrote(0);
             received.push(match Message::decode(&frame).unwrap().payload {
                 ClientPayload::EncryptedUpdate(update) => (false, update.ciphertext[0]),
                 ClientPayload::DeviceSyncMessage(message) => (true, message.encrypted_payload[0]),

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::holders::{Marks, is_fresh};
+use super::memory::admit_attached;
 use super::{Delivery, Recipient, Stop};
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::session::{Attached, Holder, Location, MailboxKind};
@@ -28,9 +29,9 @@ impl Delivery {
                 return self.wake_all(mailbox, location, Some(attached.blob.position), false);
             }
             // A session without access would keep the blob in memory.
-            match session.may_read_now(MailboxKind::Blobs) {
-                true => session.delivery.lock().add_attached(location, attached),
-                false => drop(session.delivery.lock().add_holder(location, MailboxKind::Blobs)),
+            match admit_attached(&session, attached).filter(|_| session.may_read_now(MailboxKind::Blobs)) {
+                Some(attached) => session.delivery.lock().add_attached(location, &attached),
+                None => drop(session.delivery.lock().add_holder(location, MailboxKind::Blobs)),
             }
             self.wake(&session);
         }
@@ -38,7 +39,7 @@ impl Delivery {
 
     /// Delivers the attached blobs if they are all that the session lacks. Otherwise their holders are read next.
     pub(super) async fn deliver_attached(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
-        let (batch, is_next) = to.session.delivery.lock().take_attached();
+        let (mut batch, is_next) = to.session.delivery.lock().take_attached();
         if batch.is_empty() {
             return Ok(());
         }
@@ -46,7 +47,7 @@ impl Delivery {
             && self.has_all_consents(to, &batch).await
             && self.is_as_good_as_a_page(to, &batch)
             && !self.needs_clock(to, &batch).await;
-        let sent = if is_usable { self.send_attached(to, &batch).await } else { Ok(()) };
+        let sent = if is_usable { self.send_attached(to, &mut batch).await } else { Ok(()) };
         let mut state = to.session.delivery.lock();
         if is_usable && sent.is_ok() {
             self.context.metrics.mailbox.attached.inc_by(batch.len() as u64);
@@ -57,7 +58,11 @@ impl Delivery {
         sent
     }
 
-    async fn send_attached(self: &Arc<Self>, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
+    async fn send_attached(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        batch: &mut [(Holder, StoredBlob)],
+    ) -> Result<(), Stop> {
         let ack = match batch {
             [(_, lone)] => to.session.delivery.lock().expect_ack(lone.position.id.message()),
             _ => None,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
+use super::memory::Allowance;
 use super::{Delivery, RETRY, Recipient, Stop};
 use crate::cluster::links::AskError;
 use crate::domain::clock::Millis;
@@ -132,7 +133,12 @@ impl Delivery {
             let marked = join_all(marks.chunks(MAX_MESSAGES).map(|part| self.mark_at(&session, holder, part))).await;
             if marked.contains(&false) {
                 self.leave_out(
-                    Recipient { session: &session, kind: MailboxKind::Blobs, mailbox: session.blobs },
+                    Recipient {
+                        session: &session,
+                        kind: MailboxKind::Blobs,
+                        mailbox: session.blobs,
+                        memory: &Allowance::default(),
+                    },
                     holder,
                 );
             }

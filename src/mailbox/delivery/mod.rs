@@ -8,6 +8,7 @@ mod attached;
 mod caught_up;
 mod hints;
 mod holders;
+mod memory;
 mod merge;
 mod missed;
 mod pages;
@@ -16,11 +17,12 @@ mod read_ahead;
 #[cfg(test)]
 mod tests;
 
+use std::mem::take;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 
 use super::acks::Acks;
 use super::context::Context;
@@ -32,13 +34,14 @@ use super::span::{self, Timer};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::observe::work::Work;
 use crate::runtime::backoff::Backoff;
-use crate::store::{PageLimit, StoreError, StoredBlob};
+use crate::store::{Page, PageLimit, StoreError, StoredBlob};
 use crate::wire::vauchi::extensions::Reason;
 use crate::wire::vauchi::outgoing::RelayPayload;
 
 use holders::Marks;
+use memory::Allowance;
 use merge::Merge;
-use read_ahead::{MAX_READ_AHEAD_BYTES, ReadAhead};
+use read_ahead::ReadAhead;
 
 /// Maximum bytes of deliveries queued for the socket; one larger blob may exceed it alone.
 const WINDOW_BYTES: usize = 256 << 10;
@@ -62,8 +65,6 @@ pub struct Delivery {
     missed: Notify,
     /// Wakes the deliveries that wait to try the store again.
     store_recovered: Notify,
-    /// Permits for the bytes that sessions read ahead from distant holders.
-    read_ahead: Arc<Semaphore>,
 }
 
 /// A session, and the one of its mailboxes that is delivered.
@@ -72,6 +73,7 @@ struct Recipient<'a> {
     session: &'a Arc<Session>,
     kind: MailboxKind,
     mailbox: MailboxKey,
+    memory: &'a Allowance,
 }
 
 /// Reason why a delivery stopped.
@@ -79,6 +81,8 @@ enum Stop {
     Closed,
     /// The pages that were read may have purged blobs, and must be read again.
     Stale,
+    /// The budget has no room for a page.
+    NoMemory,
     Store(StoreError),
 }
 
@@ -109,7 +113,6 @@ impl Delivery {
             acks: acks.clone(),
             missed: Notify::new(),
             store_recovered: Notify::new(),
-            read_ahead: Arc::new(Semaphore::new(MAX_READ_AHEAD_BYTES)),
         })
     }
 
@@ -154,11 +157,16 @@ impl Delivery {
     async fn run(self: &Arc<Self>, session: &Arc<Session>) {
         let mut backoff = Backoff::new(RETRY.0, RETRY.1);
         let mut hints = None;
+        let memory = Allowance::default();
         if session.delivery.lock().is_first() {
             (_, hints) = tokio::join!(self.find_backlog(session), self.hints(session));
         }
         while session.delivery.lock().next_pass() {
-            match self.deliver(session).await {
+            let delivered = self.deliver(session, &memory).await;
+            if !matches!(delivered, Err(Stop::NoMemory)) {
+                memory.reset();
+            }
+            match delivered {
                 Ok(()) => {
                     backoff.reset();
                     self.context.metrics.work.served(Work::Deliveries);
@@ -172,6 +180,10 @@ impl Delivery {
                 // The task returns with its `running` flag set, so no other one is started for this connection.
                 Err(Stop::Closed) => return,
                 Err(Stop::Stale) => session.delivery.lock().repeat_pass(),
+                Err(Stop::NoMemory) => match memory.wait(session).await {
+                    true => session.delivery.lock().repeat_pass(),
+                    false => return,
+                },
                 Err(Stop::Store(error)) => {
                     self.context.store_failed("delivery", &error);
                     self.context.metrics.work.failed(Work::Deliveries, &error);
@@ -190,10 +202,10 @@ impl Delivery {
         }
     }
 
-    async fn deliver(self: &Arc<Self>, session: &Arc<Session>) -> Result<(), Stop> {
-        self.deliver_mailbox(Recipient { session, kind: MailboxKind::Blobs, mailbox: session.blobs }).await?;
+    async fn deliver(self: &Arc<Self>, session: &Arc<Session>, memory: &Allowance) -> Result<(), Stop> {
+        self.deliver_mailbox(Recipient { session, kind: MailboxKind::Blobs, mailbox: session.blobs, memory }).await?;
         let Some(mailbox) = session.device else { return Ok(()) };
-        self.deliver_mailbox(Recipient { session, kind: MailboxKind::Devices, mailbox }).await
+        self.deliver_mailbox(Recipient { session, kind: MailboxKind::Devices, mailbox, memory }).await
     }
 
     async fn deliver_mailbox(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
@@ -243,7 +255,7 @@ impl Delivery {
         holder: Holder,
         position: BlobPosition,
     ) -> Result<(), Stop> {
-        let Recipient { session, kind, mailbox } = to;
+        let Recipient { session, kind, mailbox, memory } = to;
         if session.delivery.lock().is_paused(holder) {
             session.delivery.lock().add_out_of_order(kind, holder, position);
             return Ok(());
@@ -254,7 +266,11 @@ impl Delivery {
             Holder::Other(_) => self.nodes.pull_at(session, holder, mailbox, position).await,
         };
         match found {
-            Ok(Some(blob)) => self.send_batch(to, &[(holder, blob)], Marks::Answered).await?,
+            Ok(Some(blob)) => {
+                let mut page = Page { blobs: vec![blob], more: false };
+                memory.admit(session, &mut page)?;
+                self.send_batch(to, &mut [(holder, page.blobs.remove(0))], Marks::Answered).await?;
+            }
             Ok(None) => {}
             Err(Unreadable) => {
                 session.delivery.lock().add_out_of_order(kind, holder, position);
@@ -275,11 +291,12 @@ impl Delivery {
                 let moved = to.session.delivery.lock().take_passed(to.kind);
                 self.deliver_arrivals(to, &moved).await?;
             }
-            let batch = merge.batch(PAGE);
+            let mut batch = merge.batch(PAGE);
             if batch.is_empty() {
                 break;
             }
-            ahead.watch(merge, &batch, pin!(self.send_batch(to, &batch, Marks::Answered))).await?;
+            let bytes = read_ahead::size(batch.iter().map(|(_, blob)| blob));
+            ahead.watch(merge, bytes, pin!(self.send_batch(to, &mut batch, Marks::Answered))).await?;
             ahead.request_next(merge);
             let mut state = to.session.delivery.lock();
             batch.iter().for_each(|(holder, blob)| state.advance(to.kind, *holder, blob.position));
@@ -288,19 +305,17 @@ impl Delivery {
     }
 
     /// Sends a batch of blobs, waits until it is written to the socket, and marks the blobs as delivered, which sends
-    /// receipts to their senders.
+    /// receipts to their senders. Only the positions of the blobs are left in the batch.
     async fn send_batch(
         self: &Arc<Self>,
         to: Recipient<'_>,
-        batch: &[(Holder, StoredBlob)],
+        batch: &mut [(Holder, StoredBlob)],
         marks: Marks,
     ) -> Result<(), Stop> {
         let Recipient { session, kind, .. } = to;
         let timer = Timer::start();
-        let trace = |sent: &[(Holder, MessageKey)], is_written| {
-            let blobs = batch.iter().filter(|(holder, blob)| sent.contains(&(*holder, blob.position.id.message())));
-            span::deliver(timer, blobs.map(|(_, blob)| blob), is_written);
-        };
+        let mut traces = Vec::new();
+        to.memory.end_batch();
         let known = self.known_messages(to, batch).await?;
         // This comes second: the look-up waits for the purges of nodes whose link is new.
         self.check_purges(to, batch).await?;
@@ -309,6 +324,9 @@ impl Delivery {
         let remember = kind == MailboxKind::Devices || self.nodes.has_remotes();
         let mut sent: Vec<(Holder, MessageKey)> = Vec::with_capacity(batch.len());
         for (holder, blob) in batch {
+            // Each blob is freed as soon as its frame is queued.
+            let blob =
+                &StoredBlob { position: blob.position, header: take(&mut blob.header), body: take(&mut blob.body) };
             if !session.may_read_now(kind) {
                 return Ok(());
             }
@@ -342,8 +360,9 @@ impl Delivery {
             };
             session.channel.outbox.wait_for_room(frame.len(), WINDOW_BYTES).await;
             sent.push((*holder, id.message()));
+            traces.extend(timer.map(|_| span::trace_of(id, &blob.body)));
             if !session.send(frame) {
-                trace(&sent, false);
+                span::deliver(timer, &traces, false);
                 return Err(Stop::Closed);
             }
             self.context.metrics.mailbox.sent.inc();
@@ -352,7 +371,7 @@ impl Delivery {
             }
         }
         let is_written = session.channel.outbox.flushed().await;
-        trace(&sent, is_written);
+        span::deliver(timer, &traces, is_written);
         if !is_written {
             return Err(Stop::Closed);
         }

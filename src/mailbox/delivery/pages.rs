@@ -10,12 +10,11 @@ use smallvec::SmallVec;
 
 use super::merge::Merge;
 use super::read_ahead::{Fetched, ReadAhead, Source};
-use super::{Delivery, PAGE, Recipient};
+use super::{Delivery, PAGE, Recipient, Stop};
 use crate::cluster::proto::MailMove;
 use crate::domain::ids::StoreId;
 use crate::mailbox::local_store::MAX_MOVES;
 use crate::mailbox::session::{Holder, Holders, Location, Pulled};
-use crate::store::StoreError;
 
 /// Maximum number of times that holders are read again for one batch. Blobs may have moved on from their new holder, or
 /// back to the old one.
@@ -28,7 +27,7 @@ impl Delivery {
         to: Recipient<'_>,
         merge: &mut Merge,
         ahead: &mut ReadAhead<'_>,
-    ) -> Result<(), StoreError> {
+    ) -> Result<(), Stop> {
         let mut targets = self.read_missing(to, merge, ahead).await?;
         // Older releases and other clusters do not tell where they move blobs, but the new holder announces them.
         targets.extend(to.session.delivery.lock().take_targets(to.kind));
@@ -51,7 +50,7 @@ impl Delivery {
         to: Recipient<'_>,
         merge: &mut Merge,
         ahead: &mut ReadAhead<'_>,
-    ) -> Result<Holders, StoreError> {
+    ) -> Result<Holders, Stop> {
         let missing: Holders = merge.missing().collect();
         let pages =
             join_all(missing.iter().map(|holder| self.read_page(to, *holder, ahead.source(merge, *holder)))).await;
@@ -91,11 +90,12 @@ impl Delivery {
         to: Recipient<'_>,
         holder: Holder,
         source: Source,
-    ) -> Result<Option<Fetched>, StoreError> {
-        let Recipient { session, kind, mailbox } = to;
+    ) -> Result<Option<Fetched>, Stop> {
+        let Recipient { session, kind, mailbox, memory } = to;
         let after = session.delivery.lock().cursor(kind, holder);
         if holder == Holder::Here {
-            let page = self.store.blobs.page(mailbox, after, PAGE, self.context.moment()).await?;
+            let mut page = self.store.page(mailbox, after, PAGE).await?;
+            memory.admit(session, &mut page)?;
             return Ok(Some((Pulled { page, moved_to: self.store.moves.recent(&mailbox), ..Pulled::default() }, None)));
         }
         if session.delivery.lock().is_paused(holder) {
@@ -106,10 +106,13 @@ impl Delivery {
         if self.nodes.has_consent_of(session, kind, holder).await
             && self.flush_marks(session, holder).await
             && self.flush_acks(session, holder).await
-            && let Ok(page) = source.fetch(&self.nodes, to, holder, after).await
+            && let Ok((mut pulled, room)) = source.fetch(&self.nodes, session, mailbox, holder, after).await
         {
             session.delivery.lock().answered(holder);
-            return Ok(Some(page));
+            if room.is_none() {
+                memory.admit(session, &mut pulled.page)?;
+            }
+            return Ok(Some((pulled, room)));
         }
         self.leave_out(to, holder);
         Ok(None)

@@ -1,31 +1,29 @@
 //! Reads the backlog of distant holders in large pages, and fetches the next while the client takes the last.
 //!
-//! A page is as large as the line carries, and the client takes, in [`PAGE_TIME`]. Its memory comes from a budget of the
-//! node. Nobody waits for that budget: pages shrink as it runs out, down to those that are read within a cluster, and
+//! A page is as large as the line carries, and the client takes, in [`PAGE_TIME`]. Its memory comes from the budget of the
+//! node. Nobody waits for such a page: pages shrink as it runs out, down to those that are read within a cluster, and
 //! slow clients then lose what was read ahead for them.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::sync::oneshot;
 
 use super::merge::Merge;
 use super::{Delivery, PAGE, Recipient};
-use crate::domain::mailbox::{BlobPosition, charge};
+use crate::domain::mailbox::{BlobPosition, MailboxKey, charge};
 use crate::mailbox::nodes::{Nodes, PAGE_TIME, Unreadable};
-use crate::mailbox::session::{Holder, Location, Pulled};
+use crate::mailbox::session::{Holder, Location, Pulled, Session};
+use crate::runtime::budget::{Direction, Permit};
 use crate::store::{MAX_PAGE_BLOBS, PageLimit, StoredBlob};
 
-/// The budget of all sessions. As everywhere, the last blob of a page may exceed the size that was asked for.
-pub const MAX_READ_AHEAD_BYTES: usize = 128 << 20;
-
 /// The most that one session reads ahead, from all its holders.
-const SESSION_BYTES: usize = MAX_READ_AHEAD_BYTES / 4;
+const SESSION_BYTES: usize = 32 << 20;
 
 /// A page takes at most one of this many parts of the free budget.
 const SHARES: usize = 8;
 
-/// How long a page may wait for its client while over half of the budget is in use.
+/// How long a page may wait for its client while deliveries have less than a third of the budget left.
 const CROWDED_WAIT: Duration = PAGE_TIME.saturating_mul(2);
 
 /// How long it may wait otherwise. Its blobs may expire meanwhile, or be acknowledged in another cluster.
@@ -34,8 +32,8 @@ const MAX_WAIT: Duration = Duration::from_secs(60);
 /// How often these limits are checked while the client takes nothing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A part of the budget; `None` for a page of the usual size, which needs none.
-type Room = Option<OwnedSemaphorePermit>;
+/// A part of the budget; `None` for a page of the usual size, which is charged once it has been read.
+type Room = Option<Permit>;
 
 /// A page, and the part of the budget that it uses.
 pub type Fetched = (Pulled, Room);
@@ -78,20 +76,21 @@ impl Source {
     pub async fn fetch(
         self,
         nodes: &Nodes,
-        to: Recipient<'_>,
+        session: &Session,
+        mailbox: MailboxKey,
         holder: Holder,
         after: Option<BlobPosition>,
     ) -> Result<Fetched, Unreadable> {
         match self {
             Self::Arrived(page) => Ok((page, None)),
             Self::Requested(page) => page.await.unwrap_or(Err(Unreadable)),
-            Self::Holder(None) => Ok((nodes.pull(to.session, holder, to.mailbox, after, PAGE).await?, None)),
+            Self::Holder(None) => Ok((nodes.pull(session, holder, mailbox, after, PAGE).await?, None)),
             Self::Holder(Some(mut room)) => {
-                let bytes = room.num_permits();
+                let bytes = room.bytes();
                 let limit = PageLimit { blobs: MAX_PAGE_BLOBS.min(bytes / charge(0) as usize), bytes };
-                let pulled = nodes.pull(to.session, holder, to.mailbox, after, limit).await?;
-                let used = room.split(size(&pulled.page.blobs).min(bytes));
-                Ok((pulled, used))
+                let pulled = nodes.pull(session, holder, mailbox, after, limit).await?;
+                room.resize(size(&pulled.page.blobs));
+                Ok((pulled, Some(room)))
             }
         }
     }
@@ -104,7 +103,7 @@ impl<'a> ReadAhead<'a> {
 
     /// Returns the source of the page after a holder's cursor. The page before it is used up.
     pub fn source(&mut self, merge: &Merge, holder: Holder) -> Source {
-        let Recipient { session, kind, mailbox } = self.to;
+        let Recipient { session, kind, mailbox, .. } = self.to;
         let first = session.delivery.lock().take_first_page(kind, holder);
         if let Some(page) = first.filter(|_| !self.delivery.purges.may_be_recent(&mailbox)) {
             return Source::Arrived(page);
@@ -135,7 +134,7 @@ impl<'a> ReadAhead<'a> {
     pub async fn watch<T>(
         &mut self,
         merge: &mut Merge,
-        batch: &[(Holder, StoredBlob)],
+        batch_bytes: usize,
         mut sending: impl Future<Output = T> + Unpin,
     ) -> T {
         let begun = Instant::now();
@@ -152,12 +151,13 @@ impl<'a> ReadAhead<'a> {
         };
         // Earlier batches count less and less: the first ones have only filled the buffers of the socket.
         let (bytes, time) = if self.taken.1 > PAGE_TIME { (self.taken.0 / 2, self.taken.1 / 2) } else { self.taken };
-        self.taken = (bytes + size(batch.iter().map(|(_, blob)| blob)), time + begun.elapsed());
+        self.taken = (bytes + batch_bytes, time + begun.elapsed());
         sent
     }
 
     fn expire(&mut self, merge: &mut Merge, waited: Duration) {
-        let is_crowded = self.delivery.read_ahead.available_permits() < MAX_READ_AHEAD_BYTES / 2;
+        let budget = &self.delivery.context.budget;
+        let is_crowded = budget.spare(Direction::Outgoing) < budget.limit() / 3;
         let most = if is_crowded { CROWDED_WAIT } else { MAX_WAIT };
         self.held.retain(|holder, _| merge.expects(*holder));
         self.held.retain(|holder, held| {
@@ -179,7 +179,7 @@ impl<'a> ReadAhead<'a> {
                 && size(left) <= self.client_bytes()
                 && let Some(room) = self.reserve(merge, holder)
             {
-                let bytes = room.num_permits();
+                let bytes = room.bytes();
                 let page = self.request(holder, last.position, room);
                 let held = self.held.entry(holder).or_default();
                 (held.next, held.next_bytes) = (Some((last.position, page)), bytes);
@@ -187,14 +187,14 @@ impl<'a> ReadAhead<'a> {
         }
     }
 
-    fn request(&self, holder: Holder, after: BlobPosition, room: OwnedSemaphorePermit) -> Source {
-        let Recipient { session, kind, mailbox } = self.to;
+    fn request(&self, holder: Holder, after: BlobPosition, room: Permit) -> Source {
+        let Recipient { session, mailbox, .. } = self.to;
         let (nodes, session) = (self.delivery.nodes.clone(), session.clone());
         let (mut sender, page) = oneshot::channel();
         self.delivery.context.until_stopped(async move {
-            let to = Recipient { session: &session, kind, mailbox };
+            let fetching = Source::Holder(Some(room)).fetch(&nodes, &session, mailbox, holder, Some(after));
             tokio::select! {
-                page = Source::Holder(Some(room)).fetch(&nodes, to, holder, Some(after)) => drop(sender.send(page)),
+                page = fetching => drop(sender.send(page)),
                 () = sender.closed() => {}
             }
         });
@@ -204,19 +204,17 @@ impl<'a> ReadAhead<'a> {
     /// Takes the room for a large page, if the holder is distant and there is any.
     fn reserve(&self, merge: &Merge, holder: Holder) -> Room {
         let Location::Federated(cluster, _) = self.to.session.delivery.lock().location(holder)? else { return None };
-        let budget = &self.delivery.read_ahead;
-        let held = self
-            .held
-            .values()
-            .map(|held| held.next_bytes + held.room.as_ref().map_or(0, OwnedSemaphorePermit::num_permits));
+        let account = self.to.session.channel.outbox.account();
+        let held = self.held.values().map(|held| held.next_bytes + held.room.as_ref().map_or(0, Permit::bytes));
         // Each holder that has more blobs may need room for two pages.
         let of_session = SESSION_BYTES.saturating_sub(held.sum()) / (2 * merge.unfinished().count().max(1));
         let of_line = self.delivery.nodes.page_sizes.of(&cluster);
-        let bytes = of_line.min(self.client_bytes()).min(of_session).min(budget.available_permits() / SHARES);
+        let bytes =
+            of_line.min(self.client_bytes()).min(of_session).min(account.budget().spare(Direction::Outgoing) / SHARES);
         if bytes <= PAGE.bytes || self.paused_until.is_some_and(|until| Instant::now() < until) {
             return None;
         }
-        budget.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
+        account.try_acquire(Direction::Outgoing, bytes)
     }
 
     /// Returns how many bytes the client takes in [`PAGE_TIME`]. It counts as fast until it has been measured.
@@ -227,6 +225,6 @@ impl<'a> ReadAhead<'a> {
 }
 
 /// Returns the memory that blobs use, as quotas count it.
-fn size<'a>(blobs: impl IntoIterator<Item = &'a StoredBlob>) -> usize {
+pub fn size<'a>(blobs: impl IntoIterator<Item = &'a StoredBlob>) -> usize {
     blobs.into_iter().map(|blob| charge(blob.body.len()) as usize).sum()
 }

@@ -14,13 +14,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 
 use super::context::Context;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::observe::problems::Kind;
 use crate::store::{
-    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Records, StoreError,
+    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records, StoreError,
 };
 
 pub use largest::{LargestMailboxes, LargestScan, MAX_LARGEST};
@@ -52,6 +53,8 @@ pub struct LocalStore {
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
+    /// The size of a page is known only once it is in memory, so the budget needs a bound on the reads in progress.
+    page_reads: Semaphore,
 }
 
 impl LocalStore {
@@ -62,7 +65,31 @@ impl LocalStore {
         let sweep_lease = Lease::new("sweep", &context, &records);
         let out_of_order = OutOfOrderBlobs::default();
         let listing = Listing::default();
-        Arc::new(Self { blobs, moves: Moves::default(), context, records, out_of_order, sweep_lease, listing })
+        let blobs_in_budget = context.budget.limit() / context.limits.max_message_size.max(1 << 20);
+        // Reads of a database mostly wait for the network. Those of a disk make several copies, and need a thread each.
+        let reads = if context.cluster.is_store_shared() { blobs_in_budget / 2 } else { blobs_in_budget / 16 };
+        let page_reads = Semaphore::new(reads.max(2));
+        Arc::new(Self {
+            blobs,
+            moves: Moves::default(),
+            context,
+            records,
+            out_of_order,
+            sweep_lease,
+            listing,
+            page_reads,
+        })
+    }
+
+    /// Reads a page for a recipient.
+    pub async fn page(
+        &self,
+        mailbox: MailboxKey,
+        after: Option<BlobPosition>,
+        limit: PageLimit,
+    ) -> Result<Page, StoreError> {
+        let _permit = self.page_reads.acquire().await;
+        self.blobs.page(mailbox, after, limit, self.context.moment()).await
     }
 
     /// Marks blobs as delivered. Returns the receipt data of those that were not marked before.

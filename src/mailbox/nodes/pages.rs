@@ -1,11 +1,13 @@
 //! Reads pages of this cluster's stores for other nodes and for federated clusters.
 
+use super::MIN_PAGE_BYTES;
 use super::{NODE_TIMEOUT, Nodes, convert};
 use crate::cluster::proto::{PullPage, PullRequest};
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::span::{self, Timer};
 use crate::observe::work::Work;
+use crate::runtime::budget::Direction;
 use crate::runtime::time;
 use crate::store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
 
@@ -14,7 +16,12 @@ const MAX_POSITIONS: usize = 64;
 
 impl Nodes {
     /// Reads a page of any store of this cluster, or of this node's (`None`).
-    pub async fn serve_page(&self, store: Option<&StoreId>, request: PullRequest) -> Result<PullPage, String> {
+    pub async fn serve_page(&self, store: Option<&StoreId>, mut request: PullRequest) -> Result<PullPage, String> {
+        // Large pages shrink when memory is short. If they waited, two nodes could be waiting for each other.
+        if request.bytes as usize > MIN_PAGE_BYTES {
+            let room = (self.context.budget.spare(Direction::Outgoing) / 8).max(MIN_PAGE_BYTES);
+            request.bytes = room.min(request.bytes as usize) as u32;
+        }
         let Some(store) = store.filter(|store| **store != self.context.cluster.store) else {
             return self.answer_pull(&request).await.map_err(|error| error.to_string());
         };
@@ -46,7 +53,7 @@ impl Nodes {
             bytes: (request.bytes as usize).clamp(1, MAX_PAGE_BLOB_BYTES),
         };
         let after = request.after.as_ref().and_then(convert::position_from);
-        let page = self.store.blobs.page(mailbox, after, limit, self.context.moment()).await;
+        let page = self.store.page(mailbox, after, limit).await;
         self.context.metrics.work.record(Work::Deliveries, &page);
         page
     }

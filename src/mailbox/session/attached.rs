@@ -32,11 +32,14 @@ impl Attached {
 pub struct AttachedBlobs(Vec<(Holder, Attached)>);
 
 impl AttachedBlobs {
+    pub fn bytes(&self) -> usize {
+        self.0.iter().map(|(_, waiting)| waiting.blob.body.len()).sum()
+    }
+
     /// Adds a blob. Returns false if too much waits already.
     #[must_use]
     pub fn push(&mut self, holder: Holder, attached: &Attached) -> bool {
-        let bytes: usize = self.0.iter().map(|(_, waiting)| waiting.blob.body.len()).sum();
-        let has_room = self.0.len() < MAX_ATTACHED.blobs && bytes < MAX_ATTACHED.bytes;
+        let has_room = self.0.len() < MAX_ATTACHED.blobs && self.bytes() < MAX_ATTACHED.bytes;
         if has_room {
             self.0.push((holder, attached.clone()));
         }

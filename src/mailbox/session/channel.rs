@@ -7,6 +7,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::Session;
+use crate::runtime::budget::SMALL_BYTES;
 use crate::runtime::outbox::{Outbox, Outgoing};
 use crate::runtime::time;
 use crate::security::noise::{MAX_FRAME_BYTES, Transport};
@@ -49,6 +50,11 @@ impl Channel {
     pub fn limit(&self) -> usize {
         let limit = self.outbox.limit();
         if self.is_sealed() { limit.min(MAX_FRAME_BYTES) } else { limit }
+    }
+
+    /// Returns the memory that contents of this size need on their way to the client.
+    pub fn weight(&self, bytes: usize) -> usize {
+        if self.extensions.raw || bytes <= SMALL_BYTES { bytes } else { 4 * bytes }
     }
 
     /// Encodes the delivery of a blob of `bytes` in the form that the client reads; `None` if that frame cannot be sent.

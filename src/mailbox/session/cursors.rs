@@ -122,6 +122,10 @@ impl DeliveryState {
         }
     }
 
+    pub fn attached_bytes(&self) -> usize {
+        self.attached.bytes()
+    }
+
     /// Takes the attached blobs that no page has had. Also returns whether they are next: nothing lies between them and
     /// the cursors, and no holder has to be read or sent acknowledgments first.
     pub fn take_attached(&mut self) -> (Vec<(Holder, StoredBlob)>, bool) {

@@ -156,6 +156,11 @@ impl Pipeline {
         Turn { number: order.ended.load(Ordering::Relaxed) + self.jobs, order }
     }
 
+    /// The length of the frames of all unfinished requests.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub fn has_room(&self) -> bool {
         self.jobs < WINDOW && self.bytes < WINDOW_BYTES
     }

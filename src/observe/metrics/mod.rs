@@ -32,6 +32,7 @@ macro_rules! metrics {
 
 mod admin;
 mod cluster;
+mod counted;
 mod edge;
 mod federation;
 mod mailbox;
@@ -43,6 +44,7 @@ mod process;
 mod sampled;
 mod store;
 mod text;
+mod transit;
 mod turn;
 mod vault;
 
@@ -64,6 +66,7 @@ use crate::security::address::AddressKey;
 
 pub use admin::{AdminMetrics, Call};
 pub use cluster::{ClusterMetrics, MemberState};
+pub use counted::Counted;
 pub use edge::EdgeMetrics;
 pub use federation::{ClusterLabel, FederationMetrics};
 pub use mailbox::MailboxMetrics;
@@ -73,6 +76,7 @@ pub use p2p::P2pMetrics;
 pub use postgres::{DurabilityLevel, PostgresMetrics};
 pub use sampled::Sampled;
 pub use store::StoreMetrics;
+pub use transit::TransitMetrics;
 pub use turn::{DirectionLabel, TurnMetrics};
 pub use vault::VaultMetrics;
 
@@ -133,6 +137,8 @@ pub struct Metrics {
     pub node: NodeMetrics,
     /// The public port.
     pub edge: EdgeMetrics,
+    /// The memory budget.
+    pub transit: TransitMetrics,
     /// The admin port.
     pub admin: AdminMetrics,
     /// Gossip, links between nodes, presence.
@@ -182,6 +188,7 @@ impl Metrics {
             secondary_secret_uses,
             node: NodeMetrics::register(r),
             edge: EdgeMetrics::register(r),
+            transit: TransitMetrics::register(r),
             admin: AdminMetrics::register(r),
             cluster: ClusterMetrics::register(r),
             federation: FederationMetrics::register(r),

@@ -78,7 +78,7 @@ async fn a_deferrable_message_waits_for_space_and_for_its_write() {
         tokio::task::yield_now().await;
     }
     assert!(!waiting.is_finished(), "taken is not written");
-    outbox.wrote_all();
+    outbox.wrote(0);
     assert!(waiting.await.unwrap());
 }
 
@@ -142,4 +142,16 @@ async fn an_acknowledgment_that_waits_leaves_before_the_next_message_before_a_cl
 
     let outbox = holding();
     assert_eq!(Poll::Ready(poll_fn(|context| outbox.poll_next(context)).await), text("held"));
+}
+
+#[test]
+fn queues_are_charged_to_the_budget_and_take_no_large_message_once_it_is_overdrawn() {
+    let metrics = crate::observe::metrics::Metrics::new();
+    let budget = Budget::new(4 << 20, &metrics);
+    let outboxes = [(); 9].map(|()| Outbox::with_account(4 << 20, budget.account(())));
+    let large = Outgoing::Binary(vec![0; 1 << 20].into());
+    assert_eq!(outboxes[..8].iter().filter(|outbox| outbox.push(large.clone()).is_ok()).count(), 7);
+    assert_eq!(outboxes[8].text("small"), Ok(()));
+    outboxes.iter().for_each(Outbox::abandon);
+    assert_eq!(metrics.transit.bytes.get(), 0);
 }

@@ -1,0 +1,277 @@
+//! The stream under tungstenite, which decodes incoming frames and answers pings and closes.
+//!
+//! tungstenite allocates a frame's whole length when it sees the header, and never shrinks that buffer. So [`Wire`]
+//! passes on one frame at a time. It holds back the header of a large message until the budget has room, and it knows
+//! when tungstenite's buffer is empty and can be replaced.
+
+use std::io::{self, Cursor, ErrorKind, Read, Write};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use bytes::{Buf, Bytes};
+use futures::FutureExt;
+use tokio::io::{AsyncRead, ReadBuf};
+use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
+
+use super::frames::SCRATCH;
+use crate::runtime::budget::{Account, Acquire, Direction, Permit, SMALL_BYTES, Stall};
+use crate::runtime::listener::Socket;
+
+/// Most bytes of control frames that wait for the socket. A frame has 127 at most. If a client keeps sending pings
+/// without reading the pongs, only its last pings are answered (RFC 6455, section 5.5.3).
+const MAX_CONTROL_BYTES: usize = 1024;
+
+/// A socket, and control frames that wait to be written to it.
+#[derive(Debug)]
+pub(super) struct Wire<S = Socket> {
+    pub(super) stream: S,
+    waker: Waker,
+    control: Vec<u8>,
+    /// Bytes from the socket that tungstenite has not read yet.
+    unread: Bytes,
+    received: u64,
+    /// The bytes of the current frame that tungstenite has not read yet.
+    frame_left: usize,
+    /// The length so far of a message whose last fragment has not begun.
+    fragmented: Option<usize>,
+    limits: MessageLimits,
+    account: Account,
+    upload: Option<Box<Upload>>,
+}
+
+/// The limits on the length of a message.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct MessageLimits {
+    /// The longest that a protocol accepts.
+    pub accepted: usize,
+    /// The longest that is read, so that the protocol can refuse it and keep the connection.
+    pub read: usize,
+}
+
+/// The memory for a large message.
+#[derive(Debug)]
+enum Upload {
+    Waiting(Acquire),
+    Granted(Permit, Stall),
+}
+
+impl<S: AsyncRead + Unpin> Wire<S> {
+    pub(super) fn new(stream: S, unread: Bytes, limits: MessageLimits, account: Account) -> Self {
+        let (waker, control) = (Waker::noop().clone(), Vec::new());
+        Self {
+            stream,
+            waker,
+            control,
+            unread,
+            received: 0,
+            frame_left: 0,
+            fragmented: None,
+            limits,
+            account,
+            upload: None,
+        }
+    }
+
+    /// Sets the waker of the task to wake when the socket is readable.
+    pub(super) fn set_waker(&mut self, waker: &Waker) {
+        self.waker.clone_from(waker);
+    }
+
+    /// Takes the control frames that wait to be written; they are complete.
+    pub(super) fn take_control(&mut self) -> Option<Vec<u8>> {
+        (!self.control.is_empty()).then(|| std::mem::take(&mut self.control))
+    }
+
+    /// Returns the number of bytes read from the socket so far.
+    pub(super) fn received(&self) -> u64 {
+        self.received
+    }
+
+    /// Whether tungstenite has got whole messages only.
+    pub(super) fn is_between_messages(&self) -> bool {
+        self.frame_left == 0 && self.fragmented.is_none()
+    }
+
+    /// Whether a large message still waits for the budget. If so, the task is woken when its turn has come.
+    pub(super) fn awaits_budget(&mut self) -> bool {
+        let Some(Upload::Waiting(acquire)) = self.upload.as_deref_mut() else { return false };
+        let Poll::Ready(permit) = acquire.poll_unpin(&mut Context::from_waker(&self.waker)) else { return true };
+        self.upload = Some(Box::new(Upload::Granted(permit, Stall::new(Instant::now()))));
+        false
+    }
+
+    /// What [`Self::awaits_budget`] has returned last.
+    pub(super) fn is_queued(&self) -> bool {
+        matches!(self.upload.as_deref(), Some(Upload::Waiting(_)))
+    }
+
+    /// The progress of the large message that is being read.
+    pub(super) fn stall(&mut self) -> Option<&mut Stall> {
+        if let Some(Upload::Granted(_, stall)) = self.upload.as_deref_mut() { Some(stall) } else { None }
+    }
+
+    /// Returns the permit of a message that has been handled. False if it was small and had none.
+    pub(super) fn end_upload(&mut self) -> bool {
+        self.upload.take().is_some()
+    }
+
+    /// Moves bytes of one frame from `input` to `buffer`. Returns `None` if more input is needed.
+    fn pass(&mut self, input: &mut impl Buf, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        if self.frame_left == 0 {
+            let mut cursor = Cursor::new(input.chunk());
+            self.frame_left = match FrameHeader::parse(&mut cursor) {
+                Ok(None) => return Ok(None),
+                Ok(Some((header, length))) if length <= self.limits.read as u64 => {
+                    self.admit(&header, length as usize)?;
+                    (cursor.position() + length) as usize
+                }
+                // tungstenite refuses this header too, and the connection ends.
+                Ok(Some(_)) | Err(_) => usize::MAX,
+            };
+        }
+        let count = input.remaining().min(buffer.len()).min(self.frame_left);
+        input.copy_to_slice(&mut buffer[..count]);
+        self.frame_left -= count;
+        Ok(Some(count))
+    }
+
+    /// Makes sure of the memory for a frame.
+    fn admit(&mut self, header: &FrameHeader, length: usize) -> io::Result<()> {
+        let is_data = matches!(header.opcode, OpCode::Data(_));
+        let total = self.fragmented.unwrap_or(0) + length;
+        if (if is_data { total } else { length }) > SMALL_BYTES {
+            // Nothing tells how long a fragmented message will be, and waiting halfway could be a deadlock.
+            let wanted = if header.is_final { total } else { total.max(self.limits.accepted) };
+            self.upload
+                .get_or_insert_with(|| Box::new(Upload::Waiting(self.account.acquire(Direction::Incoming, wanted))));
+            if self.awaits_budget() {
+                return Err(ErrorKind::WouldBlock.into());
+            }
+            if let Some(Upload::Granted(permit, _)) = self.upload.as_deref_mut()
+                && total > permit.bytes()
+            {
+                // The protocol would refuse this message anyway.
+                if total - permit.bytes() > self.account.budget().spare(Direction::Incoming) {
+                    return Err(ErrorKind::FileTooLarge.into());
+                }
+                permit.resize(total);
+            }
+        }
+        if is_data {
+            self.fragmented = (!header.is_final).then_some(total);
+        }
+        Ok(())
+    }
+
+    /// Reads from the socket, behind the start of a header that may be left in `unread`.
+    fn receive(&mut self, scratch: &mut [u8], buffer: &mut [u8]) -> io::Result<Option<usize>> {
+        let mut read = ReadBuf::new(scratch);
+        read.put_slice(&self.unread);
+        match Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(&self.waker), &mut read) {
+            Poll::Ready(result) => result?,
+            Poll::Pending => return Err(ErrorKind::WouldBlock.into()),
+        }
+        let mut input = read.filled();
+        if input.len() == self.unread.len() {
+            return Ok(Some(0));
+        }
+        self.received += (input.len() - self.unread.len()) as u64;
+        let passed = self.pass(&mut input, buffer);
+        self.unread = Bytes::copy_from_slice(input);
+        passed
+    }
+}
+
+impl<S: AsyncRead + Unpin> Read for Wire<S> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.unread.is_empty() {
+            let mut unread = std::mem::take(&mut self.unread);
+            let passed = self.pass(&mut unread, buffer);
+            // An empty part of it would keep the memory.
+            if !unread.is_empty() {
+                self.unread = unread;
+            }
+            if let Some(count) = passed? {
+                return Ok(count);
+            }
+        }
+        loop {
+            if let Some(count) = SCRATCH.with_borrow_mut(|scratch| self.receive(scratch, buffer))? {
+                return Ok(count);
+            }
+        }
+    }
+}
+
+impl<S> Write for Wire<S> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.control.len() + bytes.len() > MAX_CONTROL_BYTES.max(bytes.len()) {
+            return Err(ErrorKind::WouldBlock.into());
+        }
+        self.control.extend_from_slice(bytes);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use tokio::io::AsyncWriteExt;
+    use tokio_tungstenite::tungstenite::Message;
+    use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+    use tokio_tungstenite::tungstenite::protocol::frame::coding::Data;
+    use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
+
+    use super::*;
+    use crate::runtime::budget::Budget;
+
+    /// Encodes a message as fragments of these lengths, each with a ping before it.
+    fn encode(fragments: &[usize], into: &mut Vec<u8>) {
+        for (at, length) in fragments.iter().enumerate() {
+            let opcode = OpCode::Data(if at == 0 { Data::Binary } else { Data::Continue });
+            for mut frame in [Frame::ping(vec![1]), Frame::message(vec![7; *length], opcode, at + 1 == fragments.len())]
+            {
+                frame.header_mut().mask = Some([1, 2, 3, 4]);
+                frame.format(into).unwrap();
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(64))]
+
+        #[test]
+        fn no_byte_is_lost_if_the_decoder_is_replaced_between_messages(
+            messages in prop::collection::vec(prop::collection::vec(prop_oneof![0..200_usize, 0..20_000_usize], 1..4), 1..5),
+            packet in prop_oneof![3..20_usize, 20..30_000_usize],
+        ) {
+            let mut sent = Vec::new();
+            messages.iter().for_each(|fragments| encode(fragments, &mut sent));
+            let (mut client, server) = tokio::io::duplex(packet);
+            let limits = MessageLimits { accepted: 30_000, read: 60_000 };
+            let mut wire = Wire::new(server, Bytes::new(), limits, Budget::unlimited().account(()));
+            let decoder = || WebSocketContext::new(Role::Server, Some(WebSocketConfig::default().read_buffer_size(512)));
+            let (mut current, mut received) = (decoder(), Vec::new());
+            for packet in sent.chunks(packet) {
+                client.write_all(packet).now_or_never().unwrap().unwrap();
+                while let Ok(message) = current.read(&mut wire) {
+                    if let Message::Binary(bytes) = message {
+                        prop_assert_eq!(wire.end_upload(), bytes.len() > SMALL_BYTES);
+                        received.push(bytes);
+                    }
+                    if wire.is_between_messages() {
+                        current = decoder();
+                    }
+                }
+            }
+            let expected: Vec<_> = messages.iter().map(|fragments| vec![7; fragments.iter().sum()]).collect();
+            prop_assert_eq!(received, expected);
+        }
+    }
+}

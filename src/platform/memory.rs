@@ -1,0 +1,59 @@
+//! Finds out how much memory this process may use.
+
+use std::fs;
+use std::path::Path;
+
+/// Returns the lowest limit of the machine, the process's control group and the groups above that. Returns `None` on a
+/// system without `/proc`.
+#[must_use]
+pub fn limit() -> Option<u64> {
+    limit_by(|path| fs::read_to_string(path).ok())
+}
+
+fn limit_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let mut limits = Vec::from_iter(read("/proc/meminfo".as_ref()).as_deref().and_then(of_machine));
+    for line in read("/proc/self/cgroup".as_ref()).unwrap_or_default().lines() {
+        let Some((controllers, group)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(':')) else {
+            continue;
+        };
+        let (mount, files) = match controllers {
+            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..]),
+            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..]),
+            _ => continue,
+        };
+        // A container may see its own group at the top, whatever path it is told.
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            let texts = files.iter().filter_map(|file| read(&Path::new(mount).join(group).join(file)));
+            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+        }
+    }
+    limits.into_iter().min()
+}
+
+fn of_machine(meminfo: &str) -> Option<u64> {
+    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limit_with(groups: &str, files: &[(&str, &str)]) -> Option<u64> {
+        let system = [("/proc/meminfo", "MemTotal:    4 kB\nMemFree: 1 kB\n"), ("/proc/self/cgroup", groups)];
+        limit_by(|path| {
+            system.iter().chain(files).find(|(name, _)| Path::new(name) == path).map(|file| file.1.to_owned())
+        })
+    }
+
+    #[test]
+    fn the_lowest_limit_counts_in_both_versions_of_control_groups() {
+        assert_eq!(limit_with("0::/\n", &[("/sys/fs/cgroup/memory.max", "max\n")]), Some(4096));
+        assert_eq!(limit_with("0::/\n", &[("/sys/fs/cgroup/memory.max", "300\n")]), Some(300));
+        let slice = [("/sys/fs/cgroup/a/b/memory.max", "300\n"), ("/sys/fs/cgroup/a/memory.high", "200\n")];
+        assert_eq!(limit_with("0::/a/b\n", &slice), Some(200));
+        let docker = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "100\n")];
+        assert_eq!(limit_with("5:cpu:/\n4:memory:/docker/id\n0::/\n", &docker), Some(100));
+        assert_eq!(limit_by(|_| None), None);
+    }
+}
