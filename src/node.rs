@@ -39,6 +39,7 @@ mod evacuation;
 mod federation;
 mod identity;
 mod last_database;
+mod live_settings;
 mod load;
 mod memory;
 mod move_in;
@@ -52,7 +53,6 @@ mod reload;
 mod replaced_relays;
 mod serving;
 mod settings;
-mod sighup;
 mod start;
 mod startup_warnings;
 mod stores;
@@ -66,10 +66,12 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
+use self::live_settings::LiveSettings;
 use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
 use crate::cluster::partition::Partition;
 use crate::config::Config;
+use crate::edge::admin::Settings;
 use crate::federation::Federation;
 use crate::mailbox::MailboxService;
 use crate::observe::metrics::Metrics;
@@ -122,6 +124,7 @@ pub struct Node {
     /// Blocks traffic to chosen nodes, for tests and drills.
     pub cut: Partition,
     drain: DrainState,
+    settings: Arc<LiveSettings>,
     readiness: Readiness,
     supervisor: Supervisor,
     closing: CancellationToken,
@@ -142,7 +145,7 @@ impl Node {
     /// # Errors
     /// [`StartError`].
     pub async fn start(config: &Config) -> Result<Self, StartError> {
-        let node = Self::open(config).await?;
+        let node = Self::open(&LiveSettings::new(config)).await?;
         node.join().await;
         Ok(node)
     }
@@ -151,15 +154,16 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`]; everything that had been started is stopped then.
-    async fn open(config: &Config) -> Result<Self, StartError> {
+    async fn open(settings: &Arc<LiveSettings>) -> Result<Self, StartError> {
         let supervisor = Supervisor::new();
-        let config = memory::sized(config);
-        let start = Start::new(&config, supervisor.clone());
+        let config = settings.current();
+        let start = Start::new(&config, settings, supervisor.clone());
         let opened = start.run().await;
         if opened.is_err() {
             supervisor.stop(ABORT_TIMEOUT).await;
             // Otherwise the services would keep the store open, and no other node of this process could use it.
             start.cluster.get().into_iter().for_each(Cluster::clear);
+            settings.clear();
         }
         opened
     }
@@ -205,6 +209,7 @@ impl Node {
             tracing::warn!(tasks = ?late, "tasks did not stop in time");
         }
         self.cluster.clear();
+        self.settings.clear();
         late
     }
 }

@@ -43,6 +43,7 @@ pub(crate) mod postgres_url;
 mod proxy_protocol;
 mod public_ips;
 mod redacted;
+mod reloadable;
 mod reservation_peers;
 mod roots;
 mod secondary;

@@ -4,6 +4,7 @@
 pub mod causes;
 pub mod clock;
 pub mod ids;
+pub mod key_counts;
 pub mod limits;
 pub mod mailbox;
 pub mod offload;

@@ -29,13 +29,16 @@ pub mod upgrade;
 mod wire;
 
 use std::net::IpAddr;
+use std::num::NonZeroU32;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::config::Config;
 use crate::observe::log_limiter::LogLimiter;
 use crate::observe::metrics::Metrics;
 use crate::runtime::budget::Budget;
@@ -61,6 +64,8 @@ struct Inner {
     warnings: Mutex<LogLimiter>,
     /// The origin of the ticks of all WebSockets.
     started: Instant,
+    /// The current value of [`EdgeSettings::messages_per_minute`], or zero.
+    message_rate: AtomicU32,
 }
 
 /// The parts of an [`Edge`].
@@ -87,7 +92,18 @@ impl Edge {
         let http = TaskTracker::new();
         let warnings = Mutex::new(LogLimiter::once_a_minute());
         let started = Instant::now();
-        Self { inner: Arc::new(Inner { parts, stop, http, warnings, started }) }
+        let message_rate = parts.settings.messages_per_minute.map_or(0, NonZeroU32::get).into();
+        Self { inner: Arc::new(Inner { parts, stop, http, warnings, started, message_rate }) }
+    }
+
+    /// Applies reloaded rates and quotas.
+    pub fn reconfigure(&self, config: &Config) {
+        self.admission.set_address_limits(config.limits.address_max_connections, config.limits.address_rate);
+        self.inner.message_rate.store(config.limits.connection_rate.get(), Ordering::Relaxed);
+    }
+
+    fn message_rate(&self) -> Option<NonZeroU32> {
+        NonZeroU32::new(self.inner.message_rate.load(Ordering::Relaxed))
     }
 
     /// Waits until the port has closed and its HTTP connections have ended. WebSockets may go on.

@@ -11,6 +11,7 @@ mod ticker;
 
 use std::future::Future;
 use std::io::ErrorKind;
+use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Instant;
@@ -57,6 +58,8 @@ pub struct Socket {
     protocol: Box<dyn Protocol>,
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     limiter: Option<ConnectionLimiter>,
+    /// The rate of `limiter`.
+    rate: Option<NonZeroU32>,
     ticker: Ticker,
     timeouts: SocketTimeouts,
     phase: Phase,
@@ -124,7 +127,8 @@ impl Socket {
             outbox,
             protocol,
             waiting: None,
-            limiter: edge.settings.messages_per_minute.map(ConnectionLimiter::new),
+            limiter: None,
+            rate: None,
             ticker,
             timeouts: SocketTimeouts::new(Instant::now()),
             phase: Phase::Open,
@@ -299,6 +303,10 @@ impl Socket {
     fn handle_message(&mut self, message: Message, now: Instant) -> Result<bool, Ended> {
         if self.phase != Phase::Open || message.is_close() {
             return Ok(true);
+        }
+        if self.rate != self.edge.message_rate() {
+            self.rate = self.edge.message_rate();
+            self.limiter = self.rate.map(ConnectionLimiter::new);
         }
         if self.limiter.as_ref().is_some_and(|limiter| !limiter.check()) {
             self.cause = Some(Closed::RateLimit);

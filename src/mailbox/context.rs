@@ -1,9 +1,11 @@
 //! Settings, clock, metrics, tasks and cluster that all parts of the service share.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
@@ -26,9 +28,10 @@ const ENVELOPE_BYTES: usize = 512;
 
 /// Settings and handles that every part sees.
 pub struct Context {
+    /// The settings at the start. Those that can be reloaded are read from `terms`.
     pub config: MailboxConfig,
     pub limits: Limits,
-    pub quota: Quota,
+    pub terms: ArcSwap<Terms>,
     pub budget: Budget,
     /// Whether `RELAY_SERVICES` has mailboxes.
     is_enabled: bool,
@@ -42,6 +45,21 @@ pub struct Context {
     log: Mutex<LogLimiter>,
 }
 
+/// The rates and quotas in effect.
+#[derive(Debug, Clone, Copy)]
+pub struct Terms {
+    pub quota: Quota,
+    pub rate: NonZeroU32,
+    pub device_messages: Option<u64>,
+}
+
+impl From<&Config> for Terms {
+    fn from(config: &Config) -> Self {
+        let mailbox = &config.mailbox;
+        Self { quota: quota(mailbox), rate: mailbox.rate, device_messages: mailbox.max_device_messages }
+    }
+}
+
 impl Context {
     pub fn new(
         config: &Config,
@@ -53,7 +71,7 @@ impl Context {
         Self {
             config: config.mailbox.clone(),
             limits: config.limits.clone(),
-            quota: quota(&config.mailbox),
+            terms: ArcSwap::from_pointee(Terms::from(config)),
             budget,
             is_enabled: config.services.has(Service::Mailbox),
             cluster,
@@ -65,6 +83,10 @@ impl Context {
         }
     }
 
+    pub fn quota(&self) -> Quota {
+        self.terms.load().quota
+    }
+
     /// Current time and expiry horizon for a call to the store.
     pub fn moment(&self) -> Moment {
         let now = time::now();
@@ -74,16 +96,17 @@ impl Context {
 
     /// Returns the limits of a connection with or without Noise, as its client is told them.
     pub fn client_limits(&self, noise: bool) -> extensions::Limits {
+        let Terms { quota, rate, .. } = **self.terms.load();
         let configured = self.limits.max_message_size;
         let frame_bytes = if noise { configured.min(MAX_FRAME_BYTES) } else { configured };
         extensions::Limits {
             frame_bytes: frame_bytes as u64,
             blob_bytes: frame_bytes.saturating_sub(ENVELOPE_BYTES).min(MAX_BODY_BYTES) as u64,
-            messages_per_minute: self.config.rate.get().into(),
-            mailbox_blobs: self.quota.blobs,
-            mailbox_bytes: self.quota.bytes,
-            sender_blobs: self.quota.sender_blobs,
-            sender_bytes: self.quota.sender_bytes,
+            messages_per_minute: rate.get().into(),
+            mailbox_blobs: quota.blobs,
+            mailbox_bytes: quota.bytes,
+            sender_blobs: quota.sender_blobs,
+            sender_bytes: quota.sender_bytes,
             idle_timeout_ms: u64::try_from(self.limits.idle_timeout.as_millis()).unwrap_or(u64::MAX),
             blob_ttl_secs: self.config.ttl.as_secs(),
         }

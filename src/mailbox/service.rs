@@ -128,6 +128,14 @@ impl MailboxService {
         context.cluster.claims.on_rebound(Arc::new(move |principal, key| access.owner_changed(principal, key)));
     }
 
+    /// Applies reloaded rates and quotas.
+    pub fn reconfigure(&self, config: &Config) {
+        let Inner { context, connections, push, .. } = &*self.inner;
+        context.terms.store(Arc::new(config.into()));
+        connections.rates.reconfigure(config);
+        push.iter().for_each(|push| push.reconfigure(config));
+    }
+
     /// Returns the protocol for a connection from `address` that writes to `outbox`.
     #[must_use]
     pub fn protocol(&self, address: IpAddr, subject: Option<Subject>, outbox: Outbox) -> MailboxProtocol {
@@ -191,7 +199,7 @@ impl MailboxService {
     /// # Errors
     /// When the store fails.
     pub async fn usage(&self) -> Result<(Usage, u64), StoreError> {
-        Ok((self.inner.parts.store.blobs.usage().await?, self.inner.context.quota.total_bytes))
+        Ok((self.inner.parts.store.blobs.usage().await?, self.inner.context.quota().total_bytes))
     }
 
     /// Returns the largest mailboxes of this node by the last scan. Starts a new scan if the last is more than a minute

@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
+use super::live_settings::LiveSettings;
 use crate::cluster::membership::Membership;
 use crate::cluster::node_info::Load;
+use crate::edge::admin::Settings;
 use crate::observe::metrics::Metrics;
 use crate::observe::problems::Kind;
 use crate::runtime::time;
@@ -24,8 +26,7 @@ pub struct LoadReport {
     /// Whether other nodes change the number of blobs too.
     pub is_store_shared: bool,
     pub metrics: Arc<Metrics>,
-    /// Most bytes of blobs that the node stores.
-    pub storage_max: u64,
+    pub settings: Arc<LiveSettings>,
     /// Whether the node accepts blobs of other stores.
     pub accepts_blobs: bool,
     /// Cancelled when the node is about to leave its cluster.
@@ -36,7 +37,7 @@ impl LoadReport {
     /// Reports forever. The other nodes are sent changes only.
     pub async fn run(self) {
         let mut reported = None;
-        self.metrics.mailbox.limit_bytes.set(gauge(self.storage_max));
+
         if self.is_store_shared {
             // A database may be slow to answer, and its counts are not zero meanwhile.
             self.metrics.mailbox.blobs.expire();
@@ -61,18 +62,20 @@ impl LoadReport {
     }
 
     async fn measure(&self) -> Option<Load> {
+        let limit = self.settings.current().mailbox.total_bytes;
+        self.metrics.mailbox.limit_bytes.set(gauge(limit));
         let usage = self.mailboxes.usage().await.ok()?;
         self.metrics.mailbox.bytes.set(gauge(usage.bytes));
         match self.is_store_shared {
             true => self.metrics.mailbox.blobs.set(gauge(usage.blobs)),
             false => self.metrics.mailbox.blobs.confirm(),
         }
-        let is_full = usage.bytes > self.storage_max - self.storage_max / 10;
+        let is_full = usage.bytes > limit - limit / 10;
         let detail = "blobs take more than 90% of RELAY_MAX_STORAGE_BYTES; those that do not fit are refused";
         self.metrics.problems.set(Kind::StorageFull, "", is_full.then_some(detail));
         let open = u64::try_from(self.metrics.edge.websockets.get()).unwrap_or_default();
         // Federated clusters must not count on room that they cannot use.
-        let storage_max = if self.accepts_blobs { self.storage_max } else { usage.bytes };
+        let storage_max = if self.accepts_blobs { limit } else { usage.bytes };
         Some(Load { load: open, storage_used: usage.bytes, storage_max })
     }
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use nix::libc::{SIGALRM, SIGIO, SIGPROF, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{Node, data_dir, identity, open_files, sighup, startup_warnings};
+use super::live_settings::LiveSettings;
+use super::{Node, data_dir, identity, open_files, startup_warnings};
 use crate::config::{Config, LogFormat, Service, ServiceSet};
+use crate::edge::admin::Settings;
 use crate::observe::logs;
 use crate::observe::trace::Traces;
 use crate::platform;
@@ -61,9 +63,8 @@ impl Signals {
         })
     }
 
-    /// Waits for the next signal that ends the node. SIGHUP to a service reloads its settings; `config` holds those
-    /// that it has started with.
-    async fn next(&mut self, config: &Config) {
+    /// Waits for the next signal that ends the node. SIGHUP to a service reloads its settings.
+    async fn next(&mut self, settings: &LiveSettings) {
         let hangup = &mut self.hangup;
         let is_in_terminal = self.is_in_terminal;
         // The other signals do not wait for a reload: one of its files may be on a disk that does not answer.
@@ -73,7 +74,8 @@ impl Signals {
                 if is_in_terminal {
                     return;
                 }
-                sighup::reload_settings(config).await;
+                // The log has the outcome.
+                drop(settings.reload().await);
             }
         };
         tokio::select! {
@@ -113,9 +115,10 @@ pub async fn serve(mut config: Config) -> anyhow::Result<()> {
 }
 
 async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
+    let settings = LiveSettings::new(config);
     let node = tokio::select! {
-        node = Node::open(config) => node?,
-        () = signals.next(config) => {
+        node = Node::open(&settings) => node?,
+        () = signals.next(&settings) => {
             tracing::info!("received a signal to stop before the node had started");
             return Ok(());
         }
@@ -133,11 +136,11 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
         }
         () = joining => {}
         () = node.has_left() => {}
-        () = signals.next(config) => {}
+        () = signals.next(&settings) => {}
     }
     tracing::info!("leaving service");
     signals.is_draining = true;
-    let drained = drain(&node, signals.next(config)).await;
+    let drained = drain(&node, signals.next(&settings)).await;
     if let Ok(false) = drained {
         tracing::warn!("received a second signal while draining: stopping at once");
         node.abort().await;
@@ -252,6 +255,7 @@ mod tests {
         mknodat(CWD, &pipe, FileType::Fifo, Mode::RWXU, 0).unwrap();
         let mut config = Config::from_pairs([]).unwrap();
         config.sources.file = Some(pipe.clone());
+        let settings = LiveSettings::new(&config);
         // The test listens to other signals than a node, so that Ctrl+C still ends it.
         let unused = || signal(SignalKind::from_raw(SIGRTMIN())).unwrap();
         let mut signals = Signals {
@@ -277,7 +281,7 @@ mod tests {
             kill_process(getpid(), Number::USR1).unwrap();
             writer
         };
-        let ended = async { tokio::join!(signals.next(&config), terminate) };
+        let ended = async { tokio::join!(signals.next(&settings), terminate) };
         tokio::time::timeout(Duration::from_secs(30), ended).await.expect("the node goes on");
     }
 }

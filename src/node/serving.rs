@@ -88,6 +88,9 @@ impl Start<'_> {
             noise_public_key: noise.key().public_text().into(),
             metrics_access: MetricsAccess { public: config.metrics.public, token: config.metrics.token.clone() },
         };
+        if let Some(auth) = services.auth.clone() {
+            self.settings.follow(move |config| config.auth.iter().for_each(|limits| auth.reconfigure(limits)));
+        }
         http.metrics_routes.set(routes::private(services.clone()));
         let public = routes::public(services, config.cors_origins.clone());
         http.public_routes.set(match certificates {
@@ -116,6 +119,7 @@ impl Start<'_> {
         let store_check = StoreCheck { stores: stores.clone(), metrics: self.metrics.clone() };
         let parts = AdminParts {
             config: self.config.clone(),
+            settings: self.settings.clone(),
             listen: node.public,
             log: logs::installed(),
             cluster: node.cluster.clone(),

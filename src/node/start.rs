@@ -7,6 +7,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::agreements::ClientKeys;
 use super::evacuation::Evacuation;
+use super::live_settings::LiveSettings;
 use super::load::LoadReport;
 use super::move_in::MoveIn;
 use super::ports::Ports;
@@ -48,6 +49,7 @@ use crate::vault::VaultService;
 /// What all phases share.
 pub struct Start<'a> {
     pub config: &'a Config,
+    pub settings: Arc<LiveSettings>,
     pub supervisor: Supervisor,
     pub metrics: Arc<Metrics>,
     pub budget: Budget,
@@ -67,7 +69,7 @@ struct Gossiping {
 }
 
 impl<'a> Start<'a> {
-    pub fn new(config: &'a Config, supervisor: Supervisor) -> Self {
+    pub fn new(config: &'a Config, settings: &Arc<LiveSettings>, supervisor: Supervisor) -> Self {
         let metrics = Metrics::new();
         metrics.refusal_log.set_values(config);
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
@@ -75,6 +77,7 @@ impl<'a> Start<'a> {
         supervisor.spawn_until_stopped("memory budget", budget.clone().run());
         Self {
             config,
+            settings: settings.clone(),
             supervisor,
             metrics,
             budget,
@@ -145,6 +148,7 @@ impl<'a> Start<'a> {
             cut,
             readiness: Readiness::new(self.joined.clone(), drain.clone()),
             drain,
+            settings: self.settings.clone(),
             supervisor: supervisor.clone(),
             closing: self.closing.clone(),
             joined: self.joined.clone(),
@@ -154,6 +158,7 @@ impl<'a> Start<'a> {
         };
         closed_ports::report(config, &node).await;
         self.start_upkeep(&node, &stores);
+        self.follow_settings(&node, &http.edge);
         let dismissals = LossReport::start(config, loss_parts(&node), &stores, stamped);
         self.set_routes(&node, &http, &noise, certificates.as_ref(), turn_credentials)?;
         self.set_tls_services(&node, &http.tls, certificates.clone());
@@ -284,7 +289,7 @@ impl<'a> Start<'a> {
             disk: stores.disk.clone(),
             is_store_shared: node.cluster.is_store_shared(),
             metrics: metrics.clone(),
-            storage_max: config.mailbox.total_bytes,
+            settings: self.settings.clone(),
             accepts_blobs: node.mailbox.accepts_blobs(),
             closing: self.closing.clone(),
         };
@@ -298,6 +303,21 @@ impl<'a> Start<'a> {
             supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));
         }
         supervisor.spawn(record_sweep::TASK, record_sweep::run(stores.clone(), supervisor.clone()));
+    }
+
+    /// Has the services apply the rates and quotas of each reload.
+    fn follow_settings(&self, node: &Node, edge: &Edge) {
+        let (edge, metrics) = (edge.clone(), self.metrics.clone());
+        let (vault, mailbox, p2p, turn) =
+            (node.vault.clone(), node.mailbox.clone(), node.p2p.clone(), node.turn.clone());
+        self.settings.follow(move |config| {
+            metrics.refusal_log.set_values(config);
+            edge.reconfigure(config);
+            vault.reconfigure(config);
+            mailbox.reconfigure(config);
+            p2p.iter().for_each(|p2p| p2p.reconfigure(config));
+            turn.iter().zip(&config.turn.server).for_each(|(turn, server)| turn.reconfigure(server));
+        });
     }
 
     fn await_drain(&self, node: &Node, edge: Edge, stores: &Stores) {

@@ -5,10 +5,11 @@
 //! a minute, the log costs one atomic addition.
 
 use std::collections::HashMap;
-use std::sync::OnceLock;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
 use super::log_limiter::LogLimiter;
@@ -88,7 +89,7 @@ pub struct RefusalLog {
     /// The number of refusals since the last line, for each setting.
     refused: Vec<AtomicU64>,
     /// The value of each setting, as lines show it.
-    values: OnceLock<Vec<String>>,
+    values: ArcSwapOption<Vec<String>>,
     lines: Mutex<Lines>,
 }
 
@@ -103,7 +104,7 @@ impl Default for RefusalLog {
     fn default() -> Self {
         Self {
             refused: SETTINGS.iter().map(|_| AtomicU64::default()).collect(),
-            values: OnceLock::new(),
+            values: ArcSwapOption::empty(),
             lines: Mutex::new(Lines { limiter: LogLimiter::once_a_minute(), waiting: HashMap::new() }),
         }
     }
@@ -113,7 +114,7 @@ impl RefusalLog {
     /// Starts the log, with the values of this configuration. Without it refusals are only counted, as on ports whose
     /// limits are no settings.
     pub fn set_values(&self, config: &Config) {
-        self.values.get_or_init(|| SETTINGS.iter().map(|setting| value(config, setting.name)).collect());
+        self.values.store(Some(Arc::new(SETTINGS.iter().map(|setting| value(config, setting.name)).collect())));
     }
 
     /// Logs a refusal, unless no setting is behind it, or its setting had a line less than a minute ago. The line has
@@ -135,7 +136,7 @@ impl RefusalLog {
     }
 
     fn write(&self, settings: &'static [SettingId], address: Option<AddressKey>, now: Instant) {
-        let Some(values) = self.values.get() else { return };
+        let Some(values) = &*self.values.load() else { return };
         if let Some((refused, address)) = self.next_line(settings, address, now) {
             tracing::warn!(
                 setting = text(settings, values),
@@ -226,7 +227,7 @@ mod tests {
     fn line(config: &Config, refusal: Example) -> String {
         let log = RefusalLog::default();
         log.set_values(config);
-        text(refusal.settings(), log.values.get().unwrap())
+        text(refusal.settings(), &log.values.load_full().unwrap())
     }
 
     #[test]

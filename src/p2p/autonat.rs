@@ -75,6 +75,11 @@ impl AutoNat {
         (Self { dials, rates }, to_dial)
     }
 
+    /// Applies reloaded limits.
+    pub fn reconfigure(&self, config: &Config) {
+        self.rates.set_rate(config.p2p.address_rate);
+    }
+
     /// Handles a stream of one of [`PROTOCOLS`].
     pub async fn handle(
         self: Arc<Self>,

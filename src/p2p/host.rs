@@ -88,6 +88,8 @@ pub struct Host {
     pub addresses: Arc<Addresses>,
     circuits: Circuits,
     connections: Arc<Connections>,
+    protocols: Protocols,
+    admission: Arc<Admission>,
     handover: Handover,
     context: Context,
 }
@@ -126,16 +128,19 @@ impl Host {
         if let Err(error) = membership.publish(info_key, needs).await {
             tracing::warn!(%error, "could not tell the other nodes that this one serves rendezvous");
         }
-        let admission = Admission::new(AdmissionLimits {
+        let admission = Arc::new(Admission::new(AdmissionLimits {
             connections: p2p.max_connections,
             connections_per_address: p2p.address_max_connections,
             requests_per_minute: p2p.address_rate,
             tracked_addresses: config.limits.tracked_addresses,
-        });
-        let limits =
-            ConnectionLimits { admission, per_peer: p2p.peer_max_connections, metrics: context.metrics.clone() };
+        }));
+        let limits = ConnectionLimits {
+            admission: admission.clone(),
+            per_peer: p2p.peer_max_connections,
+            metrics: context.metrics.clone(),
+        };
         let (shared_port, handover) = SharedPort::new(tls.as_ref(), context.metrics.clone());
-        let mut swarm = swarm(config, &key, limits, protocols, shared_port)?;
+        let mut swarm = swarm(config, &key, limits, protocols.clone(), shared_port)?;
         let listening = listen(&mut swarm, config).await?;
         let mut task = SwarmTask {
             swarm,
@@ -157,7 +162,28 @@ impl Host {
             joined.cancelled().await;
             task.run().await;
         });
-        Ok(Self { peer, listening: listening.into(), addresses, circuits, connections, handover, context })
+        Ok(Self {
+            peer,
+            listening: listening.into(),
+            addresses,
+            circuits,
+            connections,
+            protocols,
+            admission,
+            handover,
+            context,
+        })
+    }
+
+    /// Applies reloaded limits.
+    pub fn reconfigure(&self, config: &Config) {
+        let Protocols { circuits, rendezvous, directory, turn_credentials, autonat, .. } = &self.protocols;
+        self.admission.set_address_limits(config.p2p.address_max_connections, config.p2p.address_rate);
+        circuits.reconfigure(config);
+        rendezvous.reconfigure(config);
+        directory.reconfigure(config);
+        autonat.reconfigure(config);
+        turn_credentials.iter().for_each(|credentials| credentials.reconfigure(config));
     }
 
     /// Takes over a WebSocket of the TLS port for clients, whose handshake has been answered. `read` has the frames that

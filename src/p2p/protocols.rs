@@ -19,6 +19,7 @@ use super::streams::{Connection, ConnectionFuture, KeepAlive, RequestKind, Reque
 use super::turn_credentials::{TURN_CREDENTIALS, TurnCredentials};
 
 /// The libp2p services of a node.
+#[derive(Clone)]
 pub struct Protocols {
     pub circuits: Circuits,
     pub rendezvous: Rendezvous,

@@ -45,6 +45,11 @@ impl<R: Copy> RateLimiter<R> {
         Self { peers, addresses, over_peer: peer.1, over_address: address.1 }
     }
 
+    pub fn set_rates(&self, peer: NonZeroU32, address: NonZeroU32) {
+        self.peers.set_rate(peer);
+        self.addresses.set_rate(address);
+    }
+
     /// Charges `amount` to the peer, and then to its address. In this order a peer over its own limit costs others at its
     /// address nothing.
     pub fn charge(&self, payer: Payer, amount: NonZeroU32) -> Result<(), R> {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use libp2p::{Stream, StreamProtocol};
 
-use crate::config::Secret;
+use crate::config::{Config, Secret};
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
 use crate::observe::refusals::refusals;
@@ -69,6 +69,11 @@ impl TurnCredentials {
         let per_peer = (settings.requests_of_peer, CredentialsRefusal::PeerRate);
         let per_address = (settings.requests_per_minute, CredentialsRefusal::AddressRate);
         Arc::new(Self { rates: RateLimiter::new(per_peer, per_address, settings.tracked), settings, metrics })
+    }
+
+    /// Applies reloaded limits.
+    pub fn reconfigure(&self, config: &Config) {
+        self.rates.set_rates(config.p2p.peer_rate, config.p2p.address_rate);
     }
 
     /// Handles a stream of [`TURN_CREDENTIALS`]. Malformed requests, those over the rate limit, and all while there is

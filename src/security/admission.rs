@@ -3,6 +3,7 @@
 //! Loopback is limited like other addresses, so a proxy on the same machine must be in the list of trusted proxies.
 
 use std::num::NonZeroU32;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::address::AddressKey;
 use super::limiter::{AddressLimiter, RateLimited};
@@ -47,7 +48,8 @@ pub enum Connections {
 /// Enforces the limits of one node.
 #[derive(Debug)]
 pub struct Admission {
-    limits: AdmissionLimits,
+    connections: usize,
+    connections_per_address: AtomicUsize,
     requests: AddressLimiter,
     polls: AddressLimiter,
     tokens: AddressLimiter,
@@ -59,7 +61,20 @@ impl Admission {
     #[must_use]
     pub fn new(limits: AdmissionLimits) -> Self {
         let limiter = || AddressLimiter::per_minute(limits.requests_per_minute, limits.tracked_addresses);
-        Self { limits, requests: limiter(), polls: limiter(), tokens: limiter(), open: Quota::default() }
+        Self {
+            connections: limits.connections,
+            connections_per_address: limits.connections_per_address.into(),
+            requests: limiter(),
+            polls: limiter(),
+            tokens: limiter(),
+            open: Quota::default(),
+        }
+    }
+
+    /// Changes the limits of each address. Connections beyond the new limit stay open.
+    pub fn set_address_limits(&self, connections: usize, requests_per_minute: NonZeroU32) {
+        self.connections_per_address.store(connections, Ordering::Relaxed);
+        [&self.requests, &self.polls, &self.tokens].iter().for_each(|limiter| limiter.set_rate(requests_per_minute));
     }
 
     /// Counts one request from an address.
@@ -99,7 +114,7 @@ impl Admission {
     /// # Errors
     /// The limit that is reached. Nothing is counted then.
     pub fn connection(&self, key: Option<AddressKey>) -> Result<Permit, Refusal> {
-        let all = (Connections::All, self.limits.connections, Refusal::Full);
+        let all = (Connections::All, self.connections, Refusal::Full);
         self.open.take(1, [all].into_iter().chain(key.map(|key| self.limit_of(key))))
     }
 
@@ -118,7 +133,7 @@ impl Admission {
     }
 
     fn limit_of(&self, key: AddressKey) -> (Connections, usize, Refusal) {
-        (Connections::Of(key), self.limits.connections_per_address, Refusal::AddressFull)
+        (Connections::Of(key), self.connections_per_address.load(Ordering::Relaxed), Refusal::AddressFull)
     }
 }
 

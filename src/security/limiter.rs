@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwap;
 use governor::clock::{Clock, DefaultClock, MonotonicClock, Reference};
 use governor::middleware::NoOpMiddleware;
 use governor::nanos::Nanos;
@@ -72,7 +73,15 @@ pub type AddressLimiter<C = DefaultClock> = KeyedLimiter<AddressKey, C>;
 /// Once a minute, a request removes the keys whose budgets are full again.
 #[derive(Debug)]
 pub struct KeyedLimiter<K: LimitKey, C: Clock = DefaultClock> {
+    rate: ArcSwap<Rate<K, C>>,
+}
+
+/// The budgets of all keys at one rate.
+#[derive(Debug)]
+struct Rate<K: LimitKey, C: Clock> {
     limiter: RateLimiter<K, BoundedStates<K>, C, NoOpMiddleware<C::Instant>>,
+    most: NonZeroU32,
+    time: Duration,
     /// The limiter's table, and the time that one request adds to an entry. `governor` itself has no refunds.
     states: BoundedStates<K>,
     price: Nanos,
@@ -93,6 +102,14 @@ impl<K: LimitKey> KeyedLimiter<K> {
     pub fn per(time: Duration, most: NonZeroU32, tracked: usize) -> Self {
         Self::with_clock(time, most, tracked, DefaultClock::default())
     }
+
+    /// Changes the number of requests. If it differs, every key begins anew with a full budget.
+    pub fn set_rate(&self, most: NonZeroU32) {
+        let rate = self.rate.load();
+        if rate.most != most {
+            self.rate.store(Self::per(rate.time, most, rate.states.tracked).rate.into_inner());
+        }
+    }
 }
 
 impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
@@ -101,7 +118,9 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         let created = clock.now();
         let quota = quota(most, time);
         let limiter = RateLimiter::new(quota, states.clone(), clock);
-        Self { limiter, states, price: quota.replenish_interval().into(), created, next_sweep: SWEEP_SECS.into() }
+        let price = quota.replenish_interval().into();
+        let rate = Rate { limiter, most, time, states, price, created, next_sweep: SWEEP_SECS.into() };
+        Self { rate: ArcSwap::from_pointee(rate) }
     }
 
     /// Takes one request from the budget of `key`.
@@ -109,28 +128,39 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
     /// # Errors
     /// The time until the next request passes. A rejected request costs nothing.
     pub fn check(&self, key: K) -> Result<(), RateLimited> {
+        let rate = self.rate.load();
         let refused = |until: governor::NotUntil<C::Instant>| RateLimited {
-            retry_after: until.wait_time_from(self.limiter.clock().now()),
+            retry_after: until.wait_time_from(rate.limiter.clock().now()),
         };
-        self.sweep_if_due();
-        self.limiter.check_key(&key).map_err(refused)
+        rate.sweep_if_due();
+        rate.limiter.check_key(&key).map_err(refused)
     }
 
     /// Takes `how_many` requests at once from the budget of `key`. Returns false, and takes none, if fewer are left or
     /// the budget never has so many.
     #[must_use]
     pub fn check_many(&self, key: K, how_many: NonZeroU32) -> bool {
-        self.sweep_if_due();
-        matches!(self.limiter.check_key_n(&key, how_many), Ok(Ok(())))
+        let rate = self.rate.load();
+        rate.sweep_if_due();
+        matches!(rate.limiter.check_key_n(&key, how_many), Ok(Ok(())))
     }
 
     /// Returns a request that has passed to the budget of `key`.
     pub fn refund(&self, key: K) {
-        let mut map = self.states.map.lock();
+        let rate = self.rate.load();
+        let mut map = rate.states.map.lock();
         let key = if map.contains_key(&key) { key } else { K::OVERFLOW };
-        map.entry(key).and_modify(|full_again| *full_again = Nanos::saturating_sub(*full_again, self.price));
+        map.entry(key).and_modify(|full_again| *full_again = Nanos::saturating_sub(*full_again, rate.price));
     }
 
+    /// Returns the number of tracked budgets.
+    #[must_use]
+    pub fn tracked(&self) -> usize {
+        self.rate.load().limiter.len()
+    }
+}
+
+impl<K: LimitKey, C: Clock> Rate<K, C> {
     /// Removes the keys whose budgets are full again, if that is due.
     fn sweep_if_due(&self) {
         let age = Duration::from(self.limiter.clock().now().duration_since(self.created)).as_secs();
@@ -139,12 +169,6 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
             self.limiter.retain_recent();
             self.limiter.shrink_to_fit();
         }
-    }
-
-    /// Returns the number of tracked budgets.
-    #[must_use]
-    pub fn tracked(&self) -> usize {
-        self.limiter.len()
     }
 }
 

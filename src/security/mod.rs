@@ -9,7 +9,6 @@ pub mod ed25519;
 pub mod federation_tls;
 pub mod file;
 pub mod jwk_set;
-pub mod key_counts;
 pub mod limiter;
 pub mod noise;
 pub mod outbound;

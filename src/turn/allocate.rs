@@ -83,7 +83,7 @@ impl Server {
         if self.shared.is_draining() && self.can_follow_redirect(client) {
             return Err(TurnRefusal::Draining.into());
         }
-        let config = &self.shared.settings.config;
+        let config = self.shared.quota.config.load();
         let limit = if credentials.is_fixed { config.fixed_user_allocations } else { config.user_allocations };
         // Other nodes are not asked about a user without a limit.
         let Some(counted) = (limit == usize::MAX).then_some(0).or_else(|| self.counted(user)) else {

@@ -95,6 +95,7 @@ use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
 use crate::config::Secret;
+use crate::config::TurnServerConfig;
 use crate::observe::metrics::Metrics;
 use crate::runtime::bind_error;
 use crate::runtime::listener::{Socket, TlsPort};
@@ -320,6 +321,13 @@ impl TurnServer {
     pub async fn end(&self, which: &Selector) -> Result<usize, Unresponsive> {
         let workers = self.workers.upgrade().ok_or(Unresponsive)?;
         Ok(workers.all.iter().map(|worker| workers.run(worker, |server, io| server.end_selected(which, io))).sum())
+    }
+
+    /// Applies reloaded rates and quotas.
+    pub fn reconfigure(&self, config: &TurnServerConfig) {
+        self.shared.quota.reconfigure(config);
+        self.shared.admission.set_address_limits(config.address_allocations, config.address_rate);
+        self.shared.unauthenticated.set_rate(config.address_rate);
     }
 
     /// Refuses new allocations while `draining`. Existing ones continue.

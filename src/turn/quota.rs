@@ -8,6 +8,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use governor::clock::DefaultClock;
 use governor::state::{InMemoryState, NotKeyed};
 use governor::{Quota as Rate, RateLimiter};
@@ -28,7 +29,8 @@ type Bandwidth = RateLimiter<NotKeyed, InMemoryState, DefaultClock>;
 
 /// Counts the allocations of this node, and keeps the bandwidth of their users.
 pub struct AllocationQuota {
-    config: TurnServerConfig,
+    /// The settings in effect, which can be reloaded.
+    pub config: ArcSwap<TurnServerConfig>,
     allocations: Quota<Key>,
     /// The users with a limit on their bandwidth.
     users: Mutex<HashMap<UserDigest, User>>,
@@ -77,7 +79,14 @@ impl UserDigest {
 
 impl AllocationQuota {
     pub fn new(config: TurnServerConfig) -> Self {
-        Self { config, allocations: Quota::default(), users: Mutex::default() }
+        Self { config: ArcSwap::from_pointee(config), allocations: Quota::default(), users: Mutex::default() }
+    }
+
+    /// Applies reloaded quotas. Open allocations keep the bandwidth that they have.
+    pub fn reconfigure(&self, config: &TurnServerConfig) {
+        if self.config.swap(Arc::new(config.clone())).user_rate != config.user_rate {
+            self.users.lock().clear();
+        }
     }
 
     pub fn allocations(&self) -> usize {
@@ -90,13 +99,14 @@ impl AllocationQuota {
 
     /// Returns a permit for one more allocation. `user_limit` is the part of the user's limit that other nodes leave.
     pub fn take(&self, user: UserDigest, user_limit: usize, address: AddressKey) -> Result<Permit, TurnRefusal> {
+        let config = self.config.load();
         let limits = [
-            (Key::All, self.config.allocations, TurnRefusal::Full),
+            (Key::All, config.allocations, TurnRefusal::Full),
             (Key::User(user), user_limit, TurnRefusal::UserFull),
-            (Key::Address(address), self.config.address_allocations, TurnRefusal::AddressFull),
+            (Key::Address(address), config.address_allocations, TurnRefusal::AddressFull),
         ];
         let counted = self.allocations.take(1, limits)?;
-        let bandwidth = self.config.user_rate.map(|rate| {
+        let bandwidth = config.user_rate.map(|rate| {
             let mut users = self.users.lock();
             let user = users.entry(user).or_insert_with(|| User { bandwidth: bandwidth(rate), idle_since: None });
             user.idle_since = None;
@@ -107,7 +117,7 @@ impl AllocationQuota {
 
     /// Removes users without allocations once their budgets are full again.
     pub fn sweep(&self, now: Millis) {
-        let Some(rate) = self.config.user_rate else { return };
+        let Some(rate) = self.config.load().user_rate else { return };
         let refill = Duration::from_secs(burst(rate).get().div_ceil(rate.get()).into());
         self.users.lock().retain(|_, user| {
             Arc::strong_count(&user.bandwidth) > 1 || user.idle_since.get_or_insert(now).plus(refill) > now

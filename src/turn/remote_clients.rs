@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use crate::cluster::proto::{TurnClient, TurnClients};
 use crate::domain::ids::NodeRun;
-use crate::security::key_counts::KeyCounts;
+use crate::domain::key_counts::KeyCounts;
 
 use super::quota::UserDigest;
 

@@ -1,8 +1,11 @@
 //! Settings and handles that all parts of the vault service share.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
 use crate::config::VaultConfig;
@@ -21,6 +24,8 @@ use super::refusal::Limit;
 /// Settings and handles that all parts share.
 pub struct ServiceContext {
     pub settings: VaultConfig,
+    /// The rate of each vault, which can be reloaded.
+    pub rate: Mutex<NonZeroU32>,
     pub cluster: Cluster,
     pub federation: Federation,
     pub metrics: Arc<Metrics>,
@@ -45,6 +50,7 @@ impl ServiceContext {
     ) -> Self {
         let federation = Federation::new(cluster.clone(), metrics.clone(), settings.records_bytes / 4);
         Self {
+            rate: Mutex::new(settings.rate),
             settings,
             cluster,
             federation,
@@ -56,6 +62,10 @@ impl ServiceContext {
             admission,
             next_number: AtomicU64::new(1),
         }
+    }
+
+    pub fn rate(&self) -> NonZeroU32 {
+        *self.rate.lock()
     }
 
     /// A number for a new socket or poll, unique on this node.

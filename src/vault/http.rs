@@ -278,13 +278,13 @@ impl VaultService {
 
     /// Adds the vault's rate limit, and how many requests it still allows.
     fn add_rate_limit(&self, response: HttpResponse, remaining: u32) -> HttpResponse {
-        response.with("x-ratelimit-limit", self.parts.context.settings.rate).with("x-ratelimit-remaining", remaining)
+        response.with("x-ratelimit-limit", self.parts.context.rate()).with("x-ratelimit-remaining", remaining)
     }
 
     /// How many requests the vault's rate limit still allows. Only the vault's home counts them, so another node goes by
     /// what that has last told it.
     fn remaining(&self, vault: &VaultId) -> u32 {
-        let rate = self.parts.context.settings.rate;
+        let rate = self.parts.context.rate();
         self.parts.vaults.with_known(vault.as_str(), |state, _| state.remaining_requests(rate)).unwrap_or(rate.get())
     }
 
@@ -305,7 +305,7 @@ impl VaultService {
         let response = match refusal {
             Refusal::VaultLimit(vault, wait) => {
                 let details = json!({
-                    "vault_id": vault.as_str(), "limit": self.parts.context.settings.rate.get(), "window_ms": 60_000,
+                    "vault_id": vault.as_str(), "limit": self.parts.context.rate().get(), "window_ms": 60_000,
                     "retry_after_ms": u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
                 });
                 let secs = whole_seconds(*wait);

@@ -104,6 +104,11 @@ impl VaultService {
         Ok(())
     }
 
+    /// Applies reloaded rates and quotas.
+    pub fn reconfigure(&self, config: &Config) {
+        self.parts.vaults.reconfigure(&config.vault);
+    }
+
     /// Number of vaults for which this node keeps state.
     #[must_use]
     pub fn tracked_vaults(&self) -> usize {
@@ -113,7 +118,7 @@ impl VaultService {
     /// Requests that a vault may get per minute.
     #[must_use]
     pub fn rate(&self) -> u32 {
-        self.parts.context.settings.rate.get()
+        self.parts.context.rate().get()
     }
 
     async fn run_upkeep(self) {

@@ -6,12 +6,14 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
+use arc_swap::ArcSwap;
 use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
 use crate::cluster::index::Topic;
 use crate::cluster::proto::frame::Body;
+use crate::config::VaultConfig;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
 use crate::domain::principal::Principal;
@@ -37,7 +39,7 @@ pub struct Vaults {
     shards: [Shard; SHARDS],
     /// Wakes vaults on phones, if it is configured.
     pub push: OnceLock<Push>,
-    bounds: Bounds,
+    bounds: ArcSwap<Bounds>,
     usage: Usage,
     kept_answers: Mutex<VecDeque<KeptAnswer>>,
     /// Frames that links have refused, each with its node.
@@ -72,11 +74,19 @@ impl Vaults {
             context: context.clone(),
             shards: std::array::from_fn(|_| Shard::default()),
             push: OnceLock::new(),
-            bounds,
+            bounds: ArcSwap::from_pointee(bounds),
             usage: Usage::default(),
             kept_answers: Mutex::default(),
             unsent: Mutex::default(),
         })
+    }
+
+    pub fn reconfigure(self: &Arc<Self>, config: &VaultConfig) {
+        self.bounds.rcu(|bounds| Bounds { max_pending: config.max_pending, ..**bounds });
+        let before = std::mem::replace(&mut *self.context.rate.lock(), config.rate);
+        if before != config.rate {
+            self.for_each(|state, _| state.set_rate(config.rate));
+        }
     }
 
     /// Submits an agent's request to the state machine of its vault. A lone node that has disconnected its vaults
@@ -116,7 +126,7 @@ impl Vaults {
     fn get_or_create(&self, vault: &str) -> Arc<Mutex<VaultState>> {
         self.get(vault).unwrap_or_else(|| {
             let id = VaultId::from(vault);
-            let limit = VaultLimit::new(self.context.settings.rate);
+            let limit = VaultLimit::new(self.context.rate());
             let new = || {
                 self.context.cluster.index.insert_now(Topic::Vault, Principal::vault(vault).hash());
                 Arc::new(Mutex::new(VaultState::new(id.clone(), limit)))

@@ -190,6 +190,8 @@ pub(super) enum Call {
         #[arg(long)]
         changed: bool,
     },
+    /// Apply changed rates, quotas and log levels from the settings files of all nodes.
+    Reload,
     /// Back up the node while it keeps running.
     Backup {
         /// Name of the backup, which becomes a directory in the node's RELAY_BACKUP_DIR

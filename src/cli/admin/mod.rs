@@ -32,7 +32,7 @@ use self::unknown::Counts;
 use crate::edge::admin::proto::purge_mailbox_request::Mailbox;
 use crate::edge::admin::proto::{
     DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest, PurgeMailboxRequest,
-    SetLogFilterRequest, UndrainRequest,
+    ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
 };
 
 /// Runs the command and prints its result.
@@ -89,6 +89,7 @@ impl AdminCli {
                 self.print(filter.get_ref(), || filter.get_ref().filter.clone())
             }
             Call::Config { changed } => self.config(changed).await,
+            Call::Reload => self.reload().await,
             Call::Backup { name } => self.backup(name).await,
             Call::Backups => self.backups().await,
             Call::Verify { name } => self.verify(name).await,
@@ -101,6 +102,14 @@ impl AdminCli {
         let mailbox = Some(named.context("name a mailbox")?);
         let purged = self.client.purge_mailbox(PurgeMailboxRequest { mailbox }).await?;
         self.print(purged.get_ref(), || format!("deleted {} blobs", purged.get_ref().deleted))
+    }
+
+    async fn reload(&mut self) -> anyhow::Result<()> {
+        let answer = self.client.reload_config(ReloadConfigRequest {}).await?.into_inner();
+        self.list(&["node", "applied", "needs a restart"], &answer.nodes, |node| {
+            vec![node.node_id.clone(), node.applied.join(" "), node.need_restart.join(" ")]
+        })?;
+        undone::check_nodes(&answer.failures, "these nodes keep their settings")
     }
 
     /// Prints one result: as JSON, or as `text`.

@@ -2,7 +2,7 @@
 //! of its output. The last report of each command that may end early passes through [`check`].
 
 use super::print::{bytes, printable};
-use crate::edge::admin::proto::{DrainStatusResponse, ListMailboxesResponse, OffloadProgress};
+use crate::edge::admin::proto::{DrainStatusResponse, ListMailboxesResponse, NodeFailure, OffloadProgress};
 
 /// The last report of a command.
 pub(super) trait Report {
@@ -13,6 +13,13 @@ pub(super) trait Report {
 /// Fails if the report has work left.
 pub(super) fn check(report: &impl Report) -> anyhow::Result<()> {
     report.undone().map_or(Ok(()), |undone| Err(anyhow::Error::msg(undone)))
+}
+
+/// Fails if any node has not done its part. `meaning` says what follows from that.
+pub(super) fn check_nodes(failures: &[NodeFailure], meaning: &str) -> anyhow::Result<()> {
+    let nodes: Vec<_> = failures.iter().map(|failure| format!("{} ({})", failure.node_id, failure.error)).collect();
+    anyhow::ensure!(nodes.is_empty(), "{meaning}: {}", printable(&nodes.join(", ")));
+    Ok(())
 }
 
 impl Report for DrainStatusResponse {

@@ -52,7 +52,7 @@ pub trait RowHandler: Send + Sync {
     fn place_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
 }
 
-/// Handler for the queries of other nodes' admin ports. They only read.
+/// Handler for the queries of other nodes' admin ports.
 pub trait AdminHandler: Send + Sync {
     /// Returns this node's answer.
     fn answer(self: Arc<Self>, query: AdminQuery) -> BoxFuture<'static, reply::Body>;

@@ -64,6 +64,7 @@ use crate::turn::TurnServer;
 use crate::vault::VaultService;
 
 pub use dismiss::{DismissError, Dismissals, Dismissed};
+pub use settings::Settings;
 
 use auth::Auth;
 use proto::admin_server::AdminServer;
@@ -86,8 +87,10 @@ const STREAM_END_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Settings and services that the admin port uses.
 pub struct AdminParts {
-    /// The settings in effect.
+    /// The settings at the start.
     pub config: Config,
+    /// The settings in effect.
+    pub settings: Arc<dyn Settings>,
     /// Address of the port for clients.
     pub listen: SocketAddr,
     /// The process's log filter; `None` if another program has installed the logger.

@@ -1,28 +1,34 @@
-//! Asks the other nodes of the cluster for their metrics and descriptions, and answers such queries.
+//! Passes calls on to the other nodes of the cluster, and answers those that they pass on.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use prost::Message;
 use tonic::Status;
 
 use super::proto::{
     DescribeNodeRequest, DescribeNodeResponse, GetConfigResponse, ListMailboxesRequest, ListMetricsRequest,
-    ListMetricsResponse, ListSessionsRequest, NodeMetrics,
+    ListMetricsResponse, ListSessionsRequest, NodeFailure, NodeMetrics,
 };
 use super::service::Service;
 use crate::cluster::links::{AdminHandler, AskError};
 use crate::cluster::proto::admin_query::Request;
 use crate::cluster::proto::{AdminQuery, frame::Body, reply};
+use crate::cluster::view::Member;
 
 /// Timeout for the metrics of another node. One that hangs must not hold up those of the rest.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timeout for the description of another node, which may wait two seconds for a count of its mailboxes.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// Timeout for any other query. Long work is done in steps of about a second.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+const UNKNOWN_QUERY: &str = "only a later release knows this query";
 
 impl Service {
     /// Returns the metrics of all live nodes.
@@ -64,6 +70,60 @@ impl Service {
         answer.and_then(decode).map_err(|error| Status::unavailable(error.to_string()))
     }
 
+    /// Puts a query to a live node, which may be this one.
+    pub(super) async fn ask<M: Message + Default>(
+        &self,
+        node: &Member,
+        kind: fn(Bytes) -> Request,
+        request: &impl Message,
+    ) -> Result<M, NodeFailure> {
+        let cluster = &self.parts.cluster;
+        let answer = if node.run == cluster.me {
+            self.answer_here(kind(request.encode_to_vec().into()))
+                .await
+                .map(|answer| reply::Body::AdminAnswer(answer.into()))
+                .map_err(|error| AskError::Failed(error.to_string()))
+        } else if node.info.answers_admin {
+            cluster.links.ask(&node.run, query(kind, request), QUERY_TIMEOUT).await
+        } else {
+            Err(AskError::Failed(UNKNOWN_QUERY.to_owned()))
+        };
+        answer.and_then(decode).map_err(|error| NodeFailure {
+            node_id: node.run.node.to_string(),
+            error: if let AskError::Failed(why) = error { why } else { error.to_string() },
+        })
+    }
+
+    /// Puts a query to all live nodes. Returns the answers, and why the other nodes have given none.
+    pub(super) async fn ask_all<M: Message + Default>(
+        &self,
+        kind: fn(Bytes) -> Request,
+        request: &impl Message,
+    ) -> (Vec<(Member, M)>, Vec<NodeFailure>) {
+        let view = self.parts.cluster.nodes();
+        let (mut answers, mut failures) = (Vec::new(), Vec::new());
+        let asked = join_all(view.members.values().map(|node| self.ask(node, kind, request))).await;
+        for (node, answer) in view.members.values().zip(asked) {
+            match answer {
+                Ok(answer) => answers.push((node.clone(), answer)),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        (answers, failures)
+    }
+
+    fn answer_here(&self, request: Request) -> BoxFuture<'_, anyhow::Result<Vec<u8>>> {
+        Box::pin(async move {
+            Ok(match request {
+                Request::ListMetrics(request) => self.own_metrics(&Message::decode(request)?).encode_to_vec(),
+                Request::DescribeNode(_) => self.own_description().await.encode_to_vec(),
+                Request::ReloadConfig(_) => {
+                    self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()
+                }
+            })
+        })
+    }
+
     fn own_metrics(&self, request: &ListMetricsRequest) -> NodeMetrics {
         let cluster = &self.parts.cluster;
         NodeMetrics {
@@ -89,15 +149,11 @@ impl Service {
 impl AdminHandler for Service {
     fn answer(self: Arc<Self>, query: AdminQuery) -> BoxFuture<'static, reply::Body> {
         Box::pin(async move {
-            let answer = match query.request {
-                Some(Request::ListMetrics(request)) => match ListMetricsRequest::decode(request) {
-                    Ok(request) => self.own_metrics(&request).encode_to_vec(),
-                    Err(error) => return reply::Body::Failed(error.to_string()),
-                },
-                Some(Request::DescribeNode(_)) => self.own_description().await.encode_to_vec(),
-                None => return reply::Body::Failed("only a later release knows this query".to_owned()),
-            };
-            reply::Body::AdminAnswer(answer.into())
+            let Some(request) = query.request else { return reply::Body::Failed(UNKNOWN_QUERY.to_owned()) };
+            match self.answer_here(request).await {
+                Ok(answer) => reply::Body::AdminAnswer(answer.into()),
+                Err(error) => reply::Body::Failed(error.to_string()),
+            }
         })
     }
 }

@@ -21,9 +21,10 @@ use super::proto::{
     ListMembersRequest, ListMembersResponse, ListMetricsRequest, ListMetricsResponse, ListPeersRequest,
     ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSessionsRequest, ListSessionsResponse,
     ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest, NodeStatusResponse,
-    OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, RemovePeerRequest,
-    RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest, UndrainRequest,
-    UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
+    OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, ReloadConfigRequest,
+    ReloadConfigResponse, RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse,
+    SetLogFilterRequest, UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest,
+    WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -314,6 +315,14 @@ boxed_calls!(
         async fn get_config(&self, request: Request<GetConfigRequest>) -> Result<Response<GetConfigResponse>, Status> {
             self.record_read("GetConfig", &request)?;
             Ok(Response::new(GetConfigResponse { settings: self.settings() }))
+        }
+
+        async fn reload_config(
+            &self,
+            request: Request<ReloadConfigRequest>,
+        ) -> Result<Response<ReloadConfigResponse>, Status> {
+            self.record_change("ReloadConfig", &request, "")?;
+            Ok(Response::new(self.reload_all().await))
         }
 
         async fn list_backups(

@@ -1,19 +1,33 @@
-//! Shows the node's settings and tasks, and shows and changes its log filter.
+//! Shows and reloads the node's settings, lists its tasks, and shows and changes its log filter.
 
+use std::sync::Arc;
+
+use async_trait::async_trait;
 use tonic::Status;
 
-use super::proto::{LogFilter, Setting, Task};
+use super::proto::{LogFilter, ReloadConfigResponse, Reloaded, Setting, Task};
 use super::service::Service;
+use crate::cluster::proto::admin_query::Request;
 use crate::config::table::SETTINGS;
 use crate::config::{Config, Kind};
 use crate::observe::logs::LogHandle;
 use crate::observe::refusals::lowered;
 
-/// The setting that can change while the node runs, and its origin after a call has changed it.
+/// The setting that a call can change, and its origin after a call has changed it.
 const LOG_LEVEL: (&str, &str) = ("RELAY_LOG_LEVEL", "SetLogFilter");
 
 /// Origin of limits that the node has lowered.
 const OPEN_FILES: &str = "ulimit -n";
+
+/// The settings of a running node.
+#[async_trait]
+pub trait Settings: Send + Sync {
+    /// Returns those in effect.
+    fn current(&self) -> Arc<Config>;
+
+    /// Reads them again, and applies those that need no restart. Invalid settings change nothing.
+    async fn reload(&self) -> Result<Reloaded, String>;
+}
 
 /// Returns `filter` if it is a valid log filter.
 pub(super) fn check_filter(filter: &str) -> Result<&str, Status> {
@@ -25,7 +39,7 @@ pub(super) fn check_filter(filter: &str) -> Result<&str, Status> {
 impl Service {
     /// Returns the settings in effect, without secrets.
     pub(super) fn settings(&self) -> Vec<Setting> {
-        let Config { shown, origins, .. } = &self.parts.config;
+        let Config { shown, origins, .. } = &*self.parts.settings.current();
         let message = |setting: &&crate::config::Setting| {
             let value = shown.get(setting.name);
             Setting {
@@ -49,6 +63,14 @@ impl Service {
             (setting.value, setting.origin) = (log.level(), log.origin());
         }
         settings
+    }
+
+    /// Has all nodes reload their settings.
+    pub(super) async fn reload_all(&self) -> ReloadConfigResponse {
+        let (answers, failures) = self.ask_all(Request::ReloadConfig, &()).await;
+        let nodes =
+            answers.into_iter().map(|(node, reloaded)| Reloaded { node_id: node.run.node.to_string(), ..reloaded });
+        ReloadConfigResponse { nodes: nodes.collect(), failures }
     }
 
     /// Returns the log filter.

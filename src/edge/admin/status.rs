@@ -38,7 +38,7 @@ impl Service {
             pending_requests: gauge(metrics.vault.pending.get()),
             blobs: stored.blobs,
             blob_bytes: stored.bytes,
-            blob_bytes_max: parts.config.mailbox.total_bytes,
+            blob_bytes_max: parts.settings.current().mailbox.total_bytes,
             store_error,
             store: Some((parts.store_status)()),
             p2p_connections: gauge(metrics.p2p.connections.get()),

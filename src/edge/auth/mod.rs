@@ -17,6 +17,7 @@ mod socket;
 pub mod token;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustls::RootCertStore;
 
@@ -44,6 +45,7 @@ pub struct Auth {
     requests: KeyedLimiter<DigestKey>,
     messages: Arc<KeyedLimiter<DigestKey>>,
     connections: Quota<DigestKey>,
+    max_connections: AtomicUsize,
     edge: Edge,
 }
 
@@ -76,8 +78,16 @@ impl Auth {
             requests: KeyedLimiter::per_minute(config.subject_rate, tracked),
             messages: Arc::new(KeyedLimiter::per_minute(config.subject_rate, tracked)),
             connections: Quota::default(),
+            max_connections: config.subject_max_connections.into(),
             edge: edge.clone(),
         }))
+    }
+
+    /// Applies the reloaded limits of subjects.
+    pub fn reconfigure(&self, config: &AuthConfig) {
+        self.requests.set_rate(config.subject_rate);
+        self.messages.set_rate(config.subject_rate);
+        self.max_connections.store(config.subject_max_connections, Ordering::Relaxed);
     }
 
     /// Whether the clients of `service` need a token.

@@ -46,7 +46,7 @@ impl Auth {
     ) -> Result<Grant, Denial> {
         let deny = |why| Denial { auth: self.clone(), address, why };
         let Admitted { subject, expires } = self.admit(token.as_deref()).await.map_err(deny)?;
-        let connection = self.connections.take_one(subject.key(), self.config.subject_max_connections);
+        let connection = self.connections.take_one(subject.key(), self.max_connections.load(Ordering::Relaxed));
         let _connection = connection.ok_or_else(|| deny(AuthRefusal::SubjectConnections))?;
         Ok(Grant { auth: self.clone(), address, subject, expires: expires.0.into(), _connection })
     }

@@ -32,7 +32,7 @@ impl Connections {
             return self.refuse(request, BlobRefusal::Name);
         }
         let receipt = Receipt::encode(&request.session.who.routing_id, request.id);
-        self.store(request, update, receipt, self.context.quota);
+        self.store(request, update, receipt, self.context.quota());
     }
 
     /// Stores an account revocation as a blob whose body is the original message. Its sender gets no receipts.
@@ -51,7 +51,7 @@ impl Connections {
         let recipient_id = revoked.recipient_id.clone();
         let sender_id = Some(revoked.sender_id.clone());
         let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode() };
-        let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota };
+        let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota() };
         self.store(request, update, Bytes::new(), quota);
     }
 

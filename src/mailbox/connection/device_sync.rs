@@ -38,8 +38,8 @@ impl Connections {
         };
         // Messages from an evacuated node do not come here and are accepted beyond this limit, because their sender was
         // told that they are stored.
-        let quota = self.context.quota;
-        let blobs = [quota.blobs, self.context.config.max_device_messages].into_iter().flatten().min();
+        let quota = self.context.quota();
+        let blobs = [quota.blobs, self.context.terms.load().device_messages].into_iter().flatten().min();
         // Nobody but the client itself sends to its devices, so no part of the mailbox is kept free for other senders.
         let quota = Quota { blobs, sender_blobs: None, sender_bytes: None, ..quota };
         let this = self.clone();

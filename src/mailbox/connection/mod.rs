@@ -74,7 +74,7 @@ pub struct Connections {
     acks: Arc<Acks>,
     delivery: Arc<Delivery>,
     push: Option<Arc<WebPush>>,
-    rates: Rates,
+    pub rates: Rates,
     shares: AddressShare,
     /// Counts the acknowledgments that are in the background.
     background_acks: Quota<AckShare>,

@@ -73,7 +73,7 @@ impl Connections {
         };
         // No earlier request comes before this one.
         let turn = Pipeline::default().next_turn();
-        let stored = self.put(address, blob, self.context.quota, begun, turn).await;
+        let stored = self.put(address, blob, self.context.quota(), begun, turn).await;
         self.announce(stored.map_err(|why| self.count_failure(why))?);
         Ok(id)
     }

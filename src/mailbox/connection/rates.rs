@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::config::Config;
 use crate::mailbox::context::Context;
 use crate::mailbox::refusal::RateRefusal;
 use crate::mailbox::session::Session;
@@ -32,6 +33,12 @@ impl Rates {
             addresses: AddressLimiter::per_minute(context.limits.address_rate.max(config.rate), tracked),
             metrics: context.metrics.clone(),
         }
+    }
+
+    pub fn reconfigure(&self, config: &Config) {
+        self.messages.set_rate(config.mailbox.rate);
+        self.recovery.set_rate(config.mailbox.recovery_rate);
+        self.addresses.set_rate(config.limits.address_rate.max(config.mailbox.rate));
     }
 
     /// Takes the permits that a payload needs.

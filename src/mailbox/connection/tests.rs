@@ -16,6 +16,7 @@ use super::blobs::outcome_for_node;
 use super::*;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey, charge};
+use crate::mailbox::context::Terms;
 use crate::mailbox::context::tests::context;
 use crate::mailbox::refusal::BlobRefusal;
 use crate::mailbox::session::{Identity, Receipts};
@@ -123,7 +124,8 @@ async fn blobs_that_were_read_do_not_count_for_an_address_once_others_fill_the_m
 async fn a_client_may_fill_the_mailbox_of_its_device_alone() {
     let (blobs, records) = memory();
     let mut context = context(records.clone());
-    context.quota = Quota { blobs: Some(4), sender_blobs: Some(2), ..Quota::UNLIMITED };
+    let quota = Quota { blobs: Some(4), sender_blobs: Some(2), ..Quota::UNLIMITED };
+    context.terms = Arc::new(Terms { quota, ..**context.terms.load() }).into();
     let parts = Parts::new(context, &blobs, &records);
     let (connections, sender, mut pipeline) = (connections(&parts), session("sender"), Pipeline::default());
     sender.grant(MailboxKind::Devices);
@@ -214,7 +216,8 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
     let records: Arc<dyn Records> = Arc::new((MemoryRecords::new(1 << 20), before_scan));
     let store: Arc<dyn Mailboxes> = Arc::new((MemoryMailboxes::new(), delay));
     let mut context = context(Arc::new(MemoryRecords::new(1 << 20)));
-    context.quota = Quota { blobs: Some(blobs.len() as u64), ..Quota::UNLIMITED };
+    let quota = Quota { blobs: Some(blobs.len() as u64), ..Quota::UNLIMITED };
+    context.terms = Arc::new(Terms { quota, ..**context.terms.load() }).into();
     let parts = Parts::new(context, &store, &records);
     let connections = connections(&parts);
 

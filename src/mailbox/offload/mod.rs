@@ -214,6 +214,6 @@ impl Offload {
     }
 
     async fn capacity(&self) -> Result<StorageCapacity, StoreError> {
-        Ok(StorageCapacity { used: self.store.blobs.usage().await?.bytes, max: self.context.quota.total_bytes })
+        Ok(StorageCapacity { used: self.store.blobs.usage().await?.bytes, max: self.context.quota().total_bytes })
     }
 }

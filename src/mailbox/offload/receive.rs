@@ -202,9 +202,9 @@ impl Offload {
         let quota = match from {
             // Their senders were told that these blobs are stored, so no limit of a mailbox applies.
             Origin::Node | Origin::LeavingCluster => {
-                Quota { total_bytes: self.context.quota.total_bytes, ..Quota::UNLIMITED }
+                Quota { total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED }
             }
-            Origin::Cluster => self.context.quota,
+            Origin::Cluster => self.context.quota(),
         };
         let metrics = &self.context.metrics;
         let bytes = charge(blob.body.len());

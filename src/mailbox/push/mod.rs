@@ -100,6 +100,10 @@ impl WebPush {
         }
     }
 
+    pub fn reconfigure(&self, config: &Config) {
+        self.schedule.lock().spacing = Duration::from_secs(60) / config.web_push.rate.get();
+    }
+
     /// The key with which devices subscribe now.
     pub fn key(&self) -> Option<Arc<VapidKey>> {
         self.key.borrow().clone()

@@ -50,7 +50,7 @@ struct Entry {
 /// The mailboxes that wait for a push, or have had one a moment ago.
 pub struct Schedule {
     delay: Duration,
-    spacing: Duration,
+    pub spacing: Duration,
     entries: HashMap<MailboxKey, Entry>,
     /// Every entry for which no job runs.
     due: BTreeSet<(Millis, MailboxKey)>,

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use libp2p::identity::Keypair;
 use libp2p::swarm::ConnectionId;
 use libp2p::{PeerId, StreamProtocol};
@@ -63,7 +64,7 @@ pub struct Circuits {
 
 struct Inner {
     key: Keypair,
-    config: P2pConfig,
+    config: ArcSwap<P2pConfig>,
     /// Trusted peers. Only the limits of the whole node apply to them.
     trusted: HashSet<PeerId>,
     reservation_peers: ReservationPeers,
@@ -92,11 +93,18 @@ impl Circuits {
                 requests: AddressLimiter::per_minute(config.address_rate, tracked),
                 federation: FederatedCircuits::new(context.clone()),
                 trusted: config.trusted.iter().copied().collect(),
-                config,
+                config: ArcSwap::from_pointee(config),
                 draining: AtomicBool::new(false),
                 context,
             }),
         }
+    }
+
+    /// Applies reloaded limits.
+    pub fn reconfigure(&self, config: &Config) {
+        self.inner.config.store(Arc::new(config.p2p.clone()));
+        self.inner.requests.set_rate(config.p2p.address_rate);
+        self.inner.reservations.lock().set_limits(&config.p2p);
     }
 
     /// Accepts circuits from other nodes, and removes reservations that have expired or are no longer allowed, until the node stops.
@@ -162,13 +170,13 @@ impl Circuits {
     /// The limits for a circuit between these peers: none if one of them is trusted.
     fn limits_between(&self, source: &PeerId, target: &PeerId) -> CircuitLimits {
         let trusted = self.inner.trusted.contains(source) || self.inner.trusted.contains(target);
-        if trusted { CircuitLimits::default() } else { CircuitLimits::new(&self.inner.config) }
+        if trusted { CircuitLimits::default() } else { CircuitLimits::new(&self.inner.config.load()) }
     }
 
     /// Takes a permit for a circuit that is requested at `origin`.
     fn permit(&self, source: PeerId, target: PeerId, origin: Origin) -> Result<CircuitPermit, Refused> {
         let trusted = (self.inner.trusted.contains(&source), self.inner.trusted.contains(&target));
-        let permit = self.inner.quota.acquire(&self.inner.config, Endpoints { source, target, trusted, origin });
+        let permit = self.inner.quota.acquire(&self.inner.config.load(), Endpoints { source, target, trusted, origin });
         permit.map_err(|limit| (Status::ResourceLimitExceeded, limit))
     }
 

@@ -9,9 +9,9 @@ use libp2p::swarm::ConnectionId;
 
 use crate::config::P2pConfig;
 use crate::domain::clock::Millis;
+use crate::domain::key_counts::KeyCounts;
 use crate::p2p::streams::{Connection, KeepAlive};
 use crate::security::address::AddressKey;
-use crate::security::key_counts::KeyCounts;
 
 use super::refusal::ReservationRefusal;
 
@@ -53,6 +53,10 @@ impl Reservations {
             lifetime: config.reservation_life,
             ..Self::default()
         }
+    }
+
+    pub fn set_limits(&mut self, config: &P2pConfig) {
+        (self.max_peers, self.max_per_address) = (config.max_reservations, config.address_max_reservations);
     }
 
     /// Grants a reservation on `connection`, or renews the one that it has. Limits apply only to peers without any

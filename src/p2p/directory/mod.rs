@@ -85,4 +85,9 @@ impl Directory {
         };
         Ok(Self { inner: Arc::new(inner) })
     }
+
+    /// Applies reloaded limits.
+    pub fn reconfigure(&self, config: &Config) {
+        self.inner.rates.set_rates(config.p2p.peer_rate, config.p2p.address_rate);
+    }
 }

@@ -85,4 +85,9 @@ impl Rendezvous {
         context.cluster.services.rendezvous_owner.fill(Arc::new(this.clone()));
         Ok(this)
     }
+
+    /// Applies reloaded limits.
+    pub fn reconfigure(&self, config: &Config) {
+        self.inner.requests.set_rate(config.p2p.address_rate);
+    }
 }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use libp2p::PeerId;
 
 use crate::domain::clock::{Epoch, Millis};
-use crate::security::key_counts::KeyCounts;
+use crate::domain::key_counts::KeyCounts;
 
 use super::account::Account;
 

@@ -38,7 +38,7 @@ const MAX_ADDRESS_HANDSHAKES: usize = 64;
 /// Limits on connections.
 pub struct ConnectionLimits {
     /// Limits of the whole relay and of each address.
-    pub admission: Admission,
+    pub admission: Arc<Admission>,
     /// Maximum number of connections of one peer.
     pub per_peer: usize,
     /// Counts the connections that are refused.
@@ -238,7 +238,7 @@ mod tests {
             requests_per_minute: NonZeroU32::MAX,
             tracked_addresses: 9,
         });
-        let limits = ConnectionLimits { admission, per_peer: 9, metrics: Metrics::new() };
+        let limits = ConnectionLimits { admission: admission.into(), per_peer: 9, metrics: Metrics::new() };
         Behaviour::new(limits, Arc::new([StreamProtocol::new("/test")]), Arc::<Spawned>::default())
     }
 

@@ -9,7 +9,7 @@ use std::task::Waker;
 use std::time::Instant;
 
 use super::stall::STALL_TIMEOUT;
-use crate::security::key_counts::KeyCounts;
+use crate::domain::key_counts::KeyCounts;
 
 /// The eighths of the budget that turns may fill: in both directions together, and in one.
 const TURNS: usize = 6;

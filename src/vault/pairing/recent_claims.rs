@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::domain::clock::Millis;
+use crate::domain::key_counts::KeyCounts;
 use crate::security::address::AddressKey;
-use crate::security::key_counts::KeyCounts;
 use crate::wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus};
 
 /// The part of a limit that each client's address may use once half of it is in use: a sixteenth.

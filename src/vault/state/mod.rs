@@ -98,7 +98,7 @@ pub enum Effect {
 }
 
 /// Limits that the operator sets.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Copy)]
 pub struct Bounds {
     /// How long requests wait for a vault that has disconnected (reconnect grace).
     pub grace: Duration,
@@ -119,7 +119,7 @@ pub struct Context<'a> {
     pub pauses: u64,
     pub alone: bool,
     pub federated: bool,
-    pub bounds: &'a Bounds,
+    pub bounds: Bounds,
     /// Memory that the records of all vaults of this node use.
     pub usage: &'a Usage,
     pub metrics: &'a Metrics,

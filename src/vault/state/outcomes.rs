@@ -13,6 +13,7 @@ use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, RequestId, VaultId};
 use crate::observe::work::Work;
 use crate::vault::frames;
+use crate::vault::limit::VaultLimit;
 use crate::vault::record::{Location, Origin, Record, Submitter};
 use crate::vault::refusal::Refusal;
 use crate::wire::dcp::envelope::RecordId;
@@ -77,6 +78,11 @@ impl VaultState {
     /// How many requests the vault's limit of this `rate` still allows, as far as this node knows.
     pub fn remaining_requests(&self, rate: NonZeroU32) -> u32 {
         self.limit.remaining(rate)
+    }
+
+    /// Begins anew with a full bucket of this rate.
+    pub fn set_rate(&mut self, rate: NonZeroU32) {
+        self.limit = VaultLimit::new(rate);
     }
 
     /// The vault's home has refused a request of this node, or given it up.

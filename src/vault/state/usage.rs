@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
+use crate::domain::key_counts::KeyCounts;
 use crate::security::address::AddressKey;
-use crate::security::key_counts::KeyCounts;
 use crate::vault::record::Record;
 
 /// The part of the memory for unanswered requests that each address can add once half of it is in use: a sixteenth.

@@ -26,7 +26,7 @@ impl Vaults {
             pauses: cluster.pauses.count(monotonic),
             alone: self.context.is_alone(),
             federated: cluster.federation.is_federated(),
-            bounds: &self.bounds,
+            bounds: **self.bounds.load(),
             usage: &self.usage,
             metrics: &self.context.metrics,
             effects,

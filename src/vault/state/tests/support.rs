@@ -113,7 +113,7 @@ impl Node {
             pauses: self.pauses,
             alone: self.alone,
             federated: self.federated,
-            bounds: &self.bounds,
+            bounds: self.bounds,
             usage: &self.usage,
             metrics: &self.metrics,
             effects: &mut effects,

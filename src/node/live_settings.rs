@@ -1,36 +1,95 @@
-//! Handles SIGHUP to a service: reloads the settings, and applies the log level.
+//! The settings in effect. SIGHUP and `waystation admin reload` change the log level, rates and quotas.
 //!
 //! Only the settings file can have changed, because a process keeps its environment and flags. Files with certificates,
 //! tokens and secrets need no signal: [`reload`](super::reload) checks them every two seconds.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use arc_swap::ArcSwap;
+use async_trait::async_trait;
+use parking_lot::Mutex;
+
+use super::memory;
 use crate::config::{Config, RedactedValue};
+use crate::edge::admin::Settings;
+use crate::edge::admin::proto::Reloaded;
 use crate::observe::logs::{self, LogHandle};
 
-/// The only setting that is applied without a restart.
+/// The setting that belongs to the process, and that a call can change too.
 const LOG_LEVEL: &str = "RELAY_LOG_LEVEL";
 
-/// Reloads the settings of a process that has `started` with these. Invalid settings change nothing.
-pub async fn reload_settings(started: &Config) {
-    let sources = started.sources.clone();
-    let Ok(reloaded) = tokio::task::spawn_blocking(move || Config::load(&sources)).await else { return };
-    match reloaded {
-        Ok(config) => {
-            if let Some(log) = logs::installed() {
-                set_level(&log, &config);
-            }
-            for setting in changed(&started.shown, &config.shown) {
+type Follower = Box<dyn Fn(&Config) + Send>;
+
+/// The settings of a running node.
+pub struct LiveSettings {
+    current: ArcSwap<Config>,
+    followers: Mutex<Vec<Follower>>,
+    /// Held during a reload, so that an earlier reading of the file cannot replace a later one.
+    reloading: tokio::sync::Mutex<()>,
+}
+
+impl LiveSettings {
+    pub fn new(config: &Config) -> Arc<Self> {
+        Arc::new(Self {
+            current: ArcSwap::from_pointee(memory::sized(config)),
+            followers: Mutex::default(),
+            reloading: Default::default(),
+        })
+    }
+
+    /// Calls `apply` with the settings now, and after each reload.
+    pub fn follow(&self, apply: impl Fn(&Config) + Send + 'static) {
+        let mut followers = self.followers.lock();
+        apply(&self.current());
+        followers.push(Box::new(apply));
+    }
+
+    /// Releases the parts of a node that has stopped.
+    pub fn clear(&self) {
+        self.followers.lock().clear();
+    }
+
+    fn apply(&self, mut new: Config) -> Reloaded {
+        let mut config = Config::clone(&self.current());
+        let mut reloaded = Reloaded::default();
+        for setting in changed(&config.shown, &new.shown) {
+            if config.reload(setting, &mut new) {
+                tracing::warn!(setting, "setting has changed, and is in effect now");
+                reloaded.applied.push(setting.to_owned());
+            } else {
                 tracing::warn!(setting, "setting has changed: it takes effect when the node is started again");
+                reloaded.need_restart.push(setting.to_owned());
             }
         }
-        Err(errors) => {
+        self.current.store(Arc::new(config));
+        self.followers.lock().iter().for_each(|apply| apply(&self.current()));
+        reloaded
+    }
+}
+
+#[async_trait]
+impl Settings for LiveSettings {
+    fn current(&self) -> Arc<Config> {
+        self.current.load_full()
+    }
+
+    async fn reload(&self) -> Result<Reloaded, String> {
+        let _alone = self.reloading.lock().await;
+        let sources = self.current().sources.clone();
+        let loading = tokio::task::spawn_blocking(move || Config::load(&sources).map(|config| memory::sized(&config)));
+        let new = loading.await.map_err(|error| error.to_string())?.map_err(|errors| {
             let errors = errors.to_string().replace('\n', "; ");
             tracing::error!(
                 errors,
                 "cannot reload the settings, so nothing changes: correct these errors and send SIGHUP again"
             );
+            errors
+        })?;
+        if let Some(log) = logs::installed() {
+            set_level(&log, &new);
         }
+        Ok(self.apply(new))
     }
 }
 
