@@ -30,6 +30,7 @@
 mod agreements;
 mod backup_space;
 mod closed_ports;
+mod compaction;
 mod data_dir;
 mod database;
 mod database_watch;

@@ -133,6 +133,8 @@ pub struct Config {
     pub postgres: Option<PostgresConfig>,
     /// Memory and disk limits of RocksDB.
     pub rocksdb: RocksConfig,
+    /// How often deleted contents are removed from the files of RocksDB; `None`: only on request.
+    pub compaction_interval: Option<Duration>,
     /// The log level and format.
     pub log: LogConfig,
     /// The metrics port and its access.
@@ -318,6 +320,7 @@ impl Config {
             storage: values.required(&table::STORAGE_BACKEND, StorageBackend::read)?,
             postgres: from_files.postgres,
             rocksdb: RocksConfig::read(values)?,
+            compaction_interval: typed::Typed::read(values, &table::COMPACTION_INTERVAL_SECS)?,
             metrics: from_files.metrics,
             log: LogConfig::read(values)?,
             trace: TraceConfig::read(values, &Telemetry::of(&sources.environment))?,

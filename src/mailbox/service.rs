@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 use super::access::AccessControl;
 use super::connection::{Connections, MailboxProtocol, Post};
 use super::context::Context;
-use super::local_store::{LISTING, LargestMailboxes, LargestScan, SWEEP};
+use super::local_store::{FIRST_SWEEP, LISTING, LargestMailboxes, LargestScan, SWEEP};
 use super::offload::{Goal, Offload, Progress};
 use super::parts::Parts;
 use super::purges::{self, PurgeError};
@@ -36,10 +36,6 @@ use crate::security::noise::Responder;
 use crate::security::subject::Subject;
 use crate::store::{Mailboxes, Moment, Record, Records, StoreError};
 use crate::wire::vauchi::extensions::Failure;
-
-/// Maximum time before the first sweep. The clock of a machine that has just started may be far ahead until it is
-/// synchronized, and a sweep would delete blobs that have not expired.
-const FIRST_SWEEP: Duration = Duration::from_secs(300);
 
 /// Dependencies of the service.
 pub struct MailboxParts {
@@ -104,17 +100,20 @@ impl MailboxService {
         context.run(LISTING, async move { store.keep_listed().await });
         let of = parts.clone();
         let recovery = connections.clone();
+        let last_stored = parts.store.blobs.last_time().await.ok();
         context.run(SWEEP, async move {
             let interval = of.context.config.cleanup_interval;
             let mut pause = interval.min(FIRST_SWEEP);
-            loop {
-                of.acks.record_nodes().await;
-                of.purges.count().await;
-                recovery.count_proofs().await;
-                tokio::time::sleep(pause).await;
-                of.store.sweep().await;
-                pause = interval;
-            }
+            let upkeep = async {
+                loop {
+                    of.acks.record_nodes().await;
+                    of.purges.count().await;
+                    recovery.count_proofs().await;
+                    tokio::time::sleep(pause).await;
+                    pause = interval;
+                }
+            };
+            tokio::join!(of.store.keep_swept(last_stored), upkeep);
         });
         offload.start();
         if let Some(push) = push {
@@ -155,6 +154,12 @@ impl MailboxService {
         self.inner.parts.nodes.expect(nodes);
     }
 
+    /// Returns those of the expected nodes that are not live.
+    #[must_use]
+    pub fn absent_nodes(&self) -> Vec<NodeId> {
+        self.inner.parts.nodes.absent()
+    }
+
     /// Drains the service: each connection is closed once all its requests are answered.
     pub fn drain(&self) {
         self.inner.context.draining.store(true, Ordering::Relaxed);
@@ -184,6 +189,11 @@ impl MailboxService {
     #[must_use]
     pub fn accepts_blobs(&self) -> bool {
         self.inner.context.accepts_blobs()
+    }
+
+    /// Deletes the expired blobs now, unless the clock is in doubt.
+    pub async fn sweep(&self) {
+        self.inner.parts.store.sweeps.refresh(Duration::ZERO, Duration::MAX).await;
     }
 
     /// Number of blobs in this node's store.

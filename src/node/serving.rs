@@ -135,6 +135,7 @@ impl Start<'_> {
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
             store: stores.blobs_on_disk(),
+            compactions: self.compactions.clone(),
             check_store: Arc::new(move || _ = store_check.check()),
             store_status: database::status(stores, &node.cluster, node.move_in.clone()),
             dismissals,

@@ -6,6 +6,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::agreements::ClientKeys;
+use super::compaction::Compaction;
 use super::evacuation::Evacuation;
 use super::live_settings::LiveSettings;
 use super::load::LoadReport;
@@ -37,6 +38,7 @@ use crate::runtime::budget::Budget;
 use crate::runtime::drain_state::DrainState;
 use crate::runtime::listener::TlsPort;
 use crate::runtime::readiness::Readiness;
+use crate::runtime::rounds::Rounds;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::cluster_secret::ClusterSecret;
 use crate::security::noise::Responder;
@@ -53,6 +55,7 @@ pub struct Start<'a> {
     pub supervisor: Supervisor,
     pub metrics: Arc<Metrics>,
     pub budget: Budget,
+    pub compactions: Arc<Rounds>,
     pub joined: CancellationToken,
     pub closing: CancellationToken,
     /// The cluster, as soon as it has started. It must be cleared if a later phase fails.
@@ -81,6 +84,7 @@ impl<'a> Start<'a> {
             supervisor,
             metrics,
             budget,
+            compactions: Arc::default(),
             joined: CancellationToken::new(),
             closing: CancellationToken::new(),
             cluster: OnceLock::new(),
@@ -302,6 +306,14 @@ impl<'a> Start<'a> {
         if let Ok(store) = stores.blobs_on_disk() {
             supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));
         }
+        let compaction = Compaction {
+            stores: stores.clone(),
+            mailbox: node.mailbox.clone(),
+            rounds: self.compactions.clone(),
+            interval: config.compaction_interval,
+            metrics: metrics.clone(),
+        };
+        supervisor.spawn_until_stopped("compaction", compaction.run());
         supervisor.spawn(record_sweep::TASK, record_sweep::run(stores.clone(), supervisor.clone()));
     }
 

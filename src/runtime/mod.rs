@@ -13,6 +13,7 @@ pub mod outbox;
 pub mod pace;
 pub mod protocol;
 pub mod readiness;
+pub mod rounds;
 pub mod session_info;
 pub mod slot;
 pub mod supervisor;

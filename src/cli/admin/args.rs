@@ -144,6 +144,8 @@ pub(super) enum Call {
     },
     /// Delete the blobs that wait in a mailbox, on all nodes.
     Purge(PurgeArgs),
+    /// Remove deleted and expired contents from the files of all nodes now.
+    Compact,
     /// Take the node out of service, then shut it down.
     Drain {
         /// How many seconds to wait for open connections and requests [default: RELAY_DRAIN_TIMEOUT_SECS of the node]

@@ -7,6 +7,7 @@ mod args;
 mod certificates;
 mod clusters;
 mod connect;
+mod erasure;
 mod errors;
 mod lists;
 mod print;
@@ -89,6 +90,7 @@ impl AdminCli {
                 self.print(filter.get_ref(), || filter.get_ref().filter.clone())
             }
             Call::Config { changed } => self.config(changed).await,
+            Call::Compact => self.compact().await,
             Call::Reload => self.reload().await,
             Call::Backup { name } => self.backup(name).await,
             Call::Backups => self.backups().await,

@@ -65,7 +65,7 @@ settings! {
     CLEANUP_INTERVAL => cleanup_interval: Duration = Setting::new(
         "RELAY_CLEANUP_INTERVAL",
         seconds(1, 86_400),
-        "How often expired blobs are deleted from disk. Their delivery stops as soon as they expire",
+        "How often expired blobs are deleted, unless their room is needed sooner. They are never delivered",
     )
     .or("3600");
     DEDUP_MEMORY_SECS => dedup_memory: Duration = Setting::new(

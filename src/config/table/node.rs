@@ -1,6 +1,6 @@
 //! Definitions of the settings of the node, its store, and its outgoing calls.
 
-use super::kinds::{GIB, MIB, TIB, bytes};
+use super::kinds::{GIB, MIB, TIB, bytes, seconds};
 use crate::config::kind::Kind;
 use crate::config::setting::{Alias, Setting};
 
@@ -57,6 +57,12 @@ settings! {
         "Free disk space below which new blobs are refused, to leave room for acknowledgments, purges and compaction",
     )
     .or("268435456");
+    COMPACTION_INTERVAL_SECS = Setting::new(
+        "RELAY_COMPACTION_INTERVAL_SECS",
+        seconds(0, 31_536_000),
+        "How often deleted and expired contents are removed from RocksDB's files, or 0 to do so only on request",
+    )
+    .or("72000");
 }
 
 settings! {

@@ -17,6 +17,7 @@ mod auth;
 mod backups;
 mod certificates;
 mod clusters;
+mod compact;
 mod dismiss;
 mod drain;
 mod listener;
@@ -58,6 +59,7 @@ use crate::observe::metrics::Metrics;
 use crate::p2p::Host;
 use crate::runtime::drain_state::DrainState;
 use crate::runtime::readiness::Readiness;
+use crate::runtime::rounds::Rounds;
 use crate::runtime::supervisor::Supervisor;
 use crate::store::RocksStore;
 use crate::turn::TurnServer;
@@ -121,6 +123,8 @@ pub struct AdminParts {
     pub supervisor: Supervisor,
     /// The store that backups copy, or the reason why there is none.
     pub store: Result<Arc<RocksStore>, &'static str>,
+    /// The full compactions of the node's files.
+    pub compactions: Arc<Rounds>,
     /// Brings the problems of the node's store up to date.
     pub check_store: Arc<dyn Fn() + Send + Sync>,
     /// Describes the node's store.

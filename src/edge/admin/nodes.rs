@@ -18,6 +18,7 @@ use crate::cluster::links::{AdminHandler, AskError};
 use crate::cluster::proto::admin_query::Request;
 use crate::cluster::proto::{AdminQuery, frame::Body, reply};
 use crate::cluster::view::Member;
+use crate::domain::ids::NodeId;
 
 /// Timeout for the metrics of another node. One that hangs must not hold up those of the rest.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -112,11 +113,18 @@ impl Service {
         (answers, failures)
     }
 
+    /// Returns the nodes that are down and may have data on their disks.
+    pub(super) fn absent_nodes(&self) -> Vec<NodeFailure> {
+        let failure = |node: &NodeId| NodeFailure { node_id: node.to_string(), error: "it is down".to_owned() };
+        self.parts.mailbox.absent_nodes().iter().map(failure).collect()
+    }
+
     fn answer_here(&self, request: Request) -> BoxFuture<'_, anyhow::Result<Vec<u8>>> {
         Box::pin(async move {
             Ok(match request {
                 Request::ListMetrics(request) => self.own_metrics(&Message::decode(request)?).encode_to_vec(),
                 Request::DescribeNode(_) => self.own_description().await.encode_to_vec(),
+                Request::Compact(step) => self.compact_step(Message::decode(step)?).await?.encode_to_vec(),
                 Request::ReloadConfig(_) => {
                     self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()
                 }

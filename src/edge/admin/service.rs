@@ -2,6 +2,7 @@
 //! here.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
@@ -13,18 +14,18 @@ use super::proto::admin_server::Admin;
 use super::proto::purge_mailbox_request::Mailbox as Purged;
 use super::proto::{
     AddPeerRequest, AddPeerResponse, BackupProgress, BackupRequest, ClusterStatusRequest, ClusterStatusResponse,
-    DescribeNodeRequest, DescribeNodeResponse, DisconnectSessionRequest, DisconnectSessionResponse, DismissNodeRequest,
-    DismissNodeResponse, DrainRequest, DrainResponse, DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest,
-    EndAllocationsResponse, GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest,
-    ListAllocationsResponse, ListBackupsRequest, ListBackupsResponse, ListCertificatesRequest,
-    ListCertificatesResponse, ListConflictsRequest, ListConflictsResponse, ListMailboxesRequest, ListMailboxesResponse,
-    ListMembersRequest, ListMembersResponse, ListMetricsRequest, ListMetricsResponse, ListPeersRequest,
-    ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSessionsRequest, ListSessionsResponse,
-    ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest, NodeStatusResponse,
-    OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, ReloadConfigRequest,
-    ReloadConfigResponse, RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse,
-    SetLogFilterRequest, UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest,
-    WatchMembersRequest, WatchPeersRequest,
+    CompactRequest, CompactResponse, DescribeNodeRequest, DescribeNodeResponse, DisconnectSessionRequest,
+    DisconnectSessionResponse, DismissNodeRequest, DismissNodeResponse, DrainRequest, DrainResponse,
+    DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest, EndAllocationsResponse, GetConfigRequest,
+    GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest, ListAllocationsResponse, ListBackupsRequest,
+    ListBackupsResponse, ListCertificatesRequest, ListCertificatesResponse, ListConflictsRequest,
+    ListConflictsResponse, ListMailboxesRequest, ListMailboxesResponse, ListMembersRequest, ListMembersResponse,
+    ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListPeersResponse, ListProblemsRequest,
+    ListProblemsResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter,
+    MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent,
+    PurgeMailboxRequest, PurgeMailboxResponse, ReloadConfigRequest, ReloadConfigResponse, RemovePeerRequest,
+    RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest, UndrainRequest,
+    UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -37,11 +38,13 @@ pub(super) struct Service {
     pub(super) salt: [u8; 16],
     /// Permit for calls that read or write a whole store: one at a time.
     pub(super) store_permit: Arc<Semaphore>,
+    /// The origin of the times that this node gives to others.
+    pub(super) started: Instant,
 }
 
 impl Service {
     pub(super) fn new(parts: AdminParts) -> Self {
-        Self { parts, salt: rand::random(), store_permit: Arc::new(Semaphore::new(1)) }
+        Self { parts, started: Instant::now(), salt: rand::random(), store_permit: Arc::new(Semaphore::new(1)) }
     }
 
     fn record_read<T>(&self, call: &'static str, request: &Request<T>) -> Result<(), Status> {
@@ -260,6 +263,11 @@ boxed_calls!(
             let purged = self.parts.mailbox.purge_everywhere(mailbox).await;
             let deleted = purged.map_err(|error| Status::aborted(error.to_string()))?;
             Ok(Response::new(PurgeMailboxResponse { deleted, hash }))
+        }
+
+        async fn compact(&self, request: Request<CompactRequest>) -> Result<Response<CompactResponse>, Status> {
+            self.record_change("Compact", &request, "")?;
+            Ok(Response::new(self.compact_all().await))
         }
 
         async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {

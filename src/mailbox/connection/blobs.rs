@@ -16,7 +16,7 @@ use crate::mailbox::session::{Attached, Outcome, Session, Stored, Turn, acknowle
 use crate::mailbox::span::{self, Timer};
 use crate::observe::work::Work;
 use crate::security::address::AddressKey;
-use crate::store::{NewBlob, Put, StoreError, StoredBlob, Tail};
+use crate::store::{MAX_TOMBSTONES, NewBlob, Put, StoreError, StoredBlob, Tail};
 use crate::wire::vauchi::handshake::is_id;
 use crate::wire::vauchi::incoming::Incoming as Message;
 use crate::wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
@@ -124,7 +124,10 @@ impl Connections {
         match put {
             Ok(Put::Stored(blob)) => {
                 self.context.count_blobs(1, 0);
-                metrics.stored.inc();
+                // Each blob leaves a tombstone, so a busy node cannot wait for the interval.
+                if (metrics.stored.inc() + 1).is_multiple_of(MAX_TOMBSTONES / 16) {
+                    self.store.sweeps.request();
+                }
                 let position = BlobPosition { rank, id: blob };
                 let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
                 Ok(Some((mailbox, position, attached)))
@@ -138,7 +141,10 @@ impl Connections {
                 metrics.duplicates.inc();
                 Ok(None)
             }
-            Ok(Put::Refused(full)) => Err(full.into()),
+            Ok(Put::Refused(full)) => {
+                self.store.sweeps.request();
+                Err(full.into())
+            }
             Err(StoreError::BlobTooLarge { .. }) => Err(BlobRefusal::Size),
             Err(error) => {
                 self.context.store_failed("put", &error);

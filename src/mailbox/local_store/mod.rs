@@ -9,9 +9,10 @@ mod metadata;
 mod moves;
 mod other_stores;
 mod out_of_order;
+mod sweep;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::Semaphore;
@@ -19,7 +20,7 @@ use tokio::sync::Semaphore;
 use super::context::Context;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::observe::problems::Kind;
+use crate::runtime::rounds::Rounds;
 use crate::store::{
     Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records, StoreError,
 };
@@ -32,15 +33,10 @@ pub use metadata::{BlobHeader, DeviceHeader, Receipt};
 pub use moves::{MAX_MOVES, Moves};
 pub use other_stores::store_in;
 use out_of_order::OutOfOrderBlobs;
+pub use sweep::{FIRST_SWEEP, SWEEP};
 
-/// Name of the background sweep among the node's tasks.
-pub const SWEEP: &str = "mailbox sweep";
-
-/// A sweep pauses after each step for this many times the duration of the step, to leave the disk to other work.
+/// A scan pauses for this many times as long as it has worked, to leave the disk to other work.
 const PAUSE_FACTOR: u32 = 4;
-
-/// Minimum pause between two steps.
-const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The blobs and device records that this node stores.
 pub struct LocalStore {
@@ -48,6 +44,8 @@ pub struct LocalStore {
     pub blobs: Arc<dyn Mailboxes>,
     /// Where an evacuation has moved blobs of this store.
     pub moves: Moves,
+    /// The sweeps of expired blobs.
+    pub sweeps: Rounds,
     context: Arc<Context>,
     records: Arc<dyn Records>,
     out_of_order: OutOfOrderBlobs,
@@ -72,6 +70,7 @@ impl LocalStore {
         Arc::new(Self {
             blobs,
             moves: Moves::default(),
+            sweeps: Rounds::default(),
             context,
             records,
             out_of_order,
@@ -170,42 +169,5 @@ impl LocalStore {
         if let Ok(usage) = self.blobs.usage().await {
             self.context.metrics.mailbox.blobs.set(i64::try_from(usage.blobs).unwrap_or(i64::MAX));
         }
-    }
-
-    /// Deletes all expired blobs and tombstones, step by step, unless the clock of this node is in doubt, or another node
-    /// of the store is at it.
-    pub async fn sweep(&self) {
-        let is_doubtful = self.is_clock_doubtful().await;
-        self.blobs.set_clock_check((!is_doubtful).then(|| self.context.moment().now));
-        let detail = "the clock differs from those of other nodes by more than an hour, so expired blobs stay";
-        self.context.metrics.problems.set(Kind::ClockWrong, "", is_doubtful.then_some(detail));
-        if is_doubtful {
-            return tracing::error!(
-                "the clocks of this node and of others differ by more than an hour; expired blobs stay on disk until the \
-                 clocks agree. Check the time synchronization of all nodes"
-            );
-        }
-        let _lease = match self.sweep_lease.try_acquire().await {
-            Ok(Some(lease)) => lease,
-            Ok(None) => return,
-            Err(error) => return self.context.loop_failed(SWEEP, "sweep", &error),
-        };
-        loop {
-            let begun = Instant::now();
-            match self.blobs.sweep(self.context.moment(), self.blobs.sweep_step()).await {
-                Ok(swept) => {
-                    self.context.metrics.mailbox.expired.inc_by(swept.blobs as u64);
-                    if swept.blobs + swept.tombstones < self.blobs.sweep_step() {
-                        break;
-                    }
-                }
-                Err(error) => {
-                    self.context.loop_failed(SWEEP, "sweep", &error);
-                    break;
-                }
-            }
-            tokio::time::sleep((begun.elapsed() * PAUSE_FACTOR).max(MIN_PAUSE)).await;
-        }
-        self.count().await;
     }
 }

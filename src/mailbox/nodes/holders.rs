@@ -27,6 +27,12 @@ impl Nodes {
         *self.expected.lock() = nodes;
     }
 
+    /// Returns those of them that are not live.
+    pub fn absent(&self) -> Vec<NodeId> {
+        let view = self.context.cluster.nodes();
+        self.expected.lock().iter().filter(|node| !view.members.contains_key(*node)).cloned().collect()
+    }
+
     /// Whether all of those nodes are live. The index forgets a node that is not, so nobody knows whose blobs it has.
     pub fn sees_all_stores(&self) -> bool {
         let view = self.context.cluster.nodes();

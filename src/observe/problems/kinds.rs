@@ -96,6 +96,10 @@ kinds! {
     StorageFull = "storage_full", AT_ONCE,
         "Raise RELAY_MAX_STORAGE_BYTES if the disk has room, or move blobs to another cluster with `waystation admin \
          --addr ADDRESS offload`, where ADDRESS is the admin port of the node that reports this.";
+    /// Deleted contents could not be removed from the files.
+    CompactionFailed = "compaction_failed", AT_ONCE.with_warning(),
+        "Deleted contents stay in the node's files meanwhile. Free some space on the disk, or repair it. The node \
+         retries every half hour.";
     /// A node has come back without its data. The subject is its id.
     DataLost = "data_lost", AT_ONCE,
         "If the node's volume was not mounted, restart it with its original data directory. Otherwise restore its \

@@ -28,6 +28,9 @@ use crate::store::stage::{Scan, Stage};
 /// Blobs swept or purged in one change, so that it does not delay the changes of others for long.
 pub const SWEEP_STEP: usize = 32;
 
+/// Blobs in one change of a sweep that is behind. A group commit holds fewer puts than that, so the sweep keeps up.
+pub const MAX_SWEEP_STEP: usize = 1024;
+
 /// Messages that a purge reads at a time, and that a put into a full mailbox reads in all to find expired blobs.
 const MAX_SCANNED: usize = 1024;
 
@@ -196,7 +199,7 @@ impl<B: Backend> Mailboxes for B {
         let state = self.sweep_state();
         state.is_clock_behind.store(is_clock_behind(self.last_time().await?, at), Ordering::Relaxed);
         while sweep.blobs < limit {
-            let step = (limit - sweep.blobs).min(SWEEP_STEP);
+            let step = (limit - sweep.blobs).min(MAX_SWEEP_STEP);
             let begun = state.by_age.begin_step();
             let expired = self.read(move |database| reads::expired(database, begun.start, step, at)).await?;
             let Some((_, last)) = expired.last() else { break };
@@ -396,7 +399,7 @@ async fn sweep_by_expiry<B: Backend, T: Copy + Send + Sync + 'static>(
     let mut deleted = 0;
     while deleted < limit {
         let from = *cursor.lock();
-        let step = (limit - deleted).min(SWEEP_STEP);
+        let step = (limit - deleted).min(MAX_SWEEP_STEP);
         let expired = backend.read(move |database| list(database, from, step)).await?;
         let last = expired.last().copied();
         if last.is_some() {

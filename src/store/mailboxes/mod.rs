@@ -45,7 +45,7 @@ use super::StoreError;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage};
 
-pub use calls::SWEEP_STEP;
+pub use calls::{MAX_SWEEP_STEP, SWEEP_STEP};
 pub(super) use check::Audit;
 pub use entries::ForwardingEntry;
 pub(super) use limits::{check_destination, check_mailboxes, check_messages, check_sizes, is_clock_behind};

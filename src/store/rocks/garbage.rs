@@ -16,11 +16,11 @@ const MAX_MOVED: f64 = 0.5;
 const MOVED: &str = "blob_garbage_collection_age_cutoff";
 
 /// The end of a blob file's name.
-const BLOB_FILE: &str = ".blob";
+pub(super) const BLOB_FILE: &str = ".blob";
 
-const BUFFERED_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
+pub(super) const BUFFERED_BYTES: &str = "rocksdb.cur-size-all-mem-tables";
 
-const SORTED_BYTES: &str = "rocksdb.live-sst-files-size";
+pub(super) const SORTED_BYTES: &str = "rocksdb.live-sst-files-size";
 
 /// Numbers that are not zero if compaction has yet to see some deletions.
 const DELETIONS: [&str; 3] =
@@ -32,7 +32,11 @@ impl Database {
         let files = numbered_files(self.rocks().path(), BLOB_FILE);
         let files = files.map_err(|error| StoreError::Read { detail: error.to_string() })?;
         let moved = part_to_move(free / 2, &files.into_values().collect::<Vec<_>>());
-        let mut current = self.moved_part.lock();
+        // A full compaction has the lock, and chooses the part itself.
+        self.moved_part.try_lock().map_or(Ok(()), |mut current| self.set_moved(&mut current, moved))
+    }
+
+    pub(super) fn set_moved(&self, current: &mut f64, moved: f64) -> Result<(), StoreError> {
         if *current != moved {
             let set = self.rocks().set_options_cf(self.handle(Family::Blobs)?, &[(MOVED, moved.to_string().as_str())]);
             set.map_err(|error| StoreError::Write { detail: error.to_string() })?;
@@ -61,7 +65,7 @@ impl Database {
         Ok(())
     }
 
-    fn number_of(&self, family: Family, property: &str) -> Result<u64, StoreError> {
+    pub(super) fn number_of(&self, family: Family, property: &str) -> Result<u64, StoreError> {
         let value = self.rocks().property_int_value_cf(self.handle(family)?, property);
         Ok(value.map_err(|error| StoreError::Read { detail: error.to_string() })?.unwrap_or(0))
     }

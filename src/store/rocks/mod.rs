@@ -11,6 +11,7 @@
 //! | `commit` | group commit: collects changes, writes them with one sync, answers all callers |
 //! | `reserve` | disk space that new blobs leave free |
 //! | `garbage` | frees the disk space of deleted blobs |
+//! | `compaction` | removes all deleted contents from the files |
 //! | `records`, `codec` | implements [`Records`](super::Records); their encoding |
 //! | `backup`, `verify` | copies the store at one moment; checks a copy |
 //! | `copies` | recognises a store that was copied in part, or over another |
@@ -23,6 +24,7 @@
 mod backup;
 mod codec;
 mod commit;
+mod compaction;
 mod copies;
 mod database;
 mod engine;
@@ -168,6 +170,21 @@ impl RocksStore {
         let is_refusing = self.reserve.take_refusal();
         // If it panics, the next call tries again.
         drop(tokio::task::spawn_blocking(move || engine.make_room(is_refusing)).await);
+    }
+
+    /// Rewrites the files until none has anything that was deleted before the call.
+    ///
+    /// # Errors
+    /// When the disk has too little room, or fails.
+    pub async fn compact(&self) -> Result<(), StoreError> {
+        let engine = self.engine.clone();
+        tokio::task::spawn_blocking(move || engine.compact()).await.map_err(|_| StoreError::Stopped)?
+    }
+
+    /// When the store was created or restored, if its files tell.
+    #[must_use]
+    pub fn created(&self) -> Option<std::time::SystemTime> {
+        self.path().join("IDENTITY").metadata().and_then(|file| file.modified()).ok()
     }
 
     /// Returns the database, for one read.

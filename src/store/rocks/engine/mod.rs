@@ -24,6 +24,7 @@ use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::compaction;
 use super::database::Database;
 use super::options::RocksOptions;
 use super::reserve;
@@ -167,6 +168,16 @@ impl RocksEngine {
             false => Ok(()),
         });
         *self.next_compaction.lock() = Instant::now() + begun.elapsed() * COMPACTION_PAUSE;
+    }
+
+    /// Removes all deleted contents from the files.
+    pub(super) fn compact(&self) -> Result<(), StoreError> {
+        if Instant::now() < self.health.lock().next_moves {
+            return Err(compaction::failed("a blob is damaged"));
+        }
+        let compacted = self.use_database(Database::compact_fully);
+        self.limit_moves();
+        compacted
     }
 
     /// Calls `work` with the free bytes of the disk, if the files are open.

@@ -1,0 +1,51 @@
+//! Has all nodes remove deleted contents from their files.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use super::proto::{CompactResponse, Compacted, NodeFailure};
+use super::service::Service;
+use crate::cluster::proto::CompactStep;
+use crate::cluster::proto::admin_query::Request;
+use crate::cluster::view::Member;
+
+/// How long a node waits for its compaction before it answers that it is still at work.
+const STEP_TIME: Duration = Duration::from_secs(1);
+
+impl Service {
+    pub(super) async fn compact_all(&self) -> CompactResponse {
+        let view = self.parts.cluster.nodes();
+        let mut response = CompactResponse { nodes: Vec::new(), failures: self.absent_nodes() };
+        for outcome in join_all(view.members.values().map(|node| self.compact_at(node))).await {
+            match outcome {
+                Ok(compacted) => response.nodes.push(compacted),
+                Err(failure) => response.failures.push(failure),
+            }
+        }
+        response
+    }
+
+    async fn compact_at(&self, node: &Member) -> Result<Compacted, NodeFailure> {
+        let mut step = CompactStep::default();
+        while step.finished.is_empty() {
+            step = self.ask(node, Request::Compact, &step).await?;
+        }
+        Ok(Compacted { node_id: node.run.node.to_string(), backend: step.finished })
+    }
+
+    pub(super) async fn compact_step(&self, mut step: CompactStep) -> anyhow::Result<CompactStep> {
+        if step.asked_micros == 0 {
+            step.asked_micros = self.started.elapsed().as_micros().try_into()?;
+            self.parts.compactions.request();
+        }
+        let asked = self.started + Duration::from_micros(step.asked_micros);
+        if let Some(round) = self.parts.compactions.wait(asked, STEP_TIME).await {
+            if let Some(error) = round.error {
+                anyhow::bail!(error);
+            }
+            step.finished = (self.parts.store_status)().backend;
+        }
+        Ok(step)
+    }
+}

@@ -1,0 +1,95 @@
+//! Deletes expired blobs and tombstones: at the cleanup interval, and whenever their room is needed.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use futures::FutureExt;
+
+use super::LocalStore;
+use crate::domain::clock::{MAX_CLOCK_LEAD, Millis};
+use crate::observe::problems::Kind;
+use crate::runtime::time;
+use crate::store::MAX_SWEEP_STEP;
+
+/// Name of the background sweep among the node's tasks.
+pub const SWEEP: &str = "mailbox sweep";
+
+/// Maximum time before the first sweep. The clock of a machine that has just started may be far ahead until it is
+/// synchronized, and a sweep would delete blobs that have not expired.
+pub const FIRST_SWEEP: Duration = Duration::from_secs(300);
+
+/// The shortest time between two sweeps. Each asks all nodes for their clocks.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a blob that does not fit waits for a sweep.
+const TIMEOUT: Duration = Duration::from_millis(500);
+
+impl LocalStore {
+    /// Sweeps for ever. `last_stored` is the time of the newest blob from before the start, if that could be read.
+    pub async fn keep_swept(&self, last_stored: Option<Millis>) {
+        let config = &self.context.config;
+        // The clock cannot be far ahead if it is close to that of the last run, or matters to no earlier blob.
+        let is_clock_set =
+            last_stored.is_some_and(|last| last == Millis(0) || time::now().since(last) <= MAX_CLOCK_LEAD);
+        let (started, first) = (Instant::now(), config.cleanup_interval.min(FIRST_SWEEP));
+        let mut due = started + first;
+        loop {
+            self.sweeps.next(due.saturating_duration_since(Instant::now())).await;
+            if is_clock_set || started.elapsed() >= first.min(config.ttl) {
+                self.sweeps.run(self.sweep().map(Ok::<(), Infallible>)).await;
+                due = Instant::now() + config.cleanup_interval;
+            } else {
+                self.sweeps.run(async { Err("the clock may not be set yet") }).await;
+            }
+            tokio::time::sleep(MIN_INTERVAL).await;
+        }
+    }
+
+    /// Has expired blobs deleted because their room is needed, and waits a moment for that.
+    pub async fn make_room(&self) {
+        self.sweeps.refresh(MIN_INTERVAL, TIMEOUT).await;
+    }
+
+    /// Deletes all expired blobs and tombstones, step by step, unless the clock of this node is in doubt, or another node
+    /// of the store is at it.
+    pub async fn sweep(&self) {
+        let is_doubtful = self.is_clock_doubtful().await;
+        self.blobs.set_clock_check((!is_doubtful).then(|| self.context.moment().now));
+        let detail = "the clock differs from those of other nodes by more than an hour, so expired blobs stay";
+        self.context.metrics.problems.set(Kind::ClockWrong, "", is_doubtful.then_some(detail));
+        if is_doubtful {
+            return tracing::error!(
+                "the clocks of this node and of others differ by more than an hour; expired blobs stay on disk until the \
+                 clocks agree. Check the time synchronization of all nodes"
+            );
+        }
+        let _lease = match self.sweep_lease.try_acquire().await {
+            Ok(Some(lease)) => lease,
+            Ok(None) => return,
+            Err(error) => return self.context.loop_failed(SWEEP, "sweep", &error),
+        };
+        let metrics = &self.context.metrics.mailbox;
+        let mut step = self.blobs.sweep_step();
+        loop {
+            let (begun, stored) = (Instant::now(), metrics.stored.get());
+            match self.blobs.sweep(self.context.moment(), step).await {
+                Ok(swept) => {
+                    metrics.expired.inc_by(swept.blobs as u64);
+                    if swept.blobs + swept.tombstones < step {
+                        break;
+                    }
+                }
+                Err(error) => {
+                    self.context.loop_failed(SWEEP, "sweep", &error);
+                    break;
+                }
+            }
+            // Half of the time is left to other work, unless blobs arrive nearly as fast as they are deleted.
+            if metrics.stored.get() - stored < step as u64 / 8 {
+                tokio::time::sleep(begun.elapsed()).await;
+            }
+            step = step.max(MAX_SWEEP_STEP.min(2 * step));
+        }
+        self.count().await;
+    }
+}

@@ -1,0 +1,71 @@
+//! Background work that runs on request, one round at a time. All callers that ask meanwhile share the next round.
+
+use std::fmt::Display;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, watch};
+
+/// The requests for one kind of work, and its last round.
+#[derive(Debug, Default)]
+pub struct Rounds {
+    wanted: Notify,
+    last: watch::Sender<Option<Round>>,
+}
+
+/// A round that has ended.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Round {
+    /// When it began.
+    pub begun: Instant,
+    /// How long it took.
+    pub took: Duration,
+    /// Why it failed, if it did.
+    pub error: Option<String>,
+}
+
+impl Rounds {
+    /// Asks for a round.
+    pub fn request(&self) {
+        self.wanted.notify_one();
+    }
+
+    /// The last round that has ended.
+    #[must_use]
+    pub fn last(&self) -> Option<Round> {
+        self.last.borrow().clone()
+    }
+
+    /// Waits for the end of a round that began at or after `since`, and does not ask for one.
+    pub async fn wait(&self, since: Instant, timeout: Duration) -> Option<Round> {
+        let mut last = self.last.subscribe();
+        let ended = last.wait_for(|last| last.as_ref().is_some_and(|last| last.begun >= since));
+        tokio::time::timeout(timeout, ended).await.ok()?.ok()?.clone()
+    }
+
+    /// Asks for a round unless the last began within `max_age`, and waits for it if it is likely to end in time.
+    pub async fn refresh(&self, max_age: Duration, timeout: Duration) {
+        let (now, last) = (Instant::now(), self.last());
+        if last.as_ref().is_some_and(|last| now < last.begun + max_age) {
+            return;
+        }
+        self.request();
+        if last.is_none_or(|last| last.took < timeout / 2) {
+            self.wait(now, timeout).await;
+        }
+    }
+
+    /// For the worker: waits for a request, or until `interval` has passed. Returns whether there was a request.
+    pub async fn next(&self, interval: Duration) -> bool {
+        tokio::time::timeout(interval, self.wanted.notified()).await.is_ok()
+    }
+
+    /// For the worker: does one round, and returns how long it took.
+    pub async fn run<E: Display>(&self, work: impl Future<Output = Result<(), E>>) -> Duration {
+        let begun = Instant::now();
+        let error = work.await.err().map(|error| error.to_string());
+        let took = begun.elapsed();
+        self.last.send_replace(Some(Round { begun, took, error }));
+        took
+    }
+}

@@ -1,0 +1,90 @@
+//! Rewrites the store's files, so that none of them has the contents of a deleted blob or record.
+//!
+//! A flush ends the write-ahead logs. Compacting all levels removes deleted entries from the sorted files. The live blobs
+//! are then moved out of the old blob files, in steps that fit on the disk and do not hold up other compactions for long.
+
+use std::collections::BTreeMap;
+
+use rocksdb::{BottommostLevelCompaction, CompactOptions};
+
+use super::database::Database;
+use super::garbage::{BLOB_FILE, BUFFERED_BYTES, SORTED_BYTES};
+use super::reserve::free_bytes;
+use super::wal_list::numbered_files;
+use crate::store::StoreError;
+use crate::store::stage::Family;
+
+/// Most bytes of blob files that one step rewrites.
+const STEP_BYTES: u64 = 1 << 30;
+
+const GARBAGE_BYTES: &str = "rocksdb.live-blob-file-garbage-size";
+const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
+
+/// How many steps in a row may seem to free no file. A read or a backup keeps old files for a while.
+const MAX_IDLE_STEPS: usize = 3;
+
+impl Database {
+    /// Removes all that was deleted before the call.
+    pub(super) fn compact_fully(&self) -> Result<(), StoreError> {
+        let mut moved = self.moved_part.lock();
+        self.set_moved(&mut moved, 0.0)?;
+        let sum = |property| Family::ALL.iter().map(|family| self.number_of(*family, property)).sum::<Result<u64, _>>();
+        if sum(BUFFERED_BYTES)? + sum(SORTED_BYTES)? > self.room()? {
+            return Err(no_room());
+        }
+        self.flush()?;
+        let errors = self.number_of(Family::Blobs, BACKGROUND_ERRORS)?;
+        Family::ALL.iter().try_for_each(|family| self.compact_levels(*family))?;
+        let last_old = self.blob_files()?.into_keys().next_back().unwrap_or(0);
+        let mut idle_steps = 0;
+        while self.number_of(Family::Blobs, GARBAGE_BYTES)? > 0 {
+            let files = self.blob_files()?;
+            let Some((oldest, _)) = files.range(..=last_old).next() else { break };
+            let room = self.room()?.min(STEP_BYTES);
+            let fitting = files
+                .range(..=last_old)
+                .scan(room, |room, (_, bytes)| room.checked_sub(*bytes).map(|left| *room = left))
+                .count();
+            if fitting == 0 {
+                return Err(no_room());
+            }
+            // RocksDB rounds the number of files down.
+            self.set_moved(&mut moved, ((fitting as f64 + 0.5) / files.len() as f64).min(1.0))?;
+            self.compact_levels(Family::Blobs)?;
+            idle_steps = if self.blob_files()?.contains_key(oldest) { idle_steps + 1 } else { 0 };
+            if idle_steps == MAX_IDLE_STEPS {
+                return Err(failed("an old blob file is still in use"));
+            }
+        }
+        // The C interface does not return the status of a compaction.
+        if self.number_of(Family::Blobs, BACKGROUND_ERRORS)? > errors {
+            Err(failed("RocksDB has logged an error"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn compact_levels(&self, family: Family) -> Result<(), StoreError> {
+        let mut options = CompactOptions::default();
+        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        self.rocks().compact_range_cf_opt(self.handle(family)?, None::<&[u8]>, None::<&[u8]>, &options);
+        Ok(())
+    }
+
+    fn blob_files(&self) -> Result<BTreeMap<u64, u64>, StoreError> {
+        numbered_files(self.rocks().path(), BLOB_FILE).map_err(failed)
+    }
+
+    /// Half of the free space stays for the writes of clients.
+    fn room(&self) -> Result<u64, StoreError> {
+        Ok(free_bytes(self.rocks().path()).map_err(failed)? / 2)
+    }
+}
+
+pub(super) fn failed(cause: impl std::fmt::Display) -> StoreError {
+    StoreError::Write { detail: format!("cannot compact: {cause}") }
+}
+
+fn no_room() -> StoreError {
+    failed("the disk has too little free space")
+}
