@@ -35,6 +35,8 @@ pub struct AuthConfig {
     pub subject_max_connections: usize,
     /// Most requests of one subject in a minute, and most messages.
     pub subject_rate: NonZeroU32,
+    /// Most bytes of the blobs from one subject in a store.
+    pub subject_max_bytes: Option<u64>,
 }
 
 /// Where a JWK Set comes from.
@@ -81,6 +83,7 @@ impl AuthConfig {
             services: values.required(&table::AUTH_SERVICES, services)?,
             subject_max_connections: Typed::read(values, &table::SUBJECT_MAX_CONNECTIONS)?,
             subject_rate: Typed::read(values, &table::SUBJECT_RATE_LIMIT)?,
+            subject_max_bytes: Typed::read(values, &table::SUBJECT_MAX_STORAGE_BYTES)?,
         }))
     }
 }

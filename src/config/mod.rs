@@ -147,6 +147,8 @@ pub struct Config {
     pub outbound_roots: Arc<RootCertStore>,
     /// Limits for clients.
     pub limits: Limits,
+    /// Whether the heaviest user is refused first when something runs short.
+    pub fair_sharing: bool,
     /// The size of the node's memory, and its budget for bytes in transit.
     pub memory: MemoryConfig,
     /// Admission by tokens; `None`: everybody is admitted.
@@ -327,6 +329,7 @@ impl Config {
             admin: from_files.admin,
             outbound_roots: from_files.roots,
             limits: Limits::read(values)?,
+            fair_sharing: values.required(&table::FAIR_SHARING, parse::boolean)?,
             memory: MemoryConfig::read(values)?,
             auth: from_files.auth,
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,

@@ -24,6 +24,8 @@ reloadable! { |config|
     "RELAY_CONNECTION_RATE_LIMIT" => config.limits.connection_rate;
     "RELAY_SUBJECT_MAX_CONNECTIONS" => config.auth.as_mut()?.subject_max_connections;
     "RELAY_SUBJECT_RATE_LIMIT" => config.auth.as_mut()?.subject_rate;
+    "RELAY_SUBJECT_MAX_STORAGE_BYTES" => config.auth.as_mut()?.subject_max_bytes;
+    "RELAY_FAIR_SHARING" => config.fair_sharing;
     "RELAY_VAULT_RATE_LIMIT" => config.vault.rate;
     "RELAY_VAULT_MAX_PENDING" => config.vault.max_pending;
     "RELAY_RATE_LIMIT" => config.mailbox.rate;

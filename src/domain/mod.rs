@@ -3,6 +3,7 @@
 
 pub mod causes;
 pub mod clock;
+pub mod fair_share;
 pub mod ids;
 pub mod key_counts;
 pub mod limits;

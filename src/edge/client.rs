@@ -4,13 +4,14 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, Request};
+use parking_lot::Mutex;
 
 use super::Edge;
 use crate::observe::metrics::Counted;
 use crate::observe::metrics::Metrics;
 use crate::runtime::budget::Account;
 use crate::security::address::AddressKey;
-use crate::security::admission::Permit;
+use crate::security::admission::{Connections, Permit};
 use crate::security::subject::Subject;
 
 /// The TCP connection of a request; an extension of every request.
@@ -20,20 +21,26 @@ use crate::security::subject::Subject;
 pub struct ClientConnection {
     address: SocketAddr,
     /// Counts the connection in the metrics, and holds its permit.
-    _counted: Arc<(Counted, Permit)>,
+    counted: Arc<(Counted, Mutex<Permit>)>,
     /// The client's own permit, if a proxy has named one client for the whole connection, and that is no proxy itself.
-    _client_permit: Option<Arc<Permit>>,
+    client_permit: Option<Arc<Permit>>,
 }
 
 impl ClientConnection {
     pub(super) fn new(address: SocketAddr, permit: Permit, metrics: &Metrics) -> Self {
         let counted = Counted::new(&metrics.edge.connections);
-        Self { address, _counted: Arc::new((counted, permit)), _client_permit: None }
+        Self { address, counted: Arc::new((counted, Mutex::new(permit))), client_permit: None }
     }
 
     /// Returns the same connection with the address of the client that a trusted proxy has named, and its permit.
     pub(super) fn with_client(self, client: SocketAddr, permit: Option<Permit>) -> Self {
-        Self { address: client, _client_permit: permit.map(Arc::new), ..self }
+        Self { address: client, client_permit: permit.map(Arc::new), ..self }
+    }
+
+    /// Stops counting the connection for its address, because it counts for a subject.
+    pub(super) fn leave_address(&mut self) {
+        self.counted.1.lock().keep_only(&Connections::All);
+        self.client_permit.take();
     }
 
     /// Returns the other end of the TCP connection: a client, or a proxy.

@@ -99,6 +99,7 @@ impl Edge {
     /// Applies reloaded rates and quotas.
     pub fn reconfigure(&self, config: &Config) {
         self.admission.set_address_limits(config.limits.address_max_connections, config.limits.address_rate);
+        self.admission.set_fair(config.fair_sharing);
         self.inner.message_rate.store(config.limits.connection_rate.get(), Ordering::Relaxed);
     }
 

@@ -1,4 +1,5 @@
-//! Limits the rate of requests from one address. All routes share one budget, except a route that clients poll.
+//! Limits the rate of requests from one address. WebSocket handshakes and polls have a budget each, and all other
+//! requests share one. Admitted users count by their subject instead.
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -11,6 +12,7 @@ use crate::security::address::AddressKey;
 use crate::security::admission::Admission;
 use crate::security::limiter::RateLimited;
 use crate::security::proxies;
+use crate::security::subject::Subject;
 
 /// Extension of a request that has been charged to its client's address.
 #[derive(Debug, Clone, Copy)]
@@ -18,7 +20,7 @@ struct Charged;
 
 /// Middleware: charges each request to its client's address, and responds with 429 when the budget is used up.
 pub async fn requests_per_address(State(edge): State<Edge>, mut request: Request, next: Next) -> Response {
-    match charge(&edge, &mut request) {
+    match charge(&edge, &mut request, Admission::request) {
         Ok(()) => next.run(request).await,
         Err(refused) => refused.into_response(),
     }
@@ -36,11 +38,15 @@ pub async fn polls_per_address(State(edge): State<Edge>, request: Request, next:
 ///
 /// # Errors
 /// The time until a retry passes, if the budget is used up.
-pub fn charge(edge: &Edge, request: &mut Request) -> Result<(), RateLimited> {
+pub fn charge(
+    edge: &Edge,
+    request: &mut Request,
+    budget: fn(&Admission, AddressKey) -> Result<(), RateLimited>,
+) -> Result<(), RateLimited> {
     if request.extensions().get::<Charged>().is_some() {
         return Ok(());
     }
-    charge_budget(edge, request, Admission::request)?;
+    charge_budget(edge, request, budget)?;
     request.extensions_mut().insert(Charged);
     Ok(())
 }
@@ -51,6 +57,9 @@ pub(super) fn charge_budget(
     request: &Request,
     budget: fn(&Admission, AddressKey) -> Result<(), RateLimited>,
 ) -> Result<(), RateLimited> {
+    if request.extensions().get::<Subject>().is_some() {
+        return Ok(());
+    }
     let client = ClientInfo::of(edge, request.extensions(), request.headers());
     budget(&edge.admission, client.key).inspect_err(|_| {
         edge.refuse(Refused::RateLimit, client.address);

@@ -221,7 +221,10 @@ impl Socket {
                 }
                 Poll::Ready(Next::Overflow) => return Err(Ended(Some("slow_reader"))),
                 Poll::Ready(Next::Cut(reason)) => return Err(Ended(Some(reason))),
-                Poll::Ready(Next::Close(code, reason)) => self.begin_close(code, reason, Phase::Closing, now)?,
+                Poll::Ready(Next::Close(code, reason)) => {
+                    let next = if self.outbox.is_turned_away() { Phase::Flushing } else { Phase::Closing };
+                    self.begin_close(code, reason, next, now)?;
+                }
             }
         }
         self.queue_control()

@@ -31,6 +31,8 @@ use crate::runtime::listener;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::Protocol;
 use crate::runtime::websocket::WebSocket;
+use crate::security::admission::Admission;
+use crate::security::subject::Subject;
 
 /// The only WebSocket version.
 const VERSION_13: HeaderValue = HeaderValue::from_static("13");
@@ -100,7 +102,7 @@ fn switch<F: Future<Output = ()> + Send + 'static>(
     edge: &Edge,
     finish: impl FnOnce(PendingUpgrade, OnUpgrade) -> F,
 ) -> Response {
-    if let Err(refused) = rate::charge(edge, &mut request) {
+    if let Err(refused) = rate::charge(edge, &mut request, Admission::upgrade) {
         return refused.into_response();
     }
     let accept = match accept_key(&request) {
@@ -109,8 +111,12 @@ fn switch<F: Future<Output = ()> + Send + 'static>(
     };
     let client = ClientInfo::of(edge, request.extensions(), request.headers());
     let account = account_of(edge, &request);
-    let connection = request.extensions_mut().remove::<ClientConnection>();
-    let permit = match client.proxied.then(|| edge.admission.proxied_client(client.key)).transpose() {
+    let mut connection = request.extensions_mut().remove::<ClientConnection>();
+    let has_subject = request.extensions().get::<Subject>().is_some();
+    if has_subject {
+        connection.iter_mut().for_each(ClientConnection::leave_address);
+    }
+    let permit = match (client.proxied && !has_subject).then(|| edge.admission.proxied_client(client.key)).transpose() {
         Ok(permit) => permit,
         Err(refusal) => {
             edge.refuse(Refused::AddressConnections, client.address);

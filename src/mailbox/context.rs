@@ -51,12 +51,20 @@ pub struct Terms {
     pub quota: Quota,
     pub rate: NonZeroU32,
     pub device_messages: Option<u64>,
+    pub subject_bytes: Option<u64>,
+    pub is_fair: bool,
 }
 
 impl From<&Config> for Terms {
     fn from(config: &Config) -> Self {
         let mailbox = &config.mailbox;
-        Self { quota: quota(mailbox), rate: mailbox.rate, device_messages: mailbox.max_device_messages }
+        Self {
+            quota: quota(mailbox),
+            rate: mailbox.rate,
+            device_messages: mailbox.max_device_messages,
+            subject_bytes: config.auth.as_ref().and_then(|auth| auth.subject_max_bytes),
+            is_fair: config.fair_sharing,
+        }
     }
 }
 

@@ -16,6 +16,7 @@
 //! | `delivery/` | reads blobs from the nodes that store them, and sends them to recipients |
 //! | `acks/` | deletes acknowledged messages, and recognizes copies of them by tombstones |
 //! | `purges/` | purges mailboxes on all nodes |
+//! | `senders/` | shares the store among senders, lists the heaviest, and deletes the blobs of one |
 //! | `nodes/` | exchange with other nodes: subscriptions, notifications, pages, receipts, requests |
 //! | `local_store/` | this node's store, with its metrics and device records |
 //! | `author` | who has made a purge or an acknowledgment, and at which stores that is void |
@@ -37,6 +38,7 @@ mod parts;
 mod purges;
 mod push;
 mod refusal;
+mod senders;
 mod server;
 mod service;
 mod session;
@@ -48,6 +50,7 @@ pub use connection::{MailboxProtocol, Post};
 pub use local_store::{LargestMailboxes, MAX_LARGEST};
 pub use offload::{Goal, Progress as OffloadProgress};
 pub use purges::PurgeError;
+pub use senders::SenderInfo;
 pub use service::{MailboxParts, MailboxService};
 
 /// Maximum length of a name that a client chooses (recipient, sender, device or message id), in bytes. Shipped clients

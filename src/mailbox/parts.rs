@@ -8,6 +8,7 @@ use super::delivery::Delivery;
 use super::local_store::LocalStore;
 use super::nodes::Nodes;
 use super::purges::Purges;
+use super::senders::Senders;
 use super::session::Registry;
 use crate::store::{Mailboxes, Records};
 
@@ -17,6 +18,7 @@ pub struct Parts {
     pub context: Arc<Context>,
     pub sessions: Arc<Registry>,
     pub store: Arc<LocalStore>,
+    pub senders: Arc<Senders>,
     pub nodes: Arc<Nodes>,
     pub purges: Arc<Purges>,
     pub acks: Arc<Acks>,
@@ -32,6 +34,7 @@ impl Parts {
         let purges = Purges::new(&context, &store, records.clone(), &nodes);
         let acks = Acks::new(&context, records.clone(), &store, &nodes, &purges);
         let delivery = Delivery::new(&context, &sessions, &store, &nodes, &purges, &acks);
-        Self { context, sessions, store, nodes, purges, acks, delivery }
+        let senders = Senders::new(&context, &store);
+        Self { context, sessions, store, senders, nodes, purges, acks, delivery }
     }
 }

@@ -28,6 +28,8 @@ refusals! {
         TokenIsId = "token_is_id";
         /// No node could say who owns a name.
         Unavailable = "unavailable";
+        /// The connections of the address run short, and the client holds more than are left.
+        FairShare = "fair_share", "RELAY_ADDRESS_MAX_CONNECTIONS";
     }
 }
 
@@ -80,6 +82,9 @@ refusals! {
             "RELAY_MAX_BLOBS_PER_USER", "RELAY_MAX_STORAGE_PER_USER", "RELAY_MAX_MESSAGES_PER_DEVICE";
         SenderShare = "sender_share", "RELAY_MAX_SENDER_SHARE";
         StoreFull = "store_full", "RELAY_MAX_STORAGE_BYTES";
+        /// The store runs short, and the sender holds more than is left.
+        FairShare = "fair_share", "RELAY_FAIR_SHARING", "RELAY_MAX_STORAGE_BYTES";
+        SubjectQuota = "subject_quota", "RELAY_SUBJECT_MAX_STORAGE_BYTES";
         DiskFull = "disk_full";
         StoreFailed = "store";
         /// No node could say who owns the session's name.
@@ -119,6 +124,7 @@ impl From<HandshakeRefusal> for Reason {
             Why::ClockSkew => Self::ClockSkew,
             Why::KeyMismatch | Why::TokenIsId => Self::NotOwner,
             Why::NonceReused => Self::NonceReused,
+            Why::FairShare => Self::RateLimited,
             Why::Unavailable => Self::Unavailable,
         }
     }
@@ -147,8 +153,8 @@ impl From<BlobRefusal> for Reason {
             Why::Unproven => Self::NotOwner,
             Why::TooManyDevices => Self::TooManyDevices,
             Why::MailboxFull => Self::MailboxFull,
-            Why::SenderShare => Self::SenderShare,
-            Why::StoreFull | Why::DiskFull => Self::NodeFull,
+            Why::SenderShare | Why::SubjectQuota => Self::SenderShare,
+            Why::StoreFull | Why::FairShare | Why::DiskFull => Self::NodeFull,
             Why::StoreFailed | Why::AccessUnknown | Why::PurgeNotKept | Why::Draining => Self::Unavailable,
             Why::NoiseRequired => Self::NoiseRequired,
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio_util::sync::CancellationToken;
 
+use super::SenderInfo;
 use super::access::AccessControl;
 use super::connection::{Connections, MailboxProtocol, Post};
 use super::context::Context;
@@ -26,15 +27,17 @@ use crate::cluster::proto::MailEntry;
 use crate::cluster::remote::Remote;
 use crate::config::Config;
 use crate::domain::ids::{NodeId, StoreId};
-use crate::domain::mailbox::{MailboxKey, Usage};
+use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
 use crate::observe::metrics::Metrics;
 use crate::runtime::budget::Budget;
 use crate::runtime::outbox::Outbox;
+use crate::runtime::rounds::Round;
 use crate::runtime::session_info::{self, PageQuery, SessionInfo};
 use crate::runtime::supervisor::Supervisor;
+use crate::security::admission::Admission;
 use crate::security::noise::Responder;
 use crate::security::subject::Subject;
-use crate::store::{Mailboxes, Moment, Record, Records, StoreError};
+use crate::store::{Mailboxes, Moment, Record, Records, StoreError, UsageCursor};
 use crate::wire::vauchi::extensions::Failure;
 
 /// Dependencies of the service.
@@ -47,6 +50,8 @@ pub struct MailboxParts {
     pub noise: Responder,
     /// The memory for bytes in transit.
     pub budget: Budget,
+    /// The limits on the connections of each address.
+    pub admission: Arc<Admission>,
     /// This cluster: links to other nodes, claims and replicated records.
     pub cluster: Cluster,
     /// Metrics.
@@ -76,12 +81,12 @@ impl MailboxService {
     /// Creates the service; [`MailboxService::start`] starts its background tasks.
     #[must_use]
     pub fn new(config: &Config, parts: MailboxParts) -> Self {
-        let MailboxParts { store, records, noise, budget, cluster, metrics, supervisor } = parts;
+        let MailboxParts { store, records, noise, budget, admission, cluster, metrics, supervisor } = parts;
         let parts = Parts::new(Context::new(config, budget, cluster, metrics, supervisor), &store, &records);
         let context = parts.context.clone();
         let access = AccessControl::new(&parts);
         let push = WebPush::new(config, &parts);
-        let connections = Connections::new(&parts, &access, push.clone(), noise, config.noise.required);
+        let connections = Connections::new(&parts, &access, push.clone(), admission, noise, config.noise.required);
         let offload = Offload::new(&config.federation, records, &parts);
         let server = Server::new(&parts, &access, &offload);
         let largest = LargestScan::new(&context, store);
@@ -115,6 +120,7 @@ impl MailboxService {
             };
             tokio::join!(of.store.keep_swept(last_stored), upkeep);
         });
+        context.run("sender census", parts.senders.clone().run());
         offload.start();
         if let Some(push) = push {
             push.start(joined);
@@ -209,13 +215,37 @@ impl MailboxService {
     /// # Errors
     /// When the store fails.
     pub async fn usage(&self) -> Result<(Usage, u64), StoreError> {
-        Ok((self.inner.parts.store.blobs.usage().await?, self.inner.context.quota().total_bytes))
+        Ok((self.inner.parts.senders.usage().await?, self.inner.context.quota().total_bytes))
+    }
+
+    /// The size of the last blob for which the store had no room.
+    #[must_use]
+    pub fn refused_bytes(&self) -> u64 {
+        self.inner.connections.refused_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the largest mailboxes of this node by the last scan. Starts a new scan if the last is more than a minute
     /// old or `anew` is set, unless one is running, and waits for it for up to `timeout`.
     pub async fn largest(&self, anew: bool, timeout: Duration) -> Arc<LargestMailboxes> {
         self.inner.largest.result(anew, timeout).await
+    }
+
+    /// Returns the `most` senders that hold most and those that send most, with the census that has counted them.
+    pub async fn senders(&self, most: usize) -> (Vec<SenderInfo>, Option<Round>) {
+        self.inner.parts.senders.heaviest(most).await
+    }
+
+    /// Deletes some blobs of a sender from this node's store. Returns how much that was, and where to go on.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn purge_sender(
+        &self,
+        sender: SenderKey,
+        from: UsageCursor,
+        dry_run: bool,
+    ) -> Result<(Usage, Option<UsageCursor>), StoreError> {
+        self.inner.parts.senders.purge_step(sender, from, dry_run).await
     }
 
     /// Purges a mailbox on all nodes on the operator's behalf, without a check of access. Returns the number of deleted

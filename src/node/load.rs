@@ -9,10 +9,11 @@ use super::live_settings::LiveSettings;
 use crate::cluster::membership::Membership;
 use crate::cluster::node_info::Load;
 use crate::edge::admin::Settings;
+use crate::mailbox::MailboxService;
 use crate::observe::metrics::Metrics;
 use crate::observe::problems::Kind;
 use crate::runtime::time;
-use crate::store::{Mailboxes, RocksStore};
+use crate::store::RocksStore;
 
 /// Interval of reports.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
@@ -20,7 +21,7 @@ pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Measures and reports the load.
 pub struct LoadReport {
     pub membership: Membership,
-    pub mailboxes: Arc<dyn Mailboxes>,
+    pub mailbox: MailboxService,
     /// The store on disk, if there is one.
     pub disk: Option<Arc<RocksStore>>,
     /// Whether other nodes change the number of blobs too.
@@ -64,14 +65,15 @@ impl LoadReport {
     async fn measure(&self) -> Option<Load> {
         let limit = self.settings.current().mailbox.total_bytes;
         self.metrics.mailbox.limit_bytes.set(gauge(limit));
-        let usage = self.mailboxes.usage().await.ok()?;
+        let (usage, _) = self.mailbox.usage().await.ok()?;
         self.metrics.mailbox.bytes.set(gauge(usage.bytes));
         match self.is_store_shared {
             true => self.metrics.mailbox.blobs.set(gauge(usage.blobs)),
             false => self.metrics.mailbox.blobs.confirm(),
         }
-        let is_full = usage.bytes > limit - limit / 10;
-        let detail = "blobs take more than 90% of RELAY_MAX_STORAGE_BYTES; those that do not fit are refused";
+        // A heavy sender is refused the blob that would pass the mark.
+        let is_full = usage.bytes + self.mailbox.refused_bytes().min(limit / 4) > limit - limit / 10;
+        let detail = "blobs take about 90% of RELAY_MAX_STORAGE_BYTES or more; heavy senders are refused first";
         self.metrics.problems.set(Kind::StorageFull, "", is_full.then_some(detail));
         let open = u64::try_from(self.metrics.edge.websockets.get()).unwrap_or_default();
         // Federated clusters must not count on room that they cannot use.

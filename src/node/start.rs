@@ -75,6 +75,7 @@ impl<'a> Start<'a> {
     pub fn new(config: &'a Config, settings: &Arc<LiveSettings>, supervisor: Supervisor) -> Self {
         let metrics = Metrics::new();
         metrics.refusal_log.set_values(config);
+        metrics.work.set_services(config.services);
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
         let budget = config.memory.transit_bytes.map_or_else(Budget::unlimited, |bytes| Budget::new(bytes, &metrics));
         supervisor.spawn_until_stopped("memory budget", budget.clone().run());
@@ -123,7 +124,7 @@ impl<'a> Start<'a> {
         let vault =
             VaultService::new(config.vault.clone(), cluster.clone(), admission, metrics.clone(), supervisor.clone());
         vault.start(config)?;
-        let mailbox = self.start_mailbox(&cluster, &membership, &stores, noise.clone()).await;
+        let mailbox = self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone()).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;
         let p2p = self.start_p2p(&cluster, &membership, &stores, turn_credentials.clone(), tls_port.clone()).await?;
         let keys = ClientKeys {
@@ -235,6 +236,7 @@ impl<'a> Start<'a> {
         cluster: &Cluster,
         membership: &Membership,
         stores: &Stores,
+        edge: &Edge,
         noise: Responder,
     ) -> MailboxService {
         let parts = MailboxParts {
@@ -242,6 +244,7 @@ impl<'a> Start<'a> {
             records: stores.records.clone(),
             noise,
             budget: self.budget.clone(),
+            admission: edge.admission.clone(),
             cluster: cluster.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
@@ -289,7 +292,7 @@ impl<'a> Start<'a> {
         let Self { config, supervisor, metrics, .. } = self;
         let load = LoadReport {
             membership: node.membership.clone(),
-            mailboxes: stores.mailboxes.clone(),
+            mailbox: node.mailbox.clone(),
             disk: stores.disk.clone(),
             is_store_shared: node.cluster.is_store_shared(),
             metrics: metrics.clone(),

@@ -6,7 +6,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Instant;
 
 use arc_swap::ArcSwapOption;
@@ -78,7 +78,9 @@ impl SettingId {
         Self(at)
     }
 
-    fn name(self) -> &'static str {
+    /// The name of its environment variable.
+    #[must_use]
+    pub fn name(self) -> &'static str {
         SETTINGS[self.0].name
     }
 }
@@ -88,6 +90,8 @@ impl SettingId {
 pub struct RefusalLog {
     /// The number of refusals since the last line, for each setting.
     refused: Vec<AtomicU64>,
+    /// Whether each setting has refused anybody since [`RefusalLog::take_reached`].
+    reached: Vec<AtomicBool>,
     /// The value of each setting, as lines show it.
     values: ArcSwapOption<Vec<String>>,
     lines: Mutex<Lines>,
@@ -104,6 +108,7 @@ impl Default for RefusalLog {
     fn default() -> Self {
         Self {
             refused: SETTINGS.iter().map(|_| AtomicU64::default()).collect(),
+            reached: SETTINGS.iter().map(|_| AtomicBool::default()).collect(),
             values: ArcSwapOption::empty(),
             lines: Mutex::new(Lines { limiter: LogLimiter::once_a_minute(), waiting: HashMap::new() }),
         }
@@ -121,10 +126,16 @@ impl RefusalLog {
     /// the client's `address` if the limit is one for each address.
     pub fn log(&self, refusal: &dyn Refusal, address: Option<AddressKey>) {
         let settings = refusal.settings();
+        settings.iter().for_each(|setting| self.reached[setting.0].store(true, Ordering::Relaxed));
         // Only the first refusal after a line may write the next one. `log_rest` reports the others.
         if settings.first().is_some_and(|first| self.refused[first.0].fetch_add(1, Ordering::Relaxed) == 0) {
             self.write(settings, address, Instant::now());
         }
+    }
+
+    /// Whether this setting has refused anybody since the last call.
+    pub fn take_reached(&self, setting: SettingId) -> bool {
+        self.reached[setting.0].swap(false, Ordering::Relaxed)
     }
 
     /// Logs the refusals that came less than a minute after the last line of their setting. Call this once a minute.

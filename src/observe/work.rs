@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::problems::{Kind, Problems};
+use crate::config::{Service, ServiceSet};
 
 /// Work keeps failing once it has failed this often, over at least [`LASTING`].
 const MIN_FAILURES: u32 = 3;
@@ -102,7 +103,10 @@ kinds_of_work! {
 
 /// The recent outcomes of each kind of work at one node.
 #[derive(Debug, Default)]
-pub struct Outcomes([Tally; Work::ALL.len()]);
+pub struct Outcomes {
+    tallies: [Tally; Work::ALL.len()],
+    has_one_service: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Tally {
@@ -144,7 +148,7 @@ impl Failures {
 impl Outcomes {
     /// Reports that a client was served.
     pub fn served(&self, work: Work) {
-        let has_failed = &self.0[work as usize].has_failed;
+        let has_failed = &self.tallies[work as usize].has_failed;
         if has_failed.load(Ordering::Relaxed) {
             has_failed.store(false, Ordering::Relaxed);
         }
@@ -153,6 +157,20 @@ impl Outcomes {
     /// Reports that a client was not served, for a reason that is not its own.
     pub fn failed(&self, work: Work, error: impl Display) {
         self.failed_at(work, error, Instant::now());
+    }
+
+    /// Sets the services that the node offers.
+    pub fn set_services(&self, services: ServiceSet) {
+        let offered = Service::ALL.into_iter().filter(|service| services.has(*service)).count();
+        self.has_one_service.store(offered == 1, Ordering::Relaxed);
+    }
+
+    /// Reports that a client was not served because a limit of its service is reached. Clients can bring that about, so
+    /// it counts as a failure only on a node that has no other service to stay ready for.
+    pub fn limited(&self, work: Work, error: impl Display) {
+        if self.has_one_service.load(Ordering::Relaxed) {
+            self.failed(work, error);
+        }
     }
 
     /// Reports a success or a failure.
@@ -167,7 +185,7 @@ impl Outcomes {
     /// whether this node itself fails all clients of some kind of work.
     pub fn assess(&self, problems: &Problems, now: Instant) -> bool {
         let mut is_unfit = false;
-        for (work, tally) in Work::ALL.iter().zip(&self.0) {
+        for (work, tally) in Work::ALL.iter().zip(&self.tallies) {
             let is_explained = work.known_causes().iter().copied().flatten().any(|kind| problems.has(*kind));
             let mut failures = tally.failures.lock();
             let has_failed = tally.has_failed.load(Ordering::Relaxed);
@@ -187,7 +205,7 @@ impl Outcomes {
     }
 
     fn failed_at(&self, work: Work, error: impl Display, now: Instant) {
-        let tally = &self.0[work as usize];
+        let tally = &self.tallies[work as usize];
         let last_error = error.to_string();
         let mut failures = tally.failures.lock();
         let has_failed = tally.has_failed.swap(true, Ordering::Relaxed);

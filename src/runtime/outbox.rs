@@ -104,6 +104,7 @@ struct Queue {
     probe: bool,
     end: Option<Next>,
     gone: bool,
+    is_turned_away: bool,
 }
 
 /// When a message is written, and what follows it.
@@ -302,6 +303,18 @@ impl Outbox {
     pub fn close(&self, code: u16, reason: &'static str) {
         self.inner.queue.lock().end.get_or_insert(Next::Close(code, reason));
         self.inner.waker.wake();
+    }
+
+    /// Like [`Outbox::close`], but frees the connection without waiting for the client's close.
+    pub fn turn_away(&self, code: u16, reason: &'static str) {
+        self.inner.queue.lock().is_turned_away = true;
+        self.close(code, reason);
+    }
+
+    /// Whether [`Outbox::turn_away`] was called.
+    #[must_use]
+    pub fn is_turned_away(&self) -> bool {
+        self.inner.queue.lock().is_turned_away
     }
 
     /// Bytes in the queue.

@@ -3,11 +3,12 @@
 //! Loopback is limited like other addresses, so a proxy on the same machine must be in the list of trusted proxies.
 
 use std::num::NonZeroU32;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use super::address::AddressKey;
-use super::limiter::{AddressLimiter, RateLimited};
+use super::limiter::{AddressLimiter, DigestKey, RateLimited};
 use super::quota::{self, Quota};
+use crate::domain::fair_share;
 
 /// The limits of [`Admission`].
 #[derive(Debug, Clone, Copy)]
@@ -16,7 +17,7 @@ pub struct AdmissionLimits {
     pub connections: usize,
     /// Most open connections from one address.
     pub connections_per_address: usize,
-    /// Most requests, including WebSocket handshakes, from one address in a minute.
+    /// Most requests, and most WebSocket handshakes, from one address in a minute.
     pub requests_per_minute: NonZeroU32,
     /// Most addresses whose request rates are tracked individually.
     pub tracked_addresses: usize,
@@ -36,6 +37,9 @@ pub enum Refusal {
 /// A permit for an open connection, released when dropped.
 pub type Permit = quota::Permit<Connections>;
 
+/// Counts a connection for one client at its address, until it is dropped.
+pub type ClientPermit = quota::Permit<(AddressKey, DigestKey)>;
+
 /// The connections that one limit counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Connections {
@@ -53,6 +57,9 @@ pub struct Admission {
     requests: AddressLimiter,
     polls: AddressLimiter,
     tokens: AddressLimiter,
+    upgrades: AddressLimiter,
+    is_fair: AtomicBool,
+    clients: Quota<(AddressKey, DigestKey)>,
     open: Quota<Connections>,
 }
 
@@ -67,6 +74,9 @@ impl Admission {
             requests: limiter(),
             polls: limiter(),
             tokens: limiter(),
+            upgrades: limiter(),
+            is_fair: true.into(),
+            clients: Quota::default(),
             open: Quota::default(),
         }
     }
@@ -74,7 +84,9 @@ impl Admission {
     /// Changes the limits of each address. Connections beyond the new limit stay open.
     pub fn set_address_limits(&self, connections: usize, requests_per_minute: NonZeroU32) {
         self.connections_per_address.store(connections, Ordering::Relaxed);
-        [&self.requests, &self.polls, &self.tokens].iter().for_each(|limiter| limiter.set_rate(requests_per_minute));
+        [&self.requests, &self.polls, &self.tokens, &self.upgrades]
+            .iter()
+            .for_each(|limiter| limiter.set_rate(requests_per_minute));
     }
 
     /// Counts one request from an address.
@@ -83,6 +95,52 @@ impl Admission {
     /// The time until the next request passes.
     pub fn request(&self, key: AddressKey) -> Result<(), RateLimited> {
         self.requests.check(key)
+    }
+
+    /// Refunds a request that its client's own limit has refused, so that a loop costs its neighbours nothing.
+    pub fn refund_request(&self, key: AddressKey) {
+        self.requests.refund(key);
+    }
+
+    /// Counts a WebSocket handshake or a registration. These have a budget of their own, which requests cannot use up.
+    ///
+    /// # Errors
+    /// The time until the next one passes.
+    pub fn upgrade(&self, key: AddressKey) -> Result<(), RateLimited> {
+        self.upgrades.check(key)
+    }
+
+    /// Refunds the handshake of an admitted user, which counts for its subject instead.
+    pub fn refund_upgrade(&self, key: AddressKey) {
+        self.upgrades.refund(key);
+    }
+
+    /// Turns the [fair sharing](fair_share) of each address's connections on or off.
+    pub fn set_fair(&self, is_fair: bool) {
+        self.is_fair.store(is_fair, Ordering::Relaxed);
+    }
+
+    /// Counts an open connection for the client that it turns out to belong to, unless that has more than its share.
+    #[must_use]
+    pub fn client(&self, address: AddressKey, client: DigestKey) -> Option<ClientPermit> {
+        let (connections, limit, _) = self.limit_of(address);
+        let held = self.clients.used(&(address, client)) as u64;
+        let fits = held == 0 || self.open.used(&connections) as u64 <= fair_share::ceiling(limit as u64, held);
+        if fits || !self.is_fair.load(Ordering::Relaxed) {
+            self.clients.take_one((address, client), usize::MAX)
+        } else {
+            None
+        }
+    }
+
+    #[cfg(test)]
+    pub(crate) fn unlimited() -> Self {
+        Self::new(AdmissionLimits {
+            connections: usize::MAX,
+            connections_per_address: usize::MAX,
+            requests_per_minute: NonZeroU32::MAX,
+            tracked_addresses: 1,
+        })
     }
 
     /// Counts one poll from a client that gives up for good after a rejection. Polls have a budget of their own, as

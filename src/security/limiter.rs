@@ -18,6 +18,7 @@ use governor::{Quota, RateLimiter};
 use parking_lot::Mutex;
 
 use super::address::AddressKey;
+use crate::domain::digest;
 use crate::domain::mailbox::MailboxKey;
 
 /// The time between two sweeps of a [`KeyedLimiter`].
@@ -53,6 +54,39 @@ impl LimitKey for AddressKey {
 /// The hash of any other key, computed by the caller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct DigestKey(pub [u8; 16]);
+
+impl DigestKey {
+    /// The digest of a proven public key. Stores have this and the next two, so they never change.
+    #[must_use]
+    pub fn of_key(key: &[u8]) -> Self {
+        Self::of(&[b"key", key])
+    }
+
+    /// The digest of a token's subject.
+    #[must_use]
+    pub fn of_subject(name: &str) -> Self {
+        Self::of(&[b"subject", name.as_bytes()])
+    }
+
+    /// The digest of the clients at an address that have neither.
+    #[must_use]
+    pub fn of_address(address: AddressKey) -> Self {
+        Self::of(&[b"address", format!("{address:?}").as_bytes()])
+    }
+
+    /// The digest of these parts.
+    #[must_use]
+    pub fn of(parts: &[&[u8]]) -> Self {
+        let digest = digest(parts);
+        Self(std::array::from_fn(|at| digest[at]))
+    }
+
+    /// Reads 32 hexadecimal digits.
+    #[must_use]
+    pub fn from_hex(text: &str) -> Option<Self> {
+        hex::FromHex::from_hex(text).ok().map(Self)
+    }
+}
 
 impl LimitKey for DigestKey {
     const OVERFLOW: Self = Self([0; 16]);

@@ -55,6 +55,15 @@ pub struct Permit<K: Eq + Hash> {
     amount: usize,
 }
 
+impl<K: Eq + Hash> Permit<K> {
+    /// Returns its amount to all keys but this one.
+    pub fn keep_only(&mut self, kept: &K) {
+        let mut used = self.quota.0.lock();
+        self.keys.iter().filter(|key| *key != kept).for_each(|key| used.subtract(key, self.amount));
+        self.keys.retain(|key| key == kept);
+    }
+}
+
 impl<K: Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
         let mut used = self.quota.0.lock();

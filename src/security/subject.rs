@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::limiter::{DigestKey, KeyedLimiter, RateLimited};
-use crate::domain::digest;
 
-/// A user whose token was admitted. It holds only a digest of the claim `sub`, so no log can show the name.
+/// A user whose token was admitted. It prints without the claim `sub`, so no log shows the name.
 #[derive(Clone)]
 pub struct Subject {
     key: DigestKey,
+    name: Arc<str>,
     messages: Arc<KeyedLimiter<DigestKey>>,
 }
 
@@ -16,8 +16,13 @@ impl Subject {
     /// Returns the subject of this name. `messages` limits the messages of all subjects at this node.
     #[must_use]
     pub fn new(name: &str, messages: Arc<KeyedLimiter<DigestKey>>) -> Self {
-        let digest = digest(&[b"subject", name.as_bytes()]);
-        Self { key: DigestKey(std::array::from_fn(|index| digest[index])), messages }
+        Self { key: DigestKey::of_subject(name), name: name.into(), messages }
+    }
+
+    /// The name, for an operator who asks for it.
+    #[must_use]
+    pub fn reveal(&self) -> &str {
+        &self.name
     }
 
     /// The key under which its rates and quotas are counted.

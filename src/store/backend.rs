@@ -40,6 +40,11 @@ pub(super) trait Backend: Send + Sync {
     /// Whether the disk has room for this many bytes above its reserve.
     fn has_room(&self, bytes: usize) -> bool;
 
+    /// The free bytes above the reserve, if there is a disk.
+    fn above_reserve(&self) -> Option<u64> {
+        None
+    }
+
     /// The progress of sweeps.
     fn sweep_state(&self) -> &SweepState;
 

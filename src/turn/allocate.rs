@@ -59,6 +59,9 @@ impl Server {
         match &outcome {
             Ok(Some(_)) => work.served(Work::Allocations),
             Ok(None) => {}
+            Err(limit @ Failure::Refused(TurnRefusal::Full | TurnRefusal::NoPort | TurnRefusal::LookUps)) => {
+                limit.fault_of_node().into_iter().for_each(|error| work.limited(Work::Allocations, error));
+            }
             Err(failure) => failure.fault_of_node().into_iter().for_each(|error| work.failed(Work::Allocations, error)),
         }
         outcome.map_err(|failure| failure.refusal())

@@ -88,11 +88,13 @@ impl AgentProtocol {
         self.vaults.submit(&envelope.vault_id, new);
     }
 
-    /// Charges one request to the agent's address, and to the subject of its token.
+    /// Charges one request to the subject of the agent's token, or else to its address.
     fn charge(&self) -> Result<(), Refusal> {
         let context = &self.vaults.context;
-        context.charge(self.key).map_err(|limited| Refusal::AddressLimit(limited.retry_after))?;
-        self.subject.as_ref().map_or(Ok(()), Subject::charge_message).map_err(|limited| {
+        let Some(subject) = &self.subject else {
+            return context.charge(self.key).map_err(|limited| Refusal::AddressLimit(limited.retry_after));
+        };
+        subject.charge_message().map_err(|limited| {
             context.metrics.limit_vault_rate(&Limit::SubjectRate, Some(self.key));
             Refusal::SubjectLimit(limited.retry_after)
         })

@@ -17,6 +17,7 @@ use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::security::admission::Admission;
 use crate::security::limiter::RateLimited;
+use crate::security::subject::Subject;
 
 use super::federation::Federation;
 use super::refusal::Limit;
@@ -36,7 +37,7 @@ pub struct ServiceContext {
     pub releases_vaults: AtomicBool,
     /// Rings during a drain.
     pub alarm: Alarm,
-    admission: Arc<Admission>,
+    pub admission: Arc<Admission>,
     next_number: AtomicU64,
 }
 
@@ -78,6 +79,15 @@ impl ServiceContext {
         self.admission
             .request(address)
             .inspect_err(|_| self.metrics.limit_vault_rate(&Limit::AddressRate, Some(address)))
+    }
+
+    /// Counts a registration for its token's subject, or else among the handshakes of its address.
+    pub fn charge_registration(&self, address: AddressKey, subject: Option<&Subject>) -> Result<(), RateLimited> {
+        let (charged, limit) = match subject {
+            Some(subject) => (subject.charge_message(), Limit::SubjectRate),
+            None => (self.admission.upgrade(address), Limit::AddressRate),
+        };
+        charged.inspect_err(|_| self.metrics.limit_vault_rate(&limit, Some(address)))
     }
 
     /// Runs `work` in a task of its own until the node stops.

@@ -64,13 +64,13 @@ impl HttpResponse {
 }
 
 impl VaultService {
-    /// `POST /relay/request`.
-    pub async fn post_request(&self, body: &str, requester: Submitter) -> HttpResponse {
+    /// `POST /relay/request`. The call `is_charged` if it has counted for the subject of a token.
+    pub async fn post_request(&self, body: &str, requester: Submitter, is_charged: bool) -> HttpResponse {
         let (now, Parts { context, vaults, answers, .. }) = (time::now(), &*self.parts);
         let envelope = match Unchecked::parse(body.as_bytes()).unwrap_or_default().check(now) {
             Ok(envelope) => envelope,
             Err(error) => {
-                if let Err(refused) = self.charge(&requester) {
+                if !is_charged && let Err(refused) = self.charge(&requester) {
                     return refused;
                 }
                 let details = match error {
@@ -90,7 +90,10 @@ impl VaultService {
         };
         let id = RecordId::of(body, submitter.address);
         let known = vaults.with_known(vault.as_str(), |state, _| state.is_known(&request, id)).unwrap_or(false);
-        if !known && let Err(refused) = self.charge(&requester) {
+        if !known
+            && !is_charged
+            && let Err(refused) = self.charge(&requester)
+        {
             return refused;
         }
         // The frame embeds the body in another object, so surrounding white space is removed: the body is one valid
@@ -385,8 +388,8 @@ mod tests {
     async fn an_invalid_request_counts_against_the_rate_of_its_address() {
         let service = VaultService::alone();
         let requester = Submitter { address: Ipv4Addr::LOCALHOST.into(), token: None };
-        assert_eq!(service.post_request("{}", requester).await.status, 400);
-        assert_eq!(service.post_request("{}", requester).await.status, 429, "its address may send one a minute");
+        assert_eq!(service.post_request("{}", requester, false).await.status, 400);
+        assert_eq!(service.post_request("{}", requester, false).await.status, 429, "its address may send one a minute");
     }
 
     #[tokio::test]

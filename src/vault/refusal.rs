@@ -9,6 +9,7 @@ refusals! {
     /// A setting that has made this node refuse an agent or a vault. The client gets a [`Refusal`] or another error.
     pub enum Limit {
         AddressRate = "address", "RELAY_ADDRESS_RATE_LIMIT";
+        AddressConnections = "fair_share", "RELAY_ADDRESS_MAX_CONNECTIONS";
         SubjectRate = "subject", "RELAY_SUBJECT_RATE_LIMIT";
         VaultRate = "vault", "RELAY_VAULT_RATE_LIMIT";
         MaxPending = "max_pending", "RELAY_VAULT_MAX_PENDING";

@@ -15,6 +15,9 @@ use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::runtime::time;
 use crate::security::address::AddressKey;
+use crate::security::admission::ClientPermit;
+use crate::security::limiter::DigestKey;
+use crate::security::subject::Subject;
 use crate::wire::dcp::fields::Fields;
 use crate::wire::dcp::frame::{self, Frame};
 use crate::wire::dcp::registration::{Registration, RegistrationError, Verified};
@@ -56,6 +59,9 @@ struct VaultSocket {
     number: u64,
     outbox: Outbox,
     key: AddressKey,
+    subject: Option<Subject>,
+    /// Counts the socket among those that its vault has at its address.
+    permit: Mutex<Option<ClientPermit>>,
     /// The vault for which this socket is registered.
     vault: Mutex<Option<VaultId>>,
     /// When the last registration was refused, by the monotonic clock; zero if it was accepted.
@@ -66,7 +72,13 @@ struct VaultSocket {
 impl VaultProtocol {
     /// Creates the protocol for a vault at that address, which writes to `outbox`. Its messages may have `limit` bytes.
     #[must_use]
-    pub fn new(service: VaultService, address: std::net::IpAddr, outbox: Outbox, limit: usize) -> Self {
+    pub fn new(
+        service: VaultService,
+        address: std::net::IpAddr,
+        subject: Option<Subject>,
+        outbox: Outbox,
+        limit: usize,
+    ) -> Self {
         let parts = service.parts;
         let number = parts.context.next_number();
         let key = AddressKey::from(address);
@@ -74,7 +86,17 @@ impl VaultProtocol {
         parts.vault_sockets.fetch_add(1, Ordering::Relaxed);
         let vault = Mutex::default();
         let refused_at = AtomicU64::default();
-        let socket = VaultSocket { parts, number, outbox, key, vault, refused_at, session_mode };
+        let socket = VaultSocket {
+            parts,
+            number,
+            outbox,
+            key,
+            subject,
+            permit: Mutex::default(),
+            vault,
+            refused_at,
+            session_mode,
+        };
         Self { socket: Arc::new(socket), limit }
     }
 }
@@ -171,7 +193,7 @@ impl Drop for VaultProtocol {
 
 impl VaultSocket {
     fn register(self: &Arc<Self>, payload: &str) -> Step {
-        if let Err(limited) = self.parts.context.charge(self.key) {
+        if let Err(limited) = self.parts.context.charge_registration(self.key, self.subject.as_ref()) {
             self.send_error("RELAY_RATE_LIMITED", &limited.to_string());
             let is_registered = self.registered().is_some() || self.session_mode.is_registered();
             return if is_registered { Step::Continue } else { Step::Close(TRY_AGAIN.0, TRY_AGAIN.1) };
@@ -187,6 +209,15 @@ impl VaultSocket {
     }
 
     async fn complete_registration(self: Arc<Self>, verified: Verified) {
+        let (context, digest) = (&self.parts.context, DigestKey::of_key(&verified.signing_key.0));
+        if self.subject.is_none() && self.permit.lock().is_none() {
+            let Some(permit) = context.admission.client(self.key, digest) else {
+                context.metrics.refusal_log.log(&Limit::AddressConnections, Some(self.key));
+                self.send_error("RELAY_RATE_LIMITED", "This key has too many of the connections of its address");
+                return self.outbox.turn_away(TRY_AGAIN.0, TRY_AGAIN.1);
+            };
+            *self.permit.lock() = Some(permit);
+        }
         let epoch = match self.parts.vaults.claim(&verified, true).await {
             Ok(epoch) => epoch,
             Err(ClaimError::KeyMismatch) => return self.refuse(&RegistrationError::KeyMismatch),

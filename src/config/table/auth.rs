@@ -1,6 +1,6 @@
 //! Definitions of the settings of admission by tokens.
 
-use super::kinds::{count, per_minute};
+use super::kinds::{TIB, bytes, count, per_minute};
 use crate::config::kind::Kind;
 use crate::config::setting::Setting;
 
@@ -58,4 +58,10 @@ settings! {
          to messages for mailboxes and vaults",
     )
     .or("600");
+    SUBJECT_MAX_STORAGE_BYTES = Setting::new(
+        "RELAY_SUBJECT_MAX_STORAGE_BYTES",
+        bytes(0, 1024 * TIB),
+        "Maximum size of the blobs that one user has sent and that still wait in a store, or 0 for no limit",
+    )
+    .or("0");
 }

@@ -74,6 +74,13 @@ settings! {
         "Number of IP addresses that get their own rate limits. Any further addresses share one budget",
     )
     .or("100000");
+    FAIR_SHARING = Setting::new(
+        "RELAY_FAIR_SHARING",
+        Kind::Boolean,
+        "Whether the heaviest users are refused the last tenth of the store, of an address's connections and of the \
+         slots for pushes. Turn it off for a relay with a single sender",
+    )
+    .or("true");
     DRAIN_TIMEOUT_SECS = Setting::new(
         "RELAY_DRAIN_TIMEOUT_SECS",
         seconds(0, 86_400),

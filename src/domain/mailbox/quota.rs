@@ -39,6 +39,14 @@ impl Usage {
     }
 }
 
+impl std::ops::Add for Usage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { blobs: self.blobs.saturating_add(other.blobs), bytes: self.bytes.saturating_add(other.bytes) }
+    }
+}
+
 /// Limits on stored blobs (`None` means no limit), and the usage of the sender's address, which the store does not
 /// know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

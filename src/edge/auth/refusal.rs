@@ -34,6 +34,11 @@ refusals! {
 }
 
 impl AuthRefusal {
+    /// Whether the token was valid, so that the refusal must cost others at its address nothing.
+    pub(super) fn is_of_subject(self) -> bool {
+        matches!(self, Self::SubjectRate | Self::SubjectConnections)
+    }
+
     /// Explains the refusal to the developer of the client.
     pub(super) fn detail(self) -> &'static str {
         match self {

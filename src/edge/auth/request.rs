@@ -57,6 +57,9 @@ async fn require_token(State(auth): State<Arc<Auth>>, mut request: Request, next
             next.run(request).await
         }
         Err(why) => {
+            if why.is_of_subject() {
+                auth.edge.admission.refund_token(address);
+            }
             auth.count(why, address);
             why.into_response()
         }

@@ -61,6 +61,11 @@ impl Auth {
 }
 
 impl Denial {
+    /// Whether the token was valid, and its subject is refused.
+    pub fn is_of_subject(&self) -> bool {
+        self.why.is_of_subject()
+    }
+
     /// Whether it keeps the client from using `service`.
     pub fn applies_to(&self, service: Service) -> bool {
         self.auth.guards(service)

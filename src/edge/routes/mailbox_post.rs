@@ -17,6 +17,7 @@ use crate::edge::problem::Problem;
 use crate::edge::refusal::Refused;
 use crate::edge::{body, rate};
 use crate::mailbox::Post;
+use crate::security::admission::Admission;
 use crate::wire::vauchi::extensions::{Failure, Reason};
 use crate::wire::vauchi::payload::Status;
 
@@ -34,7 +35,8 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
     if !gate.passes(Service::Mailbox) {
         return Err(Reason::Unsupported.into());
     }
-    rate::charge(edge, &mut request).map_err(|limited| Failure::rate_limited(limited.retry_after))?;
+    rate::charge(edge, &mut request, Admission::request)
+        .map_err(|limited| Failure::rate_limited(limited.retry_after))?;
     let Path(recipient_id) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
     let Query(Parameters { sender_id }) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
     let message_id = idempotency_key(request.headers())?;
@@ -46,7 +48,13 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
             edge.refuse(Refused::TooBig, address);
         }
     })?;
-    let message_id = mailbox.post(Post { address, subject, sender_id, recipient_id, message_id, body }).await?;
+    let post = Post { address, subject, sender_id, recipient_id, message_id, body };
+    let is_charged = post.subject.is_none();
+    let message_id = mailbox.post(post).await.inspect_err(|failure| {
+        if is_charged && failure.reason == Reason::RateLimited {
+            edge.admission.refund_request(address.into());
+        }
+    })?;
     Ok(errors::json(StatusCode::CREATED, &json!({"message_id": message_id, "status": Status::Stored.name()})))
 }
 
@@ -67,11 +75,11 @@ impl From<Failure> for Problem {
                 StatusCode::SERVICE_UNAVAILABLE,
                 "this node cannot store blobs now: repeat with the same Idempotency-Key, at any node",
             ),
-            Reason::NodeFull => (StatusCode::INSUFFICIENT_STORAGE, "this node has no room: try another"),
+            Reason::NodeFull => (StatusCode::INSUFFICIENT_STORAGE, "this node has no room for your blob: try another"),
             // These are no server errors, for which a load balancer might take a healthy node out of service.
             Reason::MailboxFull => (StatusCode::CONFLICT, "the mailbox is full until its owner fetches what waits"),
             Reason::SenderShare => {
-                (StatusCode::CONFLICT, "your share of the mailbox is full until its owner fetches what waits")
+                (StatusCode::CONFLICT, "your share of the mailbox or the store is full until blobs are fetched")
             }
             Reason::TooLarge => {
                 (StatusCode::PAYLOAD_TOO_LARGE, "the body exceeds RELAY_MAX_MESSAGE_SIZE or 16 MiB: send it in parts")

@@ -72,7 +72,7 @@ impl Undecided {
             return Err(Step::Close(1009, "message too big"));
         }
         match Role::of(message.bytes()) {
-            Role::Vault => Ok(Box::new(VaultProtocol::new(self.vault.clone(), address, outbox, self.limit))),
+            Role::Vault => Ok(Box::new(VaultProtocol::new(self.vault.clone(), address, subject, outbox, self.limit))),
             Role::Agent => Ok(Box::new(AgentProtocol::new(self.vault.clone(), address, subject, outbox))),
             Role::Unknown(answer) => {
                 // Pushing fails only when the socket is being closed.

@@ -23,6 +23,7 @@ use crate::edge::{Edge, body};
 use crate::observe::work::Work;
 use crate::runtime::budget::{Account, Direction};
 use crate::runtime::time;
+use crate::security::subject::Subject;
 use crate::vault::http::HttpResponse;
 use crate::vault::pairing::Pairing;
 use crate::vault::{AgentProtocol, PairingResponse, PollToken, Submitter, VaultProtocol};
@@ -70,7 +71,7 @@ async fn vault_socket(State(services): State<Services>, request: Request) -> Res
     let vault = services.vault.clone();
     let limit = services.edge.settings.max_message_size;
     websocket::open(&services, &[Service::Vault], request, move |client| {
-        Box::new(VaultProtocol::new(vault, client.address, client.outbox, limit))
+        Box::new(VaultProtocol::new(vault, client.address, client.subject, client.outbox, limit))
     })
     .await
 }
@@ -85,8 +86,10 @@ async fn agent_socket(State(services): State<Services>, request: Request) -> Res
 
 async fn request(State(services): State<Services>, request: Request) -> Result<HttpResponse, BodyError> {
     let submitter = submitter(&services, &request);
+    let is_charged = request.extensions().get::<Subject>().is_some();
     match JsonBody::from_request(request, &services).await {
-        Ok(JsonBody(body)) => Ok(services.vault.post_request(&body, submitter).await),
+        Ok(JsonBody(body)) => Ok(services.vault.post_request(&body, submitter, is_charged).await),
+        Err(error) if is_charged => Err(error),
         Err(error) => services.vault.charge(&submitter).map_or_else(Ok, |()| Err(error)),
     }
 }

@@ -14,6 +14,7 @@ use crate::edge::rate;
 use crate::edge::upgrade::upgrade;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::Protocol;
+use crate::security::admission::Admission;
 use crate::security::subject::Subject;
 
 /// The client of a new WebSocket.
@@ -46,11 +47,18 @@ pub async fn open(
     let Services { edge, gate, .. } = services;
     let mut checked = None;
     if let Some(auth) = offered.iter().find_map(|service| services.auth_of(*service)) {
-        if let Err(limited) = rate::charge(edge, &mut request) {
+        if let Err(limited) = rate::charge(edge, &mut request, Admission::upgrade) {
             return limited.into_response();
         }
         let address = ClientInfo::of(edge, request.extensions(), request.headers()).key;
-        checked = Some(auth.admit_socket(token_of(&request), address).await);
+        let verdict = auth.admit_socket(token_of(&request), address).await;
+        if verdict.as_ref().err().is_none_or(Denial::is_of_subject) {
+            edge.admission.refund_upgrade(address);
+        }
+        if let Ok(grant) = &verdict {
+            request.extensions_mut().insert(grant.subject.clone());
+        }
+        checked = Some(verdict);
     }
     let is_any_open = offered.iter().any(|service| gate.serves(*service) && services.auth_of(*service).is_none());
     let build = move |info: ClientInfo, outbox: Outbox| {

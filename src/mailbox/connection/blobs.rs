@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaE
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::{BlobHeader, Receipt};
 use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{Attached, Outcome, Session, Stored, Turn, acknowledgment, random_id};
+use crate::mailbox::session::{Attached, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id};
 use crate::mailbox::span::{self, Timer};
 use crate::observe::work::Work;
 use crate::security::address::AddressKey;
@@ -73,7 +74,7 @@ impl Connections {
         let session = session.clone();
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
-            let put = this.put(session.address, blob, quota, begun, turn).await;
+            let put = this.put(session.who.origin(), blob, quota, begun, turn).await;
             Outcome { holds_receipts: true, ..this.outcome_of(&session, &id, put) }
         });
     }
@@ -99,10 +100,10 @@ impl Connections {
         }
     }
 
-    /// Stores a blob from this address, and returns what the caller must announce.
+    /// Stores a blob of this client, and returns what the caller must announce.
     pub(super) async fn put(
         &self,
-        from: AddressKey,
+        origin: Origin,
         blob: NewBlob,
         quota: Quota,
         begun: Instant,
@@ -112,7 +113,11 @@ impl Connections {
         let rank = blob.rank;
         let (header, body) = (blob.header.clone(), blob.body.clone());
         let timer = Timer::start();
-        let (put, tail) = self.put_in_turn(from, blob, quota, turn).await;
+        let from = origin.subject.is_none().then_some(origin.address);
+        let mut share = self.senders.share(blob.from, origin, charge(body.len()), begun, &turn).await;
+        // The store has the last word, because a repeat is answered `Stored` although there is no room.
+        let (put, tail) = self.put_in_turn(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;
+        share.is_stored = matches!(put, Ok(Put::Stored(_)));
         if let Some(timer) = timer {
             span::store(timer, &body, &put);
         }
@@ -141,6 +146,15 @@ impl Connections {
                 metrics.duplicates.inc();
                 Ok(None)
             }
+            Ok(Put::Refused(QuotaExceeded::Store)) if share.ceiling == 0 => Err(BlobRefusal::SubjectQuota),
+            Ok(Put::Refused(QuotaExceeded::Store)) => {
+                self.refused_bytes.store(charge(body.len()), Ordering::Relaxed);
+                if share.would_fit(quota.total_bytes) {
+                    return Err(BlobRefusal::FairShare);
+                }
+                self.context.metrics.work.limited(Work::Blobs, "they exceed RELAY_MAX_STORAGE_BYTES");
+                Err(BlobRefusal::StoreFull)
+            }
             Ok(Put::Refused(full)) => {
                 self.store.sweeps.request();
                 Err(full.into())
@@ -156,7 +170,7 @@ impl Connections {
     /// Stores a blob in its turn, unless this address has used up its share of the mailbox. Durable on return.
     pub(super) async fn put_in_turn(
         &self,
-        from: AddressKey,
+        from: Option<AddressKey>,
         blob: NewBlob,
         quota: Quota,
         turn: Turn,
@@ -165,7 +179,8 @@ impl Connections {
         let blobs = &self.store.blobs;
         let mailbox = blob.mailbox;
         let charge = charge(blob.body.len());
-        let quota = Quota { address: self.shares.begin((from, mailbox), charge), ..quota };
+        let quota =
+            Quota { address: from.map(|from| self.shares.begin((from, mailbox), charge)).unwrap_or_default(), ..quota };
         // Nothing may wait before this put, except in `Turn::prepare`: the store keeps the order in which puts start.
         let (put, tail) = match blobs.put_in_order(&blob, quota, context.moment(), turn.is_held()).await {
             Ok(Some((put, tail))) => (Ok(put), tail),
@@ -175,6 +190,7 @@ impl Connections {
             }
             Err(error) => (Err(error), None),
         };
+        let Some(from) = from else { return (put, tail) };
         self.shares.end((from, mailbox), charge, matches!(put, Ok(Put::Stored(_))));
         if is_recount_due(&quota, charge)
             && let Ok(held) = blobs.mailbox_usage(mailbox).await
@@ -189,9 +205,9 @@ impl Connections {
 pub(super) fn outcome_for_node(put: &Result<Put, StoreError>) -> Option<Result<(), &dyn Display>> {
     match put {
         Ok(Put::Stored(_)) => Some(Ok(())),
-        Ok(Put::Refused(QuotaExceeded::Store)) => Some(Err(&"they exceed RELAY_MAX_STORAGE_BYTES")),
+
         Ok(Put::Refused(QuotaExceeded::Disk)) => Some(Err(&"the disk is full")),
-        Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) => None,
+        Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(_)) => None,
         Err(StoreError::BlobTooLarge { .. }) => None,
         Err(error) => Some(Err(error)),
     }

@@ -49,7 +49,7 @@ impl Connections {
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
             let put = match turn.prepare(this.add_device(&session, &device)).await {
-                Ok(()) => this.put(session.address, blob, quota, begun, turn).await,
+                Ok(()) => this.put(session.who.origin(), blob, quota, begun, turn).await,
                 Err(why) => Err(why),
             };
             // Messages to a device are ordered by their versions, so the newest need not be the next to deliver.

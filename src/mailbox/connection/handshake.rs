@@ -63,6 +63,11 @@ impl MailboxProtocol {
         self.channel.extensions = handshake.features;
         let key = proof.as_ref().map(|proof| proof.key);
         let who = Identity { subject: self.subject.take(), ..Identity::new(&handshake, key, self.address) };
+        let origin = who.origin();
+        if origin.subject.is_none() {
+            let permit = self.shared.admission.client(origin.address, origin.bucket(&who.routing_id));
+            self.permit = Some(permit.ok_or(HandshakeRefusal::FairShare)?);
+        }
         let Some(proof) = proof else {
             let channel = self.shared.offering_push(self.channel.clone());
             self.session.get_or_init(|| self.shared.access.open_unproven(who, channel));

@@ -15,6 +15,7 @@ mod recovery;
 mod tests;
 
 use std::net::IpAddr;
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
 use std::time::Instant;
@@ -32,11 +33,13 @@ use super::parts::Parts;
 use super::purges::Purges;
 use super::push::WebPush;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
+use super::senders::Senders;
 use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use crate::runtime::budget::{Direction, SMALL_BYTES, step_of};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
+use crate::security::admission::{Admission, ClientPermit};
 use crate::security::noise::Responder;
 use crate::security::quota::Quota;
 use crate::security::subject::Subject;
@@ -60,6 +63,8 @@ pub struct MailboxProtocol {
     session: Arc<OnceLock<Arc<Session>>>,
     pipeline: Pipeline,
     refusals: RefusalBudget,
+    /// Counts the connection among those that its client has at its address.
+    permit: Option<ClientPermit>,
 }
 
 /// State and settings that all client connections of this node share.
@@ -76,6 +81,10 @@ pub struct Connections {
     push: Option<Arc<WebPush>>,
     pub rates: Rates,
     shares: AddressShare,
+    senders: Arc<Senders>,
+    admission: Arc<Admission>,
+    /// The size of the last blob for which the store had no room.
+    pub refused_bytes: AtomicU64,
     /// Counts the acknowledgments that are in the background.
     background_acks: Quota<AckShare>,
     /// Each post holds this for reading while its blob is stored.
@@ -97,6 +106,7 @@ impl MailboxProtocol {
             session,
             pipeline: Pipeline::default(),
             refusals: RefusalBudget::default(),
+            permit: None,
         }
     }
 }
@@ -218,6 +228,7 @@ impl Connections {
         parts: &Parts,
         access: &Arc<AccessControl>,
         push: Option<Arc<WebPush>>,
+        admission: Arc<Admission>,
         noise: Responder,
         require_noise: bool,
     ) -> Arc<Self> {
@@ -238,6 +249,9 @@ impl Connections {
             push,
             rates,
             shares,
+            senders: parts.senders.clone(),
+            admission,
+            refused_bytes: AtomicU64::default(),
             background_acks: Quota::default(),
             posts: RwLock::default(),
         })

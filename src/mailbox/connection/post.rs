@@ -12,7 +12,7 @@ use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::BlobHeader;
 use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{Pipeline, limit_keys, random_id, share_key};
+use crate::mailbox::session::{Origin, Pipeline, random_id};
 use crate::security::address::AddressKey;
 use crate::security::subject::Subject;
 use crate::store::NewBlob;
@@ -59,21 +59,20 @@ impl Connections {
         let id = message_id.unwrap_or_else(random_id);
         self.check_post(&sender_id, &recipient_id, &id).map_err(|why| self.count_failure(why))?;
 
-        let address = AddressKey::from(address);
-        let (sender, bucket) = limit_keys(None, address, &sender_id);
-        self.rates.check_message(bucket, address, subject.as_ref())?;
+        let origin = Origin { address: AddressKey::from(address), key: None, subject };
+        self.rates.check_message(origin.bucket(&sender_id), origin.address, origin.subject.as_ref())?;
         let blob = NewBlob {
             mailbox: MailboxKey::blobs(&recipient_id),
             message: MessageKey::of(&sender_id, &recipient_id, &id),
             rank: 0,
-            from: share_key(subject.as_ref(), sender),
+            from: origin.sender(),
             header: BlobHeader::encode(&sender_id),
             receipt: Bytes::new(),
             body,
         };
         // No earlier request comes before this one.
         let turn = Pipeline::default().next_turn();
-        let stored = self.put(address, blob, self.context.quota(), begun, turn).await;
+        let stored = self.put(origin, blob, self.context.quota(), begun, turn).await;
         self.announce(stored.map_err(|why| self.count_failure(why))?);
         Ok(id)
     }

@@ -58,7 +58,7 @@ impl Rates {
         }
     }
 
-    /// Takes a permit from the limit of a client, one from that of its token's subject, and one from that of its address.
+    /// Takes a permit from the limit of a client, and one from that of its token's subject, or else of its address.
     pub fn check_message(
         &self,
         client: DigestKey,
@@ -67,7 +67,7 @@ impl Rates {
     ) -> Result<(), Failure> {
         self.messages.check(client).map_err(|wait| self.refuse(RateRefusal::Client, address, wait))?;
         if let Some(subject) = subject {
-            subject.charge_message().map_err(|wait| self.refuse(RateRefusal::Subject, address, wait))?;
+            return subject.charge_message().map_err(|wait| self.refuse(RateRefusal::Subject, address, wait));
         }
         self.addresses.check(address).map_err(|wait| self.refuse(RateRefusal::Address, address, wait))
     }

@@ -22,6 +22,7 @@ use crate::mailbox::refusal::BlobRefusal;
 use crate::mailbox::session::{Identity, Receipts};
 use crate::runtime::outbox::{Next, Outgoing};
 use crate::security::address::AddressKey;
+use crate::security::admission::Admission;
 use crate::security::noise::StaticKey;
 use crate::store::{
     MAX_BODY_BYTES, Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, PageLimit, Put, Records, RocksStore,
@@ -40,8 +41,9 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
         let parts = Parts::new(context(records.clone()), &blobs, &records);
         let (connections, mailbox) = (connections(&parts), MailboxKey::blobs("r"));
         let from = AddressKey::from(IpAddr::from(Ipv4Addr::LOCALHOST));
-        let put =
-            async |blob, quota| connections.put_in_turn(from, blob, quota, Pipeline::default().next_turn()).await.0;
+        let put = async |blob, quota| {
+            connections.put_in_turn(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
+        };
         let blob = |id| blob(mailbox, id);
         let quota = Quota { sender_blobs: Some(1), ..Quota::UNLIMITED };
         assert!(matches!(put(blob("read"), quota).await, Ok(Put::Stored(_))));
@@ -62,7 +64,7 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
 
 pub fn connections(parts: &Parts) -> Arc<Connections> {
     let noise = Responder::new(StaticKey::from_private([7; 32]).unwrap());
-    Connections::new(parts, &AccessControl::new(parts), None, noise, false)
+    Connections::new(parts, &AccessControl::new(parts), None, Admission::unlimited().into(), noise, false)
 }
 
 fn blob(mailbox: MailboxKey, id: &str) -> NewBlob {
@@ -107,7 +109,7 @@ async fn blobs_that_were_read_do_not_count_for_an_address_once_others_fill_the_m
         let put = async |sender: u8, number: u64| {
             let blob = NewBlob { from: SenderKey([sender; 16]), ..blob(mailbox, &format!("{sender} {number}")) };
             let from = AddressKey::from(IpAddr::from([192, 0, 2, sender]));
-            connections.put_in_turn(from, blob, quota, Pipeline::default().next_turn()).await.0
+            connections.put_in_turn(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
         };
         for number in 0..SHARE {
             assert!(matches!(put(1, number).await, Ok(Put::Stored(_))));

@@ -18,7 +18,6 @@ use crate::domain::clock::Millis;
 use crate::runtime::time;
 use crate::security::outbound::{self, PublicClient};
 use crate::security::public_resolver::{NotPublic, PublicResolver};
-use crate::security::quota::{Permit, Quota};
 use crate::security::web_push::{DeviceKeys, VapidKey};
 
 /// All that a push says.
@@ -32,9 +31,6 @@ const MAX_ENDPOINT_BYTES: usize = 2048;
 
 /// The timeout of a whole push, from resolving the host to the end of the answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Most pushes to one host at once, so that a slow service leaves room for the others.
-const MAX_PER_HOST: usize = 64;
 
 /// Most services to which connections are kept open.
 const MAX_SERVICES: u64 = 16;
@@ -114,7 +110,6 @@ pub struct PushClient {
     resolver: PublicResolver,
     /// By origin and public VAPID key.
     services: Cache<(String, String), Arc<Service>>,
-    in_flight: Quota<String>,
 }
 
 impl PushClient {
@@ -125,7 +120,6 @@ impl PushClient {
             roots: config.outbound_roots.clone(),
             resolver: PublicResolver::new(&config.web_push.allowed_networks),
             services: Cache::builder().max_capacity(MAX_SERVICES).time_to_live(SIGNATURE_USE).build(),
-            in_flight: Quota::default(),
         }
     }
 
@@ -138,11 +132,6 @@ impl PushClient {
         let host = url.host()?.to_ascii_lowercase();
         let is_plain = url.scheme_str() == Some("https") && !url.authority()?.as_str().contains('@');
         (is_plain && self.resolver.allows_host(&host)).then_some(Endpoint { url, host })
-    }
-
-    /// Returns the permit for one push, unless the host is busy with others.
-    pub fn reserve(&self, endpoint: &Endpoint) -> Option<Permit<String>> {
-        self.in_flight.take_one(endpoint.host.clone(), MAX_PER_HOST)
     }
 
     pub async fn send(&self, endpoint: &Endpoint, device: &DeviceKeys, key: &VapidKey) -> Result<(), PushError> {

@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `schedule` | when each mailbox is checked |
 //! | `subscriptions` | where the push for a mailbox goes |
+//! | `slots` | how many pushes may be in flight |
 //! | `client` | calls the push service |
 //! | `key` | the VAPID key of the cluster |
 
 mod client;
 mod key;
 mod schedule;
+mod slots;
 mod subscriptions;
 
 use std::sync::Arc;
@@ -46,7 +48,7 @@ use schedule::{Dropped, Job, Outcome, Schedule};
 use subscriptions::{Found, Subscriptions};
 
 /// Most jobs at once, and most of them that read the store, which has the blobs of clients to serve.
-const MAX_JOBS: usize = 512;
+const MAX_JOBS: usize = slots::MAX_PUSHES;
 const MAX_READS: usize = 4;
 
 /// How long a handshake waits for a node that has just started to learn the cluster's key.
@@ -69,6 +71,7 @@ pub struct WebPush {
     /// Is notified when a job is due sooner than all before it.
     rescheduled: Notify,
     reads: Semaphore,
+    slots: slots::Slots,
 }
 
 impl WebPush {
@@ -85,6 +88,7 @@ impl WebPush {
             schedule: Mutex::new(Schedule::new(settings.delay, Duration::from_secs(60) / settings.rate.get())),
             rescheduled: Notify::new(),
             reads: Semaphore::new(MAX_READS),
+            slots: slots::Slots::default(),
         }))
     }
 
@@ -122,12 +126,14 @@ impl WebPush {
             keys.filter(|(key, auth)| DeviceKeys::new(key, auth).is_some()).ok_or(BlobRefusal::PushKeys)?;
         // The device has subscribed for the key of its handshake, which may since have lost against an older one.
         let key = session.channel.push_key.clone().or_else(|| self.key()).ok_or(BlobRefusal::PushKeyUnknown)?;
+        let digests = [session.who.subject.as_ref().map(|subject| subject.key()), session.who.origin().key_digest()];
         Ok(PushSubscription {
             endpoint: request.endpoint.to_string(),
             p256dh: p256dh.into(),
             auth: auth.into(),
             vapid_key: if self.is_key_configured { Bytes::new() } else { Bytes::copy_from_slice(key.private()) },
             author: author::of(session, MailboxKind::Blobs),
+            subscriber: digests.iter().flatten().map(|digest| Bytes::copy_from_slice(&digest.0)).collect(),
         })
     }
 
@@ -231,7 +237,8 @@ impl WebPush {
     async fn send(&self, subscription: &PushSubscription) -> Option<Result<(), PushError>> {
         // The node that took the subscription may allow more networks than this one.
         let Some(endpoint) = self.client.endpoint(&subscription.endpoint) else { return Some(Err(PushError::Private)) };
-        let _permit = self.client.reserve(&endpoint)?;
+        let subscriber = subscription.subscriber.first().unwrap_or(&subscription.p256dh).clone();
+        let _permit = self.slots.take(&endpoint.host, subscriber, self.context.terms.load().is_fair)?;
         let device = DeviceKeys::new(&subscription.p256dh, &subscription.auth)?;
         let key = VapidKey::from_private(&subscription.vapid_key).map(Arc::new).or_else(|| self.key())?;
         let sent = self.client.send(&endpoint, &device, &key).await;

@@ -82,6 +82,7 @@ impl Channel {
         match reason {
             _ if !self.extensions.answers => self.outbox.cut("handshake"),
             Reason::Unavailable => self.outbox.close(TRY_AGAIN_LATER, reason.name()),
+            Reason::RateLimited => self.outbox.turn_away(TRY_AGAIN_LATER, reason.name()),
             _ => self.outbox.close(REFUSED, reason.name()),
         }
     }

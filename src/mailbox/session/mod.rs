@@ -10,6 +10,7 @@ mod cursors;
 mod elsewhere;
 mod holder;
 mod mark_delay;
+mod origin;
 mod pending_acks;
 mod pipeline;
 mod recently_sent;
@@ -43,6 +44,7 @@ pub use cursors::{DeliveryState, QueuedMarks};
 use elsewhere::Elsewhere;
 pub use holder::{Holder, Holders, Location, Pulled};
 pub use mark_delay::ExpectedAck;
+pub use origin::Origin;
 pub use pending_acks::{PendingAck, PendingAcks};
 pub use pipeline::{Outcome, Pipeline, Stored, Turn};
 pub use recently_sent::DedupResult;
@@ -80,6 +82,10 @@ impl Identity {
             suppress_presence: handshake.suppress_presence,
             accept_hints: handshake.accept_hints,
         }
+    }
+
+    pub fn origin(&self) -> Origin {
+        Origin { address: self.address.into(), key: self.key, subject: self.subject.clone() }
     }
 
     /// Whether the mailbox is named by a routing token instead of the `client_id`.
@@ -152,17 +158,19 @@ impl Session {
     /// Creates a session whose access is not decided yet.
     pub fn new(number: u64, who: Identity, channel: Channel) -> Self {
         let address = AddressKey::from(who.address);
-        let (sender, bucket) = limit_keys(who.key.as_ref(), address, &who.routing_id);
+        let origin = who.origin();
+        let (sender, bucket) = (origin.sender(), origin.bucket(&who.routing_id));
+        let recovery_bucket = if who.key.is_some() { bucket } else { DigestKey(sender.0) };
         Self {
             number,
             opened: time::now(),
             blobs: MailboxKey::blobs(&who.routing_id),
             device: who.device_id.as_ref().map(|device| MailboxKey::device(&who.client_id, device)),
-            sender: share_key(who.subject.as_ref(), sender),
+            sender,
             who,
             address,
             bucket,
-            recovery_bucket: DigestKey(sender.0),
+            recovery_bucket,
             channel,
             delivery: Mutex::default(),
             listing: OnceLock::new(),
@@ -219,23 +227,6 @@ impl Session {
     pub fn idle(&self) -> std::time::Duration {
         time::monotonic().since(Millis(self.active.load(Ordering::Relaxed)))
     }
-}
-
-/// Returns the keys under which a client's share of a mailbox and its rate are counted. Anybody may give any name, so
-/// without a proven key the address decides.
-pub fn limit_keys(key: Option<&PublicKey>, address: AddressKey, name: &str) -> (SenderKey, DigestKey) {
-    if let Some(key) = key {
-        let digest = short(&[b"key", &key.0]);
-        return (SenderKey(digest), DigestKey(digest));
-    }
-    let address = format!("{address:?}");
-    let sender = SenderKey(short(&[b"address", address.as_bytes()]));
-    (sender, DigestKey(short(&[b"name", address.as_bytes(), name.as_bytes()])))
-}
-
-/// Returns whose share of a mailbox a client fills: all keys and addresses of one subject have a single share.
-pub fn share_key(subject: Option<&Subject>, client: SenderKey) -> SenderKey {
-    subject.map_or(client, |subject| SenderKey(subject.key().0))
 }
 
 pub fn short(parts: &[&[u8]]) -> [u8; 16] {

@@ -7,6 +7,7 @@
 //! | file | content |
 //! |---|---|
 //! | `store` | finds stores that are full or fail |
+//! | `limits` | lists the shared limits that clients have reached |
 //! | `stand_in` | makes a node that cannot serve not ready, while another can |
 //! | `losses` | lists lost nodes and lost data, and dismisses them |
 //! | `ledger`, `ledger_file` | the rules by which they are found; their file |
@@ -14,6 +15,7 @@
 
 mod ledger;
 mod ledger_file;
+mod limits;
 pub mod losses;
 pub mod stamp;
 pub mod stand_in;
@@ -48,6 +50,7 @@ impl ProblemReport {
     /// Runs forever.
     pub async fn run(mut self) {
         let mut writability = Writability::default();
+        let mut limits = limits::LimitCheck::default();
         let problems = &self.metrics.problems;
         let mut reported = Vec::new();
         self.metrics.node.set_problems(&reported);
@@ -59,6 +62,7 @@ impl ProblemReport {
             let alone = "no node answers at the seeds, so this one serves alone";
             problems.set(Kind::NodeAlone, "", self.membership.misses_its_seeds().then_some(alone));
             self.federation.iter().for_each(Federation::report_problems);
+            limits.check(&self.metrics, now);
             let fails_all_clients = self.metrics.work.assess(problems, now);
             let listed = problems.list();
             if let Some(federation) = &self.federation {

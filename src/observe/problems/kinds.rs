@@ -94,8 +94,13 @@ kinds! {
          operation succeeds again.";
     /// The blobs are near their quota.
     StorageFull = "storage_full", AT_ONCE,
-        "Raise RELAY_MAX_STORAGE_BYTES if the disk has room, or move blobs to another cluster with `waystation admin \
+        "See who fills the store with `waystation admin senders`. Raise RELAY_MAX_STORAGE_BYTES if the disk has room, \
+         which needs no restart. With federation, you can move blobs to another cluster with `waystation admin \
          --addr ADDRESS offload`, where ADDRESS is the admin port of the node that reports this.";
+    /// Clients have reached a limit that they share. The subject is its setting.
+    LimitReached = "limit_reached", Rules { outlasts: Some(REFUSAL_MEMORY), ..AT_ONCE },
+        "Look for a client that takes too much, with `waystation admin senders` and in the node's log. If there is \
+         none, raise the limit or add nodes. See docs/incidents.md.";
     /// Deleted contents could not be removed from the files.
     CompactionFailed = "compaction_failed", AT_ONCE.with_warning(),
         "Deleted contents stay in the node's files meanwhile. Free some space on the disk, or repair it. The node \

@@ -105,3 +105,13 @@ fn the_manual_has_every_kind_of_work() {
         assert!(manual.contains(&format!("| `{}` |", work.name())), "docs/troubleshooting.md lacks {}", work.name());
     }
 }
+
+#[test]
+fn a_reached_limit_is_a_failure_only_on_a_node_without_other_services() {
+    for (services, fails) in [("turn", true), ("turn,mailbox", false)] {
+        let outcomes = Outcomes::default();
+        outcomes.set_services(crate::config::Config::from_pairs([("RELAY_SERVICES", services)]).unwrap().services);
+        outcomes.limited(Work::Allocations, "no port");
+        assert_eq!(outcomes.tallies[Work::Allocations as usize].failures.lock().is_some(), fails);
+    }
+}

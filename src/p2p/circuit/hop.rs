@@ -20,7 +20,7 @@ use crate::wire::p2p::circuit::{HopRequest, Limit, MAX_MESSAGE_BYTES, Status, ho
 
 use super::Circuits;
 use super::quota::{CircuitPermit, Origin};
-use super::refusal::{CircuitRefusal, Refused};
+use super::refusal::{CircuitRefusal, Refused, ReservationRefusal};
 use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, circuit_request, peer_id, remote_refusal};
 use super::span;
 use super::splice::CircuitLimits;
@@ -51,8 +51,10 @@ impl Circuits {
                     hop_reservation(&reservation)
                 }
                 Err(refusal) => {
-                    if let Some(fault) = refusal.fault_of_node() {
-                        metrics.work.failed(Work::Reservations, fault);
+                    match (refusal, refusal.fault_of_node()) {
+                        (ReservationRefusal::Full, Some(limit)) => metrics.work.limited(Work::Reservations, limit),
+                        (_, Some(fault)) => metrics.work.failed(Work::Reservations, fault),
+                        (_, None) => {}
                     }
                     metrics.refuse(&metrics.p2p.reservations_refused, &refusal, connection.address);
                     hop_status(refusal.status(), Limit::default())

@@ -13,6 +13,7 @@ use super::entries::Message;
 use super::expiry;
 use super::layout::encode_blob;
 use super::moves::ImportAttempt;
+use super::senders::{self, SenderPage, SentPage};
 use super::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_PAGE_BLOBS, MAX_TOMBSTONES,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoredBlob, Sweep,
@@ -20,7 +21,7 @@ use super::{
     check_sizes, imported_entries, is_clock_behind, moves, reads,
 };
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, Usage};
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
 use crate::store::StoreError;
 use crate::store::backend::{Backend, ExpiryCursor, Outcome, Size};
 use crate::store::stage::{Scan, Stage};
@@ -188,6 +189,23 @@ impl<B: Backend> Mailboxes for B {
 
     async fn usage_page(&self, from: Option<UsageCursor>) -> Result<UsagePage, StoreError> {
         self.read(move |database| reads::usage_page(database, from, MAX_USAGE_ENTRIES)).await
+    }
+
+    async fn sender_page(&self, from: Option<UsageCursor>) -> Result<SenderPage, StoreError> {
+        self.read(move |database| senders::page(database, from)).await
+    }
+
+    async fn sent_by(
+        &self,
+        mailbox: MailboxKey,
+        sender: SenderKey,
+        after: Option<MessageKey>,
+    ) -> Result<SentPage, StoreError> {
+        self.read(move |database| senders::sent_by(database, mailbox, sender, after)).await
+    }
+
+    fn spare_bytes(&self) -> Option<u64> {
+        self.above_reserve()
     }
 
     async fn tombstone_page(&self, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {

@@ -8,6 +8,7 @@
 //! | `counts` | blobs and bytes in all, by mailbox and by sender |
 //! | `tails` | where mailboxes have ended before their last put |
 //! | `reads` | pages, counts, and the lists that purges and sweeps delete |
+//! | `senders` | what each sender has stored |
 //! | `damage` | reads past damaged blobs |
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
 //! | `moves` | blobs that move from one store to another |
@@ -29,6 +30,7 @@ mod layout;
 mod limits;
 mod moves;
 mod reads;
+mod senders;
 mod tails;
 #[cfg(test)]
 mod tests;
@@ -52,6 +54,7 @@ pub(super) use limits::{check_destination, check_mailboxes, check_messages, chec
 pub use moves::{
     AgeCursor, CopyState, ForwardResult, ForwardedBlob, Import, MAX_DESTINATION_BYTES, OldestPage, TransferBlob,
 };
+pub use senders::{SenderPage, SentPage};
 pub use tails::Tail;
 pub(super) use tails::Tails;
 pub(super) use upgrade::{REBUILDS, Rebuild};
@@ -233,7 +236,7 @@ pub struct TombstonePage {
 
 /// A position in a list of mailboxes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UsageCursor(pub(super) Bytes);
+pub struct UsageCursor(pub Bytes);
 
 /// Blobs by mailbox, in order. The contract that every backend keeps is in [`super`].
 #[async_trait]
@@ -331,6 +334,22 @@ pub trait Mailboxes: Send + Sync {
     /// and senders. A mailbox that is not empty from the first call to the last is returned exactly once, whatever
     /// others appear or go.
     async fn usage_page(&self, from: Option<UsageCursor>) -> Result<UsagePage, StoreError>;
+
+    /// Like [`Mailboxes::usage_page`], for the counts of each sender in each mailbox.
+    async fn sender_page(&self, from: Option<UsageCursor>) -> Result<SenderPage, StoreError>;
+
+    /// Returns the blobs of one sender among the next [`MAX_MESSAGES`] messages of a mailbox, expired ones included.
+    async fn sent_by(
+        &self,
+        mailbox: MailboxKey,
+        sender: SenderKey,
+        after: Option<MessageKey>,
+    ) -> Result<SentPage, StoreError>;
+
+    /// The bytes that the disk has free above its reserve, if the store knows its disk.
+    fn spare_bytes(&self) -> Option<u64> {
+        None
+    }
 
     /// Returns a part of the mailboxes with tombstones or forwarding entries, expired ones included, after reading at
     /// most [`MAX_USAGE_ENTRIES`] of these. No entry is missed that stays as it is from the first call to the last.

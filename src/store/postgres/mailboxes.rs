@@ -13,12 +13,12 @@ use super::requests::columns::{self, Columns, only, small};
 use super::requests::{Ack, ImportBlob, MarkDelivered, Messages, PutBlob, ReadPage, ReadUsage, States};
 use super::{PostgresStore, sweeps};
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, Usage};
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
 use crate::store::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
 use crate::store::{
-    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_USAGE_ENTRIES, Mailboxes,
-    MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoreError, StoredBlob, Sweep, Tail,
-    TombstonePage, TransferBlob, UsageCursor, UsagePage,
+    Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_MESSAGES,
+    MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, SenderPage,
+    SentPage, StoreError, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 
 #[async_trait]
@@ -132,6 +132,39 @@ impl Mailboxes for PostgresStore {
         let mailboxes = mailboxes?;
         let next = mailboxes.get(MAX_USAGE_ENTRIES - 1).map(|(last, _)| UsageCursor(Bytes::copy_from_slice(&last.0)));
         Ok(UsagePage { mailboxes, next })
+    }
+
+    async fn sender_page(&self, from: Option<UsageCursor>) -> Result<SenderPage, StoreError> {
+        let after = from.map(|cursor| cursor.0).unwrap_or_default();
+        let (mailbox, sender) = after.split_at_checked(size_of::<MailboxKey>()).unwrap_or_default();
+        let call = Call::select("senders WHERE (mailbox, sender) > ($1, $2) ORDER BY mailbox, sender LIMIT $3");
+        let call = call.value(mailbox.to_vec()).value(sender.to_vec()).value(small(MAX_USAGE_ENTRIES));
+        let mut counts = Vec::new();
+        for row in self.database.read(call).await? {
+            counts.push((row.mailbox()?, SenderKey(row.array("sender")?), row.usage()?));
+        }
+        let last = counts.get(MAX_USAGE_ENTRIES - 1);
+        let next = last.map(|(mailbox, sender, _)| UsageCursor([&mailbox.0[..], &sender.0].concat().into()));
+        Ok(SenderPage { counts, next })
+    }
+
+    async fn sent_by(
+        &self,
+        mailbox: MailboxKey,
+        sender: SenderKey,
+        after: Option<MessageKey>,
+    ) -> Result<SentPage, StoreError> {
+        let query = "blobs WHERE mailbox = $1 AND message > $2 ORDER BY message LIMIT $3";
+        let call = Call::select_only("message, sender, charge", query).value(mailbox);
+        let call = call.value(after.map_or(-1, columns::message)).value(small(MAX_MESSAGES));
+        let rows = self.database.read(call).await?;
+        let mut blobs = Vec::new();
+        for row in &rows {
+            if SenderKey(row.array("sender")?) == sender {
+                blobs.push((row.message()?, row.column::<i32>("charge")?.unsigned_abs().into()));
+            }
+        }
+        Ok(SentPage { blobs, next: rows.get(MAX_MESSAGES - 1).map(|last| last.message()).transpose()? })
     }
 
     async fn tombstone_page(&self, from: Option<UsageCursor>) -> Result<TombstonePage, StoreError> {

@@ -46,6 +46,7 @@ use self::commit::Committer;
 use self::database::Database;
 use self::engine::RocksEngine;
 use self::reserve::Reserve;
+use super::Mailboxes;
 use super::StoreError;
 use super::backend::{Backend, Outcome, Size, SweepState, Tails};
 use super::stage::{Scan, Stage};
@@ -167,7 +168,10 @@ impl RocksStore {
     /// keeps RocksDB from rewriting more blobs than the disk has room for.
     pub async fn make_room(&self) {
         let engine = self.engine.clone();
-        let is_refusing = self.reserve.take_refusal();
+        // Heavy senders are refused the last tenth of the disk.
+        let stored = self.usage().await.map_or(0, |usage| usage.bytes);
+        let is_short = self.above_reserve().is_some_and(|spare| spare < stored / 8);
+        let is_refusing = self.reserve.take_refusal() || is_short;
         // If it panics, the next call tries again.
         drop(tokio::task::spawn_blocking(move || engine.make_room(is_refusing)).await);
     }
@@ -227,6 +231,10 @@ impl Backend for RocksStore {
 
     fn has_room(&self, bytes: usize) -> bool {
         self.reserve.has_room(bytes)
+    }
+
+    fn above_reserve(&self) -> Option<u64> {
+        Some(self.free_bytes().ok()?.saturating_sub(self.reserve_bytes()))
     }
 
     fn sweep_state(&self) -> &SweepState {

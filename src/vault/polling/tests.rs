@@ -35,7 +35,7 @@ async fn ask(service: &VaultService) {
         "expires_at": format(time::now().plus(Duration::from_secs(60))),
     });
     let agent = Submitter { address: Ipv4Addr::LOCALHOST.into(), token: None };
-    assert_eq!(service.post_request(&request.to_string(), agent).await.status, 202);
+    assert_eq!(service.post_request(&request.to_string(), agent, false).await.status, 202);
 }
 
 #[tokio::test]

@@ -19,7 +19,7 @@ const LIMIT: usize = 1000;
 /// The socket of a vault that is registered at a node without others.
 fn registered() -> VaultProtocol {
     let service = VaultService::alone();
-    let protocol = VaultProtocol::new(service.clone(), Ipv4Addr::LOCALHOST.into(), Outbox::new(1 << 20), LIMIT);
+    let protocol = VaultProtocol::new(service.clone(), Ipv4Addr::LOCALHOST.into(), None, Outbox::new(1 << 20), LIMIT);
     let (number, outbox) = (protocol.socket.number, Some(protocol.socket.outbox.clone()));
     let session = Session { number, epoch: Epoch(1), key: "its key".into(), outbox };
     service.parts.vaults.with(VAULT, |state, context| state.handle_session_opened(session, context));
@@ -31,7 +31,7 @@ fn registered() -> VaultProtocol {
 async fn a_vault_whose_key_cannot_be_checked_is_asked_to_try_again() {
     let (service, outbox) = (VaultService::alone(), Outbox::new(1 << 20));
     service.parts.context.cluster.federation.client.fill(Arc::new(FakeClient::busy()));
-    let protocol = VaultProtocol::new(service, Ipv4Addr::LOCALHOST.into(), outbox.clone(), LIMIT);
+    let protocol = VaultProtocol::new(service, Ipv4Addr::LOCALHOST.into(), None, outbox.clone(), LIMIT);
     let verified = Verified {
         vault_id: VAULT.into(),
         signing_key: PublicKey([7; 32]),
@@ -47,7 +47,8 @@ async fn a_vault_whose_key_cannot_be_checked_is_asked_to_try_again() {
 async fn a_vault_that_a_limit_keeps_from_registering_is_asked_to_try_again() {
     // In this service, an address may send one request a minute.
     let register = Incoming::Text(r#"{"type":"register","payload":{}}"#);
-    let mut new = VaultProtocol::new(VaultService::alone(), Ipv4Addr::LOCALHOST.into(), Outbox::new(1 << 20), LIMIT);
+    let mut new =
+        VaultProtocol::new(VaultService::alone(), Ipv4Addr::LOCALHOST.into(), None, Outbox::new(1 << 20), LIMIT);
     assert!(matches!(new.on_message(register), Step::Continue));
     assert!(matches!(new.on_message(register), Step::Close(1013, _)));
     let mut known = registered();
@@ -58,7 +59,8 @@ async fn a_vault_that_a_limit_keeps_from_registering_is_asked_to_try_again() {
 
 #[tokio::test]
 async fn a_vault_whose_registration_was_refused_is_asked_to_try_again_after_a_pause() {
-    let new = || VaultProtocol::new(VaultService::alone(), Ipv4Addr::LOCALHOST.into(), Outbox::new(1 << 20), LIMIT);
+    let new =
+        || VaultProtocol::new(VaultService::alone(), Ipv4Addr::LOCALHOST.into(), None, Outbox::new(1 << 20), LIMIT);
     let (mut refused, silent) = (new(), new());
     refused.on_message(Incoming::Text(r#"{"type":"register","payload":{}}"#));
     let now = time::monotonic();

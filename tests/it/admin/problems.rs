@@ -64,9 +64,11 @@ async fn a_node_with_a_full_disk_is_ready_only_while_no_other_can_serve() {
 }
 
 #[tokio::test]
-async fn a_store_at_its_quota_is_listed_and_leaves_senders_to_a_node_with_room() {
+async fn a_node_for_mailboxes_alone_lists_its_full_store_and_leaves_senders_to_a_node_with_room() {
     let healthy = TestNode::start(&[]).await;
-    let full = healthy.join(&[("RELAY_MAX_STORAGE_BYTES", "1MiB")]).await;
+    let settings =
+        [("RELAY_MAX_STORAGE_BYTES", "1MiB"), ("RELAY_SERVICES", "mailbox"), ("RELAY_FAIR_SHARING", "false")];
+    let full = healthy.join(&settings).await;
     let (mut sender, mut number) = (TestMailbox::quiet(full.public, &id('a')).await, 0);
     let mut send = async || {
         number += 1;

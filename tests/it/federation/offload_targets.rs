@@ -41,7 +41,8 @@ async fn three(first: Vec<(&str, &str)>) -> (TestNode, TestNode, TestNode) {
 /// The same with this storage of the second target.
 async fn three_with(first: Vec<(&str, &str)>, second: (&str, &str)) -> (TestNode, TestNode, TestNode) {
     let each = [vec![ZERO_THRESHOLD], [vec![HUGE_STORAGE, NO_PEERS], first].concat(), vec![NO_PEERS, second]];
-    let mut regions = federated_clusters_with(&[1, 1, 1], &[STORAGE, ("RELAY_MAX_SENDER_SHARE", "1")], &each).await;
+    let one_sender = [STORAGE, ("RELAY_MAX_SENDER_SHARE", "1"), ("RELAY_FAIR_SHARING", "false")];
+    let mut regions = federated_clusters_with(&[1, 1, 1], &one_sender, &each).await;
     let mut next = || regions.remove(0).remove(0);
     (next(), next(), next())
 }

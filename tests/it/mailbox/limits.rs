@@ -61,7 +61,8 @@ async fn the_blobs_of_a_mailbox_are_limited_until_one_is_deleted() {
 #[tokio::test]
 async fn the_bytes_of_a_mailbox_and_of_a_node_are_limited() {
     for (name, bytes) in [("RELAY_MAX_STORAGE_PER_USER", "400000"), ("RELAY_MAX_STORAGE_BYTES", "1048576")] {
-        let node = TestNode::start(&[(name, bytes), ("RELAY_MAX_SENDER_SHARE", "1")]).await;
+        let node =
+            TestNode::start(&[(name, bytes), ("RELAY_MAX_SENDER_SHARE", "1"), ("RELAY_FAIR_SHARING", "false")]).await;
         let mut client = TestMailbox::plain(node.public, &id('a')).await;
         let room: usize = bytes.parse().unwrap();
         // Exactly as much as there is room for, 512 bytes a blob included.

@@ -87,16 +87,19 @@ async fn posts_share_the_quotas_of_websockets() {
 
 #[tokio::test]
 async fn posts_share_the_rates_of_websockets() {
-    let node = TestNode::start(&[("RELAY_RATE_LIMIT", "1"), ("RELAY_ADDRESS_RATE_LIMIT", "3")]).await;
+    let node = TestNode::start(&[("RELAY_RATE_LIMIT", "1"), ("RELAY_ADDRESS_RATE_LIMIT", "2")]).await;
     let by = |sender| post(node.public, &format!("{}?sender_id={}", id('b'), id(sender)));
     let mut client = Application::idle(node.public, handshake(&id('a'))).await;
     by('a').send().await.expect(201);
     client.is_refused(&update(&id('b')), b"x", "rate_limited").await;
-    // The first has used up the rate of its name, and the second that of its address.
-    for (sender, seconds) in [('a', 21..=60), ('c', 1..=20)] {
+    let expect_wait = async |sender, seconds: std::ops::RangeInclusive<u32>| {
         let wait = expect_problem(by(sender), 429, "rate_limited").await.header("retry-after").parse().unwrap();
         assert!(seconds.contains(&wait), "{wait}");
-    }
+    };
+    expect_wait('a', 31..=60).await;
+    // That refusal has cost the neighbours nothing, so the address has one post left.
+    by('c').send().await.expect(201);
+    expect_wait('d', 1..=30).await;
 }
 
 #[tokio::test]

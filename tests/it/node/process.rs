@@ -188,7 +188,7 @@ async fn the_log_names_the_setting_for_which_a_full_store_refuses_blobs() {
     let mut process = Process::start_with_log(&settings).await;
     let mut client = TestMailbox::plain(process.public, &id('a')).await;
     let blob = vec![1; 200_000];
-    for number in 0..5 {
+    for number in 0..4 {
         client.store(&number.to_string(), &id('b'), &blob).await;
     }
     client.update("more", &id('b'), &blob).await;

@@ -5,13 +5,12 @@ use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 use waystation::config::Config;
 use waystation::observe::problems::Kind;
-use waystation::observe::work::Work;
 
 use crate::support::admin::printed;
 use crate::support::gossiper::{MESHSUB, subscribing};
 use crate::support::p2p::{relay, relay_id, reserved, with};
 use crate::support::peer::TestPeer;
-use crate::support::problems::{ends, keeps_failing, listed};
+use crate::support::problems::{ends, listed};
 use crate::support::{Process, TestNode, free_port};
 
 const WARNINGS: (&str, &str) = ("RELAY_LOG_LEVEL", "warn");
@@ -47,8 +46,8 @@ async fn one_address_with_two_peer_ids_is_a_problem_while_both_nodes_run_once_a_
 async fn a_node_that_has_no_reservation_left_for_anybody_says_so() {
     let node = TestNode::start(&with(&[("RELAY_P2P_MAX_RESERVATIONS", "1")])).await;
     let _first = reserved(&node).await;
-    let attempt = async || drop(TestPeer::start().reserve(&relay(&node)).await.unwrap_err());
-    let detail = keeps_failing(&node, Work::Reservations, attempt).await;
+    TestPeer::start().reserve(&relay(&node)).await.unwrap_err();
+    let detail = listed(&node, Kind::LimitReached).await.detail;
     assert!(detail.contains("RELAY_P2P_MAX_RESERVATIONS"), "{detail}");
 }
 

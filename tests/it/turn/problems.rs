@@ -4,7 +4,7 @@ use waystation::observe::problems::Kind;
 use waystation::observe::work::Work;
 
 use crate::support::TestNode;
-use crate::support::problems::{ends, keeps_failing};
+use crate::support::problems::{ends, keeps_failing, listed};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -13,6 +13,7 @@ async fn a_lack_of_ports_is_a_problem_until_one_is_free_and_refused_clients_are_
     std::fs::write(&file, "alice:rabbit").unwrap();
     let node = TestNode::start(&ports.with(&[
         TURN_SECRET,
+        ("RELAY_SERVICES", "turn"),
         ("RELAY_TURN_USERS_FILE", file.path().to_str().unwrap()),
         ("RELAY_TURN_PORT_RANGE_END", &ports.relayed.to_string()),
         ("RELAY_TURN_USER_MAX_ALLOCATIONS", "1"),
@@ -51,6 +52,7 @@ async fn a_node_that_has_no_allocation_left_for_anybody_names_its_limit() {
     let node = TestNode::start(&ports.with(&[TURN_SECRET, ("RELAY_TURN_MAX_ALLOCATIONS", "1")])).await;
     let (mut holder, mut late) = (TurnClient::new(ports.clients).await, TurnClient::new(ports.clients).await);
     holder.allocate().await.unwrap();
-    let detail = keeps_failing(&node, Work::Allocations, async || assert_eq!(late.allocate().await, Err(486))).await;
+    assert_eq!(late.allocate().await, Err(486));
+    let detail = listed(&node, Kind::LimitReached).await.detail;
     assert!(detail.contains("RELAY_TURN_MAX_ALLOCATIONS"), "{detail}");
 }

@@ -71,6 +71,10 @@ async fn calls_of_an_address_have_a_rate_limit() {
     assert!((1..=20).contains(&seconds), "{seconds}");
     let message = format!("Rate limit exceeded for your address. Try again in {seconds} seconds.");
     assert_eq!(refused.error(), (429, "RELAY_RATE_LIMITED".to_owned(), message));
+    // New WebSockets have a budget of their own, so that a loop of requests does not lock out the neighbours.
+    for _ in 0..3 {
+        TestAgent::connect(node.public).await;
+    }
     assert_eq!(refused_handshake(&node, "/ws").await.status(), 429);
     assert_eq!(post(node.public, "/relay/request", &envelope(VAULT, "req_1")).await.error().1, "RELAY_RATE_LIMITED");
     assert_eq!(post(node.public, "/relay/request", &json!(null)).await.error().1, "RELAY_RATE_LIMITED");
@@ -94,13 +98,14 @@ async fn pairing_status_polls_have_a_rate_limit_of_their_own() {
 
 #[tokio::test]
 async fn requests_and_registrations_count_against_the_rate_of_their_address() {
-    let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "6")]).await;
+    let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "4")]).await;
     let mut vault = TestVault::registered(node.public, VAULT, SEED).await;
     let mut agent = TestAgent::connect(node.public).await;
-    agent.ask(VAULT, "req_1").await;
-    agent.ask(VAULT, "req_2").await;
-    vault.expect_request("req_1").await;
-    vault.expect_request("req_2").await;
+    for request in ["req_a", "req_b", "req_1", "req_2"] {
+        agent.ask(VAULT, request).await;
+        vault.expect_request(request).await;
+    }
+    // Registrations share their budget with new WebSockets, not with requests.
     vault.register(VAULT, SEED).await;
     agent.send_frame("request", envelope(VAULT, "req_3")).await;
     let error = agent.expect("error").await;

@@ -354,7 +354,7 @@ async fn invalid_messages_get_an_error_and_have_no_other_effect() {
 
 #[tokio::test]
 async fn pairs_count_against_the_rate_of_their_address() {
-    let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "4")]).await;
+    let node = TestNode::start(&[("RELAY_ADDRESS_RATE_LIMIT", "3")]).await;
     assert_eq!(get(node.public, "/").await.status, 404);
     let mut agent = agent_at(node.public, "/ws-client", "v").await;
     for _ in 0..3 {

@@ -62,19 +62,24 @@ impl ToSql for MailboxKey {
 #[derive(Clone)]
 pub struct Call<'a> {
     function: &'static str,
-    /// Whether `function` is a table with the rest of a query instead.
-    is_query: bool,
+    /// The columns to read, if `function` is a table with the rest of a query instead.
+    columns: Option<&'static str>,
     arguments: Vec<(Arc<dyn ToSql + Send + Sync + 'a>, Type)>,
 }
 
 impl<'a> Call<'a> {
     pub fn new(function: &'static str) -> Self {
-        Self { function, is_query: false, arguments: Vec::new() }
+        Self { function, columns: None, arguments: Vec::new() }
     }
 
     /// A read of one table of the schema: `query` is all that follows `SELECT * FROM`.
     pub fn select(query: &'static str) -> Self {
-        Self { is_query: true, ..Self::new(query) }
+        Self::select_only("*", query)
+    }
+
+    /// Like [`Call::select`], for some of the columns.
+    pub fn select_only(columns: &'static str, query: &'static str) -> Self {
+        Self { columns: Some(columns), ..Self::new(query) }
     }
 
     /// Adds an argument.
@@ -109,9 +114,9 @@ impl<'a> Call<'a> {
         patience: Duration,
     ) -> Result<Vec<Row>, Failure> {
         let places: Vec<_> = (1..=self.arguments.len()).map(|number| format!("${number}")).collect();
-        let sql = match self.is_query {
-            true => format!("SELECT * FROM {schema}.{}", self.function),
-            false => format!("SELECT * FROM {schema}.{}({})", self.function, places.join(", ")),
+        let sql = match self.columns {
+            Some(columns) => format!("SELECT {columns} FROM {schema}.{}", self.function),
+            None => format!("SELECT * FROM {schema}.{}({})", self.function, places.join(", ")),
         };
         let arguments = self.arguments.iter().map(|(value, kind)| (&**value as &(dyn ToSql + Sync), kind.clone()));
         let arguments: Vec<_> = arguments.collect();

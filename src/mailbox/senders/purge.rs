@@ -1,0 +1,63 @@
+//! Deletes the blobs of one sender from this node's store. Each leaves a tombstone, so that a retry does not store it
+//! again, and nobody gets a receipt.
+
+use std::time::{Duration, Instant};
+
+use futures::future::try_join_all;
+
+use super::Senders;
+use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
+use crate::store::{StoreError, UsageCursor};
+
+/// The time after which a step reports what it has deleted.
+const STEP_TIME: Duration = Duration::from_millis(500);
+
+/// The mailboxes that are worked on at once, so that they share synced writes.
+const PARALLEL: usize = 32;
+
+impl Senders {
+    /// Does one step. Returns what it has deleted, or with `dry_run` would have, and where the next step begins.
+    pub async fn purge_step(
+        &self,
+        sender: SenderKey,
+        from: UsageCursor,
+        dry_run: bool,
+    ) -> Result<(Usage, Option<UsageCursor>), StoreError> {
+        let mut page = self.store.blobs.sender_page(Some(from.clone())).await?;
+        page.counts.retain(|(_, of, _)| *of == sender);
+        if dry_run {
+            return Ok((page.counts.iter().fold(Usage::default(), |sum, (.., usage)| sum + *usage), page.next));
+        }
+        let (deadline, mut deleted) = (Instant::now() + STEP_TIME, Usage::default());
+        for some in page.counts.chunks(PARALLEL) {
+            let purged =
+                try_join_all(some.iter().map(|(mailbox, ..)| self.purge_in(*mailbox, sender, deadline))).await?;
+            deleted = purged.into_iter().fold(deleted, |sum, usage| sum + usage);
+            if deleted.blobs > 0 && Instant::now() >= deadline {
+                return Ok((deleted, Some(from)));
+            }
+        }
+        Ok((deleted, page.next))
+    }
+
+    async fn purge_in(&self, mailbox: MailboxKey, sender: SenderKey, deadline: Instant) -> Result<Usage, StoreError> {
+        let (context, blobs) = (&self.context, &self.store.blobs);
+        let (mut deleted, mut after) = (Usage::default(), None);
+        loop {
+            let page = blobs.sent_by(mailbox, sender, after).await?;
+            if !page.blobs.is_empty() {
+                let messages = page.blobs.iter().map(|(message, _)| *message).collect();
+                let acked = blobs.ack(mailbox, messages, context.moment(), context.config.dedup_memory).await?;
+                for ((_, charge), _) in page.blobs.iter().zip(acked).filter(|(_, acked)| acked.is_some()) {
+                    deleted = deleted.plus(*charge);
+                    context.metrics.mailbox.purged.inc();
+                    context.count_blobs(0, 1);
+                }
+            }
+            after = page.next;
+            if after.is_none() || (deleted.blobs > 0 && Instant::now() >= deadline) {
+                return Ok(deleted);
+            }
+        }
+    }
+}

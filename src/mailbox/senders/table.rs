@@ -1,0 +1,197 @@
+//! What each sender holds in the store, and has sent lately.
+//!
+//! The store has no totals by sender. So a sender's bytes are those of the last *census*, plus all that it has stored
+//! through this node since. That is too much once blobs have been fetched, and so a census comes before a refusal.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use foldhash::fast::RandomState;
+
+use crate::domain::key_counts::KeyCounts;
+use crate::domain::mailbox::{SenderKey, Usage};
+use crate::mailbox::session::Origin;
+use crate::security::address::AddressKey;
+
+/// Most senders whose origin and traffic are remembered: about 3 MB. The lighter half makes room for new ones.
+const MAX_ACTIVE: usize = 14_000;
+
+/// Traffic counts for the period in which it came, and for the next.
+const PERIOD: Duration = Duration::from_secs(300);
+
+pub type BySender<T> = HashMap<SenderKey, T, RandomState>;
+
+#[derive(Default)]
+pub struct Table {
+    /// The bytes in the store when it was last asked, and those stored since.
+    pub used: u64,
+    /// The bytes of the puts in progress.
+    pub pending: u64,
+    /// The bytes of blobs that the disk can hold in all.
+    pub disk: Option<u64>,
+    counted: BySender<Usage>,
+    active: BySender<Activity>,
+    /// The bytes of the senders that were last seen at each address.
+    addresses: KeyCounts<AddressKey>,
+    period_begun: Option<Instant>,
+}
+
+struct Activity {
+    origin: Origin,
+    /// The blobs offered in this period, and in the one before.
+    sent: [Usage; 2],
+    /// The bytes stored since the newest census began, and those before it that no finished one has counted.
+    added: [u64; 2],
+    pending: u64,
+}
+
+/// A sender, as operators see it.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct SenderInfo {
+    /// The digest under which its blobs are stored.
+    pub key: SenderKey,
+    /// Where its last blob came from, if this node remembers.
+    pub origin: Option<Origin>,
+    /// What it held at the last census.
+    pub stored: Usage,
+    /// What it has offered to this node in the last five to ten minutes.
+    pub sent: Usage,
+}
+
+impl Activity {
+    fn uncounted(&self) -> u64 {
+        self.added[0] + self.added[1] + self.pending
+    }
+}
+
+impl Table {
+    pub fn held_by(&self, sender: SenderKey) -> u64 {
+        self.counted.get(&sender).map_or(0, |usage| usage.bytes) + self.uncounted(sender)
+    }
+
+    pub fn uncounted(&self, sender: SenderKey) -> u64 {
+        self.active.get(&sender).map_or(0, Activity::uncounted)
+    }
+
+    pub fn held_at(&self, address: AddressKey) -> u64 {
+        self.addresses.get(&address) as u64
+    }
+
+    /// Counts a blob that is about to be stored or refused.
+    pub fn begin(&mut self, sender: SenderKey, origin: Origin, charge: u64, now: Instant) {
+        self.advance(now);
+        if self.active.len() >= MAX_ACTIVE && !self.active.contains_key(&sender) {
+            let counted = &self.counted;
+            keep_heaviest(&mut self.active, MAX_ACTIVE / 2, |sender, activity| {
+                counted.get(sender).map_or(0, |usage| usage.bytes) + activity.uncounted() + activity.sent[0].bytes
+            });
+            self.sum_addresses();
+        }
+        let new = || Activity { origin: origin.clone(), sent: Default::default(), added: [0; 2], pending: 0 };
+        let activity = self.active.entry(sender).or_insert_with(new);
+        if activity.origin.address != origin.address {
+            let held = (self.counted.get(&sender).map_or(0, |usage| usage.bytes) + activity.uncounted()) as usize;
+            self.addresses.subtract(&activity.origin.address, held);
+        }
+        self.addresses.add(origin.address, charge as usize);
+        activity.origin = origin;
+        activity.sent[0] = activity.sent[0].plus(charge);
+        activity.pending += charge;
+        self.pending += charge;
+    }
+
+    pub fn end(&mut self, sender: SenderKey, charge: u64, is_stored: bool) {
+        let stored = if is_stored { charge } else { 0 };
+        self.pending -= charge;
+        self.used += stored;
+        if let Some(activity) = self.active.get_mut(&sender) {
+            activity.pending = activity.pending.saturating_sub(charge);
+            activity.added[0] += stored;
+            self.addresses.subtract(&activity.origin.address, (charge - stored) as usize);
+        }
+    }
+
+    pub fn begin_census(&mut self) {
+        self.active.values_mut().for_each(|activity| activity.added = [0, activity.added[0] + activity.added[1]]);
+    }
+
+    /// Takes the result of a census, and forgets the senders that hold nothing and have gone quiet.
+    pub fn end_census(&mut self, counted: BySender<Usage>, now: Instant) {
+        self.advance(now);
+        self.active.retain(|sender, activity| {
+            activity.added[1] = 0;
+            counted.contains_key(sender) || activity.uncounted() > 0 || activity.sent != [Usage::default(); 2]
+        });
+        self.counted = counted;
+        self.sum_addresses();
+    }
+
+    /// Returns the `most` senders that hold most, and as many of those that send most.
+    pub fn heaviest(&self, most: usize) -> Vec<SenderInfo> {
+        let mut senders = self.counted.clone();
+        let mut sending: BySender<_> =
+            self.active.iter().map(|(key, active)| (*key, active.sent[0] + active.sent[1])).collect();
+        keep_heaviest(&mut senders, most, |_, usage| usage.bytes);
+        keep_heaviest(&mut sending, most, |_, usage| usage.bytes);
+        senders.extend(sending);
+        let info = |key| {
+            let active = self.active.get(&key);
+            SenderInfo {
+                key,
+                origin: active.map(|active| active.origin.clone()),
+                stored: self.counted.get(&key).copied().unwrap_or_default(),
+                sent: active.map(|active| active.sent[0] + active.sent[1]).unwrap_or_default(),
+            }
+        };
+        senders.into_keys().map(info).collect()
+    }
+
+    fn sum_addresses(&mut self) {
+        self.addresses = KeyCounts::default();
+        for (sender, activity) in &self.active {
+            self.addresses.add(activity.origin.address, self.held_by(*sender) as usize);
+        }
+    }
+
+    fn advance(&mut self, now: Instant) {
+        let age = now.saturating_duration_since(*self.period_begun.get_or_insert(now));
+        if age >= PERIOD {
+            self.period_begun = Some(now);
+            for Activity { sent, .. } in self.active.values_mut() {
+                *sent = [Usage::default(), if age < 2 * PERIOD { sent[0] } else { Usage::default() }];
+            }
+        }
+    }
+}
+
+/// Removes all but the `most` heaviest senders.
+pub fn keep_heaviest<T>(senders: &mut BySender<T>, most: usize, weight: impl Fn(&SenderKey, &T) -> u64) {
+    let Some(last_removed) = senders.len().checked_sub(most + 1) else { return };
+    let mut ranks: Vec<_> = senders.iter().map(|(sender, value)| (weight(sender, value), *sender)).collect();
+    let (_, threshold, _) = ranks.select_nth_unstable(last_removed);
+    senders.retain(|sender, value| (weight(sender, value), *sender) > *threshold);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::IpAddr;
+
+    use super::*;
+
+    #[test]
+    fn a_flood_of_senders_takes_bounded_memory_and_does_not_hide_the_heaviest() {
+        let (mut table, now) = (Table::default(), Instant::now());
+        let origin = Origin { address: IpAddr::from([192, 0, 2, 1]).into(), key: None, subject: None };
+        for number in 0..2 * MAX_ACTIVE as u128 {
+            let (sender, charge) = (SenderKey(number.to_be_bytes()), if number == 0 { 9000 } else { 600 });
+            table.begin(sender, origin.clone(), charge, now);
+            table.end(sender, charge, true);
+        }
+        assert!(table.active.len() <= MAX_ACTIVE);
+        assert_eq!(table.heaviest(1)[0].sent, Usage { blobs: 1, bytes: 9000 });
+        table.begin_census();
+        table.end_census(BySender::default(), now + 2 * PERIOD);
+        assert!(table.active.is_empty() && table.addresses.is_empty());
+    }
+}

@@ -1,0 +1,70 @@
+//! Reads what each sender has stored.
+
+use bytes::Bytes;
+
+use super::entries::{Message, decode_message};
+use super::layout::{decode_mailbox_usage, decode_message_key, decode_usage, message_key};
+use super::{MAX_MESSAGES, MAX_USAGE_ENTRIES, UsageCursor};
+use crate::domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
+use crate::store::StoreError;
+use crate::store::stage::{Family, Scan, prefix_end};
+
+/// How much the senders of some mailboxes have stored in them.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct SenderPage {
+    /// The counts of this part; there may be none.
+    pub counts: Vec<(MailboxKey, SenderKey, Usage)>,
+    /// Where the next part begins; `None` after the last.
+    pub next: Option<UsageCursor>,
+}
+
+/// Some of the blobs of one sender in one mailbox.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct SentPage {
+    /// The message and the charge of each; there may be none.
+    pub blobs: Vec<(MessageKey, u64)>,
+    /// The message after which the next part begins; `None` after the last.
+    pub next: Option<MessageKey>,
+}
+
+pub(super) fn page(database: &dyn Scan, from: Option<UsageCursor>) -> Result<SenderPage, StoreError> {
+    let mut page = SenderPage::default();
+    database.scan(Family::Usage, &from.map(|cursor| cursor.0).unwrap_or_default(), None, &mut |key, value| {
+        if page.counts.len() == MAX_USAGE_ENTRIES {
+            page.next = Some(UsageCursor(Bytes::copy_from_slice(key)));
+            return Ok(false);
+        }
+        let Some((mailbox, sender)) = key.split_first_chunk() else { return Ok(true) };
+        let count = match sender.try_into() {
+            Ok(sender) => Some((SenderKey(sender), decode_usage(value)?)),
+            Err(_) => decode_mailbox_usage(value)?.first_sender,
+        };
+        page.counts.extend(count.map(|(sender, usage)| (MailboxKey(*mailbox), sender, usage)));
+        Ok(true)
+    })?;
+    Ok(page)
+}
+
+pub(super) fn sent_by(
+    database: &dyn Scan,
+    mailbox: MailboxKey,
+    sender: SenderKey,
+    after: Option<MessageKey>,
+) -> Result<SentPage, StoreError> {
+    let start = after.map_or_else(|| mailbox.0.to_vec(), |after| [&message_key(mailbox, after)[..], &[0]].concat());
+    let (mut page, mut scanned) = (SentPage::default(), 0);
+    database.scan(Family::Messages, &start, prefix_end(&mailbox.0).as_deref(), &mut |key, value| {
+        let (_, message) = decode_message_key(key)?;
+        if let Message::Live(live) = decode_message(value)?
+            && live.from == sender
+        {
+            page.blobs.push((message, live.charge));
+        }
+        scanned += 1;
+        page.next = (scanned == MAX_MESSAGES).then_some(message);
+        Ok(page.next.is_none())
+    })?;
+    Ok(page)
+}
