@@ -49,6 +49,7 @@ mod open_files;
 mod ports;
 mod problems;
 mod process;
+mod record_count;
 mod record_sweep;
 mod reload;
 mod replaced_relays;

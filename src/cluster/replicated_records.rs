@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::BoxStream;
+use futures::{StreamExt, TryFutureExt};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
@@ -39,6 +39,12 @@ pub use subscribers::{PUSHES, SUBSCRIPTION};
 
 /// The kind of the records that are recovery proofs. Their id is the hash of a key in hexadecimal.
 pub const RECOVERY_PROOF: &str = "recovery";
+
+/// The kind of the records with the push tokens of a vault, as a JSON array. Their id is that of the vault.
+pub const PUSH_TOKENS: &str = "push_tokens";
+
+/// The longest value of a record that only marks a removal.
+const BLANK_BYTES: usize = 2;
 
 /// The kinds of records that are [copied](super::copies) to federated clusters.
 pub(super) const COPIED: [&str; 2] = [SUBSCRIPTION, RECOVERY_PROOF];
@@ -114,7 +120,11 @@ impl ReplicatedRecords {
 
     /// Like [`ReplicatedRecords::store`], for a record that a federated cluster has sent.
     pub(super) async fn store_copy(&self, record: &SharedRecord, from: &ClusterName) -> Result<(), StoreError> {
-        self.store_from(Some(from), record, &[]).await.map(drop)
+        match self.store_from(Some(from), record, &[]).await {
+            // The key bindings behind it must still arrive. The next comparison brings the record again.
+            Ok(_) | Err(StoreError::DiskFull) => Ok(()),
+            Err(error) => Err(error),
+        }
     }
 
     async fn store_from(
@@ -123,6 +133,7 @@ impl ReplicatedRecords {
         record: &SharedRecord,
         gone: &[StoreId],
     ) -> Result<bool, StoreError> {
+        self.check_room(record).await?;
         self.merge(record).await?;
         if COPIED.contains(&record.kind.as_str()) {
             self.copy_queues.add(|| Row::Replicated(record.clone()), from, time::now());
@@ -309,7 +320,7 @@ impl ReplicatedRecords {
         let Some(record) = offered.record else {
             return reply::Body::Failed("no record".to_owned());
         };
-        match self.merge(&record).await {
+        match self.check_room(&record).and_then(|()| self.merge(&record)).await {
             Ok(()) => reply::Body::Done(Default::default()),
             Err(error) => reply::Body::Failed(error.to_string()),
         }
@@ -357,6 +368,17 @@ impl ReplicatedRecords {
                 return Ok(());
             }
         }
+    }
+
+    /// Keeps what clients add out of the disk's reserve. They can still renew and remove what they have.
+    async fn check_room(&self, record: &SharedRecord) -> Result<(), StoreError> {
+        let bytes = record.value.len();
+        let is_essential = !COPIED.contains(&record.kind.as_str());
+        if bytes <= BLANK_BYTES || self.records.admits(bytes, is_essential) {
+            return Ok(());
+        }
+        let known = self.fetch_here(&record.kind, &record.id).await?;
+        if known.is_some_and(|known| known.value.len() >= bytes) { Ok(()) } else { Err(StoreError::DiskFull) }
     }
 
     async fn read(&self, key: &[u8]) -> Result<Option<SharedRecord>, StoreError> {
@@ -415,7 +437,8 @@ pub fn hash(kind: &str, id: &str) -> KeyHash {
 }
 
 /// The prefix of the keys of all records of a kind.
-pub(super) fn prefix_of_kind(kind: &str) -> Bytes {
+#[must_use]
+pub fn prefix_of_kind(kind: &str) -> Bytes {
     row(kind, "")
 }
 

@@ -8,6 +8,7 @@ use std::time::Instant;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use super::refusal::BlobRefusal;
 use crate::cluster::Cluster;
 use crate::cluster::federation_api::FederationClient;
 use crate::config::{Config, Limits, MailboxConfig, Service};
@@ -159,6 +160,15 @@ impl Context {
         if let Some(left_out) = self.log.lock().pass(work, Instant::now()) {
             tracing::error!(%error, work, left_out, "mailbox store operation failed");
         }
+    }
+
+    /// Returns the refusal for a client whose record was not stored, and logs a failure of the store.
+    pub fn record_refused(&self, work: &'static str, error: &StoreError) -> BlobRefusal {
+        if *error == StoreError::DiskFull {
+            return BlobRefusal::DiskFull;
+        }
+        self.store_failed(work, error);
+        BlobRefusal::StoreFailed
     }
 
     /// Logs a store error that a named loop survives.

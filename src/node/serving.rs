@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 
 use super::problems::store::StoreCheck;
+use super::record_count::RecordCounter;
 use super::start::Start;
 use super::stores::Stores;
 use super::{Node, StartError, database, settings};
@@ -117,7 +118,10 @@ impl Start<'_> {
         dismissals: Arc<dyn Dismissals>,
     ) {
         let store_check = StoreCheck { stores: stores.clone(), metrics: self.metrics.clone() };
+        let records = RecordCounter::new(stores.records.clone(), self.metrics.clone());
+        self.supervisor.spawn_until_stopped("record count", records.clone().run());
         let parts = AdminParts {
+            records,
             config: self.config.clone(),
             settings: self.settings.clone(),
             listen: node.public,

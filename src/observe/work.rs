@@ -95,7 +95,8 @@ kinds_of_work! {
     Blobs = "blobs", "blobs are not stored", Own, [OF_STORE, OF_ROOM];
     Deliveries = "deliveries", "blobs cannot be read for their recipients", Own, [OF_STORE];
     Acknowledgments = "acknowledgments", "acknowledgments are not stored", Own, [OF_STORE];
-    Records = "records", "purges, recovery proofs, subscriptions or lists of devices are not stored", Own, [OF_STORE];
+    Records = "records", "purges, recovery proofs, subscriptions or lists of devices are not stored", Own,
+        [OF_STORE, &[Kind::DiskFull]];
     Reservations = "reservations", "libp2p peers get no reservations", Own, [];
     Registrations = "registrations", "registrations or profiles of libp2p peers are not stored", Own, [&[Kind::DiskFailing]];
     Allocations = "allocations", "TURN clients get no allocations", Own, [];

@@ -70,6 +70,9 @@ pub enum StoreError {
         /// Its limit.
         max_bytes: usize,
     },
+    /// A record of a client does not fit above the reserve of the disk.
+    #[error("less than RELAY_DISK_RESERVE_BYTES is free on the disk")]
+    DiskFull,
     /// Another process (or another part of this one) has the directory open.
     #[error(
         "{path} is in use by another process; stop that process, or choose another data directory with RELAY_DATA_DIR"

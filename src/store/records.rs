@@ -152,6 +152,12 @@ pub trait Records: Send + Sync {
     /// Not atomic as a whole: after an error, some of them may be deleted.
     async fn sweep(&self, now: Millis, limit: usize) -> Result<usize, StoreError>;
 
+    /// Whether a client's record of this size fits above the disk's reserve; if so, it counts as written. One that
+    /// `is_essential` for connecting may also take from a small part of the reserve.
+    fn admits(&self, _bytes: usize, _is_essential: bool) -> bool {
+        true
+    }
+
     /// Puts a record and replaces any existing one.
     async fn put(&self, key: Bytes, record: Record, now: Millis) -> Result<(), StoreError> {
         self.apply(vec![Write::Put { key, record }], now).await.map(|_| ())

@@ -79,6 +79,14 @@ fn store_lines(node: &NodeStatusResponse) -> Lines {
         lines.push(("backend", format!("{} ({}), durability {}{age}", store.backend, store.id, store.durability)));
         lines.extend(store.moving_in.as_ref().map(|progress| ("moving in", describe_move(progress))));
     }
+    if !node.records.is_empty() {
+        let kinds = node.records.iter().map(|kind| format!("{} {} ({})", kind.count, kind.kind, bytes(kind.bytes)));
+        lines.push(("records", kinds.collect::<Vec<_>>().join(", ")));
+    }
+    if node.transit_bytes_max > 0 {
+        let (used, limit) = (bytes(node.transit_bytes), bytes(node.transit_bytes_max));
+        lines.push(("in transit", format!("{used} of {limit}, {} transfers wait", node.transit_waiting)));
+    }
     if !is_readable {
         lines.push(("store", node.store_error.clone()));
     }

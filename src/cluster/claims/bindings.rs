@@ -92,6 +92,12 @@ impl Bindings {
         Self { records }
     }
 
+    /// Whether the disk has room for one more binding.
+    #[must_use]
+    pub fn admits(&self, principal: &Principal) -> bool {
+        self.records.admits(principal.name.len(), true)
+    }
+
     /// The binding of `principal`, if this node has one.
     ///
     /// # Errors

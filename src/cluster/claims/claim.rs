@@ -75,12 +75,13 @@ impl Claims {
         let known = self.key_here(principal).await.inspect_err(|error| self.log_store(error));
         let is_unknown_here = known == Ok(None);
         let has_other_key = known.is_ok_and(|known| known.is_some_and(|key| key != proof.key));
+        let has_room = !(may_bind && is_unknown_here) || self.inner.bindings.admits(principal);
         let claim = proto::Claim {
             principal: Some(convert::principal(principal)),
             key: proof.key.clone(),
             nonce: proof.nonce.clone(),
             nonce_until_ms: proof.nonce_until.0,
-            may_bind: may_bind && !has_other_key,
+            may_bind: may_bind && has_room && !has_other_key,
             // All retries have the same id, so that a node that has recorded the nonce for this claim grants it again.
             attempt: rand::random::<[u8; 16]>().to_vec().into(),
         };
@@ -92,6 +93,7 @@ impl Claims {
                 Err(ClaimError::Unavailable) if begun.elapsed() < RETRY_TIMEOUT => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
+                Err(ClaimError::Unbound) if !has_room => return Err(ClaimError::Unavailable),
                 Err(error) => return Err(error),
                 Ok(verdict) => {
                     if is_unknown_here {

@@ -67,6 +67,7 @@ use crate::vault::VaultService;
 
 pub use dismiss::{DismissError, Dismissals, Dismissed};
 pub use settings::Settings;
+pub use status::RecordCounts;
 
 use auth::Auth;
 use proto::admin_server::AdminServer;
@@ -125,6 +126,8 @@ pub struct AdminParts {
     pub store: Result<Arc<RocksStore>, &'static str>,
     /// The full compactions of the node's files.
     pub compactions: Arc<Rounds>,
+    /// Counts the records of the node's store.
+    pub records: Arc<dyn RecordCounts>,
     /// Brings the problems of the node's store up to date.
     pub check_store: Arc<dyn Fn() + Send + Sync>,
     /// Describes the node's store.

@@ -3,13 +3,22 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use async_trait::async_trait;
+
 use super::drain::phase;
-use super::proto::{ClusterStatusResponse, NodeStatusResponse};
+use super::proto::{ClusterStatusResponse, NodeStatusResponse, RecordCount};
 use super::service::Service;
 use crate::turn::TurnServer;
 
 /// Time-out for reading what the store holds. If the disk hangs, operators need the rest of the status.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Counts the records of a store.
+#[async_trait]
+pub trait RecordCounts: Send + Sync {
+    /// Returns the latest counts by kind, or none if they are unknown.
+    async fn counts(&self) -> Vec<RecordCount>;
+}
 
 impl Service {
     /// Returns the state of this node.
@@ -22,6 +31,7 @@ impl Service {
             Ok(Err(error)) => (Default::default(), error.to_string()),
             Err(_) => (Default::default(), "the store does not answer: check the disk or the database".to_owned()),
         };
+        let records = if store_error.is_empty() { parts.records.counts().await } else { Vec::new() };
         NodeStatusResponse {
             node_id: parts.cluster.me.node.to_string(),
             generation: parts.cluster.me.generation.0,
@@ -40,6 +50,10 @@ impl Service {
             blob_bytes: stored.bytes,
             blob_bytes_max: parts.settings.current().mailbox.total_bytes,
             store_error,
+            records,
+            transit_bytes: gauge(metrics.transit.bytes.get()),
+            transit_bytes_max: gauge(metrics.transit.limit_bytes.get()),
+            transit_waiting: gauge(metrics.transit.waiting.get()),
             store: Some((parts.store_status)()),
             p2p_connections: gauge(metrics.p2p.connections.get()),
             reservations: gauge(metrics.p2p.reservations.get()),

@@ -69,10 +69,7 @@ impl Connections {
         match added {
             Ok(true) => Ok(()),
             Ok(false) => Err(BlobRefusal::TooManyDevices),
-            Err(error) => {
-                self.context.store_failed("device", &error);
-                Err(BlobRefusal::StoreFailed)
-            }
+            Err(error) => Err(self.context.record_refused("device", &error)),
         }
     }
 }

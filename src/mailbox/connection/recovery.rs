@@ -72,10 +72,7 @@ impl Connections {
                     }
                     Outcome::answer(acknowledgment(&id, Status::Stored))
                 }
-                Err(error) => {
-                    this.context.store_failed("recovery", &error);
-                    this.failed(&session, &id, BlobRefusal::StoreFailed)
-                }
+                Err(error) => this.failed(&session, &id, this.context.record_refused("recovery", &error)),
             }
         });
     }

@@ -32,6 +32,9 @@ impl LocalStore {
         if known.is_none() && self.records.scan(&prefix, None, MAX_DEVICES, now).await?.len() >= MAX_DEVICES {
             return Ok(false);
         }
+        if known.is_none() && !self.records.admits(key.len(), false) {
+            return Err(StoreError::DiskFull);
+        }
         self.records.put(key, Record::until(Bytes::new(), now.plus(ttl + MARGIN)), now).await?;
         Ok(true)
     }

@@ -141,10 +141,7 @@ impl WebPush {
     pub async fn set(&self, mailbox: MailboxKey, subscription: Option<&PushSubscription>) -> Result<(), BlobRefusal> {
         let stored = self.subscriptions.set(mailbox, subscription).await;
         self.context.metrics.work.record(Work::Records, &stored);
-        stored.map_err(|error| {
-            self.context.store_failed("push subscription", &error);
-            BlobRefusal::StoreFailed
-        })
+        stored.map_err(|error| self.context.record_refused("push subscription", &error))
     }
 
     /// Schedules a push for a blob that a client has just stored here.

@@ -75,7 +75,7 @@ pub use offload::OffloadMetrics;
 pub use p2p::P2pMetrics;
 pub use postgres::{DurabilityLevel, PostgresMetrics};
 pub use sampled::Sampled;
-pub use store::StoreMetrics;
+pub use store::{RecordLabel, StoreMetrics};
 pub use transit::TransitMetrics;
 pub use turn::{DirectionLabel, TurnMetrics};
 pub use vault::VaultMetrics;

@@ -2,9 +2,17 @@
 
 use std::time::Duration;
 
+use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::registry::Registry;
 
-use super::{Counter, Gauge, Histogram, Sampled, exponential_buckets};
+use super::{Counter, Family, Gauge, Histogram, Sampled, exponential_buckets};
+
+/// The label `kind` of records.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub struct RecordLabel {
+    /// The kind, as `waystation admin status` names it.
+    pub kind: &'static str,
+}
 
 metrics! {
     /// Synced writes of the store, and its disk. Clones share their values.
@@ -18,6 +26,8 @@ metrics! {
         Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
     free_bytes: Sampled = "store_free_bytes", "Free bytes on the disk of the data directory";
     reserve_bytes: Gauge = "store_reserve_bytes", "Bytes that new blobs must leave free on the disk of the data directory";
+    records: Family<RecordLabel, Gauge> = "store_records", "Records in the store, by kind";
+    record_bytes: Family<RecordLabel, Gauge> = "store_record_bytes", "Bytes of their keys and values, by kind";
     deleted_logs: Counter = "store_deleted_logs",
         "Write-ahead logs of the store that another program deleted while it was open";
 }

@@ -14,6 +14,9 @@ use crate::store::{Applied, Record, Records, StoreError, Write};
 /// Records swept in one change, so that it does not delay the changes of others for long.
 const SWEEP_STEP: usize = 256;
 
+/// The disk space of a record besides its value: its key, its index entry, and their copies in the log.
+const OVERHEAD_BYTES: usize = 512;
+
 #[async_trait]
 impl Records for RocksStore {
     async fn get(&self, key: &[u8], now: Millis) -> Result<Option<Record>, StoreError> {
@@ -36,6 +39,11 @@ impl Records for RocksStore {
         let prefix = prefix.to_vec();
         let after = after.map(<[u8]>::to_vec);
         self.read_blocking(move |database| scan(database, &prefix, after.as_deref(), limit, now)).await
+    }
+
+    fn admits(&self, bytes: usize, is_essential: bool) -> bool {
+        let bytes = bytes + OVERHEAD_BYTES;
+        self.reserve.has_room(bytes) || (is_essential && self.reserve.lend(bytes))
     }
 
     async fn sweep(&self, now: Millis, limit: usize) -> Result<usize, StoreError> {

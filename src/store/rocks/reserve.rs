@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
@@ -25,6 +25,8 @@ pub(super) struct Reserve {
     bytes: u64,
     last: Mutex<FreeSpace>,
     has_refused: AtomicBool,
+    /// The bytes of the reserve that were lent since there last was room above it.
+    lent: AtomicU64,
 }
 
 /// The last reading of the free space.
@@ -39,7 +41,13 @@ struct FreeSpace {
 impl Reserve {
     /// Keeps `bytes` free on the disk of `path`.
     pub(super) fn new(path: &Path, bytes: u64) -> Self {
-        Self { path: path.to_owned(), bytes, last: Mutex::default(), has_refused: AtomicBool::new(false) }
+        Self {
+            path: path.to_owned(),
+            bytes,
+            last: Mutex::default(),
+            has_refused: AtomicBool::new(false),
+            lent: AtomicU64::new(0),
+        }
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -63,10 +71,16 @@ impl Reserve {
                 u64::MAX
             }
         });
-        if !fits {
-            self.has_refused.store(true, Ordering::Relaxed);
+        match fits {
+            true => self.lent.store(0, Ordering::Relaxed),
+            false => self.has_refused.store(true, Ordering::Relaxed),
         }
         fits
+    }
+
+    /// Whether this many bytes fit into a sixteenth of the reserve. New users need that to fetch what fills the disk.
+    pub(super) fn lend(&self, bytes: usize) -> bool {
+        self.lent.fetch_add(bytes as u64, Ordering::Relaxed) < self.bytes / 16
     }
 
     /// Whether any bytes did not fit since the last call.
@@ -93,6 +107,12 @@ impl FreeSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_sixteenth_of_the_reserve_is_lent() {
+        let reserve = Reserve::new(Path::new("."), 16_000);
+        assert_eq!((0..100).filter(|_| reserve.lend(100)).count(), 10);
+    }
 
     #[test]
     fn admitted_bytes_are_subtracted_until_the_next_reading() {

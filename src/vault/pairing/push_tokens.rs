@@ -11,6 +11,7 @@ use serde_json::json;
 
 use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse};
+use crate::cluster::replicated_records::PUSH_TOKENS;
 use crate::domain::clock::Millis;
 use crate::domain::ids::VaultId;
 use crate::wire::dcp::push_token::PushToken;
@@ -22,8 +23,6 @@ pub const PUSH_TOKEN_TTL: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// Most tokens of one vault; the one with the oldest registration is replaced.
 pub const MAX_PUSH_TOKENS: usize = 8;
-
-const PUSH_TOKENS: &str = "push_tokens";
 
 #[derive(Serialize, Deserialize)]
 struct StoredToken {

@@ -1,0 +1,94 @@
+//! Counts the records of the node's store by kind, for its metrics and its status.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::load::gauge;
+use crate::cluster::replicated_records::{RECOVERY_PROOF, SUBSCRIPTION, prefix_of_kind};
+use crate::edge::admin::RecordCounts;
+use crate::edge::admin::proto::RecordCount;
+use crate::observe::metrics::{Metrics, RecordLabel};
+use crate::runtime::rounds::Rounds;
+use crate::runtime::time;
+use crate::store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
+
+/// A count reads all records. The next one follows after this many times as long as it took, if an operator asks.
+const PAUSE_FACTOR: u32 = 20;
+
+/// Otherwise it follows after this many times as long, and no sooner than after [`MIN_INTERVAL`].
+const INTERVAL_FACTOR: u32 = 500;
+const MIN_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How long a status waits for a new count.
+const TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The task that counts, and its last result.
+pub struct RecordCounter {
+    records: Arc<dyn Records>,
+    metrics: Arc<Metrics>,
+    rounds: Rounds,
+    counts: Mutex<Vec<RecordCount>>,
+}
+
+impl RecordCounter {
+    pub fn new(records: Arc<dyn Records>, metrics: Arc<Metrics>) -> Arc<Self> {
+        Arc::new(Self { records, metrics, rounds: Rounds::default(), counts: Mutex::default() })
+    }
+
+    /// Runs forever.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            let took = self.rounds.run(async { self.count().await.inspect_err(|_| self.forget()) }).await;
+            // A store that has failed slowly may be back soon.
+            let took = if self.counts.lock().is_empty() { Duration::ZERO } else { took };
+            tokio::time::sleep(took * PAUSE_FACTOR).await;
+            self.rounds.next(MIN_INTERVAL.max(took * INTERVAL_FACTOR)).await;
+        }
+    }
+
+    async fn count(&self) -> Result<(), StoreError> {
+        let kinds = [
+            ("bindings", Bytes::from(RecordKind::Binding.prefix())),
+            ("proofs", prefix_of_kind(RECOVERY_PROOF)),
+            ("subscriptions", prefix_of_kind(SUBSCRIPTION)),
+            ("other", Bytes::new()),
+        ];
+        let mut counts = kinds.each_ref().map(|(kind, _)| RecordCount { kind: (*kind).to_owned(), count: 0, bytes: 0 });
+        let mut after = None::<Bytes>;
+        loop {
+            let page = self.records.scan(b"", after.as_deref(), MAX_PAGE_RECORDS, time::now()).await?;
+            let Some((last, _)) = page.last() else { break };
+            after = Some(last.clone());
+            for (key, record) in &page {
+                if let Some(at) = kinds.iter().position(|(_, prefix)| key.starts_with(prefix)) {
+                    counts[at].count += 1;
+                    counts[at].bytes += (key.len() + record.value.len()) as u64;
+                }
+            }
+        }
+        for ((kind, _), counted) in kinds.into_iter().zip(&counts) {
+            self.metrics.store.records.get_or_create(&RecordLabel { kind }).set(gauge(counted.count));
+            self.metrics.store.record_bytes.get_or_create(&RecordLabel { kind }).set(gauge(counted.bytes));
+        }
+        *self.counts.lock() = counts.into();
+        Ok(())
+    }
+
+    fn forget(&self) {
+        self.counts.lock().clear();
+        self.metrics.store.records.clear();
+        self.metrics.store.record_bytes.clear();
+    }
+}
+
+#[async_trait]
+impl RecordCounts for RecordCounter {
+    async fn counts(&self) -> Vec<RecordCount> {
+        self.rounds.refresh(Duration::ZERO, TIMEOUT).await;
+        self.counts.lock().clone()
+    }
+}
