@@ -29,6 +29,7 @@
 
 mod agreements;
 mod backup_space;
+mod blocks;
 mod closed_ports;
 mod compaction;
 mod data_dir;

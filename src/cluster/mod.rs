@@ -53,6 +53,7 @@ use crate::domain::placement::KeyHash;
 use crate::observe::metrics::Metrics;
 use crate::runtime::backoff::Backoff;
 use crate::runtime::supervisor::Supervisor;
+use crate::security::blocklist::Blocklist;
 use crate::store::{Record, Records, StoreError};
 
 use claims::Claims;
@@ -179,6 +180,12 @@ impl Cluster {
         self.links.clear();
         self.federation.clear();
         self.claims.clear();
+    }
+
+    /// What the operators of this cluster have blocked.
+    #[must_use]
+    pub fn blocklist(&self) -> &Arc<Blocklist> {
+        &self.records.blocks.list
     }
 
     /// The current view of the live nodes.

@@ -4,6 +4,7 @@
 //! look-up by id asks this node and the owners, and all other nodes if none of them has it; a look-up by tag asks the
 //! nodes that the index lists for it. Nodes that share a store count as one, and never ask each other.
 
+mod blocks;
 mod moves;
 mod subscribers;
 mod tags;
@@ -34,6 +35,7 @@ use crate::domain::placement::KeyHash;
 use crate::observe::log_limiter;
 use crate::runtime::time;
 use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
+pub use blocks::{BLOCK, Blocks, MAX_BLOCKS};
 use subscribers::Subscribers;
 pub use subscribers::{PUSHES, SUBSCRIPTION};
 
@@ -71,6 +73,8 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// A node's replicated records. Clones share them.
 #[derive(Clone)]
 pub struct ReplicatedRecords {
+    /// The blocks of operators.
+    pub blocks: Arc<Blocks>,
     me: NodeRun,
     view: watch::Receiver<Arc<View>>,
     links: Links,
@@ -96,6 +100,7 @@ impl ReplicatedRecords {
             index,
             records,
             lagging: Arc::default(),
+            blocks: Arc::default(),
             subscribers: Arc::default(),
             copy_queues,
         }
@@ -277,6 +282,20 @@ impl ReplicatedRecords {
         }
     }
 
+    /// Passes all of this node's records of that kind to `visit`.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn for_each_here(&self, kind: &str, mut visit: impl FnMut(SharedRecord)) -> Result<(), StoreError> {
+        let mut after = None::<Bytes>;
+        loop {
+            let page = self.records.scan(&row(kind, ""), after.as_deref(), usize::MAX, time::now()).await?;
+            let Some((last, _)) = page.last() else { return Ok(()) };
+            after = Some(last.clone());
+            page.iter().filter_map(|(_, row)| decode(row)).for_each(&mut visit);
+        }
+    }
+
     /// The records of that kind and tag on all nodes: the newest version of each, ordered by id.
     ///
     /// # Errors
@@ -346,6 +365,7 @@ impl ReplicatedRecords {
         let key = row(&record.kind, &record.id);
         let expires = Millis(record.expires_ms);
         self.subscribers.note(record);
+        self.blocks.note(record);
         loop {
             let known = self.records.get(&key, time::now()).await?;
             if known.as_ref().and_then(decode).is_some_and(|known| known.version >= record.version) {
@@ -374,7 +394,7 @@ impl ReplicatedRecords {
     async fn check_room(&self, record: &SharedRecord) -> Result<(), StoreError> {
         let bytes = record.value.len();
         let is_essential = !COPIED.contains(&record.kind.as_str());
-        if bytes <= BLANK_BYTES || self.records.admits(bytes, is_essential) {
+        if bytes <= BLANK_BYTES || record.kind == BLOCK || self.records.admits(bytes, is_essential) {
             return Ok(());
         }
         let known = self.fetch_here(&record.kind, &record.id).await?;

@@ -8,6 +8,7 @@
 pub mod accept;
 pub mod admin;
 pub mod auth;
+mod blocked;
 pub mod body;
 pub mod client;
 pub mod cors;
@@ -30,8 +31,8 @@ mod wire;
 
 use std::net::IpAddr;
 use std::num::NonZeroU32;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use parking_lot::Mutex;
@@ -45,6 +46,7 @@ use crate::runtime::budget::Budget;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::address::AddressKey;
 use crate::security::admission::Admission;
+use crate::security::blocklist::Blocklist;
 use crate::security::proxies::TrustedProxies;
 use refusal::Refused;
 
@@ -66,6 +68,7 @@ struct Inner {
     started: Instant,
     /// The current value of [`EdgeSettings::messages_per_minute`], or zero.
     message_rate: AtomicU32,
+    blocklist: OnceLock<Arc<Blocklist>>,
 }
 
 /// The parts of an [`Edge`].
@@ -93,7 +96,9 @@ impl Edge {
         let warnings = Mutex::new(LogLimiter::once_a_minute());
         let started = Instant::now();
         let message_rate = parts.settings.messages_per_minute.map_or(0, NonZeroU32::get).into();
-        Self { inner: Arc::new(Inner { parts, stop, http, warnings, started, message_rate }) }
+        Self {
+            inner: Arc::new(Inner { parts, stop, http, warnings, started, message_rate, blocklist: OnceLock::new() }),
+        }
     }
 
     /// Applies reloaded rates and quotas.
@@ -101,6 +106,16 @@ impl Edge {
         self.admission.set_address_limits(config.limits.address_max_connections, config.limits.address_rate);
         self.admission.set_fair(config.fair_sharing);
         self.inner.message_rate.store(config.limits.connection_rate.get(), Ordering::Relaxed);
+    }
+
+    /// Refuses the clients on this list from now on. The port opens before the store that has it.
+    pub fn use_blocklist(&self, list: Arc<Blocklist>) {
+        self.inner.blocklist.get_or_init(|| list);
+    }
+
+    /// The blocks, if there are any.
+    fn blocks(&self) -> Option<&Blocklist> {
+        self.inner.blocklist.get().map(Arc::as_ref).filter(|list| !list.is_empty())
     }
 
     fn message_rate(&self) -> Option<NonZeroU32> {

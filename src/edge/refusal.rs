@@ -12,6 +12,7 @@ refusals! {
         RateLimit = "rate_limit", "RELAY_ADDRESS_RATE_LIMIT";
         TooBig = "too_big", "RELAY_MAX_MESSAGE_SIZE";
         MetricsToken = "metrics_token", "RELAY_METRICS_TOKEN", "RELAY_METRICS_TOKEN_FILE";
+        Blocked = "blocked";
         ServiceDisabled = "service_disabled", "RELAY_SERVICES";
     }
 }
@@ -22,6 +23,7 @@ refusals! {
         Normal = "normal";
         Idle = "idle";
         Restart = "restart";
+        Blocked = "blocked";
         Policy = "policy";
         Protocol = "protocol";
         ProtocolError = "protocol_error";

@@ -11,6 +11,7 @@ mod ticker;
 
 use std::future::Future;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -66,6 +67,7 @@ pub struct Socket {
     /// Metric label of the reason to close, if the close code does not determine it.
     cause: Option<Closed>,
     traffic: Traffic,
+    address: IpAddr,
     edge: Edge,
     /// The connection's permits, held until it ends.
     _permits: Box<dyn Send>,
@@ -102,6 +104,7 @@ impl Socket {
     /// are dropped when the connection ends.
     pub fn new(
         edge: Edge,
+        address: IpAddr,
         stream: listener::Socket,
         already_read: Vec<u8>,
         outbox: Outbox,
@@ -134,6 +137,7 @@ impl Socket {
             phase: Phase::Open,
             cause: None,
             traffic: Traffic::default(),
+            address,
             edge,
             _permits: permits,
             _counted: counted,

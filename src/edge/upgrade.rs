@@ -168,7 +168,15 @@ impl PendingUpgrade {
         let protocol = build(self.client, outbox.clone());
         let read = read.to_vec();
         let supervisor = self.edge.supervisor.clone();
-        supervisor.spawn_unboxed(Socket::new(self.edge, stream, read, outbox, protocol, self.permits));
+        supervisor.spawn_unboxed(Socket::new(
+            self.edge,
+            self.client.address,
+            stream,
+            read,
+            outbox,
+            protocol,
+            self.permits,
+        ));
     }
 }
 

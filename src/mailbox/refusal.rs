@@ -28,6 +28,7 @@ refusals! {
         TokenIsId = "token_is_id";
         /// No node could say who owns a name.
         Unavailable = "unavailable";
+        Blocked = "blocked";
         /// The connections of the address run short, and the client holds more than are left.
         FairShare = "fair_share", "RELAY_ADDRESS_MAX_CONNECTIONS";
     }
@@ -125,6 +126,7 @@ impl From<HandshakeRefusal> for Reason {
             Why::KeyMismatch | Why::TokenIsId => Self::NotOwner,
             Why::NonceReused => Self::NonceReused,
             Why::FairShare => Self::RateLimited,
+            Why::Blocked => Self::Blocked,
             Why::Unavailable => Self::Unavailable,
         }
     }

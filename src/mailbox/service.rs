@@ -179,6 +179,11 @@ impl MailboxService {
         }
     }
 
+    /// Has each connection check whether it is blocked.
+    pub fn end_blocked(&self) {
+        self.inner.context.alarm.wake();
+    }
+
     /// Ends the drain.
     pub fn undrain(&self) {
         self.inner.context.draining.store(false, Ordering::Relaxed);

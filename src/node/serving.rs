@@ -75,6 +75,7 @@ impl Start<'_> {
         turn: Option<TurnCredentialsSettings>,
     ) -> Result<(), StartError> {
         let config = self.config;
+        http.edge.use_blocklist(node.cluster.blocklist().clone());
         let start_auth = |auth| Auth::start(auth, &config.outbound_roots, config.limits.tracked_addresses, &http.edge);
         let services = Services {
             edge: http.edge.clone(),

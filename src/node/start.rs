@@ -19,8 +19,8 @@ use super::problems::stand_in::StandIn;
 use super::problems::store::StoreCheck;
 use super::stores::Stores;
 use super::{
-    Node, StartError, backup_space, closed_ports, data_dir, database, database_watch, drain, federation, identity,
-    noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
+    Node, StartError, backup_space, blocks, closed_ports, data_dir, database, database_watch, drain, federation,
+    identity, noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
 };
 use crate::acme::AcmeParts;
 use crate::cluster::membership::{Membership, MembershipConfig, Resolver};
@@ -204,7 +204,11 @@ impl<'a> Start<'a> {
         let cluster = Cluster::start(settings, membership.watch(), stores.records.clone(), metrics, supervisor);
         self.cluster.get_or_init(|| cluster.clone());
         metrics.node.set_store(cluster.store.to_string(), stores.backend());
+        let records = cluster.records.clone();
+        let is_loaded = records.load_blocks().await.is_ok();
+        supervisor.spawn_until_stopped("blocks", async move { records.spread_blocks(is_loaded).await });
         if let Some(turn) = &turn {
+            turn.use_blocklist(cluster.blocklist().clone());
             turn::join(config, turn, &cluster, &membership, supervisor);
         }
         let links = cluster.links.clone();
@@ -309,6 +313,7 @@ impl<'a> Start<'a> {
         if let Ok(store) = stores.blobs_on_disk() {
             supervisor.spawn_quiet_until_stopped(backup_space::watch(config, store));
         }
+        supervisor.spawn_until_stopped("blocked clients", blocks::enforce(node));
         let compaction = Compaction {
             stores: stores.clone(),
             mailbox: node.mailbox.clone(),

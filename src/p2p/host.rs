@@ -137,6 +137,7 @@ impl Host {
         let limits = ConnectionLimits {
             admission: admission.clone(),
             per_peer: p2p.peer_max_connections,
+            blocklist: context.cluster.blocklist().clone(),
             metrics: context.metrics.clone(),
         };
         let (shared_port, handover) = SharedPort::new(tls.as_ref(), context.metrics.clone());
@@ -235,6 +236,15 @@ impl Host {
     #[must_use]
     pub fn disconnect(&self, number: u64) -> bool {
         self.connections.try_close(number)
+    }
+
+    /// Disconnects blocked peers, which ends their reservations and circuits.
+    pub async fn end_blocked(&self) {
+        for open in self.connections.all() {
+            if open.connection.is_blocked(self.context.cluster.blocklist()) {
+                self.connections.close(open.connection.id).await;
+            }
+        }
     }
 
     /// Disconnects peers that have no circuit, until the relay is no longer draining.

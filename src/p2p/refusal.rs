@@ -7,6 +7,7 @@ refusals! {
     pub enum ConnectionRefusal {
         Full = "connections", "RELAY_P2P_MAX_CONNECTIONS";
         AddressFull = "address_connections", "RELAY_P2P_ADDRESS_MAX_CONNECTIONS";
+        Blocked = "blocked";
         PeerFull = "peer", "RELAY_P2P_PEER_MAX_CONNECTIONS";
         AddressRate = "address_rate", "RELAY_P2P_ADDRESS_RATE_LIMIT";
         /// Too many QUIC handshakes are in progress, in all or from the address.

@@ -27,6 +27,14 @@ impl Alarm {
         self.rings.read().cancel();
     }
 
+    /// Ends the present rests, so that each connection has one tick.
+    pub fn wake(&self) {
+        let mut rings = self.rings.write();
+        if !rings.is_cancelled() {
+            std::mem::replace(&mut *rings, self.stop.child_token()).cancel();
+        }
+    }
+
     /// Lets connections rest again.
     pub fn reset(&self) {
         std::mem::replace(&mut *self.rings.write(), self.stop.child_token()).cancel();

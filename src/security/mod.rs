@@ -3,6 +3,7 @@
 pub mod address;
 pub mod address_range;
 pub mod admission;
+pub mod blocklist;
 pub mod certificate;
 pub mod cluster_secret;
 pub mod ed25519;

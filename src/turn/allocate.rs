@@ -77,6 +77,9 @@ impl Server {
     ) -> Result<Option<Attributes>, Failure> {
         let address = AddressKey::from(client.address.ip());
         let user = credentials.user(address, now.wall).ok_or(TurnRefusal::Expired)?;
+        if self.is_blocked(&client, &credentials.username) {
+            return Err(TurnRefusal::Blocked.into());
+        }
         let transport = message.attribute::<RequestedTransport>().map_err(|_| TurnRefusal::BadRequest)?;
         if transport.protocol() != RequestedTransport::UDP {
             return Err(TurnRefusal::Transport.into());

@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::auth::Username;
 use crate::domain::clock::Millis;
 
 use super::allocation::Allocation;
-use super::client::Transport;
+use super::client::{Client, Transport};
 use super::family::Family;
 use super::server::Server;
 use super::socket_io::Io;
@@ -37,6 +38,8 @@ pub enum Selector {
     User(String),
     /// The allocation with this relayed address.
     Relayed(SocketAddr),
+    /// All allocations of blocked users and networks.
+    Blocked,
 }
 
 /// The server has stopped and cannot answer.
@@ -61,13 +64,22 @@ impl Server {
         })
     }
 
+    pub(super) fn is_blocked(&self, client: &Client, username: &str) -> bool {
+        let user = Username::parse(username).map(|name| name.user).filter(|user| !user.is_empty()).unwrap_or(username);
+        self.shared
+            .blocklist
+            .get()
+            .is_some_and(|blocks| blocks.has_user(user) || blocks.has_address(client.address.ip()))
+    }
+
     /// Ends allocations, and returns how many.
     pub(super) fn end_selected(&mut self, which: &Selector, io: &mut impl Io) -> usize {
-        let is_selected = |allocation: &Allocation| match which {
+        let is_selected = |client: &Client, allocation: &Allocation| match which {
+            Selector::Blocked => self.is_blocked(client, &allocation.username),
             Selector::User(user) => allocation.user() == user,
             Selector::Relayed(address) => allocation.relays.iter().flatten().any(|relay| relay.address == *address),
         };
-        let selected = self.allocations.iter().filter(|(_, allocation)| is_selected(allocation));
+        let selected = self.allocations.iter().filter(|(client, allocation)| is_selected(client, allocation));
         let clients: Vec<_> = selected.map(|(client, _)| **client).collect();
         clients.iter().for_each(|client| self.end(*client, io));
         clients.len()

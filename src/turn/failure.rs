@@ -36,7 +36,7 @@ impl Failure {
             Self::Socket(error) => return Some(error.to_string()),
             Self::FamilyLost => "this machine has lost its public address of the family that clients ask for",
             Self::Refused(BadRequest | Expired | Transport | Family | Reservation) => return None,
-            Self::Refused(UserFull | AddressFull | Draining) => return None,
+            Self::Refused(UserFull | AddressFull | Draining | Blocked) => return None,
             Self::Refused(Full) => "the node has as many as RELAY_TURN_MAX_ALLOCATIONS allows",
             Self::Refused(NoPublicAddress) => "this machine has no public address, and RELAY_TURN_PUBLIC_IP gives none",
             Self::Refused(NoPort) => "no port from RELAY_TURN_PORT_RANGE_START to RELAY_TURN_PORT_RANGE_END is free",

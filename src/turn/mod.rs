@@ -101,6 +101,7 @@ use crate::runtime::bind_error;
 use crate::runtime::listener::{Socket, TlsPort};
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
+use crate::security::blocklist::Blocklist;
 
 pub use client::{Client, Transport};
 pub use control::{AllocationInfo, Selector, Unresponsive};
@@ -321,6 +322,11 @@ impl TurnServer {
     pub async fn end(&self, which: &Selector) -> Result<usize, Unresponsive> {
         let workers = self.workers.upgrade().ok_or(Unresponsive)?;
         Ok(workers.all.iter().map(|worker| workers.run(worker, |server, io| server.end_selected(which, io))).sum())
+    }
+
+    /// Refuses allocations to the clients on this list.
+    pub fn use_blocklist(&self, list: Arc<Blocklist>) {
+        self.shared.blocklist.get_or_init(|| list);
     }
 
     /// Applies reloaded rates and quotas.

@@ -26,6 +26,7 @@ refusals! {
         User = "credentials", "RELAY_TURN_USERS_FILE";
         /// The user is stored with a key, which fits one realm only.
         UserKey = "credentials", "RELAY_TURN_REALM", "RELAY_TURN_USERS_FILE";
+        Blocked = "blocked";
         Expired = "expired";
         OtherUser = "wrong_credentials";
         Mismatch = "mismatch";
@@ -65,7 +66,7 @@ impl TurnRefusal {
             Self::PeerFamily => ErrorCode::PEER_ADDRESS_FAMILY_MISMATCH,
             Self::Full | Self::UserFull | Self::AddressFull => ErrorCode::ALLOCATION_QUOTA_REACHED,
             Self::Redirected => ErrorCode::TRY_ALTERNATE,
-            Self::PeerDenied | Self::PeerNotAllowed => ErrorCode::FORBIDDEN,
+            Self::PeerDenied | Self::PeerNotAllowed | Self::Blocked => ErrorCode::FORBIDDEN,
             _ => ErrorCode::INSUFFICIENT_CAPACITY,
         }
     }
@@ -84,6 +85,7 @@ impl TurnRefusal {
                 "credentials have expired, or their name does not begin with the time of their expiry: check the clocks \
                  of this node and of the server that makes them"
             }
+            Self::Blocked => "an operator has blocked the user or its network",
             Self::OtherUser => "a request has other credentials than its allocation",
             Self::Mismatch => "a request is about an allocation that has ended, or asks for a second one",
             Self::Transport => "a client wants to reach peers over TCP (RFC 6062), and only UDP is relayed",

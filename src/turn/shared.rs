@@ -20,6 +20,7 @@ use crate::observe::metrics::{DirectionLabel, Metrics};
 use crate::observe::refusals::Refusal as _;
 use crate::security::address::AddressKey;
 use crate::security::admission::{Admission, AdmissionLimits};
+use crate::security::blocklist::Blocklist;
 use crate::security::limiter::{DigestKey, KeyedLimiter};
 
 use super::addresses::Addresses;
@@ -45,6 +46,8 @@ pub struct Shared {
     pub secondary_secret: OnceLock<Secret>,
     /// The certificates of the node's TLS port for all clients, once it has loaded them.
     pub node_certificates: OnceLock<NodeCertificates>,
+    /// The blocks of operators, once the node has read them.
+    pub blocklist: OnceLock<Arc<Blocklist>>,
     pub quota: AllocationQuota,
     /// The ports of IPv4 and IPv6.
     pub ports: [Ports; 2],
@@ -96,6 +99,7 @@ impl Shared {
             quota: AllocationQuota::new(config.clone()),
             ports: [(); 2].map(|()| Ports::new(&config.ports)),
             reservations: Reservations::default(),
+            blocklist: OnceLock::new(),
             secondary_secret: OnceLock::new(),
             node_certificates: OnceLock::new(),
             nonces: Nonces::new(&settings.nonce_key),

@@ -7,6 +7,7 @@ use crate::domain::clock::Epoch;
 use crate::domain::ids::VaultId;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::session_info::{self, PageQuery, SessionInfo};
+use crate::security::blocklist::BLOCKED;
 
 /// The last part holds the vaults of session mode.
 const SESSION_MODE_PART: usize = SHARDS;
@@ -37,6 +38,20 @@ impl VaultService {
         });
         let found = wanted.select(all).into_iter();
         found.map(|(number, vault, epoch, outbox)| info(number, &vault, epoch, outbox.as_ref(), true)).collect()
+    }
+
+    /// Ends the sessions of blocked keys, and has each connection check its subject and its address.
+    pub fn end_blocked(&self) {
+        self.parts.context.alarm.wake();
+        let blocks = self.parts.context.cluster.blocklist();
+        self.parts.vaults.for_each(|state, context| {
+            let blocked = state.sessions().filter(|session| blocks.has_key(&session.key));
+            let blocked: Vec<_> = blocked.map(|session| (session.number, session.outbox.clone())).collect();
+            for (number, outbox) in blocked {
+                outbox.iter().for_each(|outbox| outbox.close(BLOCKED.0, BLOCKED.1));
+                state.handle_session_closed(number, true, context);
+            }
+        });
     }
 
     /// Ends a session. Returns false if there is none of that number.

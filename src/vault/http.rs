@@ -248,6 +248,9 @@ impl VaultService {
         may_bind: bool,
     ) -> Result<(Verified, Epoch), ProofError> {
         let verified = verify_proof(body, vault, time::now()).map_err(|ProofRequired| ProofError::Invalid)?;
+        if self.parts.context.cluster.blocklist().has_key(&verified.signing_key.0) {
+            return Err(ProofError::Blocked);
+        }
         match self.parts.vaults.claim(&verified, may_bind).await {
             Ok(epoch) => Ok((verified, epoch)),
             Err(ClaimError::Unavailable) => Err(ProofError::Unchecked),
@@ -354,12 +357,14 @@ enum ProofError {
     Invalid,
     /// The owner of the name could not be determined.
     Unchecked,
+    Blocked,
 }
 
 impl ProofError {
     fn parts(self) -> (u16, &'static str, String) {
         match self {
             Self::Invalid => (401, "RELAY_UNAUTHORIZED", ProofRequired.to_string()),
+            Self::Blocked => (403, "RELAY_UNAUTHORIZED", "The operator has blocked this key".to_owned()),
             Self::Unchecked => (503, "RELAY_UNAVAILABLE", "The proof could not be checked; try again".to_owned()),
         }
     }

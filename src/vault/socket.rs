@@ -16,6 +16,7 @@ use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::security::admission::ClientPermit;
+use crate::security::blocklist::BLOCKED;
 use crate::security::limiter::DigestKey;
 use crate::security::subject::Subject;
 use crate::wire::dcp::fields::Fields;
@@ -210,6 +211,10 @@ impl VaultSocket {
 
     async fn complete_registration(self: Arc<Self>, verified: Verified) {
         let (context, digest) = (&self.parts.context, DigestKey::of_key(&verified.signing_key.0));
+        if context.cluster.blocklist().has(digest) {
+            self.send_error("RELAY_UNAUTHORIZED", "The operator has blocked this key");
+            return self.outbox.turn_away(BLOCKED.0, BLOCKED.1);
+        }
         if self.subject.is_none() && self.permit.lock().is_none() {
             let Some(permit) = context.admission.client(self.key, digest) else {
                 context.metrics.refusal_log.log(&Limit::AddressConnections, Some(self.key));
@@ -233,6 +238,10 @@ impl VaultSocket {
         }
         self.refused_at.store(0, Ordering::Relaxed);
         self.parts.vaults.open_session(&verified, self.number, epoch, Some(self.outbox.clone())).await;
+        // A block that came meanwhile has not found the session.
+        if context.cluster.blocklist().has(digest) {
+            self.outbox.close(BLOCKED.0, BLOCKED.1);
+        }
         self.send_pending_claims(&verified.vault_id).await;
         // If the socket closed while other nodes were asked, its session was closed before it was opened.
         if self.outbox.is_closed() {

@@ -23,6 +23,7 @@ const EXPLANATIONS = {
   node_full: "The node's store is full",
   mailbox_full: "The recipient's mailbox is full",
   sender_share: "This sender's share of the recipient's mailbox is full",
+  blocked: "The relay's operator has blocked this client",
   clock_skew: "This device's clock differs from the relay's",
   invalid_proof: "The relay does not accept the proof of the key",
   not_owner: "Another key owns this mailbox",

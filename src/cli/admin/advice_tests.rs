@@ -24,7 +24,7 @@ fn danger(code: &str) -> Option<&'static str> {
     let is_safe = match &arguments.call {
         Call::Status | Call::Members { .. } | Call::Tasks | Call::Config { .. } | Call::Backups => true,
         Call::Clusters { change: None | Some(ClustersCommand::Conflicts), .. } => true,
-        Call::Certificates { renew: None } => true,
+        Call::Certificates { renew: None } | Call::Senders { .. } => true,
         // These have the same effect at every node.
         Call::Dismiss { node } => is_placeholder(node),
         Call::Certificates { renew: Some(names) } => !names.is_empty() && names.iter().all(is_placeholder),

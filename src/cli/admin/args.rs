@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::config::{log_filter, unquoted};
+use crate::config::{log_filter, seconds, unquoted};
 
 /// The admin port of a node with default settings.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9091";
@@ -142,8 +142,39 @@ pub(super) enum Call {
         #[arg(long)]
         fresh: bool,
     },
-    /// Delete the blobs that wait in a mailbox, on all nodes.
-    Purge(PurgeArgs),
+    /// List the senders that store and send most, on all nodes.
+    Senders {
+        /// Show subjects, keys and addresses
+        #[arg(long)]
+        reveal_ids: bool,
+        /// Maximum number of senders to list
+        #[arg(long, default_value_t = 20)]
+        limit: u32,
+    },
+    /// Block a key, a subject or a network on all nodes, and end its connections, pushes and calls.
+    Block {
+        #[command(flatten)]
+        client: ClientArgs,
+        /// How long, such as 30m or 7d [default: until it is unblocked]
+        #[arg(long = "for", visible_alias = "duration", value_name = "TIME", value_parser = block_time)]
+        duration: Option<u32>,
+    },
+    /// Lift a block.
+    Unblock(ClientArgs),
+    /// List the blocks.
+    Blocks {
+        /// Show subjects, keys and networks
+        #[arg(long)]
+        reveal_ids: bool,
+    },
+    /// Delete the blobs that wait in a mailbox, or those of a sender, on all nodes.
+    Purge {
+        #[command(flatten)]
+        which: PurgeArgs,
+        /// Only print how much --sender would delete
+        #[arg(long, conflicts_with_all = ["routing_id", "hash"])]
+        dry_run: bool,
+    },
     /// Remove deleted and expired contents from the files of all nodes now.
     Compact,
     /// Take the node out of service, then shut it down.
@@ -252,7 +283,39 @@ pub(super) struct EndArgs {
     pub(super) relayed: Option<String>,
 }
 
-/// The mailbox to purge.
+/// The client to block or unblock. `--key` is taken: it is the key of the caller's certificate.
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+pub(super) struct ClientArgs {
+    /// A public key, peer id, subject, address or network, or a hash that `senders` or `blocks` prints
+    who: Option<String>,
+    /// The subject of a token or a TURN user, even if it looks like a key or a hash
+    #[arg(long, value_name = "NAME")]
+    subject: Option<String>,
+    /// An IP address, or a network such as 192.0.2.0/24
+    #[arg(long, value_name = "CIDR")]
+    network: Option<String>,
+}
+
+impl ClientArgs {
+    /// The client in the form of the admin port.
+    pub(super) fn target(self) -> String {
+        let prefixed = self
+            .subject
+            .map(|name| format!("subject:{name}"))
+            .or(self.network.map(|network| format!("network:{network}")));
+        prefixed.or(self.who).unwrap_or_default()
+    }
+}
+
+fn block_time(text: &str) -> Result<u32, &'static str> {
+    seconds(text)
+        .and_then(|time| time.try_into().ok())
+        .filter(|time| *time > 0)
+        .ok_or("give a time such as 90s, 30m or 7d")
+}
+
+/// The blobs to purge.
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub(super) struct PurgeArgs {
@@ -262,6 +325,9 @@ pub(super) struct PurgeArgs {
     /// The hash of the mailbox, as `mailboxes` prints it
     #[arg(long)]
     pub(super) hash: Option<String>,
+    /// A hash that `senders` prints, or the subject, key or address of a sender
+    #[arg(long)]
+    pub(super) sender: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, ValueEnum)]

@@ -9,6 +9,7 @@ mod clusters;
 mod connect;
 mod erasure;
 mod errors;
+mod incidents;
 mod lists;
 mod print;
 mod problems;
@@ -70,7 +71,14 @@ impl AdminCli {
                 self.print(ended.get_ref(), || "disconnected".to_owned())
             }
             Call::Mailboxes { limit, fresh } => self.mailboxes(limit, fresh).await,
-            Call::Purge(which) => self.purge(which).await,
+            Call::Senders { reveal_ids, limit } => self.senders(reveal_ids, limit).await,
+            Call::Block { client, duration } => self.block(client.target(), duration).await,
+            Call::Unblock(client) => self.unblock(client.target()).await,
+            Call::Blocks { reveal_ids } => self.blocks(reveal_ids).await,
+            Call::Purge { which: PurgeArgs { sender: Some(sender), .. }, dry_run } => {
+                self.purge_sender(sender, dry_run).await
+            }
+            Call::Purge { which, .. } => self.purge(which).await,
             Call::Drain { timeout, watch, evacuate, stay } => {
                 self.drain(DrainRequest { timeout_secs: timeout, evacuate, stay }, watch).await
             }

@@ -173,12 +173,12 @@ impl AdminCli {
     }
 
     /// Returns a progress bar. It is hidden beside JSON, and if standard error is no terminal.
-    fn bar(&self, template: &str) -> ProgressBar {
+    pub(super) fn bar(&self, template: &str) -> ProgressBar {
         if self.json {
             return ProgressBar::hidden();
         }
         let bar = ProgressBar::new(0);
-        // All templates are constants of this file; a broken one falls back to the library's style.
+        // All templates are constants; a broken one falls back to the library's style.
         bar.set_style(ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar()));
         bar.enable_steady_tick(TICK);
         bar

@@ -128,6 +128,12 @@ impl AdminPort {
         Ok(DescribeNodeResponse {
             sessions: Some(client.list_sessions(ListSessionsRequest::default()).await?.into_inner()),
             mailboxes: Some(client.list_mailboxes(ListMailboxesRequest::default()).await?.into_inner()),
+            // Earlier releases have no senders to show.
+            senders: client
+                .describe_node(DescribeNodeRequest { node_id: node_id.to_owned() })
+                .await
+                .ok()
+                .and_then(|described| described.into_inner().senders),
             config: Some(client.get_config(GetConfigRequest {}).await?.into_inner()),
         })
     }

@@ -7,6 +7,8 @@
 //! | `status`, `problems`, `dismiss`, `members`, `clusters`, `drain`, `settings`, `backups`, `verify`, `offload`, `certificates` | the work of the calls |
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
 //! | `nodes`, `vitals` | the same of calls that ask other nodes, and this node's answers to theirs |
+//! | `senders`, `blocks`, `erase`, `compact` | the same of calls for incidents and erasure, which act on all nodes |
+//! | `client` | reads the keys, subjects and networks that operators name |
 //! | `watch` | streams the changes of a list |
 //! | `proto`, `names` | the generated messages; their enumerations as words |
 //!
@@ -15,7 +17,9 @@
 mod allocations;
 mod auth;
 mod backups;
+mod blocks;
 mod certificates;
+mod client;
 mod clusters;
 mod compact;
 mod dismiss;
@@ -27,6 +31,7 @@ mod nodes;
 mod offload;
 mod problems;
 pub mod proto;
+mod senders;
 mod service;
 mod sessions;
 mod settings;
@@ -173,7 +178,7 @@ pub async fn serve(parts: AdminParts, listener: TcpListener) -> Result<(), Serve
             .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
-    let service = Arc::new(Service::new(parts));
+    let service = Service::new(parts);
     service.parts.cluster.services.admin.fill(service.clone());
     let admin = AdminServer::from_arc(service).max_decoding_message_size(MAX_CALL_BYTES);
     let serving = tonic::transport::Server::builder()

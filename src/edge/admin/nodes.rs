@@ -125,6 +125,11 @@ impl Service {
                 Request::ListMetrics(request) => self.own_metrics(&Message::decode(request)?).encode_to_vec(),
                 Request::DescribeNode(_) => self.own_description().await.encode_to_vec(),
                 Request::Compact(step) => self.compact_step(Message::decode(step)?).await?.encode_to_vec(),
+                Request::ListSenders(request) => self.own_senders(&Message::decode(request)?).await.encode_to_vec(),
+                Request::PurgeSender(step) => self.purge_step(Message::decode(step)?).await?.encode_to_vec(),
+                Request::Block(record) => {
+                    self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|()| Vec::new())?
+                }
                 Request::ReloadConfig(_) => {
                     self.parts.settings.reload().await.map_err(anyhow::Error::msg)?.encode_to_vec()
                 }
@@ -149,6 +154,7 @@ impl Service {
             // Only a page token can be refused, and this request has none.
             sessions: self.sessions(&ListSessionsRequest::default()).ok(),
             mailboxes: Some(self.mailboxes(&ListMailboxesRequest::default()).await),
+            senders: Some(self.own_senders(&Default::default()).await),
             config: Some(GetConfigResponse { settings: self.settings() }),
         }
     }

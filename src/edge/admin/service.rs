@@ -1,7 +1,7 @@
 //! Implements all calls of `waystation.admin.v1`: counts and logs each call, and delegates the work to the other files
 //! here.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use futures::future::BoxFuture;
@@ -10,22 +10,25 @@ use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
 use super::auth::Caller;
+use super::client::{Client, hash_of};
 use super::proto::admin_server::Admin;
 use super::proto::purge_mailbox_request::Mailbox as Purged;
 use super::proto::{
-    AddPeerRequest, AddPeerResponse, BackupProgress, BackupRequest, ClusterStatusRequest, ClusterStatusResponse,
-    CompactRequest, CompactResponse, DescribeNodeRequest, DescribeNodeResponse, DisconnectSessionRequest,
-    DisconnectSessionResponse, DismissNodeRequest, DismissNodeResponse, DrainRequest, DrainResponse,
-    DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest, EndAllocationsResponse, GetConfigRequest,
-    GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest, ListAllocationsResponse, ListBackupsRequest,
-    ListBackupsResponse, ListCertificatesRequest, ListCertificatesResponse, ListConflictsRequest,
-    ListConflictsResponse, ListMailboxesRequest, ListMailboxesResponse, ListMembersRequest, ListMembersResponse,
-    ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListPeersResponse, ListProblemsRequest,
-    ListProblemsResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter,
-    MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent,
-    PurgeMailboxRequest, PurgeMailboxResponse, ReloadConfigRequest, ReloadConfigResponse, RemovePeerRequest,
-    RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest, UndrainRequest,
-    UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
+    AddPeerRequest, AddPeerResponse, BackupProgress, BackupRequest, BlockRequest, BlockResponse, ClusterStatusRequest,
+    ClusterStatusResponse, CompactRequest, CompactResponse, DescribeNodeRequest, DescribeNodeResponse,
+    DisconnectSessionRequest, DisconnectSessionResponse, DismissNodeRequest, DismissNodeResponse, DrainRequest,
+    DrainResponse, DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest, EndAllocationsResponse,
+    GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest, ListAllocationsResponse,
+    ListBackupsRequest, ListBackupsResponse, ListBlocksRequest, ListBlocksResponse, ListCertificatesRequest,
+    ListCertificatesResponse, ListConflictsRequest, ListConflictsResponse, ListMailboxesRequest, ListMailboxesResponse,
+    ListMembersRequest, ListMembersResponse, ListMetricsRequest, ListMetricsResponse, ListPeersRequest,
+    ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSendersRequest, ListSendersResponse,
+    ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent,
+    NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest,
+    PurgeMailboxResponse, PurgeSenderProgress, PurgeSenderRequest, ReloadConfigRequest, ReloadConfigResponse,
+    RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest,
+    UnblockRequest, UnblockResponse, UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress,
+    WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -40,11 +43,19 @@ pub(super) struct Service {
     pub(super) store_permit: Arc<Semaphore>,
     /// The origin of the times that this node gives to others.
     pub(super) started: Instant,
+    /// For work that outlives its call.
+    pub(super) this: Weak<Self>,
 }
 
 impl Service {
-    pub(super) fn new(parts: AdminParts) -> Self {
-        Self { parts, started: Instant::now(), salt: rand::random(), store_permit: Arc::new(Semaphore::new(1)) }
+    pub(super) fn new(parts: AdminParts) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
+            parts,
+            this: this.clone(),
+            started: Instant::now(),
+            salt: rand::random(),
+            store_permit: Arc::new(Semaphore::new(1)),
+        })
     }
 
     fn record_read<T>(&self, call: &'static str, request: &Request<T>) -> Result<(), Status> {
@@ -98,6 +109,7 @@ boxed_calls!(
         type WatchDrainStream = ResponseStream<DrainStatusResponse>;
         type BackupStream = ResponseStream<BackupProgress>;
         type VerifyBackupStream = ResponseStream<VerifyProgress>;
+        type PurgeSenderStream = ResponseStream<PurgeSenderProgress>;
         type OffloadNowStream = ResponseStream<OffloadProgress>;
 
         async fn node_status(
@@ -235,6 +247,7 @@ boxed_calls!(
             let selector = super::allocations::selector(request.get_ref())?;
             let what = match &selector {
                 Selector::User(user) => format!("user {}", self.pseudonym(user)),
+                Selector::Blocked => "blocked".to_owned(),
                 Selector::Relayed(address) => address.to_string(),
             };
             self.record_change("EndAllocations", &request, &what)?;
@@ -268,6 +281,47 @@ boxed_calls!(
         async fn compact(&self, request: Request<CompactRequest>) -> Result<Response<CompactResponse>, Status> {
             self.record_change("Compact", &request, "")?;
             Ok(Response::new(self.compact_all().await))
+        }
+
+        async fn list_senders(
+            &self,
+            request: Request<ListSendersRequest>,
+        ) -> Result<Response<ListSendersResponse>, Status> {
+            self.record_read("ListSenders", &request)?;
+            Ok(Response::new(self.senders_of_all(request.get_ref()).await))
+        }
+
+        async fn purge_sender(
+            &self,
+            request: Request<PurgeSenderRequest>,
+        ) -> Result<Response<ResponseStream<PurgeSenderProgress>>, Status> {
+            let (sender, dry_run) = (Client::parse(&request.get_ref().sender)?.sender()?, request.get_ref().dry_run);
+            if dry_run {
+                self.record_read("PurgeSender", &request)?;
+            } else {
+                self.record_change("PurgeSender", &request, &hex::encode(sender.0))?;
+            }
+            Ok(self.streamed(self.purge_at_all(sender, dry_run)))
+        }
+
+        async fn block(&self, request: Request<BlockRequest>) -> Result<Response<BlockResponse>, Status> {
+            let client = Client::parse(&request.get_ref().target)?;
+            self.record_change("Block", &request, &hash_of(client.target))?;
+            self.add_block(client, request.get_ref().duration_secs).await.map(Response::new)
+        }
+
+        async fn unblock(&self, request: Request<UnblockRequest>) -> Result<Response<UnblockResponse>, Status> {
+            let client = Client::parse(&request.get_ref().target)?;
+            self.record_change("Unblock", &request, &hash_of(client.target))?;
+            Ok(Response::new(UnblockResponse { failures: self.lift_block(client.target).await? }))
+        }
+
+        async fn list_blocks(
+            &self,
+            request: Request<ListBlocksRequest>,
+        ) -> Result<Response<ListBlocksResponse>, Status> {
+            self.record_read("ListBlocks", &request)?;
+            Ok(Response::new(ListBlocksResponse { blocks: self.blocks(request.get_ref().reveal_ids) }))
         }
 
         async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {

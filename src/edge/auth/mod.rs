@@ -105,6 +105,9 @@ impl Auth {
             metrics.used_secondary("auth");
         }
         let subject = Subject::new(&subject, self.messages.clone());
+        if self.is_blocked(&subject) {
+            return Err(AuthRefusal::Blocked);
+        }
         self.requests.check(subject.key()).map_err(|_| AuthRefusal::SubjectRate)?;
         metrics.edge.admitted.inc();
         Ok(Admitted { subject, expires })
@@ -130,6 +133,10 @@ impl Auth {
             }
             verified => verified,
         }
+    }
+
+    fn is_blocked(&self, subject: &Subject) -> bool {
+        self.edge.blocks().is_some_and(|blocks| blocks.has(subject.key()))
     }
 
     fn public_keys(&self) -> Option<Arc<JwkSet>> {

@@ -8,6 +8,7 @@ use http::{HeaderValue, StatusCode};
 
 use crate::edge::problem::Problem;
 use crate::observe::refusals::{Refusal, refusals};
+use crate::security::blocklist::BLOCKED;
 
 /// The wait that a client is told if there is no exact one.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
@@ -28,6 +29,7 @@ refusals! {
         Issuer = "token_issuer", "RELAY_AUTH_ISSUER";
         OtherSubject = "token_subject";
         KeysUnavailable = "keys_unavailable";
+        Blocked = "blocked";
         SubjectRate = "subject_rate", "RELAY_SUBJECT_RATE_LIMIT";
         SubjectConnections = "subject_connections", "RELAY_SUBJECT_MAX_CONNECTIONS";
     }
@@ -36,7 +38,7 @@ refusals! {
 impl AuthRefusal {
     /// Whether the token was valid, so that the refusal must cost others at its address nothing.
     pub(super) fn is_of_subject(self) -> bool {
-        matches!(self, Self::SubjectRate | Self::SubjectConnections)
+        matches!(self, Self::Blocked | Self::SubjectRate | Self::SubjectConnections)
     }
 
     /// Explains the refusal to the developer of the client.
@@ -54,6 +56,7 @@ impl AuthRefusal {
             Self::Issuer => "the claim iss of the token does not match RELAY_AUTH_ISSUER",
             Self::OtherSubject => "the new token is for another subject: connect again",
             Self::KeysUnavailable => "this node cannot fetch the keys of tokens now: try again, at any node",
+            Self::Blocked => "the operator of this relay has blocked you",
             Self::SubjectRate => "the subject of the token has sent too many requests: wait, and repeat",
             Self::SubjectConnections => "the subject of the token has too many connections",
         }
@@ -64,6 +67,7 @@ impl AuthRefusal {
         match self {
             Self::KeysUnavailable => (StatusCode::SERVICE_UNAVAILABLE, 1013, "RELAY_UNAVAILABLE"),
             Self::SubjectRate | Self::SubjectConnections => (StatusCode::TOO_MANY_REQUESTS, 4429, "RELAY_RATE_LIMITED"),
+            Self::Blocked => (StatusCode::FORBIDDEN, BLOCKED.0, "RELAY_UNAUTHORIZED"),
             _ => (StatusCode::UNAUTHORIZED, 4401, "RELAY_UNAUTHORIZED"),
         }
     }
@@ -74,7 +78,7 @@ impl IntoResponse for AuthRefusal {
         let (status, _, code) = self.codes();
         let problem = Problem { dcp_code: Some(code), ..Problem::new(status, self.label(), self.detail()) };
         if status != StatusCode::UNAUTHORIZED {
-            return Problem { retry_after: Some(RETRY_AFTER), ..problem }.into_response();
+            return Problem { retry_after: (self != Self::Blocked).then_some(RETRY_AFTER), ..problem }.into_response();
         }
         // A request without a token gets no error code (RFC 6750, section 3.1).
         let challenge = if self == Self::Missing { "Bearer" } else { "Bearer error=\"invalid_token\"" };

@@ -122,12 +122,16 @@ struct Guarded {
 }
 
 impl Guarded {
-    /// Lets the inner protocol take a step, or closes the connection if the token has expired.
-    fn unless_expired(&mut self, step: impl FnOnce(&mut dyn Protocol) -> Step) -> Step {
-        if !self.grant.time_left().is_zero() {
+    /// Lets the inner protocol take a step, or closes the connection if the token has expired or is blocked.
+    fn if_admitted(&mut self, step: impl FnOnce(&mut dyn Protocol) -> Step) -> Step {
+        let Grant { auth, subject, address, .. } = &*self.grant;
+        if auth.is_blocked(subject) {
+            auth.close(&self.outbox, AuthRefusal::Blocked, *address);
+        } else if self.grant.time_left().is_zero() {
+            auth.close(&self.outbox, AuthRefusal::Expired, *address);
+        } else {
             return step(self.inner.as_mut());
         }
-        self.grant.auth.close(&self.outbox, AuthRefusal::Expired, self.grant.address);
         Step::Continue
     }
 }
@@ -136,12 +140,12 @@ impl Protocol for Guarded {
     fn on_message(&mut self, message: Incoming<'_>) -> Step {
         match message.text().and_then(bearer) {
             Some(token) => Step::Wait(Box::pin(self.grant.clone().renew(token.to_owned(), self.outbox.clone()))),
-            None => self.unless_expired(|inner| inner.on_message(message)),
+            None => self.if_admitted(|inner| inner.on_message(message)),
         }
     }
 
     fn on_tick(&mut self) -> Step {
-        self.unless_expired(|inner| inner.on_tick())
+        self.if_admitted(|inner| inner.on_tick())
     }
 
     fn rest(&self) -> Option<Rest> {

@@ -96,6 +96,7 @@ impl From<Failure> for Problem {
             Reason::NotOwner
             | Reason::TooManyDevices
             | Reason::EndpointRefused
+            | Reason::Blocked
             | Reason::ClockSkew
             | Reason::InvalidProof
             | Reason::NonceReused => (StatusCode::FORBIDDEN, "you may not store this blob"),

@@ -21,6 +21,7 @@ use axum::routing::{get, post};
 use tokio_util::sync::CancellationToken;
 
 use super::auth::Auth;
+use super::blocked;
 use super::cors::{self, Cors};
 use super::{Edge, errors, rate};
 use crate::config::Service;
@@ -100,6 +101,7 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
         .merge(admitting(Service::Mailbox, "/v1/mailboxes/{id}", post(mailbox_post::store)))
         .merge(turn_credentials::routes(&services))
         .fallback(mailbox::socket)
+        .layer(from_fn_with_state(services.edge.clone(), blocked::refuse_networks))
         .layer(from_fn_with_state(joined, health::await_joining))
         .merge(health::routes())
         .merge(admitting(Service::Mailbox, "/pubkey", get(health::pubkey)))

@@ -16,6 +16,7 @@ use super::super::wire::Wire;
 use super::{Ended, Phase, Socket};
 use crate::edge::refusal::Closed;
 use crate::runtime::outbox::Next;
+use crate::security::blocklist::BLOCKED;
 
 /// Most bytes of a rejected message that are read and discarded in one call.
 const DISCARD_BYTES: usize = 2048;
@@ -78,6 +79,7 @@ impl Socket {
             1008 => Closed::Policy,
             1009 => Closed::TooBig,
             1012 => Closed::Restart,
+            code if code == BLOCKED.0 => Closed::Blocked,
             _ => Closed::Protocol,
         });
         self.edge.metrics.refuse(&self.edge.metrics.edge.closed, &cause, None);

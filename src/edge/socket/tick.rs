@@ -11,6 +11,7 @@ use crate::edge::refusal::Closed;
 use crate::platform::has_unsent;
 use crate::runtime::listener::tcp_of;
 use crate::runtime::protocol::Rest;
+use crate::security::blocklist::BLOCKED;
 
 impl Socket {
     /// Returns whether the time-outs are to be checked now.
@@ -35,6 +36,9 @@ impl Socket {
         if self.phase == Phase::Open {
             if awaits_budget || self.timeouts.is_transferring() {
                 self.protocol.on_transfer();
+            }
+            if self.edge.blocks().is_some_and(|blocks| blocks.has_address(self.address)) {
+                self.outbox.close(BLOCKED.0, BLOCKED.1);
             }
             if self.edge.is_stopping() {
                 self.outbox.close(1012, "service restart");

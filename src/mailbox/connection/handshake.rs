@@ -62,6 +62,9 @@ impl MailboxProtocol {
         let proof = handshake.check(time::now())?;
         self.channel.extensions = handshake.features;
         let key = proof.as_ref().map(|proof| proof.key);
+        if self.shared.is_blocked(key) {
+            return Err(HandshakeRefusal::Blocked);
+        }
         let who = Identity { subject: self.subject.take(), ..Identity::new(&handshake, key, self.address) };
         let origin = who.origin();
         if origin.subject.is_none() {

@@ -40,6 +40,8 @@ use crate::runtime::budget::{Direction, SMALL_BYTES, step_of};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::security::admission::{Admission, ClientPermit};
+use crate::security::blocklist::BLOCKED;
+use crate::security::ed25519::PublicKey;
 use crate::security::noise::Responder;
 use crate::security::quota::Quota;
 use crate::security::subject::Subject;
@@ -116,6 +118,9 @@ impl Protocol for MailboxProtocol {
         let Some(session) = self.session.get() else {
             return if self.greeted { Step::Continue } else { self.handshake(message) };
         };
+        if self.shared.is_blocked(session.who.key) {
+            return Step::Close(BLOCKED.0, BLOCKED.1);
+        }
         let frame = match message {
             Incoming::Binary(message) => self.channel.receive(message).ok_or(FrameRefusal::Undecryptable),
             Incoming::Text(_) => Err(FrameRefusal::Text),
@@ -160,6 +165,7 @@ impl Protocol for MailboxProtocol {
         let limits = &self.shared.context.limits;
         let is_draining = self.shared.context.is_draining();
         match self.session.get() {
+            Some(session) if self.shared.is_blocked(session.who.key) => Step::Close(BLOCKED.0, BLOCKED.1),
             Some(_) if !self.pipeline.is_settled() => Step::Continue,
             _ if is_draining => Step::Close(1012, "service restart"),
             Some(session) if session.idle() >= limits.idle_timeout => Step::Close(1000, "Idle timeout"),
@@ -291,6 +297,10 @@ impl Connections {
             ClientPayload::Ping(_) if session.wants_answers() => request.pong(),
             _ => self.ignore(request, FrameRefusal::Unexpected),
         }
+    }
+
+    fn is_blocked(&self, key: Option<PublicKey>) -> bool {
+        key.is_some_and(|key| self.context.cluster.blocklist().has_key(&key.0))
     }
 
     fn decode<'a>(&self, session: &Session, frame: &'a [u8]) -> Result<Message<'a>, FrameRefusal> {

@@ -13,6 +13,7 @@ use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::author;
 use crate::mailbox::context::Context;
 use crate::runtime::time;
+use crate::security::limiter::DigestKey;
 use crate::store::StoreError;
 
 /// A repeat is written only when this part of the lifetime has passed, because devices repeat at every connection.
@@ -66,6 +67,10 @@ impl Subscriptions {
             (_, false) => return Ok(Found::Unknown),
         };
         let Ok(subscription) = PushSubscription::decode(record.value.clone()) else { return Ok(Found::Nothing) };
+        let mut digests = subscription.subscriber.iter().filter_map(|digest| digest[..].try_into().ok());
+        if digests.any(|digest| self.context.cluster.blocklist().has(DigestKey(digest))) {
+            return Ok(Found::Nothing);
+        }
         // Whoever has lost the name of a mailbox must not learn when its owner gets mail.
         let is_void = author::is_void(&self.context, subscription.author.as_ref()).await?;
         Ok(if is_void { Found::Nothing } else { Found::Subscription(Box::new(subscription), record) })

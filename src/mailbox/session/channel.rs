@@ -10,6 +10,7 @@ use super::Session;
 use crate::runtime::budget::SMALL_BYTES;
 use crate::runtime::outbox::{Outbox, Outgoing};
 use crate::runtime::time;
+use crate::security::blocklist::BLOCKED;
 use crate::security::noise::{MAX_FRAME_BYTES, Transport};
 use crate::security::web_push::VapidKey;
 use crate::wire::vauchi::extensions::{Extensions, Limits, Offers, Reason};
@@ -82,6 +83,7 @@ impl Channel {
         match reason {
             _ if !self.extensions.answers => self.outbox.cut("handshake"),
             Reason::Unavailable => self.outbox.close(TRY_AGAIN_LATER, reason.name()),
+            Reason::Blocked => self.outbox.turn_away(BLOCKED.0, BLOCKED.1),
             Reason::RateLimited => self.outbox.turn_away(TRY_AGAIN_LATER, reason.name()),
             _ => self.outbox.close(REFUSED, reason.name()),
         }

@@ -23,6 +23,7 @@ use crate::p2p::refusal::ConnectionRefusal;
 use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::security::admission::{Admission, Connections, Permit, Refusal};
+use crate::security::blocklist::Blocklist;
 use crate::security::quota::Quota;
 
 use super::connection::Connection;
@@ -41,6 +42,8 @@ pub struct ConnectionLimits {
     pub admission: Arc<Admission>,
     /// Maximum number of connections of one peer.
     pub per_peer: usize,
+    /// The blocks of operators.
+    pub blocklist: Arc<Blocklist>,
     /// Counts the connections that are refused.
     pub metrics: Arc<Metrics>,
 }
@@ -116,6 +119,9 @@ impl Behaviour {
 
     /// Adds a connection, unless its peer has too many.
     fn add(&mut self, connection: Connection) -> Result<Handler, ConnectionDenied> {
+        if connection.is_blocked(&self.limits.blocklist) {
+            return Err(self.refuse(ConnectionRefusal::Blocked, None));
+        }
         if self.services.connections_of(&connection.peer).len() >= self.limits.per_peer {
             return Err(self.refuse(ConnectionRefusal::PeerFull, None));
         }
@@ -238,7 +244,12 @@ mod tests {
             requests_per_minute: NonZeroU32::MAX,
             tracked_addresses: 9,
         });
-        let limits = ConnectionLimits { admission: admission.into(), per_peer: 9, metrics: Metrics::new() };
+        let limits = ConnectionLimits {
+            admission: admission.into(),
+            per_peer: 9,
+            blocklist: Arc::default(),
+            metrics: Metrics::new(),
+        };
         Behaviour::new(limits, Arc::new([StreamProtocol::new("/test")]), Arc::<Spawned>::default())
     }
 

@@ -18,6 +18,7 @@ use crate::domain::clock::Millis;
 use crate::p2p::ip::ip_of;
 use crate::runtime::time;
 use crate::security::address::AddressKey;
+use crate::security::blocklist::Blocklist;
 
 use super::record_format::{IDENTIFY, RecordFormat, RecordFormatProbe};
 use super::request_kind::RequestKind;
@@ -97,6 +98,13 @@ impl Connection {
     /// A connection that this relay opened.
     pub(super) fn outbound(peer: PeerId, id: ConnectionId, remote: &Multiaddr) -> Self {
         Self { is_outbound: true, ..Self::inbound(peer, id, remote) }
+    }
+
+    /// Whether its peer id or its address is on this list.
+    #[must_use]
+    pub fn is_blocked(&self, blocks: &Blocklist) -> bool {
+        !blocks.is_empty()
+            && (blocks.has_user(&self.peer.to_base58()) || ip_of(&self.remote).is_some_and(|ip| blocks.has_address(ip)))
     }
 
     /// A connection that the peer opened.

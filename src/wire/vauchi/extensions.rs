@@ -108,6 +108,8 @@ pub enum Reason {
     NoiseRequired,
     /// The relay sends no pushes to that URL.
     EndpointRefused,
+    /// The operator has blocked the client.
+    Blocked,
 }
 
 impl Reason {
@@ -130,6 +132,7 @@ impl Reason {
             Self::NonceReused => "nonce_reused",
             Self::NoiseRequired => "noise_required",
             Self::EndpointRefused => "endpoint_refused",
+            Self::Blocked => "blocked",
         }
     }
 }

@@ -1,5 +1,5 @@
-// Shows one node in a dialog: its problems, what it uses, its sessions, its largest mailboxes, and the settings that
-// were changed. The node is asked only while the dialog is open, because it counts all its mailboxes for this.
+// Shows one node in a dialog: its problems, what it uses, its sessions, its largest mailboxes and senders, and its
+// changed settings. The node is asked only while the dialog is open, because it counts all its mailboxes for this.
 
 import { describeNode } from "./api.js";
 import { byId, entry, html, pause, show } from "./dom.js";
@@ -83,7 +83,7 @@ function showFacts() {
  * @param {Description} description
  * @param {string} note
  */
-function showDescription({ sessions, mailboxes, config }, note) {
+function showDescription({ sessions, mailboxes, senders, config }, note) {
   show(byId("details-note"), note !== "" && note);
   showTable(
     "sessions",
@@ -111,6 +111,18 @@ function showDescription({ sessions, mailboxes, config }, note) {
       `${sessions}`,
     ]),
     mailboxes?.counted_ms ? "None." : "Unknown.",
+  );
+  showTable(
+    "senders",
+    "Heaviest senders",
+    senders?.failures.map(({ error }) => `The counts are incomplete: ${error}`).join(" ") || "Names are hashed.",
+    ["Hash", "Kind", "Stored", "Sent lately"],
+    senders?.senders.map(({ hash, kind, stored_bytes, sent_bytes, blocked }) => [
+      html("code", { class: "hash", title: hash }, hash),
+      [kind, blocked && "blocked"].filter(Boolean).join(", "),
+      format.bytes(stored_bytes),
+      format.bytes(sent_bytes),
+    ]),
   );
   showTable(
     "settings",

@@ -24,6 +24,8 @@ const ABOUT_SUBJECT = ["node_lost", "data_lost", "data_damaged", "node_incompati
 /** Kinds that leave time to act, or whose cause is outside the cluster. All others are red, also unknown ones. */
 const WARNINGS = [
   "storage_full",
+  "limit_reached",
+  "compaction_failed",
   "node_refused",
   "clock_wrong",
   "federation_down",

@@ -1,0 +1,78 @@
+//! Commands of `waystation admin` that find a faulty client, stop it, and clean up after it.
+
+use anyhow::bail;
+
+use super::print::{ago, bytes, duration, flag};
+use super::{AdminCli, print_json, undone};
+use crate::domain::clock::Millis;
+use crate::edge::admin::proto::{
+    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, PurgeSenderRequest, UnblockRequest,
+};
+use crate::runtime::time;
+
+const UNCONFIRMED: &str = "these nodes have not confirmed the change, and get it as soon as they can";
+
+impl AdminCli {
+    pub(super) async fn senders(&mut self, reveal_ids: bool, limit: u32) -> anyhow::Result<()> {
+        let answer = self.client.list_senders(ListSendersRequest { limit, reveal_ids }).await?.into_inner();
+        let headings = ["sender", "kind", "blobs", "stored", "sent lately", "blocked", "name", "from"];
+        self.list(&headings, &answer.senders, |sender| {
+            vec![
+                sender.hash.clone(),
+                sender.kind.clone(),
+                sender.stored_blobs.to_string(),
+                bytes(sender.stored_bytes),
+                format!("{} in {} blobs", bytes(sender.sent_bytes), sender.sent_blobs),
+                flag(sender.blocked),
+                sender.name.clone(),
+                sender.address.clone(),
+            ]
+        })?;
+        undone::check_nodes(&answer.failures, "the list lacks what these nodes have")
+    }
+
+    pub(super) async fn block(&mut self, target: String, duration_secs: Option<u32>) -> anyhow::Result<()> {
+        let answer = self.client.block(BlockRequest { target, duration_secs }).await?.into_inner();
+        let block = answer.block.clone().unwrap_or_default();
+        self.print(&answer, || format!("blocked {} {} {}", block.kind, block.name, term(&block)))?;
+        undone::check_nodes(&answer.failures, UNCONFIRMED)
+    }
+
+    pub(super) async fn unblock(&mut self, target: String) -> anyhow::Result<()> {
+        let answer = self.client.unblock(UnblockRequest { target }).await?.into_inner();
+        self.print(&answer, || "unblocked".to_owned())?;
+        undone::check_nodes(&answer.failures, UNCONFIRMED)
+    }
+
+    pub(super) async fn blocks(&mut self, reveal_ids: bool) -> anyhow::Result<()> {
+        let blocks = self.client.list_blocks(ListBlocksRequest { reveal_ids }).await?.into_inner().blocks;
+        self.list(&["block", "kind", "since", "lasts", "name"], &blocks, |block| {
+            vec![block.hash.clone(), block.kind.clone(), ago(block.since_ms), term(block), block.name.clone()]
+        })
+    }
+
+    pub(super) async fn purge_sender(&mut self, sender: String, dry_run: bool) -> anyhow::Result<()> {
+        let mut reports = self.client.purge_sender(PurgeSenderRequest { sender, dry_run }).await?.into_inner();
+        let (bar, verb) = (self.bar("{spinner} {msg}"), if dry_run { "would delete" } else { "deleted" });
+        while let Some(report) = reports.message().await? {
+            let text = format!("{verb} {} blobs, {}", report.blobs, bytes(report.bytes));
+            if report.done {
+                bar.finish_and_clear();
+                self.print(&report, || text)?;
+                return undone::check_nodes(&report.failures, "repeat the command when these nodes answer");
+            }
+            if self.json {
+                print_json(&report)?;
+            }
+            bar.set_message(text);
+        }
+        bail!("the node ended before it was done")
+    }
+}
+
+fn term(block: &BlockInfo) -> String {
+    match block.until_ms {
+        0 => "until it is unblocked".to_owned(),
+        until => format!("for {}", duration(Millis(until).since(time::now()))),
+    }
+}

@@ -1,0 +1,172 @@
+//! Blocks: replicated records that every node keeps, in its store and in its [`Blocklist`].
+//!
+//! Each node sends every version that is new to it to all others, and all that it has to a node that joins. So a block
+//! gets around a broken link, and reaches a node that was down. Nodes of older releases store them without effect.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
+
+use futures::future::{join_all, try_join_all};
+use parking_lot::Mutex;
+use prost::Message;
+use tokio::sync::watch;
+
+use super::{NODE_TIMEOUT, PAGE, ReplicatedRecords};
+use crate::cluster::proto::frame::Body;
+use crate::cluster::proto::{SharedRecord, StoreShared, StoredBlock};
+use crate::domain::clock::Millis;
+use crate::domain::ids::NodeRun;
+use crate::runtime::time;
+use crate::security::blocklist::{Blocklist, Target};
+use crate::store::StoreError;
+
+/// The kind of the records. Their id is their [`Target`].
+pub const BLOCK: &str = "block";
+
+/// Most targets that are blocked, or whose end of a block is remembered.
+pub const MAX_BLOCKS: usize = 20_000;
+
+/// How long a record that has replaced another outlasts its block, for nodes that are down and have the other.
+const MEMORY: Duration = Duration::from_secs(90 * 86_400);
+
+/// The duration of a block without an end.
+const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
+
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The blocks that this node knows.
+#[derive(Default)]
+pub struct Blocks {
+    /// Those that are in force.
+    pub list: Arc<Blocklist>,
+    /// The newest record of each target, with the number of the change that has brought it.
+    known: Mutex<HashMap<Target, (u64, SharedRecord)>>,
+    changes: watch::Sender<u64>,
+}
+
+impl Blocks {
+    /// Tells of each change.
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.changes.subscribe()
+    }
+
+    /// Returns the blocks that are in force.
+    #[must_use]
+    pub fn all(&self) -> Vec<(Target, StoredBlock)> {
+        let known = self.known.lock();
+        let blocks = known
+            .iter()
+            .filter_map(|(target, (_, record))| Some((*target, StoredBlock::decode(record.value.clone()).ok()?)));
+        blocks.filter(|(_, block)| end(block) > time::now()).collect()
+    }
+
+    /// Returns the record that replaces the block of a target, or `None` if there are [too many](MAX_BLOCKS).
+    #[must_use]
+    pub fn record(&self, target: Target, block: &StoredBlock) -> Option<SharedRecord> {
+        self.forget_expired();
+        let (known, now) = (self.known.lock(), time::now());
+        let before = known.get(&target).map(|(_, record)| record.version);
+        let expires = if before.is_some() { end(block).max(now).plus(MEMORY) } else { end(block) };
+        (before.is_some() || known.len() < MAX_BLOCKS).then(|| SharedRecord {
+            kind: BLOCK.to_owned(),
+            id: target.to_string(),
+            tag: String::new(),
+            value: block.encode_to_vec().into(),
+            // The random part keeps two nodes from choosing the same version.
+            version: (now.0 << 16).max(before.unwrap_or(0)).saturating_add(1 + u64::from(rand::random::<u16>())),
+            expires_ms: expires.0,
+        })
+    }
+
+    /// Puts a record into force if it is a new version of a block. That needs no working store.
+    pub(super) fn note(&self, record: &SharedRecord) {
+        if record.kind == BLOCK
+            && record.expires_ms > time::now().0
+            && let Some(target) = Target::parse(&record.id)
+            && let Ok(block) = StoredBlock::decode(record.value.clone())
+        {
+            let mut known = self.known.lock();
+            if known.get(&target).is_none_or(|(_, known)| known.version < record.version) {
+                self.list.set(target, UNIX_EPOCH + Duration::from_millis(end(&block).0));
+                self.changes.send_modify(|number| *number += 1);
+                known.insert(target, (*self.changes.borrow(), record.clone()));
+            }
+        }
+    }
+
+    fn forget_expired(&self) {
+        let (mut known, now) = (self.known.lock(), time::now());
+        known
+            .extract_if(|_, (_, record)| record.expires_ms <= now.0)
+            .for_each(|(target, _)| self.list.set(target, UNIX_EPOCH));
+    }
+}
+
+fn end(block: &StoredBlock) -> Millis {
+    block.until_ms.map_or(Millis(block.since_ms).plus(FOR_EVER), Millis)
+}
+
+impl ReplicatedRecords {
+    /// Puts the blocks of this node's store into force.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn load_blocks(&self) -> Result<(), StoreError> {
+        self.for_each_here(BLOCK, |record| self.blocks.note(&record)).await
+    }
+
+    /// Sends the other nodes the blocks that they have not confirmed. It never returns.
+    pub async fn spread_blocks(&self, mut is_loaded: bool) {
+        let (mut views, mut changes) = (self.view.clone(), self.blocks.changes());
+        let mut confirmed = HashMap::<NodeRun, u64>::new();
+        loop {
+            is_loaded = is_loaded || self.load_blocks().await.is_ok();
+            self.blocks.forget_expired();
+            let (view, last) = (views.borrow_and_update().clone(), *changes.borrow_and_update());
+            let sent = view.others().map(|node| {
+                let before = confirmed.get(&node.run).copied().unwrap_or(0);
+                async move { (node.run.clone(), if self.send_blocks(&node.run, before).await { last } else { before }) }
+            });
+            confirmed = join_all(sent).await.into_iter().collect();
+            let is_behind = !is_loaded || confirmed.values().any(|number| *number < last);
+            tokio::select! {
+                Ok(()) = views.changed() => {}
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(RETRY), if is_behind => {}
+            }
+        }
+    }
+
+    /// Returns whether a node has confirmed all changes after this one.
+    async fn send_blocks(&self, to: &NodeRun, after: u64) -> bool {
+        let newer: Vec<_> = self.blocks.known.lock().values().filter(|(number, _)| *number > after).cloned().collect();
+        for page in newer.chunks(PAGE) {
+            let bodies = page.iter().map(|(_, record)| Body::StoreShared(StoreShared { record: Some(record.clone()) }));
+            if try_join_all(bodies.map(|body| self.links.ask(to, body, NODE_TIMEOUT))).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::security::limiter::DigestKey;
+
+    #[test]
+    fn a_full_list_takes_no_new_target_and_an_old_version_does_not_undo_an_unblock() {
+        let (blocks, digest) = (Blocks::default(), |number: usize| DigestKey((number as u128).to_be_bytes()));
+        let block = StoredBlock { since_ms: time::now().0, ..StoredBlock::default() };
+        let first = blocks.record(Target::Digest(digest(0)), &block).unwrap();
+        (0..MAX_BLOCKS)
+            .for_each(|number| blocks.note(&SharedRecord { id: hex::encode(digest(number).0), ..first.clone() }));
+        assert!(blocks.record(Target::Digest(digest(MAX_BLOCKS)), &block).is_none());
+        blocks.note(&blocks.record(Target::Digest(digest(0)), &StoredBlock { until_ms: Some(0), ..block }).unwrap());
+        blocks.note(&first);
+        assert!(!blocks.list.has(digest(0)) && blocks.list.has(digest(1)));
+    }
+}

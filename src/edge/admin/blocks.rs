@@ -1,0 +1,65 @@
+//! Adds, lifts and lists blocks.
+
+use std::cmp::Reverse;
+
+use tonic::Status;
+
+use super::client::{Client, hash_of};
+use super::proto::{BlockInfo, BlockResponse, NodeFailure};
+use super::service::Service;
+use crate::cluster::proto::StoredBlock;
+use crate::cluster::proto::admin_query::Request;
+use crate::cluster::replicated_records::MAX_BLOCKS;
+use crate::runtime::time;
+use crate::security::blocklist::Target;
+
+impl Service {
+    pub(super) async fn add_block(&self, client: Client, seconds: Option<u32>) -> Result<BlockResponse, Status> {
+        if seconds == Some(0) {
+            return Err(Status::invalid_argument("leave the duration out for a block without an end"));
+        }
+        let since_ms = time::now().0;
+        let until_ms = seconds.map(|seconds| since_ms + 1000 * u64::from(seconds));
+        let block = StoredBlock { kind: client.kind.to_owned(), name: client.name, since_ms, until_ms };
+        let failures = self.replace_block(client.target, &block).await?;
+        Ok(BlockResponse { block: Some(info(client.target, block, true)), failures })
+    }
+
+    /// An address may have been blocked both by itself and by its hash, so this goes by the hash.
+    pub(super) async fn lift_block(&self, target: Target) -> Result<Vec<NodeFailure>, Status> {
+        let (hash, mut failures) = (hash_of(target), None);
+        for (target, _) in self.parts.cluster.records.blocks.all() {
+            if hash_of(target) == hash {
+                failures = Some(
+                    self.replace_block(target, &StoredBlock { until_ms: Some(0), ..StoredBlock::default() }).await?,
+                );
+            }
+        }
+        failures.ok_or_else(|| Status::not_found("there is no such block: see `waystation admin blocks --reveal-ids`"))
+    }
+
+    pub(super) fn blocks(&self, reveal: bool) -> Vec<BlockInfo> {
+        let mut blocks = self.parts.cluster.records.blocks.all();
+        blocks.sort_by_key(|(_, block)| Reverse(block.since_ms));
+        blocks.into_iter().map(|(target, block)| info(target, block, reveal)).collect()
+    }
+
+    async fn replace_block(&self, target: Target, block: &StoredBlock) -> Result<Vec<NodeFailure>, Status> {
+        let full = || {
+            Status::resource_exhausted(format!("{MAX_BLOCKS} blocks are in force, or were lifted in the last 90 days"))
+        };
+        let record = self.parts.cluster.records.blocks.record(target, block).ok_or_else(full)?;
+        Ok(self.ask_all::<()>(Request::Block, &record).await.1)
+    }
+}
+
+fn info(target: Target, block: StoredBlock, reveal: bool) -> BlockInfo {
+    let name = if reveal { block.name } else { String::new() };
+    BlockInfo {
+        hash: hash_of(target),
+        kind: block.kind,
+        name,
+        since_ms: block.since_ms,
+        until_ms: block.until_ms.unwrap_or(0),
+    }
+}

@@ -1,0 +1,146 @@
+//! Reads a key, a subject, a network or the hash of a sender, as an operator types or pastes it.
+
+use std::net::IpAddr;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use ipnet::IpNet;
+use multiaddr::PeerId;
+use tonic::Status;
+
+use crate::config::unquoted;
+use crate::domain::mailbox::SenderKey;
+use crate::edge::auth::token::MAX_SUBJECT_BYTES;
+use crate::security::blocklist::Target;
+use crate::security::limiter::DigestKey;
+
+/// The kinds, in the order in which they are tried for a text without a prefix.
+const KINDS: [&str; 4] = ["network", "key", "sender", "subject"];
+
+/// A client that an operator has named.
+#[derive(Debug)]
+pub(super) struct Client {
+    pub target: Target,
+    pub kind: &'static str,
+    pub name: String,
+}
+
+impl Client {
+    pub fn parse(text: &str) -> Result<Self, Status> {
+        let text = tidy(text);
+        let prefixed = text.split_once(':').and_then(|(prefix, name)| {
+            Some((KINDS.into_iter().find(|kind| kind.eq_ignore_ascii_case(prefix))?, tidy(name)))
+        });
+        // A mistyped network must not pass for a subject.
+        let host = text.split('/').next().unwrap_or_default();
+        let is_network = host.parse::<IpAddr>().is_ok()
+            || (host.contains('.') && host.chars().all(|letter| "0123456789.:*".contains(letter)));
+        let found = match prefixed.or(is_network.then_some(("network", text))) {
+            Some((kind, name)) => Self::of(kind, name),
+            None => KINDS.into_iter().find_map(|kind| Self::of(kind, text)),
+        };
+        found.ok_or_else(|| Status::invalid_argument("name a network such as 192.0.2.0/24, a key in hex or base64, a peer id, a subject of 1 to 256 bytes, or \
+                 the hash of a sender"))
+    }
+
+    fn of(kind: &'static str, name: &str) -> Option<Self> {
+        let digest = match kind {
+            "network" => {
+                return network(name).map(|network| Self {
+                    target: Target::Network(network),
+                    kind,
+                    name: network.to_string(),
+                });
+            }
+            // A peer id is also its peer's name at the TURN server.
+            "key" if name.parse::<PeerId>().is_ok() && name.len() > 44 => DigestKey::of_subject(name),
+            "key" => DigestKey::of_key(&public_key(name)?),
+            "sender" => DigestKey::from_hex(name)?,
+            _ => (1..=MAX_SUBJECT_BYTES).contains(&name.len()).then(|| DigestKey::of_subject(name))?,
+        };
+        Some(Self { target: Target::Digest(digest), kind, name: name.to_owned() })
+    }
+
+    /// The sender under which its blobs are stored.
+    pub fn sender(&self) -> Result<SenderKey, Status> {
+        let several = || {
+            Status::invalid_argument(
+                "blobs are not stored by network: name one address, or a sender that `senders` lists",
+            )
+        };
+        digest_of(self.target).map(|digest| SenderKey(digest.0)).ok_or_else(several)
+    }
+}
+
+/// Returns what lists and logs show of a target. For a sender, it is the sender's hash.
+pub(super) fn hash_of(target: Target) -> String {
+    hex::encode(digest_of(target).unwrap_or_else(|| DigestKey::of(&[b"network", target.to_string().as_bytes()])).0)
+}
+
+fn digest_of(target: Target) -> Option<DigestKey> {
+    match target {
+        Target::Digest(digest) => Some(digest),
+        Target::Network(network) => (network.prefix_len() == prefix_of_one(network.addr()))
+            .then(|| DigestKey::of_address(network.addr().into())),
+    }
+}
+
+/// Removes the white space, quotes and byte-order mark that come with pasted text.
+pub(super) fn tidy(text: &str) -> &str {
+    unquoted(text.trim_start_matches('\u{feff}').trim())
+}
+
+/// Reads a key as mailbox clients write it, or as vaults do.
+pub(super) fn public_key(text: &str) -> Option<[u8; 32]> {
+    hex::decode(text).ok().or_else(|| STANDARD_NO_PAD.decode(text.strip_suffix('=')?).ok())?.try_into().ok()
+}
+
+fn network(text: &str) -> Option<IpNet> {
+    let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() else {
+        return text.parse().ok().as_ref().map(IpNet::trunc);
+    };
+    let address = address.to_canonical();
+    IpNet::new(address, prefix_of_one(address)).ok().as_ref().map(IpNet::trunc)
+}
+
+/// An IPv6 subscriber owns a whole /64.
+fn prefix_of_one(address: IpAddr) -> u8 {
+    if address.is_ipv4() { 32 } else { 64 }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    #[test]
+    fn all_spellings_name_the_same_client() {
+        let key = [0xab; 32];
+        let (lower, upper, base64) = (hex::encode(key), hex::encode_upper(key), STANDARD_NO_PAD.encode(key) + "=");
+        for (kind, spellings) in [
+            ("key", [&*lower, &upper, &base64]),
+            ("network", ["192.0.2.1", "::ffff:192.0.2.1", "Network: 192.0.2.1/32"]),
+            ("network", ["2001:db8::1", "[2001:DB8::2]", "2001:db8::3/64"]),
+            ("subject", ["auth0|1:a", "\u{feff}\"auth0|1:a\"\r\n", "subject:auth0|1:a"]),
+        ] {
+            let clients = spellings.map(|text| Client::parse(text).unwrap());
+            assert!(
+                clients.iter().all(|client| (client.kind, client.target) == (kind, clients[0].target)),
+                "{clients:?}"
+            );
+        }
+        for text in ["", "192.0.2.0/33", "192.0.2.*", "192.0.2.1:80", "key:alice", &"x".repeat(257)] {
+            assert!(Client::parse(text).is_err(), "{text}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_target_survives_being_stored(text in "(key:|network:)?[0-9a-f:./]{0,66}|\\PC*") {
+            if let Ok(Client { target, .. }) = Client::parse(&text) {
+                prop_assert_eq!(Target::parse(&target.to_string()), Some(target));
+            }
+        }
+    }
+}

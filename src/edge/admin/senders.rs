@@ -1,0 +1,139 @@
+//! Lists the heaviest senders of the cluster, and deletes the blobs of one.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashSet};
+
+use bytes::Bytes;
+use futures::future::join_all;
+use futures::{Stream, StreamExt};
+use tokio::sync::watch;
+use tokio_stream::wrappers::WatchStream;
+use tonic::Status;
+
+use super::proto::{ListSendersRequest, ListSendersResponse, NodeFailure, PurgeSenderProgress, Sender};
+use super::service::Service;
+use crate::cluster::proto::PurgeSenderStep;
+use crate::cluster::proto::admin_query::Request;
+use crate::cluster::view::Member;
+use crate::domain::mailbox::SenderKey;
+use crate::mailbox::SenderInfo;
+use crate::security::limiter::DigestKey;
+use crate::store::UsageCursor;
+
+/// The length of a list by default, and at most.
+const DEFAULT_SENDERS: u32 = 20;
+const MAX_SENDERS: u32 = 1000;
+
+impl Service {
+    pub(super) async fn senders_of_all(&self, request: &ListSendersRequest) -> ListSendersResponse {
+        // A sender may be among the heaviest only in the sum.
+        let query = ListSendersRequest { limit: MAX_SENDERS, ..*request };
+        let (answers, mut failures) = self.ask_all::<ListSendersResponse>(Request::ListSenders, &query).await;
+        failures.extend(self.absent_nodes());
+        let (mut sums, mut counted) = (BTreeMap::<String, Sender>::new(), HashSet::new());
+        for (node, answer) in answers {
+            failures.extend(answer.failures);
+            for sender in answer.senders {
+                let sum = sums.entry(sender.hash.clone()).or_default();
+                // All nodes of a database report the same blobs.
+                if sender.stored_blobs > 0 && counted.insert((node.store.clone(), sender.hash.clone())) {
+                    sum.stored_blobs += sender.stored_blobs;
+                    sum.stored_bytes += sender.stored_bytes;
+                }
+                sum.sent_blobs += sender.sent_blobs;
+                sum.sent_bytes += sender.sent_bytes;
+                sum.blocked |= sender.blocked;
+                if sum.kind.is_empty() {
+                    (sum.hash, sum.kind, sum.name, sum.address) =
+                        (sender.hash, sender.kind, sender.name, sender.address);
+                }
+            }
+        }
+        ListSendersResponse { senders: heaviest(sums.into_values().collect(), request), failures }
+    }
+
+    pub(super) async fn own_senders(&self, request: &ListSendersRequest) -> ListSendersResponse {
+        let (senders, census) = self.parts.mailbox.senders(limit(request)).await;
+        let error = census.map_or_else(|| Some("it is still counting".to_owned()), |census| census.error);
+        let failure = error.map(|error| NodeFailure { node_id: self.parts.cluster.me.node.to_string(), error });
+        let senders = senders.into_iter().map(|info| self.sender(info, request.reveal_ids)).collect();
+        ListSendersResponse { senders: heaviest(senders, request), failures: Vec::from_iter(failure) }
+    }
+
+    fn sender(&self, SenderInfo { key, origin, stored, sent }: SenderInfo, reveal: bool) -> Sender {
+        let address = origin.as_ref().map(|origin| origin.address.to_string()).unwrap_or_default();
+        let (kind, name) = match origin.map(|origin| (origin.subject, origin.key)) {
+            Some((Some(subject), _)) => ("subject", subject.reveal().to_owned()),
+            Some((None, Some(key))) => ("key", hex::encode(key.0)),
+            Some((None, None)) => ("address", address.clone()),
+            None => Default::default(),
+        };
+        let blocks = self.parts.cluster.blocklist();
+        let blocked = blocks.has(DigestKey(key.0)) || address.parse().is_ok_and(|address| blocks.has_address(address));
+        let (name, address) = if reveal { (name, address) } else { Default::default() };
+        Sender {
+            hash: hex::encode(key.0),
+            kind: kind.to_owned(),
+            name,
+            address,
+            stored_blobs: stored.blobs,
+            stored_bytes: stored.bytes,
+            sent_blobs: sent.blobs,
+            sent_bytes: sent.bytes,
+            blocked,
+        }
+    }
+
+    pub(super) fn purge_at_all(
+        &self,
+        sender: SenderKey,
+        dry_run: bool,
+    ) -> impl Stream<Item = Result<PurgeSenderProgress, Status>> + use<> {
+        let (progress, reports) =
+            watch::channel(PurgeSenderProgress { failures: self.absent_nodes(), ..Default::default() });
+        let first = PurgeSenderStep {
+            sender: sender.0.to_vec().into(),
+            dry_run,
+            cursor: Some(Bytes::new()),
+            blobs: 0,
+            bytes: 0,
+        };
+        let (this, view) = (self.this.clone(), self.parts.cluster.nodes());
+        self.parts.supervisor.spawn_quiet_until_stopped(async move {
+            let Some(this) = this.upgrade() else { return };
+            let nodes = view.mine().into_iter().chain(view.other_stores());
+            join_all(nodes.map(|node| this.purge_at(node, first.clone(), &progress))).await;
+            progress.send_modify(|progress| progress.done = true);
+        });
+        WatchStream::from_changes(reports).map(Ok)
+    }
+
+    async fn purge_at(&self, node: &Member, mut step: PurgeSenderStep, progress: &watch::Sender<PurgeSenderProgress>) {
+        while step.cursor.is_some() {
+            step = match self.ask(node, Request::PurgeSender, &step).await {
+                Ok(next) => next,
+                Err(failure) => return progress.send_modify(|progress| progress.failures.push(failure)),
+            };
+            progress.send_modify(|progress| {
+                progress.blobs += step.blobs;
+                progress.bytes += step.bytes;
+            });
+        }
+    }
+
+    pub(super) async fn purge_step(&self, step: PurgeSenderStep) -> anyhow::Result<PurgeSenderStep> {
+        let (sender, from) = (SenderKey(step.sender[..].try_into()?), UsageCursor(step.cursor.unwrap_or_default()));
+        let (deleted, next) = self.parts.mailbox.purge_sender(sender, from, step.dry_run).await?;
+        Ok(PurgeSenderStep { cursor: next.map(|next| next.0), blobs: deleted.blobs, bytes: deleted.bytes, ..step })
+    }
+}
+
+fn limit(request: &ListSendersRequest) -> usize {
+    (if request.limit == 0 { DEFAULT_SENDERS } else { request.limit.min(MAX_SENDERS) }) as usize
+}
+
+fn heaviest(mut senders: Vec<Sender>, request: &ListSendersRequest) -> Vec<Sender> {
+    senders.sort_by_key(|sender| Reverse(sender.stored_bytes.max(sender.sent_bytes)));
+    senders.truncate(limit(request));
+    senders
+}

@@ -1,0 +1,32 @@
+//! Ends what a client has open when it is blocked. The services refuse anything new by themselves.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::turn::Selector;
+
+/// The shortest time between two passes, each of which visits all connections.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Returns a task that runs until the node stops.
+pub fn enforce(node: &Node) -> impl Future<Output = ()> + use<> {
+    let mut changes = node.cluster.records.blocks.changes();
+    if !node.cluster.blocklist().is_empty() {
+        changes.mark_changed();
+    }
+    let (vault, mailbox, p2p, turn) = (node.vault.clone(), node.mailbox.clone(), node.p2p.clone(), node.turn.clone());
+    async move {
+        while changes.changed().await.is_ok() {
+            vault.end_blocked();
+            mailbox.end_blocked();
+            if let Some(turn) = &turn {
+                // This fails only when the node stops.
+                turn.end(&Selector::Blocked).await.unwrap_or_default();
+            }
+            if let Some(p2p) = &p2p {
+                p2p.end_blocked().await;
+            }
+            tokio::time::sleep(MIN_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! The keys, subjects and networks that an operator has blocked.
+
+use std::collections::{BTreeSet, HashMap};
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
+
+use ipnet::IpNet;
+use parking_lot::RwLock;
+
+use super::limiter::DigestKey;
+
+/// The close code of a blocked WebSocket, after HTTP's 403, and its reason.
+pub const BLOCKED: (u16, &str) = (4403, "blocked");
+
+/// What a block applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Target {
+    /// A key, a subject or an address, by its digest.
+    Digest(DigestKey),
+    /// All addresses of a network.
+    Network(IpNet),
+}
+
+impl Target {
+    /// Reads what [`fmt::Display`] has written.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        DigestKey::from_hex(text).map(Self::Digest).or_else(|| text.parse().ok().map(Self::Network))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Digest(digest) => f.write_str(&hex::encode(digest.0)),
+            Self::Network(network) => network.fmt(f),
+        }
+    }
+}
+
+/// The blocks of one node. A check costs one atomic read while there are none.
+#[derive(Debug, Default)]
+pub struct Blocklist {
+    has_any: AtomicBool,
+    table: RwLock<Table>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    ends: HashMap<Target, SystemTime>,
+    /// The prefix lengths that blocked networks have had. An address is looked up once with each.
+    prefixes: BTreeSet<u8>,
+}
+
+impl Blocklist {
+    /// Blocks a target until `end`. A time in the past unblocks it.
+    pub fn set(&self, target: Target, end: SystemTime) {
+        let mut table = self.table.write();
+        if let Target::Network(network) = target {
+            table.prefixes.insert(network.prefix_len());
+        }
+        if end > SystemTime::now() {
+            table.ends.insert(target, end);
+        } else {
+            table.ends.remove(&target);
+        }
+        self.has_any.store(!table.ends.is_empty(), Ordering::Relaxed);
+    }
+
+    /// Whether nothing is blocked.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.has_any.load(Ordering::Relaxed)
+    }
+
+    /// Whether the key or subject with this digest is blocked.
+    #[must_use]
+    pub fn has(&self, digest: DigestKey) -> bool {
+        !self.is_empty() && self.table.read().has(Target::Digest(digest))
+    }
+
+    /// Whether a public key is blocked.
+    #[must_use]
+    pub fn has_key(&self, key: &[u8]) -> bool {
+        !self.is_empty() && self.has(DigestKey::of_key(key))
+    }
+
+    /// Whether an address is blocked.
+    #[must_use]
+    pub fn has_address(&self, address: IpAddr) -> bool {
+        if self.is_empty() {
+            return false;
+        }
+        let table = self.table.read();
+        let mut networks = table.prefixes.iter().filter_map(|length| IpNet::new(address.to_canonical(), *length).ok());
+        networks.any(|network| table.has(Target::Network(network.trunc())))
+            || table.has(Target::Digest(DigestKey::of_address(address.into())))
+    }
+
+    /// Whether a TURN user or a libp2p peer is blocked. Its name may be a subject, the digest of one, or a peer id.
+    #[must_use]
+    pub fn has_user(&self, name: &str) -> bool {
+        !self.is_empty()
+            && (self.has(DigestKey::of_subject(name))
+                || DigestKey::from_hex(name).is_some_and(|digest| self.has(digest)))
+    }
+}
+
+impl Table {
+    fn has(&self, target: Target) -> bool {
+        self.ends.get(&target).is_some_and(|end| SystemTime::now() < *end)
+    }
+}
