@@ -22,6 +22,7 @@
 //! | `author` | who has made a purge or an acknowledgment, and at which stores that is void |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
+//! | `proof` | the stored form of a recovery proof |
 //! | `span` | trace spans of blobs |
 //! | `refusal` | the reasons for which clients are refused |
 
@@ -35,6 +36,7 @@ mod local_store;
 mod nodes;
 mod offload;
 mod parts;
+mod proof;
 mod purges;
 mod push;
 mod refusal;
@@ -49,7 +51,7 @@ use crate::cluster::federation_api::ClusterName;
 pub use connection::{MailboxProtocol, Post};
 pub use local_store::{LargestMailboxes, MAX_LARGEST};
 pub use offload::{Goal, Progress as OffloadProgress};
-pub use purges::PurgeError;
+pub use purges::{Erased, PurgeError};
 pub use senders::SenderInfo;
 pub use service::{MailboxParts, MailboxService};
 

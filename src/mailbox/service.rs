@@ -262,6 +262,14 @@ impl MailboxService {
         self.inner.parts.purges.purge(purges::Subject::Mailbox(mailbox), None).await
     }
 
+    /// Erases what all regions hold under a name, and under the other names of its `key`.
+    ///
+    /// # Errors
+    /// When the erasure must be repeated.
+    pub async fn erase(&self, name: &str, key: Option<[u8; 32]>) -> Result<purges::Erased, PurgeError> {
+        self.inner.parts.purges.erase(name, key).await
+    }
+
     /// Returns the value of a purge record as another node or cluster must get it: one for each purge that is not void,
     /// with its time by the receiver's clock.
     ///

@@ -124,6 +124,7 @@ impl Host {
             connections: connections.clone(),
             context: context.clone(),
         };
+        context.cluster.services.profiles.fill(Arc::new(protocols.directory.clone()));
         let (info_key, needs) = rendezvous::node_info(p2p);
         if let Err(error) = membership.publish(info_key, needs).await {
             tracing::warn!(%error, "could not tell the other nodes that this one serves rendezvous");

@@ -175,6 +175,11 @@ pub(super) enum Call {
         #[arg(long, conflicts_with_all = ["routing_id", "hash"])]
         dry_run: bool,
     },
+    /// Remove everything that all regions hold for a user, except its key bindings.
+    Erase {
+        /// A public key, client id or routing token, or the id of a vault or libp2p peer
+        id: String,
+    },
     /// Remove deleted and expired contents from the files of all nodes now.
     Compact,
     /// Take the node out of service, then shut it down.

@@ -1,9 +1,18 @@
 //! Commands of `waystation admin` that make data disappear for good.
 
 use super::{AdminCli, undone};
-use crate::edge::admin::proto::CompactRequest;
+use crate::edge::admin::proto::{CompactRequest, EraseRequest};
 
 impl AdminCli {
+    pub(super) async fn erase(&mut self, id: String) -> anyhow::Result<()> {
+        let answer = self.client.erase(EraseRequest { id }).await?.into_inner();
+        self.print(&answer, || match answer.names {
+            0 => format!("erased {} blobs; no key is bound to this id", answer.blobs),
+            names => format!("erased {} blobs, and the records of {names} names", answer.blobs),
+        })?;
+        undone::check_nodes(&answer.failures, "these nodes and regions erase the user as soon as they can be reached")
+    }
+
     pub(super) async fn compact(&mut self) -> anyhow::Result<()> {
         let answer = self.client.compact(CompactRequest {}).await?.into_inner();
         self.list(&["node", "result"], &answer.nodes, |node| {

@@ -98,6 +98,7 @@ impl AdminCli {
                 self.print(filter.get_ref(), || filter.get_ref().filter.clone())
             }
             Call::Config { changed } => self.config(changed).await,
+            Call::Erase { id } => self.erase(id).await,
             Call::Compact => self.compact().await,
             Call::Reload => self.reload().await,
             Call::Backup { name } => self.backup(name).await,

@@ -21,7 +21,7 @@ use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
 use crate::observe::work::Work;
 use crate::runtime::time;
-use crate::store::StoreError;
+use crate::store::{MAX_PAGE_RECORDS, StoreError};
 
 /// Timeout for the store when a federated cluster asks who owns a name. A database that is down keeps reads waiting for
 /// longer than that cluster does, which takes silence for a name without an owner.
@@ -47,6 +47,27 @@ impl Claims {
     /// When the store fails.
     pub async fn key_here(&self, principal: &Principal) -> Result<Option<Bytes>, StoreError> {
         Ok(self.inner.bindings.get(principal).await?.map(|binding| binding.key))
+    }
+
+    /// Returns the names in this node's store that are wanted, given their keys. It reads all bindings.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn names_here(
+        &self,
+        is_wanted: impl Fn(&Principal, &[u8]) -> bool,
+    ) -> Result<Vec<Principal>, StoreError> {
+        let (mut names, mut after) = (Vec::new(), None::<Bytes>);
+        loop {
+            let (rows, last) = self.inner.bindings.page(after.as_deref(), MAX_PAGE_RECORDS).await?;
+            names.extend(
+                rows.into_iter().filter(|row| is_wanted(&row.principal, &row.binding.key)).map(|row| row.principal),
+            );
+            if last.is_none() {
+                return Ok(names);
+            }
+            after = last;
+        }
     }
 
     /// The same with the date of the binding.

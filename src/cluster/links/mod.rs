@@ -47,7 +47,7 @@ use pending_requests::PendingRequests;
 pub use pending_requests::{Answer, AskError, LinkRefused};
 use pull_permits::Permits;
 use queue::FrameQueue;
-pub use services::{AdminHandler, FrameHandler, MailboxHandler, RowHandler, Services};
+pub use services::{AdminHandler, FrameHandler, MailboxHandler, ProfileHandler, RowHandler, Services};
 use silence::Silence;
 
 /// Most bytes in the queue of one link, apart from the largest frames: a quarter of a second on a 256 Mbit/s line.

@@ -6,8 +6,10 @@ use futures::future::BoxFuture;
 
 use crate::cluster::proto::{AdminQuery, MailMoved, MailMoving, MoveRows, PullPage, PullRequest, frame::Body, reply};
 use crate::cluster::view::View;
+use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::runtime::slot::Slot;
+use crate::store::StoreError;
 
 /// A service that exchanges frames with the same service on other nodes. Called in the order of arrival; must not
 /// block.
@@ -58,6 +60,12 @@ pub trait AdminHandler: Send + Sync {
     fn answer(self: Arc<Self>, query: AdminQuery) -> BoxFuture<'static, reply::Body>;
 }
 
+/// Handler for the erasure of a libp2p peer.
+pub trait ProfileHandler: Send + Sync {
+    /// Removes the profile of the peer with this id, if there is one from before `until`.
+    fn erase(self: Arc<Self>, peer: &str, until: Millis) -> BoxFuture<'static, Result<(), StoreError>>;
+}
+
 /// The handlers of frames from other nodes.
 #[derive(Default)]
 pub struct Services {
@@ -79,6 +87,8 @@ pub struct Services {
     pub turn: Slot<dyn FrameHandler>,
     /// Rows of evacuated nodes.
     pub rows: Slot<dyn RowHandler>,
+    /// The profiles of libp2p peers.
+    pub profiles: Slot<dyn ProfileHandler>,
     /// The admin port.
     pub admin: Slot<dyn AdminHandler>,
 }
@@ -168,6 +178,7 @@ impl Services {
     pub fn clear(&self) {
         self.slots().into_iter().for_each(Slot::clear);
         self.rows.clear();
+        self.profiles.clear();
         self.admin.clear();
     }
 }

@@ -24,6 +24,7 @@ mod clusters;
 mod compact;
 mod dismiss;
 mod drain;
+mod erase;
 mod listener;
 mod members;
 pub mod names;

@@ -18,17 +18,17 @@ use super::proto::{
     ClusterStatusResponse, CompactRequest, CompactResponse, DescribeNodeRequest, DescribeNodeResponse,
     DisconnectSessionRequest, DisconnectSessionResponse, DismissNodeRequest, DismissNodeResponse, DrainRequest,
     DrainResponse, DrainStatusRequest, DrainStatusResponse, EndAllocationsRequest, EndAllocationsResponse,
-    GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest, ListAllocationsResponse,
-    ListBackupsRequest, ListBackupsResponse, ListBlocksRequest, ListBlocksResponse, ListCertificatesRequest,
-    ListCertificatesResponse, ListConflictsRequest, ListConflictsResponse, ListMailboxesRequest, ListMailboxesResponse,
-    ListMembersRequest, ListMembersResponse, ListMetricsRequest, ListMetricsResponse, ListPeersRequest,
-    ListPeersResponse, ListProblemsRequest, ListProblemsResponse, ListSendersRequest, ListSendersResponse,
-    ListSessionsRequest, ListSessionsResponse, ListTasksRequest, ListTasksResponse, LogFilter, MemberEvent,
-    NodeStatusRequest, NodeStatusResponse, OffloadNowRequest, OffloadProgress, PeerEvent, PurgeMailboxRequest,
-    PurgeMailboxResponse, PurgeSenderProgress, PurgeSenderRequest, ReloadConfigRequest, ReloadConfigResponse,
-    RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest,
-    UnblockRequest, UnblockResponse, UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress,
-    WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
+    EraseRequest, EraseResponse, GetConfigRequest, GetConfigResponse, GetLogFilterRequest, ListAllocationsRequest,
+    ListAllocationsResponse, ListBackupsRequest, ListBackupsResponse, ListBlocksRequest, ListBlocksResponse,
+    ListCertificatesRequest, ListCertificatesResponse, ListConflictsRequest, ListConflictsResponse,
+    ListMailboxesRequest, ListMailboxesResponse, ListMembersRequest, ListMembersResponse, ListMetricsRequest,
+    ListMetricsResponse, ListPeersRequest, ListPeersResponse, ListProblemsRequest, ListProblemsResponse,
+    ListSendersRequest, ListSendersResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest,
+    ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest,
+    OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, PurgeSenderProgress, PurgeSenderRequest,
+    ReloadConfigRequest, ReloadConfigResponse, RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest,
+    RenewCertificateResponse, SetLogFilterRequest, UnblockRequest, UnblockResponse, UndrainRequest, UndrainResponse,
+    VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use crate::runtime::drain_state::DrainOptions;
@@ -322,6 +322,11 @@ boxed_calls!(
         ) -> Result<Response<ListBlocksResponse>, Status> {
             self.record_read("ListBlocks", &request)?;
             Ok(Response::new(ListBlocksResponse { blocks: self.blocks(request.get_ref().reveal_ids) }))
+        }
+
+        async fn erase(&self, request: Request<EraseRequest>) -> Result<Response<EraseResponse>, Status> {
+            self.record_change("Erase", &request, &self.pseudonym(&request.get_ref().id))?;
+            self.erase_user(&request.get_ref().id).await.map(Response::new)
         }
 
         async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {

@@ -13,11 +13,11 @@ use super::{Connections, Request};
 use crate::cluster::proto::SharedRecord;
 use crate::cluster::replicated_records::RECOVERY_PROOF;
 use crate::domain::clock::{Epoch, HybridClock, Millis};
+use crate::mailbox::proof::{StoredProof, decode, encode};
 use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
 use crate::mailbox::session::{Outcome, Session, acknowledgment, frame};
 use crate::observe::work::Work;
 use crate::runtime::time;
-use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 use crate::store::StoreError;
 use crate::wire::vauchi::outgoing::{RecoveryProof, RelayPayload};
 use crate::wire::vauchi::payload::{RecoveryKeyHash, RecoveryProofQuery, RecoveryProofStore, Status};
@@ -41,14 +41,6 @@ enum Written {
     Replaced,
     /// Nothing is written, because another key owns the proof.
     Refused,
-}
-
-/// A stored proof and its owner.
-struct StoredProof {
-    owner: Option<PublicKey>,
-    /// `None` after a purge.
-    proof: Option<Bytes>,
-    version: u64,
 }
 
 impl Connections {
@@ -194,28 +186,10 @@ fn unproven_version(replaced: Epoch, now: Millis) -> Epoch {
     HybridClock::default().tick(past).max(Epoch(replaced.0.saturating_add(1)))
 }
 
-/// Format: one byte of flags (1: has a proof, 2: has an owner), the owner's key, the proof.
-fn encode(owner: Option<&PublicKey>, proof: Option<&[u8]>) -> Bytes {
-    let flags = u8::from(proof.is_some()) | u8::from(owner.is_some()) << 1;
-    let owner = owner.map_or(&[][..], |key| &key.0);
-    [&[flags], owner, proof.unwrap_or_default()].concat().into()
-}
-
-fn decode(value: &Bytes, version: u64) -> Option<StoredProof> {
-    let flags = *value.first()?;
-    let rest = value.slice(1..);
-    let (owner, rest) = if flags & 2 == 0 {
-        (None, rest)
-    } else {
-        let key = <[u8; PUBLIC_KEY_BYTES]>::try_from(rest.get(..PUBLIC_KEY_BYTES)?).ok()?;
-        (Some(PublicKey(key)), rest.slice(PUBLIC_KEY_BYTES..))
-    };
-    Some(StoredProof { owner, proof: (flags & 1 == 1).then_some(rest), version })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::security::ed25519::PublicKey;
 
     #[test]
     fn a_write_without_a_key_is_newer_than_what_it_replaces_and_older_than_what_an_owner_writes_meanwhile() {

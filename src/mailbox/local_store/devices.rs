@@ -56,6 +56,18 @@ impl LocalStore {
         }
     }
 
+    /// Deletes the records of those devices of a client for which no message waits.
+    pub async fn forget_devices(&self, client: &str) -> Result<(), StoreError> {
+        let prefix = prefix(client);
+        for (key, _) in self.records.scan(&prefix, None, 2 * MAX_DEVICES, time::now()).await? {
+            let mailbox = MailboxKey::device(client, &String::from_utf8_lossy(&key[prefix.len()..]));
+            if self.blobs.mailbox_usage(mailbox).await?.blobs == 0 {
+                self.records.delete(key, time::now()).await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the mailboxes of all devices for which a client has messages at this node.
     pub async fn device_mailboxes(&self, client: &str) -> Result<Vec<MailboxKey>, StoreError> {
         let prefix = prefix(client);

@@ -6,9 +6,11 @@
 //! | file | content |
 //! |---|---|
 //! | `records` | the durable records of purges |
+//! | `erase` | purges that remove the records of a user too |
 //! | `send` | sends and repeats purges to other nodes and clusters |
 //! | `steps` | corrects times after the clock of this node was set |
 
+mod erase;
 mod records;
 mod send;
 mod steps;
@@ -21,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use self::send::Confirmations;
 use super::author;
 use super::context::Context;
 use super::local_store::{LocalStore, SWEEP};
@@ -32,6 +35,7 @@ use crate::domain::principal::Principal;
 use crate::runtime::time;
 use crate::store::{Record, Records, StoreError};
 
+pub use erase::Erased;
 pub use records::Subject;
 use records::{MAX_KEPT, PREFIX, PurgeRecords, covers};
 use steps::{Clocks, Steps};
@@ -116,11 +120,20 @@ impl Purges {
         if author::is_void(&self.context, author.as_ref()).await? {
             return Ok(0);
         }
+        Ok(self.purge_as(subject, author, false).await?.deleted)
+    }
+
+    async fn purge_as(
+        self: &Arc<Self>,
+        subject: Subject<'_>,
+        author: Option<MailAuthor>,
+        erases: bool,
+    ) -> Result<Confirmations, PurgeError> {
         let now = time::now();
         // As on other nodes, blobs that come from now on stay. Their senders are told that they are stored.
         let your_until_ms = self.cutoff().await?.0;
         let epoch = next_epoch(&self.records.of(subject).await?, now);
-        let purge = MailPurge { until_ms: now.0, epoch, author, ..subject.purge() };
+        let purge = MailPurge { until_ms: now.0, epoch, author, erases, ..subject.purge() };
         let here = self.apply(&MailPurge { your_until_ms, ..purge.clone() }).await?;
         let elsewhere = self.purge_at(self.nodes.remotes().collect(), &purge, Duration::ZERO).await;
         if !here.is_safe {
@@ -130,7 +143,7 @@ impl Purges {
                 return Err(PurgeError::NotKept);
             }
         }
-        Ok(here.deleted.saturating_add(elsewhere.deleted))
+        Ok(Confirmations { deleted: here.deleted.saturating_add(elsewhere.deleted), ..elsewhere })
     }
 
     /// Answers a purge that names no mailbox. It asks for the [cutoff](Self::cutoff) or, if it has a time itself, for
@@ -156,6 +169,9 @@ impl Purges {
         }
         if is_covered.as_ref().is_some_and(|known| known.epoch == purge.epoch) {
             return Ok(Purged { deleted, is_safe: true });
+        }
+        if purge.erases {
+            self.erase_records(subject, until.max(Millis(purge.your_until_ms))).await?;
         }
         let is_safe = self.records.add(subject, &purge).await?;
         if is_safe && is_covered.is_none() {

@@ -3,8 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+use libp2p::PeerId;
 use libp2p::Stream;
 
+use crate::cluster::links::ProfileHandler;
+use crate::domain::clock::Millis;
 use crate::observe::metrics::count;
 use crate::p2p::framing;
 use crate::p2p::rate_limiter::{ONE, Payer};
@@ -13,6 +17,8 @@ use crate::p2p::replicated::Account;
 use crate::p2p::replicated::table::Entry;
 use crate::p2p::streams::Connection;
 use crate::runtime::time;
+use crate::security::address::AddressKey;
+use crate::store::StoreError;
 use crate::wire::p2p::directory::{Found, MAX_REQUEST_BYTES, Request, Response};
 
 use super::Directory;
@@ -67,7 +73,7 @@ impl Directory {
         let name = Name::from(name::validate(name)?);
         let peer = connection.peer;
         let relay = self.inner.relays.check(relay_addr, &peer)?;
-        if self.publish(connection, name.clone(), relay).await? {
+        if self.publish(connection.peer, connection.address, name.clone(), relay).await? {
             tracing::debug!("directory: registered peer {peer} as '{}' (relay: {relay_addr:?})", &*name);
         }
         Ok(())
@@ -75,15 +81,20 @@ impl Directory {
 
     /// Adds a tombstone even if there is no profile here, because one that another node has accepted may still arrive.
     async fn remove(&self, connection: &Connection) -> Result<(), DirectoryRefusal> {
-        self.publish(connection, Name::from(""), "".into()).await?;
+        self.publish(connection.peer, connection.address, Name::from(""), "".into()).await?;
         tracing::debug!("directory: removed profile for {}", connection.peer);
         Ok(())
     }
 
     /// Replaces the profile of a peer on all nodes. Returns false if the new one need not be stored.
-    async fn publish(&self, connection: &Connection, name: Name, relay: Arc<str>) -> Result<bool, DirectoryRefusal> {
+    async fn publish(
+        &self,
+        peer: PeerId,
+        address: Option<AddressKey>,
+        name: Name,
+        relay: Arc<str>,
+    ) -> Result<bool, DirectoryRefusal> {
         let inner = &self.inner;
-        let peer = connection.peer;
         let profile = {
             // Checked and added under one lock, or two concurrent requests could both take the last room.
             let mut table = inner.table.lock();
@@ -93,7 +104,7 @@ impl Directory {
                 relay,
                 expires: time::now().plus(inner.config.directory_life),
                 stamp: inner.table.next_stamp(&mut table, &peer),
-                account: connection.address.map(Account::from),
+                account: address.map(Account::from),
             };
             // Clients repeat their registration every two minutes, and not each is worth a write on every node.
             if !profile.is_tombstone()
@@ -139,5 +150,23 @@ impl Directory {
             relay_addr: inner.relays.circuit_address(&profile.relay, &profile.peer),
         });
         found.collect()
+    }
+}
+
+impl ProfileHandler for Directory {
+    fn erase(self: Arc<Self>, peer: &str, until: Millis) -> BoxFuture<'static, Result<(), StoreError>> {
+        let has_profile = |peer: &PeerId| {
+            self.inner
+                .table
+                .lock()
+                .get(peer)
+                .is_some_and(|profile| !profile.is_tombstone() && profile.last_seen() <= until)
+        };
+        let peer = peer.parse().ok().filter(has_profile);
+        Box::pin(async move {
+            let Some(peer) = peer else { return Ok(()) };
+            let removed = self.publish(peer, None, Name::from(""), "".into()).await;
+            removed.map(drop).map_err(|refusal| StoreError::Write { detail: refusal.to_string() })
+        })
     }
 }

@@ -1,0 +1,35 @@
+//! Erases a user.
+
+use std::collections::BTreeSet;
+
+use tonic::Status;
+
+use super::client::{public_key, tidy};
+use super::proto::{EraseResponse, NodeFailure};
+use super::service::Service;
+use crate::mailbox::MAX_NAME_BYTES;
+
+impl Service {
+    pub(super) async fn erase_user(&self, id: &str) -> Result<EraseResponse, Status> {
+        let id = tidy(id);
+        if !(1..=MAX_NAME_BYTES).contains(&id.len()) {
+            return Err(Status::invalid_argument(format!("the id must have 1 to {MAX_NAME_BYTES} bytes")));
+        }
+        // Clients write their key in lower case, but a name in any other spelling has a mailbox too.
+        let key = public_key(id);
+        let usual = key.map_or_else(|| id.to_owned(), hex::encode);
+        let (mut response, mut unconfirmed) =
+            (EraseResponse { failures: self.absent_nodes(), ..Default::default() }, BTreeSet::new());
+        for (name, key) in [(&*usual, key)].into_iter().chain((usual != id).then_some((id, None))) {
+            let erased =
+                self.parts.mailbox.erase(name, key).await.map_err(|error| Status::aborted(error.to_string()))?;
+            response.names += erased.names;
+            response.blobs += erased.blobs;
+            unconfirmed.extend(erased.unconfirmed);
+        }
+        response
+            .failures
+            .extend(unconfirmed.into_iter().map(|node_id| NodeFailure { node_id, error: "no answer".to_owned() }));
+        Ok(response)
+    }
+}

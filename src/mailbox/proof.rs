@@ -1,0 +1,32 @@
+//! The value of the record that holds a recovery proof.
+
+use bytes::Bytes;
+
+use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
+
+/// A stored proof and its owner.
+pub struct StoredProof {
+    pub owner: Option<PublicKey>,
+    /// `None` after a purge.
+    pub proof: Option<Bytes>,
+    pub version: u64,
+}
+
+/// Format: one byte of flags (1: has a proof, 2: has an owner), the owner's key, the proof.
+pub fn encode(owner: Option<&PublicKey>, proof: Option<&[u8]>) -> Bytes {
+    let flags = u8::from(proof.is_some()) | u8::from(owner.is_some()) << 1;
+    let owner = owner.map_or(&[][..], |key| &key.0);
+    [&[flags], owner, proof.unwrap_or_default()].concat().into()
+}
+
+pub fn decode(value: &Bytes, version: u64) -> Option<StoredProof> {
+    let flags = *value.first()?;
+    let rest = value.slice(1..);
+    let (owner, rest) = if flags & 2 == 0 {
+        (None, rest)
+    } else {
+        let key = <[u8; PUBLIC_KEY_BYTES]>::try_from(rest.get(..PUBLIC_KEY_BYTES)?).ok()?;
+        (Some(PublicKey(key)), rest.slice(PUBLIC_KEY_BYTES..))
+    };
+    Some(StoredProof { owner, proof: (flags & 1 == 1).then_some(rest), version })
+}

@@ -1,0 +1,114 @@
+//! Erases a user. An erasure travels as a purge, so it reaches every store of every region, and those that are away
+//! get it when they are back. Each store then removes its own copies of the user's records.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+
+use super::{PurgeError, Purges, Subject};
+use crate::cluster::proto::SharedRecord;
+use crate::cluster::remote::Remote;
+use crate::cluster::replicated_records::{PUSH_TOKENS, RECOVERY_PROOF, SUBSCRIPTION};
+use crate::domain::clock::{Epoch, Millis};
+use crate::domain::mailbox::MailboxKey;
+use crate::domain::principal::{Kind, Principal};
+use crate::mailbox::proof;
+use crate::store::StoreError;
+
+/// How many purges, or removals of records, run at once.
+const PARALLEL: usize = 16;
+
+/// The result of an erasure.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Erased {
+    /// The number of the user's names that are bound to a key.
+    pub names: u64,
+    /// The number of deleted blobs and messages between devices.
+    pub blobs: u64,
+    /// The live nodes, and the federated clusters, that have not confirmed it.
+    pub unconfirmed: BTreeSet<String>,
+}
+
+impl Purges {
+    /// Erases what is held under a name. If that is a public `key`, this includes the names that are bound to it.
+    pub async fn erase(self: &Arc<Self>, name: &str, key: Option<[u8; 32]>) -> Result<Erased, PurgeError> {
+        let is_own =
+            |principal: &Principal, bound: &[u8]| name_of(principal) == name || key.is_some_and(|key| key == bound);
+        let claims = &self.context.cluster.claims;
+        let bound = claims.names_here(is_own).await?;
+        let mut subjects = vec![Subject::Mailbox(MailboxKey::blobs(name)), Subject::Devices(name)];
+        for principal in bound.iter().filter(|principal| name_of(principal) != name) {
+            let other = name_of(principal);
+            // Anybody can take the id of another user as a token or as the name of a vault, before or after that user.
+            if claims.key_here(&Principal::mailbox_client(other)).await?.is_none() {
+                subjects.push(if principal.kind == Kind::Mailbox {
+                    Subject::Mailbox(MailboxKey::blobs(other))
+                } else {
+                    Subject::Devices(other)
+                });
+            }
+        }
+        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
+        let mut expected: Vec<_> = clusters.into_iter().map(|name| (name.to_string(), Remote::Cluster(name))).collect();
+        expected
+            .extend(self.nodes.other_stores().into_iter().map(|(_, run)| (run.node.to_string(), Remote::Node(run))));
+        let mut erased = Erased { names: bound.len() as u64, ..Erased::default() };
+        for some in subjects.chunks(PARALLEL) {
+            for confirmed in try_join_all(some.iter().map(|subject| self.purge_as(*subject, None, true))).await? {
+                erased.blobs += confirmed.deleted;
+                let missing = expected.iter().filter(|(_, remote)| !confirmed.remotes.contains(remote));
+                erased.unconfirmed.extend(missing.map(|(name, _)| name.clone()));
+            }
+        }
+        Ok(erased)
+    }
+
+    /// Removes this store's records of a mailbox or a name, unless the user has written them after `until`.
+    pub(super) async fn erase_records(&self, subject: Subject<'_>, until: Millis) -> Result<(), StoreError> {
+        let cluster = &self.context.cluster;
+        let records = &cluster.records;
+        let mut blanks = Vec::new();
+        // A newer version without contents keeps another store's copy from coming back.
+        let mut blank = |record: Option<SharedRecord>, value: Bytes| {
+            let old = record.filter(|record| record.value != value && Epoch(record.version).time() <= until);
+            blanks.extend(old.map(|record| SharedRecord {
+                value,
+                version: record.version.saturating_add(1),
+                ..record
+            }));
+        };
+        match subject {
+            Subject::Mailbox(mailbox) => {
+                blank(records.fetch_here(SUBSCRIPTION, &hex::encode(mailbox.0)).await?, Bytes::new())
+            }
+            Subject::Devices(name) => {
+                self.store.forget_devices(name).await?;
+                blank(records.fetch_here(PUSH_TOKENS, name).await?, "[]".into());
+                let is_own = |record: &SharedRecord| {
+                    proof::decode(&record.value, 0)
+                        .and_then(|proof| proof.owner)
+                        .is_some_and(|key| hex::encode(key.0) == name)
+                };
+                records
+                    .for_each_here(RECOVERY_PROOF, |record| {
+                        blank(Some(record).filter(is_own), proof::encode(None, None))
+                    })
+                    .await?;
+                if let Some(profiles) = cluster.services.profiles.get() {
+                    profiles.erase(name, until).await?;
+                }
+            }
+        }
+        for some in blanks.chunks(PARALLEL) {
+            try_join_all(some.iter().map(|record| records.store(record.clone()))).await?;
+        }
+        Ok(())
+    }
+}
+
+fn name_of(principal: &Principal) -> &str {
+    principal.token().unwrap_or(&principal.name)
+}
