@@ -19,6 +19,7 @@ mod cluster;
 mod federation;
 mod layers;
 mod mailbox;
+mod neighbours;
 mod node;
 mod p2p;
 mod postgres;

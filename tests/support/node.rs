@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, mpsc};
 use futures::future::join_all;
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
-use waystation::config::Config;
+use waystation::config::{Config, Sources};
 use waystation::node::{Node, StartError};
 
 use super::backends::Store;
@@ -100,7 +100,8 @@ impl TestNode {
         let all: BTreeMap<_, _> = given.into_iter().chain(as_settings(&store.settings)).collect();
         choose_provider();
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let config = Config::from_pairs(all).unwrap();
+        let environment = all.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
+        let config = Config::load(&Sources::new(None, environment, BTreeMap::new())).unwrap();
         let starting = runtime.spawn(async move { Node::start(&config).await });
         let node =
             within(LONG_TIMEOUT, "a node starts", starting).await.unwrap().unwrap_or_else(|error: StartError| {

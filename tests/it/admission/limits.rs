@@ -1,7 +1,9 @@
 //! Rates and quotas count for a subject, whatever keys and addresses it uses.
 
 use super::{SECRET, call, expect_close, mailbox, socket, token, verdict};
+use crate::support::admin::printed;
 use crate::support::application::update;
+use crate::support::backends::{apply, on_both_backends};
 use crate::support::{ELSEWHERE, TestNode, VAULT, envelope, http, id};
 
 #[tokio::test]
@@ -48,16 +50,63 @@ async fn forged_tokens_use_up_the_rate_of_their_address() {
 }
 
 #[tokio::test]
-async fn the_holder_of_a_token_has_the_same_rates_of_its_address_as_at_an_open_relay() {
+async fn the_rates_of_an_address_do_not_apply_to_the_holder_of_a_token() {
     let rate = ("RELAY_ADDRESS_RATE_LIMIT", "2");
     for settings in [&[rate][..], &[rate, SECRET]] {
         let node = TestNode::start(settings).await;
         // The first route charges the address itself, and the second has a budget of its own.
         for (method, path) in [("POST", "/relay/request"), ("GET", "/v1/mobile/pairings/invite/status")] {
-            for is_limited in [false, false, true] {
+            for is_limited in [false, false, !settings.contains(&SECRET)] {
                 let status = call(node.public, method, path, &token("first")).await.status;
                 assert_eq!(status == 429, is_limited, "{path} answers {status} with {settings:?}");
             }
         }
     }
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_subject_stores_up_to_its_quota_and_again_once_blobs_have_gone() {
+    let node = TestNode::start(&[SECRET, ("RELAY_SUBJECT_MAX_STORAGE_BYTES", "3024")]).await;
+    let mut client = mailbox(node.public, &token("first"), 1).await;
+    client.store("1", &id('a'), &[0; 1000]).await;
+    client.store("2", &id('b'), &[0; 1000]).await;
+    mailbox(node.public, &token("first"), 2).await.is_refused(&update(&id('c')), b"x", "sender_share").await;
+    // A repeat needs no room.
+    client.store("2", &id('b'), &[0; 1000]).await;
+    assert_eq!(verdict(node.public, &token("second")).await, "Stored");
+    printed(node.node().admin, &["purge", "--routing-id", &id('a')]).await;
+    client.store("3", &id('c'), &[0; 1000]).await;
+}
+
+#[tokio::test]
+async fn admitted_users_do_not_count_for_their_address() {
+    let limits = [
+        ("RELAY_ADDRESS_MAX_CONNECTIONS", "2"),
+        ("RELAY_ADDRESS_RATE_LIMIT", "2"),
+        ("RELAY_RATE_LIMIT", "2"),
+        ("RELAY_MAX_BLOBS_PER_USER", "6"),
+        SECRET,
+    ];
+    let node = TestNode::start(&limits).await;
+    let mut office = Vec::new();
+    for seed in 1..=6 {
+        let mut colleague = mailbox(node.public, &token(&format!("user-{seed}")), seed).await;
+        colleague.store("m", &id('b'), b"x").await;
+        office.push(colleague);
+    }
+}
+
+#[tokio::test]
+async fn a_subject_is_named_on_request_and_blocked_although_its_token_is_valid() {
+    let node = TestNode::start(&[SECRET]).await;
+    let admin = node.node().admin;
+    let mut agent = socket(node.public, "/ws-client", &token("export")).await;
+    assert_eq!(verdict(node.public, &token("export")).await, "Stored");
+    assert!(!printed(admin, &["senders"]).await.contains("export"));
+    assert!(printed(admin, &["senders", "--reveal-ids"]).await.contains("export"));
+    printed(admin, &["block", "--subject", "export"]).await;
+    expect_close(&mut agent, 4403, "blocked").await;
+    assert_eq!(verdict(node.public, &token("export")).await, "blocked");
+    assert_eq!(verdict(node.public, &token("other")).await, "Stored");
 }

@@ -5,6 +5,7 @@ use waystation::cluster::replicated_records::SUBSCRIPTION;
 use waystation::domain::mailbox::MailboxKey;
 
 use super::{Setup, connect, request, store};
+use crate::support::admin::printed;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{proof, proven_id};
 use crate::support::regions::Regions;
@@ -42,4 +43,21 @@ async fn a_blob_in_any_region_wakes_the_device_until_it_unsubscribes_in_any() {
         store(node, 1).await;
         setup.expect_no_push(node).await;
     }
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_block_suspends_pushes_and_an_erasure_in_another_region_ends_them() {
+    let mut setup = Setup::new().await;
+    let regions = Regions::start(&[1, 1], &setup.with(&[])).await;
+    let (home, other) = (&regions[0][0], &regions[1][0]);
+    setup.subscribe(home, 1).await;
+    printed(home.node().admin, &["block", &proven_id(1)]).await;
+    store(home, 1).await;
+    setup.expect_no_push(home).await;
+    printed(home.node().admin, &["unblock", &proven_id(1)]).await;
+    setup.wake(home, 1).await;
+    printed(other.node().admin, &["erase", &proven_id(1)]).await;
+    store(home, 1).await;
+    setup.expect_no_push(home).await;
 }
