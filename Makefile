@@ -135,7 +135,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis soak torture failovers evacuation moves upgrade image-test fuzz bench
+.PHONY: nemesis soak crowd torture failovers evacuation moves upgrade image-test fuzz bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
@@ -143,6 +143,10 @@ nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/READM
 
 soak: $(if $(BINARY),,build) ## test for leaks under an hour of load (see tests/soak/README.md)
 	SOAK_STORE=$(SOAK_STORE) $(PREPARE) --only-paths scripts/soak.sh --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)
+
+crowd: $(if $(BINARY),,build) ## test thousands of phones on a node of 256 MiB, as root (CROWD_OPTIONS)
+	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness exec python3 -B tests/soak/crowd.py \
+		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" $(CROWD_OPTIONS)'
 
 torture: ## test that no blob is lost as nodes crash, join and leave (TORTURE_ROUNDS)
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1

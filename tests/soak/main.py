@@ -22,6 +22,7 @@ from nodes import START_SECONDS, TlsNode, restart_in_turn, running_nodes
 from sampler import sample_database, sample_node
 from traffic.blobs import BlobVisits, OfflineBlobVisits
 from traffic.calls import CallVisits
+from traffic.neighbours import run_neighbours
 from traffic.peers import run_peers
 from traffic.reference import run_reference
 from traffic.tally import Tally
@@ -37,7 +38,7 @@ MIN_SAMPLES = 5
 RESTART_SECONDS = 225
 ZERO_WITHOUT_CLIENTS = (
     "edge_websockets", "edge_queued_bytes", "vault_sockets", "vault_agent_sockets", "mailbox_sessions",
-    "p2p_connections", "p2p_reservations", "p2p_circuits",
+    "p2p_connections", "p2p_reservations", "p2p_circuits", "transit_bytes", "transit_waiting",
 )  # fmt: skip
 
 
@@ -78,6 +79,7 @@ def running_jobs(traffic: Traffic, folder: Path, seconds: float) -> Iterator[lis
         CallVisits(traffic, Resident.NOBODY).run,
         CallVisits(traffic, Resident.SENDER).run,
         partial(run_peers, traffic, folder / "ca.pem"),
+        partial(run_neighbours, traffic),
         partial(run_reference, traffic, folder),
     ]
     with ThreadPoolExecutor(len(work) + 1) as threads:

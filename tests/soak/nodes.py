@@ -22,6 +22,7 @@ START_SECONDS = STOP_SECONDS = 60
 UNLIMITED = "10000000"
 SETTINGS = {
     # Everything that is bounded must be full by the end of the warm-up, or it would look like a leak.
+    "RELAY_MAX_STORAGE_BYTES": "64MiB",
     "RELAY_BLOB_TTL_SECS": "120",
     "RELAY_DEDUP_MEMORY_SECS": "120",
     "RELAY_CLEANUP_INTERVAL": "20",

@@ -28,6 +28,8 @@ class _MailboxVisits(SocketVisits[MailboxClient, Receiver]):
         """Returns the content of the blob."""
         text, size = secrets.token_hex(16), self.random.choice(SIZES)
         answer = sender.store(mailbox, text, TIMEOUT_SECONDS, size)
+        if answer == "Failed":
+            raise RuntimeError("a blob was refused")
         expect(answer == "Stored", f"the blob was answered with {answer}")
         return text.ljust(size)
 
