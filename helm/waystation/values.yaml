@@ -11,6 +11,8 @@ leaveBlobsBehind: false
 region: default
 # -- Any `RELAY_…` [setting of the relay](../../docs/settings.md) that has no value of its own. Lists may be YAML lists, and `$(POD_NAME)`, `$(POD_INDEX)` and `$(POD_IP)` are replaced in each pod
 settings: {}
+# -- Rates and quotas that you can [change without a restart](#reload-limits). They are written like `settings`, and override them
+limits: {}
 # -- Seconds that a stopping node waits for open requests, circuits and calls
 drainTimeoutSeconds: 60
 # -- Seconds that a stopping node keeps accepting clients, so that load balancers can catch up

@@ -1,6 +1,9 @@
 # The relay of one application: tokens by a secret and by a public key, and Web Push with a key of its own.
 vault: {enabled: false}
 p2p: {enabled: false}
+limits:
+  RELAY_MAX_STORAGE_BYTES: 2000000000
+  RELAY_SUBJECT_MAX_STORAGE_BYTES: 100MB
 auth:
   enabled: true
   existingSecret: application

@@ -122,7 +122,7 @@ RELAY_WEB_PUSH_KEY_FILE: set webPush.existingSecret instead
 
 {{- define "waystation.check.storage" -}}
 {{- $settings := .Values.settings | default dict -}}
-{{- $isSized := or $settings.RELAY_MAX_STORAGE_BYTES (include "waystation.usesPostgres" .) -}}
+{{- $isSized := or $settings.RELAY_MAX_STORAGE_BYTES (.Values.limits | default dict).RELAY_MAX_STORAGE_BYTES (include "waystation.usesPostgres" .) -}}
 {{- if eq (include "waystation.bytes" .Values.persistence.size) "0" }}
 - persistence.size: {{ .Values.persistence.size }} is no size that Kubernetes knows; write it like 10Gi
 {{- else if and (not $isSized) (lt (include "waystation.storageBytes" . | int64) 1048576) }}

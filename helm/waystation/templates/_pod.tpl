@@ -125,6 +125,10 @@ volumes:
         - configMap:
             name: {{ include "waystation.fullname" . }}-jwks
         {{- end }}
+        {{- if .Values.limits }}
+        - configMap:
+            name: {{ include "waystation.fullname" . }}-limits
+        {{- end }}
   {{- with .Values.extraVolumes }}
   {{- toYaml . | nindent 2 }}
   {{- end }}

@@ -46,7 +46,7 @@ PGSSLKEY: /etc/waystation/postgres-tls/tls.key
 {{- $settings := .Values.settings | default dict -}}
 {{- $postgres := include "waystation.postgres" . | fromYaml -}}
 {{- $isUsed := include "waystation.usesPostgres" . -}}
-{{- $hasQuota := $settings.RELAY_MAX_STORAGE_BYTES -}}
+{{- $hasQuota := or $settings.RELAY_MAX_STORAGE_BYTES (.Values.limits | default dict).RELAY_MAX_STORAGE_BYTES -}}
 {{- range .Values.extraEnv }}{{ if eq .name "RELAY_MAX_STORAGE_BYTES" }}{{ $hasQuota = true }}{{ end }}{{ end -}}
 {{- if and $isUsed (not $hasQuota) }}
 - settings.RELAY_MAX_STORAGE_BYTES: only this limits the blobs of all nodes in the database; set it to half of the database's disk, such as 10GiB

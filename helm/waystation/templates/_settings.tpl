@@ -169,6 +169,9 @@ RELAY_ADMIN_TLS_CA: /etc/waystation/admin-tls/ca.crt
 {{- define "waystation.settings" -}}
 {{- $settings := include "waystation.defaultSettings" . | fromYaml -}}
 {{- range $name, $value := .Values.settings }}{{ $_ := set $settings $name (include "waystation.text" $value) }}{{ end -}}
+{{- /* A variable would override the file. */ -}}
+{{- range $name, $value := .Values.limits }}{{ $_ := unset $settings $name }}{{ end -}}
+{{- if .Values.limits }}{{ $_ := set $settings "RELAY_CONFIG" "/etc/waystation/limits.toml" }}{{ end -}}
 {{- $settings = mergeOverwrite $settings (include "waystation.fixedSettings" . | fromYaml) -}}
 {{- range $name, $value := $settings }}
 {{- if ne $value "" }}

@@ -50,6 +50,15 @@ def new_keys_restart_no_pod() -> None:
     assert helm.find(after, "StatefulSet", NAME_IN_CHART) == helm.find(before, "StatefulSet", NAME_IN_CHART)
 
 
+def new_limits_restart_no_pod() -> None:
+    before = helm.find(render("limits.RELAY_MAX_STORAGE_BYTES=1GB"), "StatefulSet", NAME_IN_CHART)
+    after = render("limits.RELAY_MAX_STORAGE_BYTES=2GB,limits.RELAY_RATE_LIMIT=5")
+    file = helm.find(after, "ConfigMap", f"{NAME_IN_CHART}-limits")["data"]["limits.toml"]
+    assert file.splitlines() == ['RELAY_MAX_STORAGE_BYTES = "2GB"', 'RELAY_RATE_LIMIT = "5"'], file
+    assert helm.find(after, "StatefulSet", NAME_IN_CHART)["spec"] == before["spec"]
+    assert "RELAY_MAX_STORAGE_BYTES" not in variables(before), "a variable would override the file"
+
+
 def nodes_reach_push_services_and_keys() -> None:
     def rules(values: str) -> dict[int, list[dict] | None]:
         egress = helm.find(render(f"{EGRESS},{values}"), "NetworkPolicy", NAME_IN_CHART)["spec"]["egress"]
@@ -94,6 +103,7 @@ CHECKS = [
     Check("admission and Web Push are off by default", both_are_off_by_default),
     Check("tokens of a provider need no secret", a_provider_needs_no_secret),
     Check("new public keys restart no pod", new_keys_restart_no_pod),
+    Check("new limits restart no pod", new_limits_restart_no_pod),
     Check("the network policy lets nodes reach push services and keys", nodes_reach_push_services_and_keys),
     Check("with admission, the Ingress asks for no access log", the_ingress_has_no_access_log),
     *(

@@ -109,7 +109,8 @@ def enabled_services_are_listed() -> None:
 
 
 def settings_exist() -> None:
-    known = settings_schema()["properties"].keys()
+    # The variable that names the settings file is not itself a setting.
+    known = {*settings_schema()["properties"], "RELAY_CONFIG"}
     for path in [*CHART.glob("templates/**/*"), *VALUE_SETS, CHART / "values.yaml"]:
         if path.is_file():
             unknown = set(SETTING.findall(path.read_text(encoding="utf-8"))) - known
