@@ -5,6 +5,7 @@ import re
 import unittest
 
 from artefacts import DEBIAN, PACKAGE, next_version
+from documentation import example
 from machine import Machine, until
 
 SETTINGS = "/etc/waystation/waystation.toml"
@@ -54,6 +55,12 @@ class Service(unittest.TestCase):
         )
         self.machine.await_relay()
         self.assertIn("(sealed)", self.machine.run("waystation", "admin", "status"))
+
+    def test_limits_are_reloaded_as_the_manual_says(self) -> None:
+        self.machine.run("sh", "-ec", example("Debian package", "sh", -1))
+        self.machine.await_relay()
+        self.machine.run("tee", SETTINGS, stdin="rate_limit = 5\n")
+        self.assertIn("RELAY_RATE_LIMIT", self.machine.run("waystation", "admin", "reload"))
 
     def test_the_settings_file_may_be_missing(self) -> None:
         self.machine.run("rm", SETTINGS)

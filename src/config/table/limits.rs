@@ -23,13 +23,13 @@ settings! {
     ADDRESS_MAX_CONNECTIONS => address_max_connections: usize = Setting::new(
         "RELAY_ADDRESS_MAX_CONNECTIONS",
         count(1, 10_000_000),
-        "Maximum client connections per IP address",
+        "Maximum client connections per IP address, not counting those of admitted users",
     )
     .or("1000");
     ADDRESS_RATE_LIMIT => address_rate: NonZeroU32 = Setting::new(
         "RELAY_ADDRESS_RATE_LIMIT",
         per_minute(100_000_000),
-        "Rate limit per IP address for HTTP requests and connection attempts. Its mailbox messages are limited \
+        "Rate limit per IP address for HTTP requests, and for new WebSockets. Its mailbox messages are limited \
          separately, to this value or RELAY_RATE_LIMIT, whichever is higher",
     )
     .or("6000");
