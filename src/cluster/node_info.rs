@@ -26,6 +26,7 @@ const ADMIN: &str = "admin";
 const BINDINGS: &str = "bindings";
 const LIVE_MAIL: &str = "live-mail";
 const VAULT_RANKS: &str = "vault-ranks";
+const RESERVES_MEMORY: &str = "reserves-memory";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
@@ -66,6 +67,8 @@ pub struct NodeInfo {
     pub has_live_mail: bool,
     /// Whether the node takes the reports of other clusters about the sessions of vaults. Older releases do not.
     pub follows_vaults: bool,
+    /// Whether the node answers `ReserveMemory`. Releases up to 0.2.1 do not.
+    pub reserves_memory: bool,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -112,6 +115,7 @@ impl NodeInfo {
             has_all_bindings: true,
             has_live_mail: true,
             follows_vaults: true,
+            reserves_memory: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -156,11 +160,12 @@ impl NodeInfo {
         let admin = self.answers_admin.then(|| (ADMIN, flag(true).to_owned()));
         let bindings = self.has_all_bindings.then(|| (BINDINGS, flag(true).to_owned()));
         let live_mail = self.has_live_mail.then(|| (LIVE_MAIL, flag(true).to_owned()));
+        let memory = self.reserves_memory.then(|| (RESERVES_MEMORY, flag(true).to_owned()));
         let ranks = self.follows_vaults.then(|| (VAULT_RANKS, flag(true).to_owned()));
         let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
         let optional =
             store.chain(index).chain(rows).chain(admin).chain(bindings).chain(live_mail).chain(ranks).chain(unwritable);
-        optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
+        optional.chain(memory).chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
     /// Decodes the pairs that another node published. Unknown keys are from a later release and are ignored.
@@ -196,6 +201,7 @@ impl NodeInfo {
             answers_admin: is_on(ADMIN).unwrap_or(false),
             has_all_bindings: is_on(BINDINGS).unwrap_or(false),
             has_live_mail: is_on(LIVE_MAIL).unwrap_or(false),
+            reserves_memory: is_on(RESERVES_MEMORY).unwrap_or(false),
             follows_vaults: is_on(VAULT_RANKS).unwrap_or(false),
             version: text(VERSION)?.to_owned(),
             protocol,
@@ -302,6 +308,7 @@ mod tests {
             has_all_bindings: true,
             has_live_mail: true,
             follows_vaults: true,
+            reserves_memory: true,
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,

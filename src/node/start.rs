@@ -121,8 +121,14 @@ impl<'a> Start<'a> {
         }
 
         let admission = http.edge.admission.clone();
-        let vault =
-            VaultService::new(config.vault.clone(), cluster.clone(), admission, metrics.clone(), supervisor.clone());
+        let vault = VaultService::new(
+            config.vault.clone(),
+            cluster.clone(),
+            admission,
+            self.budget.clone(),
+            metrics.clone(),
+            supervisor.clone(),
+        );
         vault.start(config)?;
         let mailbox = self.start_mailbox(&cluster, &membership, &stores, &http.edge, noise.clone()).await;
         let move_in = MoveIn::prepare(&stores, &cluster, &mailbox, metrics).await?;

@@ -197,6 +197,9 @@ impl VaultService {
         let vault = verified.vault_id;
         let request = RequestId::from(&*request);
         let text = serde_json::from_str::<&RawValue>(body).map_or(body, RawValue::get);
+        if !self.parts.flow_control.try_pass(&vault, &request, text.len()) {
+            self.parts.flow_control.reserve(&vault, &request, text.len()).await;
+        }
         let answer = frame::write("response", text, time::now());
         let verdict = self
             .parts

@@ -7,6 +7,7 @@
 //! | `agent`, `socket`, `http` | protocols of agents and vaults |
 //! | `service` | `VaultService`: creates and starts the parts, and passes them the frames of other nodes |
 //! | `session_mode/` | the older flow of clients that cannot sign |
+//! | `flow_control` | large answers wait for memory at the agent's node |
 //! | `polling` | sessions of vaults that poll over HTTP |
 //! | `answers` | finds answers at the other nodes, and forwards answers to them |
 //! | `vaults`, `lookup`, `register` | calls the state machines of vaults, and carries out their effects |
@@ -21,6 +22,7 @@ mod answers;
 mod context;
 mod drain;
 mod federation;
+mod flow_control;
 mod frames;
 pub mod http;
 mod limit;

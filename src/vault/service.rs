@@ -12,6 +12,7 @@ use crate::config::{Config, VaultConfig};
 use crate::domain::ids::{NodeRun, RequestId};
 use crate::domain::principal::Kind;
 use crate::observe::metrics::Metrics;
+use crate::runtime::budget::Budget;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 use crate::security::admission::Admission;
@@ -20,6 +21,7 @@ use crate::wire::dcp::registration::RegistrationError;
 
 use super::answers::Answers;
 use super::context::ServiceContext;
+use super::flow_control::FlowControl;
 use super::frames;
 use super::pairing::{Pairing, Push, PushService};
 use super::polling::Polling;
@@ -43,6 +45,7 @@ pub(super) struct Parts {
     pub context: Arc<ServiceContext>,
     pub vaults: Arc<Vaults>,
     pub answers: Arc<Answers>,
+    pub flow_control: Arc<FlowControl>,
     pub polling: Polling,
     pub session_mode: Arc<SessionMode>,
     pub pairing: Pairing,
@@ -57,6 +60,7 @@ impl VaultService {
         settings: VaultConfig,
         cluster: Cluster,
         admission: Arc<Admission>,
+        budget: Budget,
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
     ) -> Self {
@@ -66,6 +70,7 @@ impl VaultService {
             session_mode: SessionMode::new(&context),
             pairing: Pairing::new(Arc::new(context.cluster.clone()), Arc::new(vaults.clone())),
             answers: Answers::new(&vaults),
+            flow_control: FlowControl::new(&vaults, budget),
             polling: Polling::new(&vaults),
             context,
             vaults,
@@ -130,6 +135,7 @@ impl VaultService {
             }
             vaults.retry_unsent();
             polling.end_idle();
+            self.parts.flow_control.expire();
             session_mode.retry_unsent();
             context.federation.update_metrics();
             if ticks % IDLE_TICKS == 0 {
@@ -170,12 +176,15 @@ impl FrameHandler for Parts {
                     && let Some(frame) = frames::text(answer.frame)
                 {
                     let request = RequestId::from(answer.request_id.as_str());
+                    let bytes = frame.len();
                     vaults.with_known(&answer.vault_id, |state, context| {
                         state.handle_answer(&request, id, frame, context)
                     });
+                    self.flow_control.release(id, bytes);
                     vaults.evict_answers();
                 }
             }
+            Body::ReserveMemory(wish) => self.flow_control.handle_reserve(from.clone(), ask, &wish),
             Body::Adopt(adopt) => reply(reply::Body::Adopted(vaults.handle_adopt(from, &adopt))),
             Body::Outranked(outranked) => {
                 if let Some(principal) = convert::principal_from(outranked.principal.as_ref()) {
@@ -238,7 +247,7 @@ impl VaultService {
         };
         let config = crate::config::Config::from_pairs([]).unwrap();
         let admission = Arc::new(Admission::new(limits));
-        Self::new(config.vault, cluster, admission, metrics, supervisor)
+        Self::new(config.vault, cluster, admission, Budget::unlimited(), metrics, supervisor)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::cluster::claims::ClaimError;
 use crate::domain::clock::Millis;
 use crate::domain::ids::{RequestId, VaultId};
 use crate::observe::log_limiter;
+use crate::runtime::budget::Direction;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
 use crate::runtime::time;
@@ -302,6 +303,21 @@ impl VaultSocket {
             self.acknowledge(&request, false);
             return Step::Continue;
         };
+        if self.parts.flow_control.try_pass(&vault, &request, answer.len()) {
+            return self.pass_on(vault, request, answer);
+        }
+        let (socket, permit) = (self.clone(), self.outbox.account().charge(Direction::Incoming, answer.len()));
+        Step::Wait(Box::pin(async move {
+            socket.parts.flow_control.reserve(&vault, &request, answer.len()).await;
+            if let Step::Wait(forwarding) = socket.pass_on(vault, request, answer) {
+                forwarding.await;
+            }
+            drop(permit);
+        }))
+    }
+
+    /// Keeps an answer, sends it towards its agent, and acknowledges it.
+    fn pass_on(self: &Arc<Self>, vault: VaultId, request: RequestId, answer: Utf8Bytes) -> Step {
         let verdict = self.parts.vaults.with_known(vault.as_str(), |state, context| {
             state.is_registered(self.number).then(|| state.handle_vault_answer(&request, answer.clone(), context))
         });

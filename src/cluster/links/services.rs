@@ -137,6 +137,7 @@ impl Services {
             | Body::Answer(_)
             | Body::Adopt(_)
             | Body::VaultRank(_)
+            | Body::ReserveMemory(_)
             | Body::Find(_)
             | Body::Poll(_)
             | Body::ForwardAnswer(_)

@@ -160,6 +160,12 @@ impl VaultState {
         }
     }
 
+    /// The other node that waits for the vault's answer to this request, if any, and the request's record.
+    pub fn remote_origin(&self, request: &RequestId) -> Option<(NodeRun, RecordId)> {
+        let record = self.find(request, self.first_delivered(request)?)?;
+        if let Origin::Remote(Remote::Node(node)) = &record.origin { Some((node.clone(), record.id)) } else { None }
+    }
+
     /// Of the open requests of that name whose home is this node, the one that was delivered first.
     fn first_delivered(&self, request: &RequestId) -> Option<RecordId> {
         let records = self.records.get(request)?.iter();

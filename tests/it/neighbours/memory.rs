@@ -10,7 +10,7 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::proven_id;
 use crate::support::metrics::{count, counter_is};
 use crate::support::socket::connect;
-use crate::support::{TestNode, id, until};
+use crate::support::{TestAgent, TestNode, TestVault, id, until};
 
 const BUDGET: (&str, &str) = ("RELAY_TRANSIT_BYTES", "4MiB");
 const PHOTO_BYTES: usize = 1_000_000;
@@ -64,4 +64,24 @@ async fn readers_that_stall_lose_their_connections_and_not_their_blobs() {
     drop(stalled);
     join_all((0..8).map(async |_| open().await.expect_blob(&photo).await)).await;
     counter_is(|| metrics.transit.bytes.get(), 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_responses_wait_at_the_node_of_their_vault_for_slow_agents_at_another() {
+    let nodes = TestNode::cluster(2, &PATIENT).await;
+    let (transit, photo) = (&nodes[0].node().metrics.transit, "A".repeat(PHOTO_BYTES));
+    let exchange = async |number| {
+        let name = format!("vault_{number}");
+        let mut vault = TestVault::registered(nodes[1].public, &name, 1).await;
+        let mut agent = TestAgent::connect(nodes[0].public).await;
+        agent.ask(&name, "photo").await;
+        vault.expect_request("photo").await;
+        let read_late = async {
+            until("responses wait for the agents", || transit.waits.get() > 0).await;
+            assert!(agent.expect_response("photo").await == photo);
+        };
+        tokio::join!(vault.respond("photo", &photo), read_late);
+    };
+    join_all((0..12).map(exchange)).await;
+    counter_is(|| transit.bytes.get(), 0).await;
 }

@@ -1,0 +1,96 @@
+//! Holds a large answer back at the vault's node until the agent's node has the memory for it.
+//!
+//! A link cannot wait for one slow agent, so the sender reserves the memory beforehand. A node with memory to spare adds
+//! some *credit* to its reply, which lets the next answers go without the round trip.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures::future::{MaybeDone, maybe_done};
+use parking_lot::Mutex;
+
+use super::frames;
+use super::vaults::Vaults;
+use crate::cluster::proto::{Done, ReserveMemory, frame::Body, reply};
+use crate::domain::ids::{NodeRun, RequestId, VaultId};
+use crate::runtime::budget::{Acquire, Budget, Direction, SMALL_BYTES};
+use crate::wire::dcp::envelope::RecordId;
+
+/// How long a node waits for memory before it replies "not yet", so that it is not taken for silent.
+const WAIT: Duration = Duration::from_millis(500);
+
+/// How long the sender waits for a reply, and the receiver keeps a reservation or its place in the queue.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+pub struct FlowControl {
+    vaults: Arc<Vaults>,
+    budget: Budget,
+    /// The bytes that this node may send to each other one without asking.
+    credits: Mutex<HashMap<NodeRun, usize>>,
+    reservations: Mutex<HashMap<RecordId, (MaybeDone<Acquire>, Instant)>>,
+}
+
+impl FlowControl {
+    pub fn new(vaults: &Arc<Vaults>, budget: Budget) -> Arc<Self> {
+        Arc::new(Self { vaults: vaults.clone(), budget, credits: Mutex::default(), reservations: Mutex::default() })
+    }
+
+    /// Returns whether an answer may be handled at once. Otherwise the caller must [wait](Self::reserve).
+    pub fn try_pass(&self, vault: &VaultId, request: &RequestId, bytes: usize) -> bool {
+        bytes <= SMALL_BYTES
+            || self.destination(vault, request).is_none_or(|(node, _)| {
+                let mut credits = self.credits.lock();
+                credits.get_mut(&node).filter(|credit| **credit >= bytes).map(|credit| *credit -= bytes).is_some()
+            })
+    }
+
+    /// Waits until the agent's node has reserved the memory or does not reply, or the request has ended.
+    pub async fn reserve(&self, vault: &VaultId, request: &RequestId, bytes: usize) {
+        while let Some((node, id)) = self.destination(vault, request) {
+            let wish =
+                ReserveMemory { record_id: frames::id_bits(id), vault_id: vault.to_string(), bytes: bytes as u64 };
+            let reply = self.vaults.context.cluster.links.ask(&node, Body::ReserveMemory(wish), TIMEOUT).await;
+            let Ok(reply::Body::Done(done)) = reply else { return };
+            self.credits.lock().insert(node, done.count as usize);
+            if done.yes {
+                return;
+            }
+        }
+    }
+
+    fn destination(&self, vault: &VaultId, request: &RequestId) -> Option<(NodeRun, RecordId)> {
+        let (node, id) = self.vaults.with_known(vault.as_str(), |state, _| state.remote_origin(request))??;
+        let view = self.vaults.context.cluster.nodes();
+        view.others().any(|member| member.run == node && member.info.reserves_memory).then_some((node, id))
+    }
+
+    /// Queues for the memory that another node asks for. Vaults take turns like users.
+    pub fn handle_reserve(self: &Arc<Self>, from: NodeRun, ask: u64, wish: &ReserveMemory) {
+        let Some(id) = frames::id_from(wish.record_id.as_ref()) else { return };
+        let new = || maybe_done(self.budget.account(&wish.vault_id).acquire(Direction::Outgoing, wish.bytes as usize));
+        let mut turn = self.reservations.lock().remove(&id).map_or_else(new, |(turn, _)| turn);
+        let this = self.clone();
+        self.vaults.context.spawn(async move {
+            let yes = tokio::time::timeout(WAIT, &mut turn).await.is_ok();
+            this.reservations.lock().insert(id, (turn, Instant::now()));
+            let cluster = &this.vaults.context.cluster;
+            // All other nodes may use their credit at the same time.
+            let credit = this.budget.spare(Direction::Outgoing) / 4 / cluster.nodes().members.len().max(1);
+            cluster.links.reply(&from, ask, reply::Body::Done(Done { yes, count: credit as u64 }));
+        });
+    }
+
+    /// Ends the reservation for an answer that has arrived. From now on it counts in the agent's outbox.
+    pub fn release(&self, id: RecordId, bytes: usize) {
+        if bytes > SMALL_BYTES {
+            self.reservations.lock().remove(&id);
+        }
+    }
+
+    /// Forgets credit, which goes out of date, and the reservations that no answer has followed.
+    pub fn expire(&self) {
+        self.credits.lock().clear();
+        self.reservations.lock().retain(|_, (_, asked)| asked.elapsed() < TIMEOUT);
+    }
+}
