@@ -114,6 +114,9 @@ impl Connections {
         let (header, body) = (blob.header.clone(), blob.body.clone());
         let timer = Timer::start();
         let from = origin.subject.is_none().then_some(origin.address);
+        if let Some(sweep) = self.store.backpressure().map(Box::pin) {
+            turn.prepare(sweep).await;
+        }
         let mut share = self.senders.share(blob.from, origin, charge(body.len()), begun, &turn).await;
         // The store has the last word, because a repeat is answered `Stored` although there is no room.
         let (put, tail) = self.put_in_turn(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;

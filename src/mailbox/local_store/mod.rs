@@ -46,6 +46,8 @@ pub struct LocalStore {
     pub moves: Moves,
     /// The sweeps of expired blobs.
     pub sweeps: Rounds,
+    /// Is locked for writing during a step of the sweep for which new blobs have to wait.
+    sweep_priority: tokio::sync::RwLock<()>,
     context: Arc<Context>,
     records: Arc<dyn Records>,
     out_of_order: OutOfOrderBlobs,
@@ -71,6 +73,7 @@ impl LocalStore {
             blobs,
             moves: Moves::default(),
             sweeps: Rounds::default(),
+            sweep_priority: tokio::sync::RwLock::default(),
             context,
             records,
             out_of_order,

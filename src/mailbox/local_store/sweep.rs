@@ -21,7 +21,7 @@ pub const FIRST_SWEEP: Duration = Duration::from_secs(300);
 /// The shortest time between two sweeps. Each asks all nodes for their clocks.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a blob that does not fit waits for a sweep.
+/// How long a blob waits for a sweep at most.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 impl LocalStore {
@@ -50,6 +50,14 @@ impl LocalStore {
         self.sweeps.refresh(MIN_INTERVAL, TIMEOUT).await;
     }
 
+    /// Returns what a new blob must wait for if blobs have been arriving faster than the running sweep deletes them.
+    pub fn backpressure(&self) -> Option<impl Future<Output = ()>> {
+        self.sweep_priority
+            .try_read()
+            .is_err()
+            .then(|| tokio::time::timeout(TIMEOUT, self.sweep_priority.read()).map(drop))
+    }
+
     /// Deletes all expired blobs and tombstones, step by step, unless the clock of this node is in doubt, or another node
     /// of the store is at it.
     pub async fn sweep(&self) {
@@ -70,6 +78,9 @@ impl LocalStore {
         };
         let metrics = &self.context.metrics.mailbox;
         let mut step = self.blobs.sweep_step();
+        // The sweep owes five deletions for every four blobs that are stored meanwhile, so that it comes to an end.
+        let mut arrears = 0_usize;
+        let mut priority = None;
         loop {
             let (begun, stored) = (Instant::now(), metrics.stored.get());
             match self.blobs.sweep(self.context.moment(), step).await {
@@ -84,12 +95,17 @@ impl LocalStore {
                     break;
                 }
             }
-            // Half of the time is left to other work, unless blobs arrive nearly as fast as they are deleted.
-            if metrics.stored.get() - stored < step as u64 / 8 {
+            let arrived = (metrics.stored.get() - stored) as usize;
+            arrears = (arrears + arrived + arrived / 4).saturating_sub(step);
+            if arrears > MAX_SWEEP_STEP && priority.is_none() {
+                priority = self.sweep_priority.try_write().ok();
+            } else if arrears <= MAX_SWEEP_STEP && priority.take().is_none() && arrived < step / 8 {
+                // Half of the time is left to other work, unless blobs arrive nearly as fast as they are deleted.
                 tokio::time::sleep(begun.elapsed()).await;
             }
             step = step.max(MAX_SWEEP_STEP.min(2 * step));
         }
+        drop(priority);
         self.count().await;
     }
 }
