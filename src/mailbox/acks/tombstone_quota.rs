@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::cluster::quota::Tenant;
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::refusal::TombstoneRefusal;
-use crate::mailbox::session::{Session, short};
+use crate::mailbox::session::Session;
 use crate::security::address::AddressKey;
 use crate::security::limiter::{ConnectionLimiter, DigestKey, KeyedLimiter};
 
@@ -97,7 +97,7 @@ impl TombstoneQuota {
                 half.of_address.check(address).map_err(|_| TombstoneRefusal::Address)?;
             }
             Requester::Cluster(tenant) => {
-                let key = DigestKey(short(&[b"group", tenant.to_string().as_bytes()]));
+                let key = DigestKey::of(&[b"group", tenant.to_string().as_bytes()]);
                 self.of_cluster.check(key).map_err(|_| TombstoneRefusal::Cluster)?;
             }
         }

@@ -27,7 +27,6 @@ use tokio::sync::Notify;
 
 use crate::cluster::index::Listing;
 use crate::domain::clock::Millis;
-use crate::domain::digest;
 use crate::domain::mailbox::{MailboxKey, SenderKey};
 use crate::runtime::time;
 use crate::security::address::AddressKey;
@@ -227,11 +226,6 @@ impl Session {
     pub fn idle(&self) -> std::time::Duration {
         time::monotonic().since(Millis(self.active.load(Ordering::Relaxed)))
     }
-}
-
-pub fn short(parts: &[&[u8]]) -> [u8; 16] {
-    let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p, ..] = digest(parts);
-    [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p]
 }
 
 #[cfg(test)]
