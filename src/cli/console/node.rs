@@ -57,8 +57,8 @@ impl AdminPort {
         reading
     }
 
-    /// Reads the sessions, mailboxes and changed settings of a node. The called node is asked with calls that all
-    /// releases have.
+    /// Reads the sessions, mailboxes and changed settings of a node. If the called node cannot describe itself, it is
+    /// asked with calls that all releases have.
     pub async fn describe(&self, node_id: &str, is_self: bool) -> Result<DescribeNodeResponse, String> {
         let mut description = self.explained(self.try_describe(node_id, is_self)).await?;
         if let Some(config) = &mut description.config {
@@ -117,8 +117,9 @@ impl AdminPort {
 
     async fn try_describe(&self, node_id: &str, is_self: bool) -> anyhow::Result<DescribeNodeResponse> {
         let mut client = self.connection().await?.client;
-        if !is_self {
-            return match client.describe_node(DescribeNodeRequest { node_id: node_id.to_owned() }).await {
+        let described = client.describe_node(DescribeNodeRequest { node_id: node_id.to_owned() }).await;
+        if described.is_ok() || !is_self {
+            return match described {
                 Err(status) if status.code() == Code::Unimplemented => {
                     anyhow::bail!("the console's node runs an earlier release, which describes only itself")
                 }
@@ -129,11 +130,7 @@ impl AdminPort {
             sessions: Some(client.list_sessions(ListSessionsRequest::default()).await?.into_inner()),
             mailboxes: Some(client.list_mailboxes(ListMailboxesRequest::default()).await?.into_inner()),
             // Earlier releases have no senders to show.
-            senders: client
-                .describe_node(DescribeNodeRequest { node_id: node_id.to_owned() })
-                .await
-                .ok()
-                .and_then(|described| described.into_inner().senders),
+            senders: None,
             config: Some(client.get_config(GetConfigRequest {}).await?.into_inner()),
         })
     }
