@@ -109,3 +109,48 @@ impl LocalStore {
         self.count().await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+    use futures::future::{poll_fn, try_join_all};
+
+    use super::*;
+    use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
+    use crate::mailbox::context::tests::context;
+    use crate::mailbox::parts::Parts;
+    use crate::store::{Mailboxes, Moment, NewBlob, Records, RocksStore};
+
+    #[tokio::test]
+    async fn new_blobs_wait_only_for_a_sweep_that_they_outrun_and_only_until_it_ends() {
+        for (arrivals, must_wait) in [(0, false), (10_000, true)] {
+            let directory = tempfile::TempDir::new().unwrap();
+            let rocks = Arc::new(RocksStore::open(directory.path()).unwrap());
+            let (blobs, records): (Arc<dyn Mailboxes>, Arc<dyn Records>) = (rocks.clone(), rocks);
+            let Parts { context, store, .. } = Parts::new(context(records.clone()), &blobs, &records);
+            let put_long_ago = |number: usize| {
+                let (message, from) = (MessageKey::of("s", "m", &number.to_string()), SenderKey([1; 16]));
+                let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
+                let blob = NewBlob { mailbox: MailboxKey::blobs("m"), message, rank: 0, from, header, receipt, body };
+                blobs.put(blob, Quota::UNLIMITED, Moment { now: Millis(1), horizon: Millis(0) })
+            };
+            assert!(try_join_all((0..1000).map(put_long_ago)).await.is_ok());
+
+            // Blobs arrive whenever the sweep waits for the disk.
+            let mut sweep = pin!(store.sweep());
+            let mut has_waited = false;
+            poll_fn(|task| {
+                context.metrics.mailbox.stored.inc_by(arrivals);
+                has_waited |= store.backpressure().is_some();
+                sweep.poll_unpin(task)
+            })
+            .await;
+            assert_eq!(has_waited, must_wait);
+            assert!(store.backpressure().is_none());
+            assert_eq!(blobs.usage().await.unwrap().blobs, 0);
+        }
+    }
+}

@@ -29,7 +29,7 @@ use crate::store::stage::{Scan, Stage};
 /// Blobs swept or purged in one change, so that it does not delay the changes of others for long.
 pub const SWEEP_STEP: usize = 32;
 
-/// Blobs in one change of a sweep that is behind. A group commit holds fewer puts than that, so the sweep keeps up.
+/// Blobs in one change of a sweep that is behind.
 pub const MAX_SWEEP_STEP: usize = 1024;
 
 /// Messages that a purge reads at a time, and that a put into a full mailbox reads in all to find expired blobs.
