@@ -14,7 +14,7 @@ from artefacts import SOURCES, unpacked
 MIT = "Permission is hereby granted, free of charge, to any person.\n"
 GPL = "                    GNU GENERAL PUBLIC LICENSE\n                       Version 2, June 1991\n"
 # From the licences of libraries that are bundled with a crate.
-BUNDLED = ("The LevelDB Authors", "Yann Collet", "Meta Platforms, Inc.", "Daan Leijen", "The OpenSSL Project")
+BUNDLED = ("The LevelDB Authors", "Yann Collet", "Meta Platforms, Inc.", "Jason Evans", "The OpenSSL Project")
 
 
 class Packed(unittest.TestCase):
