@@ -112,7 +112,8 @@ impl FakeFederation {
         *self.fails.lock() = Box::new(fails);
     }
 
-    /// Lets offers and requests to that cluster time out.
+    /// Lets new offers and requests to that cluster time out. Those in flight are still answered, so wait for
+    /// [`unanswered`](Self::unanswered) to rise before relying on the silence.
     pub fn silence(&self, cluster: &ClusterName) {
         self.silent.lock().push(cluster.clone());
     }

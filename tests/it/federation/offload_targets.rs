@@ -144,8 +144,10 @@ async fn a_silent_cluster_does_not_delay_the_recovery_of_offers_to_another() {
     fill(&us, 1, 1).await;
     until("another is at the other, and here", || blobs(&ap) == 1).await;
     federation.silence(&eu_name);
+    // A cluster's offers are recovered one at a time, so no earlier one is left whose answer the repair would let through.
+    until("the recovery waits for the silent cluster", || federation.unanswered() > 0).await;
     federation.repair();
-    until("that is settled", || blobs(&us) == 1).await;
+    until("the offer to the other cluster is recovered", || blobs(&us) == 1).await;
     assert_eq!((blobs(&eu), blobs(&ap)), (1, 1));
 }
 
