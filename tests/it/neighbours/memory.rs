@@ -1,6 +1,7 @@
 //! Large transfers wait for the memory budget, small messages pass, and stalled clients give way.
 
 use futures::future::join_all;
+use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
@@ -9,7 +10,8 @@ use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::proven_id;
 use crate::support::metrics::{count, counter_is};
-use crate::support::socket::connect;
+use crate::support::socket::{connect, frame};
+use crate::support::vault::response;
 use crate::support::{TestAgent, TestNode, TestVault, id, until};
 
 const BUDGET: (&str, &str) = ("RELAY_TRANSIT_BYTES", "4MiB");
@@ -70,6 +72,8 @@ async fn readers_that_stall_lose_their_connections_and_not_their_blobs() {
 async fn large_responses_wait_at_the_node_of_their_vault_for_slow_agents_at_another() {
     let nodes = TestNode::cluster(2, &PATIENT).await;
     let (transit, photo) = (&nodes[0].node().metrics.transit, "A".repeat(PHOTO_BYTES));
+    // All clients share one task. Writing or parsing JSON during the transfers would stall the agents on a busy machine.
+    let sent = frame("response", response("photo", &photo)).to_string();
     let exchange = async |number| {
         let name = format!("vault_{number}");
         let mut vault = TestVault::registered(nodes[1].public, &name, 1).await;
@@ -78,10 +82,17 @@ async fn large_responses_wait_at_the_node_of_their_vault_for_slow_agents_at_anot
         vault.expect_request("photo").await;
         let read_late = async {
             until("responses wait for the agents", || transit.waits.get() > 0).await;
-            assert!(agent.expect_response("photo").await == photo);
+            agent.next_text().await
         };
-        tokio::join!(vault.respond("photo", &photo), read_late);
+        let ((), received) = tokio::join!(vault.send_raw(sent.as_str()), read_late);
+        assert_eq!(vault.expect("ack").await, json!({"request_id": "photo", "stored": true}));
+        received
     };
-    join_all((0..12).map(exchange)).await;
+    for received in join_all((0..12).map(exchange)).await {
+        let received: Value = serde_json::from_str(&received).unwrap();
+        assert_eq!(received["type"], "response");
+        assert_eq!(received["payload"]["request_id"], "photo");
+        assert!(received["payload"]["encrypted_payload"] == photo);
+    }
     counter_is(|| transit.bytes.get(), 0).await;
 }
