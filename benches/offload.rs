@@ -131,6 +131,7 @@ async fn filled(blobs: usize, bytes: usize) -> anyhow::Result<TempDir> {
             header: HEADER,
             receipt: Bytes::new(),
             body: vec![number as u8; bytes].into(),
+            lifetime: None,
         };
         store.put(blob, QUOTA, Moment { now: now(), horizon: Millis(0) })
     });

@@ -253,7 +253,7 @@ fn body(bytes: usize) -> Bytes {
 fn blob(mailbox: MailboxKey, body: &Bytes) -> NewBlob {
     let message = MessageKey::of("sender", "recipient", &rand::random::<u64>().to_string());
     let (header, receipt) = (Bytes::from_static(&[1; 66]), Bytes::from_static(&[2; 100]));
-    NewBlob { mailbox, message, rank: 0, from: SenderKey([3; 16]), header, receipt, body: body.clone() }
+    NewBlob { mailbox, message, rank: 0, from: SenderKey([3; 16]), header, receipt, body: body.clone(), lifetime: None }
 }
 
 async fn put(store: &PostgresStore, blobs: &[NewBlob]) -> anyhow::Result<()> {

@@ -101,6 +101,7 @@ fn blob(mailbox: usize, message: usize) -> NewBlob {
         header: Bytes::from(vec![b'h'; HEADER_BYTES]),
         receipt: Bytes::from(vec![b'r'; HEADER_BYTES]),
         body: body.into(),
+        lifetime: None,
     }
 }
 

@@ -36,3 +36,9 @@ impl ClockCheck {
         }
     }
 }
+
+/// Whether a blob lives so briefly that it may be deleted although the clock is in doubt. A comparison would not protect
+/// it anyway, because clocks count as agreeing within [`MAX_CLOCK_LEAD`].
+pub(super) fn is_short_lived(stored: Millis, expires: Millis) -> bool {
+    stored < expires && expires.since(stored) <= MAX_CLOCK_LEAD
+}

@@ -46,16 +46,17 @@
 //!    blob imported from another store keeps its position, which may be before the reader's. A page shows the mailbox
 //!    at one moment.
 //! 4. **A blob is there until it expires, and not after.** It has expired if the time in its id is at or before the
-//!    caller's horizon, or at an expiry time of its own. It has one if it was imported with it, or if the last sweep
-//!    found that ids are ahead of the clock, because that was set back. From then on no read returns it, no
+//!    caller's horizon, or at an expiry time of its own. It has one if it was put or imported with it, or if the last
+//!    sweep found that ids are ahead of the clock, because that was set back. From then on no read returns it, no
 //!    acknowledgment or delivery mark finds it, and its message counts as new, whether or not the blob has been swept.
 //!    Only counts and quotas include it until it is swept.
 //! 5. **Deleted blobs stay deleted**, and free their bytes at once. An acknowledgment deletes the blob of its message
 //!    whatever the blob's id.
 //! 6. **Quotas are exact**: a blob is refused if and only if storing it would exceed a limit, also when callers put
 //!    concurrently. A refused put changes nothing. Before a put is refused because the mailbox or the sender's share of
-//!    it is full, blobs in that mailbox that have expired by age are deleted (those among its first thousand messages),
-//!    unless the time is [in doubt](Mailboxes::set_clock_check).
+//!    it is full, blobs in that mailbox that have expired are deleted (those among its first thousand messages).
+//!    While the time is [in doubt](Mailboxes::set_clock_check), only those with a lifetime of up to an hour are.
+//!    PostgreSQL deletes only the 16 largest with an expiry of their own, and others that share their expiry.
 //! 7. **A message is marked delivered once**, also with concurrent callers and after restarts.
 //! 8. **Costs do not grow** with the depth of a mailbox or the number of mailboxes: `put`, `ack`, `mark_delivered`,
 //!    `message_states`, `mailbox_usage` and `usage` look up keys and never scan. `page` costs as much as it returns,

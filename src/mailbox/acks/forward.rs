@@ -208,7 +208,8 @@ mod tests {
         let message = MessageKey::of("s", "r", "m");
         for mailbox in [purged, other] {
             let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-            let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+            let blob =
+                NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body, lifetime: None };
             let put = blobs.put(blob, Quota::UNLIMITED, context.moment()).await;
             let Ok(Put::Stored(id)) = put else { panic!("{put:?}") };
             let moved = vec![ForwardedBlob { mailbox, id, remote_id: id }];
@@ -230,7 +231,8 @@ mod tests {
         for name in ["acknowledged", "purged"] {
             let mailbox = MailboxKey::blobs(name);
             let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-            let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+            let blob =
+                NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body, lifetime: None };
             let Ok(Put::Stored(id)) = blobs.put(blob, Quota::UNLIMITED, context.moment()).await else { panic!() };
             let moved = vec![ForwardedBlob { mailbox, id, remote_id: id }];
             blobs.forward(moved, "elsewhere".into(), context.moment()).await.unwrap();

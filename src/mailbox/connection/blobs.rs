@@ -66,6 +66,7 @@ impl Connections {
             header: BlobHeader::encode(update.sender_id.as_deref().unwrap_or_default()),
             receipt,
             body: update.ciphertext,
+            lifetime: None,
         };
         let this = self.clone();
         let id = Arc::<str>::from(request.id);

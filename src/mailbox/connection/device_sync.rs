@@ -35,6 +35,7 @@ impl Connections {
             header: DeviceHeader::encode(&device, &message.sender_device_id),
             receipt: Bytes::new(),
             body: message.encrypted_payload,
+            lifetime: None,
         };
         // Messages from an evacuated node do not come here and are accepted beyond this limit, because their sender was
         // told that they are stored.

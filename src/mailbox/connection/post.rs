@@ -69,6 +69,7 @@ impl Connections {
             header: BlobHeader::encode(&sender_id),
             receipt: Bytes::new(),
             body,
+            lifetime: None,
         };
         // No earlier request comes before this one.
         let turn = Pipeline::default().next_turn();

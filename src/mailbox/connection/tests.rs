@@ -70,7 +70,7 @@ pub fn connections(parts: &Parts) -> Arc<Connections> {
 fn blob(mailbox: MailboxKey, id: &str) -> NewBlob {
     let (message, from) = (MessageKey::of("s", "r", id), SenderKey([1; 16]));
     let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-    NewBlob { mailbox, message, rank: 0, from, header, receipt, body }
+    NewBlob { mailbox, message, rank: 0, from, header, receipt, body, lifetime: None }
 }
 
 /// An empty store in memory.

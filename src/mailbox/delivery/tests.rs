@@ -38,6 +38,7 @@ async fn a_delivery_is_retried_after_the_store_has_failed() {
         header: BlobHeader::encode("s"),
         receipt: Bytes::new(),
         body: Bytes::from_static(b"body"),
+        lifetime: None,
     };
     assert!(matches!(blobs.put(blob, Quota::UNLIMITED, context.moment()).await, Ok(Put::Stored(_))));
 

@@ -52,7 +52,16 @@ mod tests {
         let put = async |id: &str, horizon| {
             let (message, from) = (MessageKey::of("s", "m", id), SenderKey([1; 16]));
             let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-            let blob = NewBlob { mailbox: MailboxKey::blobs("m"), message, rank: 0, from, header, receipt, body };
+            let blob = NewBlob {
+                mailbox: MailboxKey::blobs("m"),
+                message,
+                rank: 0,
+                from,
+                header,
+                receipt,
+                body,
+                lifetime: None,
+            };
             blobs.put(blob, Quota { blobs: Some(1), ..Quota::UNLIMITED }, Moment { now, horizon }).await.unwrap()
         };
         assert!(matches!(put("first", Millis(0)).await, Put::Stored(_)));
@@ -69,7 +78,8 @@ mod tests {
         let [a, b] = ["a", "b"].map(|node| Parts::new(sharing(node, records.clone()), &blobs, &records).store);
         let (message, from) = (MessageKey::of("s", "m", "1"), SenderKey([1; 16]));
         let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-        let blob = NewBlob { mailbox: MailboxKey::blobs("m"), message, rank: 0, from, header, receipt, body };
+        let blob =
+            NewBlob { mailbox: MailboxKey::blobs("m"), message, rank: 0, from, header, receipt, body, lifetime: None };
         let long_ago = Moment { now: Millis(1), horizon: Millis(0) };
         assert!(matches!(blobs.put(blob, Quota::UNLIMITED, long_ago).await, Ok(Put::Stored(_))));
         let _sweeping = a.sweep_lease.acquire().await.unwrap();

@@ -134,7 +134,16 @@ mod tests {
             let put_long_ago = |number: usize| {
                 let (message, from) = (MessageKey::of("s", "m", &number.to_string()), SenderKey([1; 16]));
                 let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-                let blob = NewBlob { mailbox: MailboxKey::blobs("m"), message, rank: 0, from, header, receipt, body };
+                let blob = NewBlob {
+                    mailbox: MailboxKey::blobs("m"),
+                    message,
+                    rank: 0,
+                    from,
+                    header,
+                    receipt,
+                    body,
+                    lifetime: None,
+                };
                 blobs.put(blob, Quota::UNLIMITED, Moment { now: Millis(1), horizon: Millis(0) })
             };
             assert!(try_join_all((0..1000).map(put_long_ago)).await.is_ok());

@@ -50,7 +50,8 @@ async fn fill(parts: &Parts, count: usize, header: Bytes) -> Vec<Item> {
     let put = |number: usize| {
         let message = MessageKey::of("s", "r", &number.to_string());
         let (header, receipt, body) = (header.clone(), Bytes::new(), vec![7; 1000].into());
-        let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+        let blob =
+            NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body, lifetime: None };
         parts.store.blobs.put(blob, Quota::UNLIMITED, parts.context.moment())
     };
     let stored = join_all((0..count).map(put)).await.into_iter().map(|put| match put {

@@ -61,7 +61,7 @@ async fn a_blob_stored_during_a_purge_is_kept() {
     let put = move |blobs: Arc<dyn Mailboxes>, id: &'static str| async move {
         let (message, from) = (MessageKey::of("s", "m", id), SenderKey([1; 16]));
         let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-        let blob = NewBlob { mailbox, message, rank: 0, from, header, receipt, body };
+        let blob = NewBlob { mailbox, message, rank: 0, from, header, receipt, body, lifetime: None };
         let at = Moment { now: time::now(), horizon: Millis(0) };
         assert!(matches!(blobs.put(blob, Quota::UNLIMITED, at).await, Ok(Put::Stored(_))));
     };
@@ -104,7 +104,8 @@ impl Node {
     async fn put(&self, second: u64) {
         let (mailbox, message) = (MailboxKey::blobs("m"), MessageKey::of("s", "m", &second.to_string()));
         let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-        let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+        let blob =
+            NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body, lifetime: None };
         let at = Moment { now: self.at(second), horizon: Millis(0) };
         assert!(matches!(self.parts.store.blobs.put(blob, Quota::UNLIMITED, at).await, Ok(Put::Stored(_))));
     }

@@ -13,12 +13,13 @@ use super::entries::Message;
 use super::expiry;
 use super::layout::encode_blob;
 use super::moves::ImportAttempt;
+use super::reclaim::reclaim;
 use super::senders::{self, SenderPage, SentPage};
 use super::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_PAGE_BLOBS, MAX_TOMBSTONES,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, StoredBlob, Sweep,
     Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage, check_destination, check_mailboxes, check_messages,
-    check_sizes, imported_entries, is_clock_behind, moves, reads,
+    check_sizes, imported_entries, is_clock_behind, moves, own_expiry, reads,
 };
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
@@ -33,7 +34,7 @@ pub const SWEEP_STEP: usize = 32;
 pub const MAX_SWEEP_STEP: usize = 1024;
 
 /// Messages that a purge reads at a time, and that a put into a full mailbox reads in all to find expired blobs.
-const MAX_SCANNED: usize = 1024;
+pub(super) const MAX_SCANNED: usize = 1024;
 
 /// Bytes of keys and small values that one blob adds, rounded up.
 const ENTRY_BYTES: usize = 512;
@@ -379,11 +380,9 @@ fn encode<B: Backend>(
     blob: &NewBlob,
     at: Moment,
 ) -> Result<(EncodedBlob, Option<Millis>, Size), StoreError> {
-    let NewBlob { mailbox, message, rank, from, header, receipt, body } = blob;
+    let NewBlob { mailbox, message, rank, from, header, receipt, body, .. } = blob;
     check_sizes(header, receipt, body)?;
-    // If the clock was set back, ids are ahead of it, and by its age the blob would live too long.
-    let is_behind = backend.sweep_state().is_clock_behind.load(Ordering::Relaxed);
-    let expires = is_behind.then(|| at.expiry_of(at.now));
+    let expires = own_expiry(blob, backend.sweep_state().is_clock_behind.load(Ordering::Relaxed), at);
     let value = encode_blob(expires, header, body);
     let size = Size { writes: ENTRY_WRITES, bytes: value.len() + ENTRY_BYTES };
     let encoded = EncodedBlob {
@@ -401,7 +400,7 @@ fn encode<B: Backend>(
 }
 
 /// The size of a change that deletes this many blobs.
-fn deletion_size(blobs: usize) -> Size {
+pub(super) fn deletion_size(blobs: usize) -> Size {
     Size { writes: blobs * ENTRY_WRITES, bytes: blobs * ENTRY_BYTES }
 }
 
@@ -429,23 +428,4 @@ async fn sweep_by_expiry<B: Backend, T: Copy + Send + Sync + 'static>(
         *cursor.lock() = last;
     }
     Ok(deleted)
-}
-
-/// Deletes expired blobs of a mailbox, among its first [`MAX_SCANNED`] messages. Deletes none if the time may be ahead.
-async fn reclaim<B: Backend>(backend: &B, mailbox: MailboxKey, at: Moment) -> Result<(), StoreError> {
-    if backend.sweep_state().clock_check.may_be_ahead(at.now) {
-        return Ok(());
-    }
-    let part =
-        backend.read(move |database| reads::stored_until(database, mailbox, None, at.horizon, MAX_SCANNED)).await?;
-    for expired in part.positions.chunks(SWEEP_STEP) {
-        let expired: Vec<_> = expired.iter().map(|position| (mailbox, *position)).collect();
-        backend.commit(deletion_size(expired.len()), move |stage| expiry::delete_expired(stage, &expired)).await?;
-    }
-    match part.oldest_other {
-        Some(oldest) if part.next.is_none() => {
-            backend.commit(deletion_size(1), move |stage| expiry::update_oldest(stage, mailbox, oldest)).await
-        }
-        _ => Ok(()),
-    }
 }

@@ -127,7 +127,8 @@ pub(super) fn insert(
         stage.put(Family::BlobsByExpiry, &blob_expiry_key(expires, blob.mailbox, position), &[]);
     }
     let before = counts.mailbox_usage();
-    counts.add(stage, charge, position.id.time());
+    // A blob with an expiry of its own counts as ancient, so that a full mailbox is searched for it.
+    counts.add(stage, charge, if expires.is_some() { Millis(0) } else { position.id.time() });
     set_totals(stage, &totals);
     Ok(Ok(before))
 }

@@ -65,7 +65,16 @@ mod tests {
         let (store, mailbox) = (MemoryMailboxes::new(), MailboxKey::blobs("m"));
         let messages = ["stored", "absent"].map(|id| MessageKey::of("s", "m", id));
         let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-        let blob = NewBlob { mailbox, message: messages[0], rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+        let blob = NewBlob {
+            mailbox,
+            message: messages[0],
+            rank: 0,
+            from: SenderKey([1; 16]),
+            header,
+            receipt,
+            body,
+            lifetime: None,
+        };
         assert!(matches!(store.put(blob, Quota::UNLIMITED, AT).await, Ok(Put::Stored(_))));
         let entry = |message, ack_pending, expires| {
             let id = BlobId::new(Stamp::new(1).unwrap(), message);

@@ -2,7 +2,7 @@
 
 use super::{
     MAX_BODY_BYTES, MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS,
-    MAX_RECEIPT_BYTES, Moment, PageLimit,
+    MAX_RECEIPT_BYTES, Moment, NewBlob, PageLimit,
 };
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
@@ -63,4 +63,11 @@ pub(in crate::store) fn check_destination(destination: &[u8]) -> Result<(), Stor
 pub(in crate::store) fn is_clock_behind(last: Millis, at: Moment) -> bool {
     // Less than a lifetime after 1970, the clock was not set back, but is not set yet.
     at.horizon > Millis(0) && last.since(at.now) > expiry_tolerance(at.lifetime())
+}
+
+/// Returns the expiry of a new blob, unless it expires by age. If the clock was set back, ids are ahead of it, and by
+/// its age the blob would live too long.
+pub(in crate::store) fn own_expiry(blob: &NewBlob, is_clock_behind: bool, at: Moment) -> Option<Millis> {
+    let shorter = blob.lifetime.filter(|lifetime| *lifetime < at.lifetime());
+    shorter.or(is_clock_behind.then(|| at.lifetime())).map(|lifetime| at.now.plus(lifetime))
 }

@@ -8,6 +8,7 @@
 //! | `counts` | blobs and bytes in all, by mailbox and by sender |
 //! | `tails` | where mailboxes have ended before their last put |
 //! | `reads` | pages, counts, and the lists that purges and sweeps delete |
+//! | `reclaim` | deletes the expired blobs of a full mailbox |
 //! | `senders` | what each sender has stored |
 //! | `damage` | reads past damaged blobs |
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
@@ -30,6 +31,7 @@ mod layout;
 mod limits;
 mod moves;
 mod reads;
+mod reclaim;
 mod senders;
 mod tails;
 #[cfg(test)]
@@ -50,7 +52,7 @@ use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota
 pub use calls::{MAX_SWEEP_STEP, SWEEP_STEP};
 pub(super) use check::Audit;
 pub use entries::ForwardingEntry;
-pub(super) use limits::{check_destination, check_mailboxes, check_messages, check_sizes, is_clock_behind};
+pub(super) use limits::{check_destination, check_mailboxes, check_messages, check_sizes, is_clock_behind, own_expiry};
 pub use moves::{
     AgeCursor, CopyState, ForwardResult, ForwardedBlob, Import, MAX_DESTINATION_BYTES, OldestPage, TransferBlob,
 };
@@ -130,6 +132,8 @@ pub struct NewBlob {
     pub receipt: Bytes,
     /// The content, at most [`MAX_BODY_BYTES`].
     pub body: Bytes,
+    /// The lifetime that its sender has asked for. No blob outlives [`Moment::lifetime`].
+    pub lifetime: Option<Duration>,
 }
 
 /// The result of a put that met no error.
@@ -369,8 +373,8 @@ pub trait Mailboxes: Send + Sync {
     }
 
     /// Records when the callers' clock agreed with others; `None`: it is in doubt. While it is, or if it has jumped
-    /// ahead since then, no expired blob is deleted to make room for a new one, and no expired record of the same
-    /// store. Without a call, the clock counts as right.
+    /// ahead since then, only short-lived blobs are deleted to make room for a new one, and no expired record of the
+    /// same store. Without a call, the clock counts as right.
     fn set_clock_check(&self, agreed: Option<Millis>);
 
     /// Returns the oldest blobs after a cursor, with all their data, that were moved at most `hops` times, without

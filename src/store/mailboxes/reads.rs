@@ -180,6 +180,8 @@ pub(super) struct Part {
     pub(super) forwarded: Vec<MessageKey>,
     /// The time of the oldest blob that was stored later.
     pub(super) oldest_other: Option<Millis>,
+    /// The later blobs that have an expiry of their own.
+    pub(super) expiring: Vec<(Millis, MailboxKey, BlobPosition)>,
     /// Where the next part begins; `None` after the last.
     pub(super) next: Option<MessageKey>,
 }
@@ -207,6 +209,7 @@ pub(super) fn stored_until(
             Message::Live(live) => {
                 let time = live.position.id.time();
                 part.oldest_other = Some(part.oldest_other.map_or(time, |oldest| oldest.min(time)));
+                part.expiring.extend(live.expires.map(|expires| (expires, mailbox, live.position)));
             }
             Message::Forwarded(entry) if entry.id.time() <= until => part.forwarded.push(entry.id.message()),
             Message::Forwarded(_) | Message::Tombstone(_) => {}
@@ -304,7 +307,7 @@ mod tests {
 
     fn empty_blob(mailbox: MailboxKey, message: MessageKey, rank: u64, sender: u8) -> NewBlob {
         let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());
-        NewBlob { mailbox, message, rank, from: SenderKey([sender; 16]), header, receipt, body }
+        NewBlob { mailbox, message, rank, from: SenderKey([sender; 16]), header, receipt, body, lifetime: None }
     }
 
     /// Calls `meanwhile` before each entry of a scan is visited.

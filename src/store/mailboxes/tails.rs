@@ -71,7 +71,8 @@ mod tests {
     /// Returns the id of the new blob, and the stamp of the tail before it.
     async fn put(store: &MemoryMailboxes, mailbox: MailboxKey, id: &str) -> (BlobId, Option<Stamp>) {
         let (message, [header, receipt, body]) = (MessageKey::of("s", "r", id), <[Bytes; 3]>::default());
-        let blob = NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body };
+        let blob =
+            NewBlob { mailbox, message, rank: 0, from: SenderKey([1; 16]), header, receipt, body, lifetime: None };
         match store.put_in_order(&blob, Quota::UNLIMITED, AT, Arc::default()).await {
             Ok(Some((Put::Stored(id), tail))) => (id, tail.map(|tail| tail.stamp)),
             other => panic!("{other:?}"),

@@ -1,7 +1,7 @@
 //! Implements [`Mailboxes`] on PostgreSQL: checks the limits, and chooses the request and its lane.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -13,7 +13,7 @@ use super::requests::columns::{self, Columns, only, small};
 use super::requests::{Ack, ImportBlob, MarkDelivered, Messages, PutBlob, ReadPage, ReadUsage, States};
 use super::{PostgresStore, sweeps};
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
+use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage};
 use crate::store::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
 use crate::store::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_MESSAGES,
@@ -24,19 +24,33 @@ use crate::store::{
 #[async_trait]
 impl Mailboxes for PostgresStore {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
-        let put = self.checked(blob, self.progress.expiry_of_new_blob(at), quota, at)?;
-        self.database.write(Lane::Of(put.blob.mailbox), put).await
+        if let Some((put, _)) = self.put_in_order(&blob, quota, at, Arc::default()).await? {
+            return Ok(put);
+        }
+        self.reclaim(blob.mailbox, at).await?;
+        self.put_once(&blob, quota, at).await
     }
 
-    /// Expired blobs make room within the put, so no put is ever held. Other nodes write too, so no tail is known.
+    /// Puts that have started cannot be held, so one that fits may overtake one for which room is being made. Other nodes
+    /// write too, so no tail is known.
     async fn put_in_order(
         &self,
         blob: &NewBlob,
         quota: Quota,
         at: Moment,
-        _is_held: Arc<AtomicBool>,
+        is_held: Arc<AtomicBool>,
     ) -> Result<Option<(Put, Option<Tail>)>, StoreError> {
-        self.put(blob.clone(), quota, at).await.map(|put| Some((put, None)))
+        if is_held.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
+        let put = self.put_once(blob, quota, at).await?;
+        let is_full = matches!(put, Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender));
+        // An earlier put of the caller may have made room already.
+        if is_full && (!self.expired_early(blob.mailbox, at).await?.is_empty() || is_held.load(Ordering::Relaxed)) {
+            is_held.store(true, Ordering::Relaxed);
+            return Ok(None);
+        }
+        Ok(Some((put, None)))
     }
 
     async fn page(
@@ -217,7 +231,7 @@ impl Mailboxes for PostgresStore {
     async fn import(&self, blob: TransferBlob, quota: Quota, at: Moment) -> Result<Import, StoreError> {
         let TransferBlob { mailbox, position, from, delivered, hops, expires, header, receipt, body } = blob;
         let BlobPosition { rank, id } = position;
-        let blob = NewBlob { mailbox, message: id.message(), rank, from, header, receipt, body };
+        let blob = NewBlob { mailbox, message: id.message(), rank, from, header, receipt, body, lifetime: None };
         let put = self.checked(blob, expires, quota, at)?;
         if at.is_expired(id.time()) || expires.is_some_and(|expires| expires <= at.now) || self.progress.has_passed(id)
         {
@@ -299,6 +313,11 @@ impl Mailboxes for PostgresStore {
 }
 
 impl PostgresStore {
+    async fn put_once(&self, blob: &NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
+        let put = self.checked(blob.clone(), self.progress.expiry_of(blob, at), quota, at)?;
+        self.database.write(Lane::Of(blob.mailbox), put).await
+    }
+
     /// The request for a blob whose parts are within their limits.
     fn checked(&self, blob: NewBlob, expires: Option<Millis>, quota: Quota, at: Moment) -> Result<PutBlob, StoreError> {
         check_sizes(&blob.header, &blob.receipt, &blob.body)?;

@@ -1,5 +1,6 @@
 //! Sweeps, and purges: deletions that take many steps, each a transaction of its own.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
@@ -8,11 +9,15 @@ use super::database::{BATCH_ITEMS, Call, Lane};
 use super::requests::columns::{self, Columns, number, only, small};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, MailboxKey};
-use crate::store::mailboxes::is_clock_behind;
-use crate::store::{MAX_TOMBSTONES, Mailboxes, Moment, StoreError, Sweep};
+use crate::store::clock_check::is_short_lived;
+use crate::store::mailboxes::{is_clock_behind, own_expiry};
+use crate::store::{MAX_TOMBSTONES, Mailboxes, Moment, NewBlob, StoreError, Sweep};
 
 /// Rows that one step deletes. It holds its locks for about as long as a batch of acknowledgments does.
 pub(super) const STEP: usize = BATCH_ITEMS;
+
+/// Most blobs with an expiry of their own that make room for one put. Each may take a transaction.
+const MAX_RECLAIMED: usize = 16;
 
 /// The progress of this process's sweeps.
 #[derive(Debug, Default)]
@@ -39,9 +44,9 @@ impl Progress {
         columns::stamp(id) < self.by_age.furthest.load(Ordering::Relaxed)
     }
 
-    /// The expiry time that a new blob needs: if ids are ahead of the clock, it would live too long by its age.
-    pub(super) fn expiry_of_new_blob(&self, at: Moment) -> Option<Millis> {
-        self.is_clock_behind.load(Ordering::Relaxed).then(|| at.expiry_of(at.now))
+    /// The expiry time that a new blob needs, if any.
+    pub(super) fn expiry_of(&self, blob: &NewBlob, at: Moment) -> Option<Millis> {
+        own_expiry(blob, self.is_clock_behind.load(Ordering::Relaxed), at)
     }
 }
 
@@ -90,6 +95,29 @@ impl PostgresStore {
             }
         }
         Ok(deleted)
+    }
+
+    /// Returns the expiries of the largest blobs of a mailbox that have reached one of their own, and may be deleted.
+    pub(super) async fn expired_early(&self, mailbox: MailboxKey, at: Moment) -> Result<BTreeSet<Millis>, StoreError> {
+        // The addition keeps the planner from the index by expiry, which has the blobs of all mailboxes.
+        let query = "blobs WHERE mailbox = $1 AND expires + 0 <= $2 ORDER BY charge DESC LIMIT $3";
+        let call = Call::select_only("stamp, expires", query).value(mailbox).value(columns::now(at));
+        let is_doubtful = self.clock_check.may_be_ahead(at.now);
+        let mut expiries = BTreeSet::new();
+        for row in self.database.read(call.value(small(MAX_RECLAIMED))).await? {
+            let (stored, expires) = (row.stamp("stamp")?.time(), row.time("expires")?);
+            expiries.extend((!is_doubtful || is_short_lived(stored, expires)).then_some(expires));
+        }
+        Ok(expiries)
+    }
+
+    /// Sweeps just those milliseconds, because `put_v1` itself reclaims only the blobs that have expired by age.
+    pub(super) async fn reclaim(&self, mailbox: MailboxKey, at: Moment) -> Result<(), StoreError> {
+        for expires in self.expired_early(mailbox, at).await?.into_iter().map(columns::time) {
+            let call = Call::new("sweep_by_expiry_v1").value(expires).value(small(STEP)).value(expires);
+            self.database.write(Lane::Of(mailbox), call.value(columns::horizon(at))).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn purge_mailbox(

@@ -35,6 +35,7 @@ async fn put(store: &RocksStore, id: usize, body: Vec<u8>) -> Result<Put, StoreE
         header: Bytes::from_static(b"header"),
         receipt: Bytes::from_static(b"receipt"),
         body: body.into(),
+        lifetime: None,
     };
     store.put(blob, Quota::UNLIMITED, AT).await
 }

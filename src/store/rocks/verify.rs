@@ -140,6 +140,7 @@ mod tests {
                 header: Bytes::new(),
                 receipt: Bytes::new(),
                 body: vec![7; bytes].into(),
+                lifetime: None,
             };
             let at = Moment { now: NOW, horizon: Millis(0) };
             assert!(matches!(Mailboxes::put(&store, blob, Quota::UNLIMITED, at).await, Ok(Put::Stored(_))));

@@ -39,6 +39,7 @@ async fn store_at(now: Millis, folder: &Path) {
         header: Bytes::new(),
         receipt: Bytes::new(),
         body: Bytes::new(),
+        lifetime: None,
     };
     let put = store.put(blob, Quota::UNLIMITED, Moment { now, horizon: Millis(0) }).await;
     assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");

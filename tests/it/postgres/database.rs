@@ -97,6 +97,7 @@ impl Database {
             header: Bytes::from_static(b"\0\x01S"),
             receipt: Bytes::new(),
             body: Bytes::from_static(body),
+            lifetime: None,
         };
         let put = self.open().await.put(blob, Quota::UNLIMITED, Moment { now: now(), horizon: Millis(0) }).await;
         assert!(matches!(put, Ok(Put::Stored(_))), "{put:?}");

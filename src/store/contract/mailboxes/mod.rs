@@ -79,7 +79,7 @@ fn message(id: usize) -> MessageKey {
 /// A blob for scripts, with little data.
 fn blob(mailbox: MailboxKey, message: MessageKey, from: u8, rank: u64, body: Bytes) -> NewBlob {
     let (header, receipt) = (Bytes::from(vec![from; 2]), Bytes::from(vec![b'r', from]));
-    NewBlob { mailbox, message, rank, from: SenderKey([from; 16]), header, receipt, body }
+    NewBlob { mailbox, message, rank, from: SenderKey([from; 16]), header, receipt, body, lifetime: None }
 }
 
 /// A time at which no blob has expired that was stored after 1970 began.
@@ -122,6 +122,7 @@ macro_rules! contract {
                 promises::usage_pages_list_every_mailbox_once,
                 promises::tombstone_pages_list_the_mailboxes_with_tombstones,
                 promises::expired_blobs_make_room_in_a_full_mailbox,
+                promises::a_blob_ends_with_its_lifetime_and_then_makes_room,
                 promises::expired_blobs_make_no_room_while_the_clock_may_be_ahead,
                 promises::ids_grow_over_a_restart_even_if_the_clock_steps_back,
                 promises::blobs_that_come_after_the_time_was_closed_have_a_later_one,

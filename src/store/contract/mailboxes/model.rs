@@ -24,6 +24,7 @@ pub(super) struct Model {
     last_stamp: u64,
     is_clock_behind: bool,
     sweep_cursor: u64,
+    is_shared: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -35,21 +36,36 @@ struct Blob {
 }
 
 impl Model {
+    pub(super) fn new(is_shared: bool) -> Self {
+        Self { is_shared, ..Self::default() }
+    }
+
     pub(super) fn put(&mut self, new: NewBlob, quota: Quota, at: Moment) -> Put {
-        let mut after = self.clone();
-        let put = after.try_put(&new, quota, at);
-        match put {
-            Put::Stored(_) => *self = after,
-            Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender) => {
-                self.blobs.retain(|(mailbox, position), _| *mailbox != new.mailbox || position.id.time() > at.horizon);
-                let mut after = self.clone();
-                let put = after.try_put(&new, quota, at);
-                if matches!(put, Put::Stored(_)) {
-                    *self = after;
-                }
-                return put;
+        let mut put = self.put_once(&new, quota, at);
+        // A shared store first tries whether the blobs that have expired by age make enough room. It then deletes
+        // by expiry, in all mailboxes.
+        for only_by_age in [self.is_shared, false] {
+            if matches!(put, Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) {
+                let own = self.blobs.values().filter(|blob| blob.new.mailbox == new.mailbox && !only_by_age);
+                let expiries: Vec<_> = own.filter_map(|blob| blob.expires).filter(|time| *time <= at.now).collect();
+                self.blobs.retain(|(mailbox, position), blob| {
+                    let has_such_expiry = blob.expires.is_some_and(|time| expiries.contains(&time));
+                    match *mailbox == new.mailbox {
+                        true => !has_such_expiry && position.id.time() > at.horizon,
+                        false => !(has_such_expiry && self.is_shared),
+                    }
+                });
+                put = self.put_once(&new, quota, at);
             }
-            Put::Duplicate(_) | Put::Tombstone | Put::Refused(_) => {}
+        }
+        put
+    }
+
+    fn put_once(&mut self, new: &NewBlob, quota: Quota, at: Moment) -> Put {
+        let mut after = self.clone();
+        let put = after.try_put(new, quota, at);
+        if matches!(put, Put::Stored(_)) {
+            *self = after;
         }
         put
     }
@@ -118,7 +134,7 @@ impl Model {
     pub(super) fn import(&mut self, imported: TransferBlob, at: Moment) -> Import {
         let TransferBlob { mailbox, position, from, delivered, hops, expires, header, receipt, body } = imported;
         let message = position.id.message();
-        let new = NewBlob { mailbox, message, rank: position.rank, from, header, receipt, body };
+        let new = NewBlob { mailbox, message, rank: position.rank, from, header, receipt, body, lifetime: None };
         let blob = Blob { new, delivered, hops, expires };
         if position.id.stamp().get() < self.sweep_cursor || blob.is_expired(position, at) {
             return Import::Expired;

@@ -77,6 +77,29 @@ pub(super) async fn expired_blobs_make_no_room_while_the_clock_may_be_ahead<B: B
     assert!(matches!(put(NOW + 1).await, Put::Stored(_)));
 }
 
+pub(super) async fn a_blob_ends_with_its_lifetime_and_then_makes_room<B: Backend>() {
+    const HOUR: u64 = 3_600_000;
+    const START: u64 = 100 * HOUR;
+    let directory = TempDir::new().unwrap();
+    let store = B::open(directory.path()).await;
+    let mut ids = Vec::new();
+    for (id, millis) in [u64::MAX, 2 * HOUR, 10].into_iter().enumerate() {
+        let blob = NewBlob { lifetime: Some(Duration::from_millis(millis)), ..numbered("m", id) };
+        ids.push(stored(&*store, blob, START).await);
+    }
+    assert_eq!(read_all(&*store, "m", ALL, at(START + 9)).await, ids);
+    assert_eq!(read_all(&*store, "m", ALL, at(START + 10)).await, ids[..2]);
+    assert_eq!(read_all(&*store, "m", ALL, expiring(START + 10, START)).await, []);
+
+    let quota = Quota { sender_blobs: Some(3), ..Quota::UNLIMITED };
+    let fits = async |id, now| matches!(store.put(numbered("m", id), quota, at(now)).await.unwrap(), Put::Stored(_));
+    store.set_clock_check(None);
+    assert!(!fits(3, START + 9).await && fits(3, START + 10).await);
+    assert!(!fits(4, START + 2 * HOUR).await, "a doubtful clock must not end a long lifetime");
+    store.set_clock_check(Some(Millis(START + 2 * HOUR)));
+    assert!(fits(4, START + 2 * HOUR).await && !fits(5, START + 2 * HOUR).await);
+}
+
 pub(super) async fn ids_grow_over_a_restart_even_if_the_clock_steps_back<B: Backend>() {
     let directory = TempDir::new().unwrap();
     let mut store = B::open(directory.path()).await;

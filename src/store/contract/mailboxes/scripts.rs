@@ -127,7 +127,7 @@ fn step() -> impl Strategy<Value = Step> {
 async fn run<B: Backend>(steps: &[Step]) {
     let directory = TempDir::new().unwrap();
     let mut store = B::open(directory.path()).await;
-    let mut model = Model::default();
+    let mut model = Model::new(B::SHARED);
     for step in steps {
         let positions = model.positions();
         let position = |which: usize| (!positions.is_empty()).then(|| positions[which % positions.len()].1);

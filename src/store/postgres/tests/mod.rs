@@ -94,7 +94,16 @@ fn message(id: usize) -> MessageKey {
 
 fn blob(id: usize) -> NewBlob {
     let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::from_static(b"body"));
-    NewBlob { mailbox: mailbox(), message: message(id), rank: 0, from: SenderKey([1; 16]), header, receipt, body }
+    NewBlob {
+        mailbox: mailbox(),
+        message: message(id),
+        rank: 0,
+        from: SenderKey([1; 16]),
+        header,
+        receipt,
+        body,
+        lifetime: None,
+    }
 }
 
 async fn until(mut condition: impl AsyncFnMut() -> bool) {
