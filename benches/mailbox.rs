@@ -197,8 +197,12 @@ fn json_us() -> f64 {
     let id = "0a".repeat(32);
     let mut blob = vec![0; PAYLOAD_BYTES];
     rand::fill(&mut blob[..]);
-    let update =
-        EncryptedUpdate { recipient_id: (&*id).into(), sender_id: Some((&*id).into()), ciphertext: blob.into() };
+    let update = EncryptedUpdate {
+        recipient_id: (&*id).into(),
+        sender_id: Some((&*id).into()),
+        ciphertext: blob.into(),
+        ..Default::default()
+    };
     let payload = ClientPayload::EncryptedUpdate(update);
     let frame = Incoming { version: 1, message_id: (&*id).into(), timestamp: 1_771_000_000, payload }.encode();
     let payload = RelayPayload::Acknowledgment { message_id: &id, status: Status::Stored };

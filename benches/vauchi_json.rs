@@ -96,8 +96,12 @@ fn main() {
         .take(blob_bytes)
         .collect();
         let id = "0a".repeat(32);
-        let update =
-            EncryptedUpdate { recipient_id: (&*id).into(), sender_id: Some((&*id).into()), ciphertext: blob.clone() };
+        let update = EncryptedUpdate {
+            recipient_id: (&*id).into(),
+            sender_id: Some((&*id).into()),
+            ciphertext: blob.clone(),
+            ..Default::default()
+        };
         let payload = ClientPayload::EncryptedUpdate(update);
         let frame = Incoming { version: 1, message_id: (&*id).into(), timestamp: 1_771_000_000, payload }.encode();
         let json = frame.get(4..).unwrap_or_default();

@@ -96,6 +96,7 @@ impl Sender {
             recipient_id: recipient.map_or("", String::as_str).into(),
             sender_id: Some(self.client_id.as_str().into()),
             ciphertext: blob.into(),
+            ..Default::default()
         };
         client.send(&id, ClientPayload::EncryptedUpdate(update)).await?;
         Ok(true)

@@ -53,6 +53,7 @@ async fn send(session: &Session, recipient: &str) -> anyhow::Result<()> {
             recipient_id: if rand::random_bool(UNCLAIMED) { absent.as_str() } else { recipient }.into(),
             sender_id: Some(sender.as_str().into()),
             ciphertext: payload().into(),
+            ..Default::default()
         };
         client.send(&uuid(), ClientPayload::EncryptedUpdate(update)).await?;
     }

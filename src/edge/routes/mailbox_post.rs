@@ -1,5 +1,6 @@
 //! `POST /v1/mailboxes/ID`: stores the body of the request as a blob. Refusals have the form of RFC 9457.
 
+use std::num::NonZeroU64;
 use std::time::Duration;
 
 use axum::RequestExt;
@@ -27,6 +28,8 @@ const IDEMPOTENCY_KEY: &str = "idempotency-key";
 struct Parameters {
     #[serde(default)]
     sender_id: String,
+    ttl_secs: Option<NonZeroU64>,
+    wake: Option<String>,
 }
 
 /// Answers 201 once the blob is durable, also to a repeat.
@@ -38,7 +41,10 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
     rate::charge(edge, &mut request, Admission::request)
         .map_err(|limited| Failure::rate_limited(limited.retry_after))?;
     let Path(recipient_id) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
-    let Query(Parameters { sender_id }) = request.extract_parts().await.map_err(|_| Reason::Malformed)?;
+    let Query(Parameters { sender_id, ttl_secs, wake }) =
+        request.extract_parts().await.map_err(|_| Reason::Malformed)?;
+    let lifetime = ttl_secs.map(|seconds| Duration::from_secs(seconds.get()));
+    let wakes = wake.as_deref().map_or(Ok(true), flag)?;
     let message_id = idempotency_key(request.headers())?;
     let address = ClientInfo::of(edge, request.extensions(), request.headers()).address;
     let account = account_of(edge, &request);
@@ -48,7 +54,7 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
             edge.refuse(Refused::TooBig, address);
         }
     })?;
-    let post = Post { address, subject, sender_id, recipient_id, message_id, body };
+    let post = Post { address, subject, sender_id, recipient_id, message_id, body, lifetime, wakes };
     let is_charged = post.subject.is_none();
     let message_id = mailbox.post(post).await.inspect_err(|failure| {
         if is_charged && failure.reason == Reason::RateLimited {
@@ -56,6 +62,15 @@ pub async fn store(State(services): State<Services>, mut request: Request) -> Re
         }
     })?;
     Ok(errors::json(StatusCode::CREATED, &json!({"message_id": message_id, "status": Status::Stored.name()})))
+}
+
+/// Reads a flag as HTTP libraries write it: Python's sends `False`, and PHP's `0`.
+fn flag(text: &str) -> Result<bool, Reason> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(Reason::Malformed),
+    }
 }
 
 /// Reads the key with the quotes that the IETF's draft puts around it, or without, as most clients send it.
@@ -90,7 +105,8 @@ impl From<Failure> for Problem {
             }
             Reason::Malformed => (
                 StatusCode::BAD_REQUEST,
-                "the mailbox must be 64 hex digits, and sender_id and Idempotency-Key text of at most 256 bytes",
+                "the mailbox must be 64 hex digits, sender_id and Idempotency-Key text of at most 256 bytes, \
+                 ttl_secs a whole number above 0, and wake true or false",
             ),
             // Only a WebSocket has a proof, devices and a subscription.
             Reason::NotOwner

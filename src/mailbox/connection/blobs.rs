@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 
@@ -13,7 +13,9 @@ use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaE
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::{BlobHeader, Receipt};
 use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{Attached, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id};
+use crate::mailbox::session::{
+    Announcement, Attached, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
+};
 use crate::mailbox::span::{self, Timer};
 use crate::observe::work::Work;
 use crate::security::address::AddressKey;
@@ -51,7 +53,7 @@ impl Connections {
         }
         let recipient_id = revoked.recipient_id.clone();
         let sender_id = Some(revoked.sender_id.clone());
-        let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode() };
+        let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode(), ..Default::default() };
         let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota() };
         self.store(request, update, Bytes::new(), quota);
     }
@@ -66,8 +68,9 @@ impl Connections {
             header: BlobHeader::encode(update.sender_id.as_deref().unwrap_or_default()),
             receipt,
             body: update.ciphertext,
-            lifetime: None,
+            lifetime: update.ttl_secs.map(|seconds| Duration::from_secs(seconds.get())),
         };
+        let wakes = update.wake.unwrap_or(true);
         let this = self.clone();
         let id = Arc::<str>::from(request.id);
         session.hold_receipts(id.clone());
@@ -75,7 +78,7 @@ impl Connections {
         let session = session.clone();
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
-            let put = this.put(session.who.origin(), blob, quota, begun, turn).await;
+            let put = this.put(session.who.origin(), blob, wakes, quota, begun, turn).await;
             Outcome { holds_receipts: true, ..this.outcome_of(&session, &id, put) }
         });
     }
@@ -90,13 +93,13 @@ impl Connections {
 
     /// Wakes the recipients of a blob, on every node, and their device if they stay silent.
     pub(super) fn announce(&self, stored: Stored) {
-        if let Some((mailbox, position, attached)) = stored {
+        if let Some(Announcement { mailbox, position, attached, lifetime, wakes }) = stored {
             match attached {
                 Some(attached) => self.delivery.attach(mailbox, attached),
                 None => self.delivery.blob_stored(mailbox, position, false),
             }
-            if let Some(push) = &self.push {
-                push.blob_stored(mailbox, position.id);
+            if let Some(push) = self.push.as_ref().filter(|_| wakes) {
+                push.blob_stored(mailbox, position.id, lifetime);
             }
         }
     }
@@ -106,12 +109,12 @@ impl Connections {
         &self,
         origin: Origin,
         blob: NewBlob,
+        wakes: bool,
         quota: Quota,
         begun: Instant,
         turn: Turn,
     ) -> Result<Stored, BlobRefusal> {
-        let mailbox = blob.mailbox;
-        let rank = blob.rank;
+        let NewBlob { mailbox, rank, lifetime, .. } = blob;
         let (header, body) = (blob.header.clone(), blob.body.clone());
         let timer = Timer::start();
         let from = origin.subject.is_none().then_some(origin.address);
@@ -139,12 +142,13 @@ impl Connections {
                 }
                 let position = BlobPosition { rank, id: blob };
                 let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
-                Ok(Some((mailbox, position, attached)))
+                Ok(Some(Announcement { mailbox, position, attached, lifetime, wakes }))
             }
             // The first put may have succeeded although its answer was lost, and then nobody has announced the blob.
             Ok(Put::Duplicate(blob)) => {
                 metrics.duplicates.inc();
-                Ok(Some((mailbox, BlobPosition { rank, id: blob }, None)))
+                let position = BlobPosition { rank, id: blob };
+                Ok(Some(Announcement { mailbox, position, attached: None, lifetime, wakes }))
             }
             Ok(Put::Tombstone) => {
                 metrics.duplicates.inc();
@@ -190,7 +194,10 @@ impl Connections {
             Ok(Some((put, tail))) => (Ok(put), tail),
             Ok(None) => {
                 turn.wait().await;
-                (blobs.put(blob, quota, context.moment()).await, None)
+                let put = blobs.put(blob, quota, context.moment()).await;
+                // A put searches only a part of the mailbox for expired blobs.
+                self.store.sweeps.request();
+                (put, None)
             }
             Err(error) => (Err(error), None),
         };

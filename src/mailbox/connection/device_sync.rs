@@ -11,7 +11,7 @@ use crate::domain::mailbox::{MailboxKey, Quota};
 use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::DeviceHeader;
 use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
-use crate::mailbox::session::{MailboxKind, Session};
+use crate::mailbox::session::{Announcement, MailboxKind, Session};
 use crate::observe::work::Work;
 use crate::store::NewBlob;
 use crate::wire::vauchi::payload::DeviceSyncMessage;
@@ -50,11 +50,11 @@ impl Connections {
         let turn = request.pipeline.next_turn();
         request.run(false, async move {
             let put = match turn.prepare(this.add_device(&session, &device)).await {
-                Ok(()) => this.put(session.who.origin(), blob, quota, begun, turn).await,
+                Ok(()) => this.put(session.who.origin(), blob, true, quota, begun, turn).await,
                 Err(why) => Err(why),
             };
             // Messages to a device are ordered by their versions, so the newest need not be the next to deliver.
-            let put = put.map(|stored| stored.map(|(mailbox, position, _attached)| (mailbox, position, None)));
+            let put = put.map(|stored| stored.map(|news| Announcement { attached: None, ..news }));
             this.outcome_of(&session, &id, put)
         });
     }

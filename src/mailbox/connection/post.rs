@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -34,6 +34,10 @@ pub struct Post {
     pub message_id: Option<String>,
     /// The contents.
     pub body: Bytes,
+    /// The lifetime of the blob, if it is to be shorter than the relay's.
+    pub lifetime: Option<Duration>,
+    /// Whether the blob may cause a push.
+    pub wakes: bool,
 }
 
 impl Connections {
@@ -52,7 +56,7 @@ impl Connections {
     }
 
     async fn store_post(&self, post: Post) -> Result<String, Failure> {
-        let Post { address, subject, sender_id, recipient_id, message_id, body } = post;
+        let Post { address, subject, sender_id, recipient_id, message_id, body, lifetime, wakes } = post;
         let begun = Instant::now();
         let _running = self.posts.read().await;
         self.context.metrics.mailbox.posts.inc();
@@ -69,11 +73,11 @@ impl Connections {
             header: BlobHeader::encode(&sender_id),
             receipt: Bytes::new(),
             body,
-            lifetime: None,
+            lifetime,
         };
         // No earlier request comes before this one.
         let turn = Pipeline::default().next_turn();
-        let stored = self.put(origin, blob, self.context.quota(), begun, turn).await;
+        let stored = self.put(origin, blob, wakes, self.context.quota(), begun, turn).await;
         self.announce(stored.map_err(|why| self.count_failure(why))?);
         Ok(id)
     }

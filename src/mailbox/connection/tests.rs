@@ -147,7 +147,12 @@ async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before
     sender.grant(MailboxKind::Blobs);
     parts.sessions.insert(&sender, |_| {});
     for id in ["first", "second"] {
-        let update = EncryptedUpdate { recipient_id: "r".into(), sender_id: None, ciphertext: Bytes::new() };
+        let update = EncryptedUpdate {
+            recipient_id: "r".into(),
+            sender_id: None,
+            ciphertext: Bytes::new(),
+            ..Default::default()
+        };
         connections.update(Request { session: &sender, pipeline: &mut pipeline, id, bytes: 1 }, update);
     }
     let (first, second) = (pipeline.next().await.unwrap(), pipeline.next().await.unwrap());
@@ -246,7 +251,10 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
             connections.device_message(request, device_message(0, content));
         } else {
             let (recipient_id, sender_id) = ("client".into(), None);
-            connections.update(request, EncryptedUpdate { recipient_id, sender_id, ciphertext: content });
+            connections.update(
+                request,
+                EncryptedUpdate { recipient_id, sender_id, ciphertext: content, ..Default::default() },
+            );
         }
         sent.push((*to_device, number as u8));
         for _ in 0..*turns {

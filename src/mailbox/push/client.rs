@@ -134,15 +134,26 @@ impl PushClient {
         (is_plain && self.resolver.allows_host(&host)).then_some(Endpoint { url, host })
     }
 
-    pub async fn send(&self, endpoint: &Endpoint, device: &DeviceKeys, key: &VapidKey) -> Result<(), PushError> {
+    /// Sends a push for blobs that expire after `lifetime`.
+    pub async fn send(
+        &self,
+        endpoint: &Endpoint,
+        device: &DeviceKeys,
+        key: &VapidKey,
+        lifetime: Duration,
+    ) -> Result<(), PushError> {
         let service = self.service(endpoint.origin(), key)?;
-        let request = Request::post(&endpoint.url)
+        let mut request = Request::post(&endpoint.url);
+        // A push that expires early must not replace one that would have waited for the device.
+        if lifetime >= self.ttl {
+            request = request.header("topic", TOPIC);
+        }
+        let request = request
             .header(AUTHORIZATION, &service.authorization)
             .header(CONTENT_ENCODING, "aes128gcm")
             .header(CONTENT_TYPE, "application/octet-stream")
             .header(USER_AGENT, outbound::USER_AGENT)
-            .header("ttl", self.ttl.as_secs())
-            .header("topic", TOPIC)
+            .header("ttl", self.ttl.min(lifetime).as_secs())
             // Phones hold back pushes of a lower urgency while they doze.
             .header("urgency", "high")
             .body(Full::from(device.encrypt(MESSAGE).map_err(PushError::caused_by)?))

@@ -6,11 +6,13 @@
 //! | file | content |
 //! |---|---|
 //! | `schedule` | when each mailbox is checked |
+//! | `blobs` | which blobs are checked |
 //! | `subscriptions` | where the push for a mailbox goes |
 //! | `slots` | how many pushes may be in flight |
 //! | `client` | calls the push service |
 //! | `key` | the VAPID key of the cluster |
 
+mod blobs;
 mod client;
 mod key;
 mod schedule;
@@ -41,8 +43,9 @@ use crate::observe::metrics::count;
 use crate::observe::work::Work;
 use crate::runtime::time;
 use crate::security::web_push::{DeviceKeys, VapidKey, decode_key};
-use crate::store::{PageLimit, StoreError};
+use crate::store::{MessageState, PageLimit, StoreError};
 use crate::wire::vauchi::payload::PushSubscribe;
+use blobs::{Blobs, LASTING};
 use client::{PushClient, PushError};
 use schedule::{Dropped, Job, Outcome, Schedule};
 use subscriptions::{Found, Subscriptions};
@@ -145,13 +148,15 @@ impl WebPush {
     }
 
     /// Schedules a push for a blob that a client has just stored here.
-    pub fn blob_stored(&self, mailbox: MailboxKey, blob: BlobId) {
+    pub fn blob_stored(&self, mailbox: MailboxKey, blob: BlobId, lifetime: Option<Duration>) {
         if !self.context.cluster.records.may_be_subscribed(mailbox) {
             return;
         }
+        let now = time::monotonic();
+        let blob = Blobs::one(blob, lifetime.map_or(LASTING, |lifetime| now.plus(lifetime)));
         self.with_schedule(|schedule| {
             let was_due = schedule.next_due();
-            self.count_drop(schedule.add(mailbox, blob, time::monotonic()));
+            self.count_drop(schedule.add(mailbox, blob, now));
             if schedule.next_due() != was_due {
                 self.rescheduled.notify_one();
             }
@@ -208,7 +213,11 @@ impl WebPush {
             Found::Nothing => return Ok(Outcome::Needless),
             Found::Unknown => return Ok(Outcome::Retry(Duration::ZERO)),
         };
-        let Some(sent) = self.send(&subscription).await else { return Ok(Outcome::Retry(Duration::ZERO)) };
+        let lifetime = job.blobs.expires.since(time::monotonic());
+        if lifetime.is_zero() {
+            return Ok(Outcome::Needless);
+        }
+        let Some(sent) = self.send(&subscription, lifetime).await else { return Ok(Outcome::Retry(Duration::ZERO)) };
         count(&self.context.metrics.mailbox.pushes, sent.as_ref().map_or_else(PushError::label, |()| "sent"));
         Ok(match sent {
             Ok(()) | Err(PushError::Rejected(_) | PushError::Private) => Outcome::Done,
@@ -221,24 +230,27 @@ impl WebPush {
     async fn is_unacknowledged(&self, job: &Job) -> Result<bool, StoreError> {
         let _permit = self.reads.acquire().await;
         let (blobs, at) = (&self.store.blobs, self.context.moment());
-        let first = BlobPosition { rank: 0, id: *job.blobs.start() };
-        let is_first_here = blobs.get(job.mailbox, first, at).await?.is_some();
-        if is_first_here || job.blobs.start() == job.blobs.end() {
-            return Ok(is_first_here);
+        if let Some(messages) = &job.blobs.messages {
+            let states = blobs.message_states(job.mailbox, messages.to_vec(), at).await?;
+            return Ok(states.iter().any(|state| matches!(state, MessageState::Live(_))));
+        }
+        let first = BlobPosition { rank: 0, id: *job.blobs.range.start() };
+        if blobs.get(job.mailbox, first, at).await?.is_some() {
+            return Ok(true);
         }
         let next = blobs.page(job.mailbox, Some(first), PageLimit { blobs: 1, bytes: 1 }, at).await?;
-        Ok(next.blobs.iter().any(|blob| job.blobs.contains(&blob.position.id)))
+        Ok(next.blobs.iter().any(|blob| job.blobs.range.contains(&blob.position.id)))
     }
 
     /// Returns `None` if the push cannot begin now.
-    async fn send(&self, subscription: &PushSubscription) -> Option<Result<(), PushError>> {
+    async fn send(&self, subscription: &PushSubscription, lifetime: Duration) -> Option<Result<(), PushError>> {
         // The node that took the subscription may allow more networks than this one.
         let Some(endpoint) = self.client.endpoint(&subscription.endpoint) else { return Some(Err(PushError::Private)) };
         let subscriber = subscription.subscriber.first().unwrap_or(&subscription.p256dh).clone();
         let _permit = self.slots.take(&endpoint.host, subscriber, self.context.terms.load().is_fair)?;
         let device = DeviceKeys::new(&subscription.p256dh, &subscription.auth)?;
         let key = VapidKey::from_private(&subscription.vapid_key).map(Arc::new).or_else(|| self.key())?;
-        let sent = self.client.send(&endpoint, &device, &key).await;
+        let sent = self.client.send(&endpoint, &device, &key, lifetime).await;
         if let Err(error) = &sent
             && !matches!(error, PushError::Gone)
             && let Some(left_out) = log_limiter::once_a_minute("web push")

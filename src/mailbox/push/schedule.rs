@@ -4,13 +4,13 @@
 //! acknowledge them, and *fresh* until then. Only a ripe blob causes a push, so a lively conversation causes none.
 
 use std::collections::{BTreeSet, HashMap};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use super::blobs::Blobs;
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MailboxKey};
+use crate::domain::mailbox::MailboxKey;
 
-/// Most mailboxes that wait. Each takes about 200 bytes.
+/// Most mailboxes that wait. Each takes about 300 bytes, and up to 800.
 const MAX_WAITING: usize = 100_000;
 
 /// Most attempts at one push, and the first and the longest pause between two. They take about an hour together.
@@ -21,7 +21,7 @@ const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs
 #[derive(Debug)]
 pub struct Job {
     pub mailbox: MailboxKey,
-    pub blobs: RangeInclusive<BlobId>,
+    pub blobs: Blobs,
     /// How many blobs the entry had counted when the job began. The push tells of all those.
     counted: u64,
 }
@@ -40,8 +40,8 @@ pub enum Outcome {
 #[derive(Default)]
 struct Entry {
     /// The blobs that are ripe when the entry is due.
-    ripe: Option<RangeInclusive<BlobId>>,
-    fresh: Option<RangeInclusive<BlobId>>,
+    ripe: Option<Blobs>,
+    fresh: Option<Blobs>,
     last_stored: Millis,
     counted: u64,
     failures: u32,
@@ -75,9 +75,9 @@ impl Schedule {
     }
 
     /// Adds a blob that was just stored, unless too many other mailboxes wait.
-    pub fn add(&mut self, mailbox: MailboxKey, blob: BlobId, now: Millis) -> Result<(), Dropped> {
+    pub fn add(&mut self, mailbox: MailboxKey, blob: Blobs, now: Millis) -> Result<(), Dropped> {
         if let Some(entry) = self.entries.get_mut(&mailbox) {
-            entry.fresh = union(entry.fresh.take(), Some(blob..=blob));
+            entry.fresh = Blobs::union(entry.fresh.take(), Some(blob));
             entry.last_stored = now;
             entry.counted += 1;
             return Ok(());
@@ -85,7 +85,7 @@ impl Schedule {
         if self.entries.len() >= MAX_WAITING {
             return Err(Dropped);
         }
-        self.entries.insert(mailbox, Entry { ripe: Some(blob..=blob), ..Entry::default() });
+        self.entries.insert(mailbox, Entry { ripe: Some(blob), ..Entry::default() });
         self.due.insert((now.plus(self.delay), mailbox));
         Ok(())
     }
@@ -95,7 +95,9 @@ impl Schedule {
         while self.next_due()? <= now {
             let (_, mailbox) = self.due.pop_first()?;
             let entry = self.entries.get_mut(&mailbox)?;
-            if let Some(blobs) = entry.ripe.clone() {
+            if let Some(mut blobs) = entry.ripe.clone() {
+                // The push also stands for the fresh blobs, so it must last as long as they do.
+                blobs.expires = entry.fresh.iter().map(|fresh| fresh.expires).fold(blobs.expires, Millis::max);
                 return Some(Job { mailbox, blobs, counted: entry.counted });
             }
             entry.ripe = entry.fresh.take();
@@ -136,7 +138,7 @@ impl Schedule {
         let take = |(mailbox, entry): (&MailboxKey, &mut Entry)| {
             Some(Job {
                 mailbox: *mailbox,
-                blobs: union(entry.ripe.take(), entry.fresh.take())?,
+                blobs: Blobs::union(entry.ripe.take(), entry.fresh.take())?,
                 counted: entry.counted,
             })
         };
@@ -144,13 +146,11 @@ impl Schedule {
     }
 }
 
-fn union(one: Option<RangeInclusive<BlobId>>, other: Option<RangeInclusive<BlobId>>) -> Option<RangeInclusive<BlobId>> {
-    one.into_iter().chain(other).reduce(|one, other| *one.start().min(other.start())..=*one.end().max(other.end()))
-}
-
 #[cfg(test)]
 mod tests {
+    use super::super::blobs::LASTING;
     use super::*;
+    use crate::domain::mailbox::BlobId;
 
     const MAILBOX: MailboxKey = MailboxKey([1; 32]);
 
@@ -169,7 +169,7 @@ mod tests {
             let now = Millis(second * 1000);
             let job = schedule.next(now);
             if stored.contains(&second) {
-                schedule.add(MAILBOX, blob(second), now).unwrap();
+                schedule.add(MAILBOX, Blobs::one(blob(second), LASTING), now).unwrap();
             }
             if let Some(job) = job {
                 ran.push(second);
@@ -191,8 +191,8 @@ mod tests {
     fn every_blob_of_a_conversation_is_checked_but_none_before_its_delay() {
         let mut checked = Vec::new();
         run(&Vec::from_iter(0..20), |job, now| {
-            assert!(*job.blobs.end() <= blob(now - 3));
-            checked.extend((0..20).filter(|second| job.blobs.contains(&blob(*second))));
+            assert!(*job.blobs.range.end() <= blob(now - 3));
+            checked.extend((0..20).filter(|second| job.blobs.range.contains(&blob(*second))));
             Outcome::Needless
         });
         assert_eq!(checked, Vec::from_iter(0..20));
@@ -205,6 +205,25 @@ mod tests {
     }
 
     #[test]
+    fn a_push_lasts_as_long_as_all_the_blobs_for_which_it_stands() {
+        let mut schedule = schedule();
+        for (second, expires) in [(0, 10_000), (1, 90_000), (2, 20_000)] {
+            schedule.add(MAILBOX, Blobs::one(blob(second), Millis(expires)), Millis(second * 1000)).unwrap();
+        }
+        assert_eq!(schedule.next(Millis(3000)).unwrap().blobs.expires, Millis(90_000));
+    }
+
+    #[test]
+    fn a_long_burst_is_remembered_by_its_range_alone() {
+        for (count, listed) in [(32, Some(32)), (33, None)] {
+            let mut schedule = schedule();
+            (1..=count).for_each(|second| schedule.add(MAILBOX, Blobs::one(blob(second), LASTING), Millis(0)).unwrap());
+            let Blobs { range, messages, .. } = schedule.take_all().remove(0).blobs;
+            assert_eq!((range, messages.map(|messages| messages.len())), (blob(1)..=blob(count), listed));
+        }
+    }
+
+    #[test]
     fn a_push_that_keeps_failing_is_given_up() {
         let (ran, dropped) = run(&[0], |_, _| Outcome::Retry(Duration::ZERO));
         assert_eq!((&ran[..4], ran.len(), dropped), (&[3, 4, 6, 10][..], MAX_ATTEMPTS as usize, 1));
@@ -214,8 +233,9 @@ mod tests {
     fn a_full_schedule_takes_blobs_only_for_the_mailboxes_that_wait() {
         let mut schedule = schedule();
         let mailbox = |number: usize| MailboxKey(std::array::from_fn(|index| number.to_le_bytes()[index % 4]));
-        (0..MAX_WAITING).for_each(|number| schedule.add(mailbox(number), blob(0), Millis(0)).unwrap());
-        assert_eq!(schedule.add(mailbox(MAX_WAITING), blob(1), Millis(0)), Err(Dropped));
-        assert_eq!(schedule.add(mailbox(0), blob(1), Millis(0)), Ok(()));
+        (0..MAX_WAITING)
+            .for_each(|number| schedule.add(mailbox(number), Blobs::one(blob(0), LASTING), Millis(0)).unwrap());
+        assert_eq!(schedule.add(mailbox(MAX_WAITING), Blobs::one(blob(1), LASTING), Millis(0)), Err(Dropped));
+        assert_eq!(schedule.add(mailbox(0), Blobs::one(blob(1), LASTING), Millis(0)), Ok(()));
     }
 }

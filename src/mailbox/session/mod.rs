@@ -45,7 +45,7 @@ pub use holder::{Holder, Holders, Location, Pulled};
 pub use mark_delay::ExpectedAck;
 pub use origin::Origin;
 pub use pending_acks::{PendingAck, PendingAcks};
-pub use pipeline::{Outcome, Pipeline, Stored, Turn};
+pub use pipeline::{Announcement, Outcome, Pipeline, Stored, Turn};
 pub use recently_sent::DedupResult;
 pub use registry::{Registry, SHARDS};
 use unanswered::Unanswered;

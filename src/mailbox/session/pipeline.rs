@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{MaybeDone, maybe_done};
@@ -29,8 +30,20 @@ const WINDOW: usize = 64;
 /// Maximum bytes of the frames of these requests.
 const WINDOW_BYTES: usize = 4 << 20;
 
-/// The blob that a request has stored, if any, and what may be attached to its announcement.
-pub type Stored = Option<(MailboxKey, BlobPosition, Option<Attached>)>;
+/// The blob that a request has stored, if any.
+pub type Stored = Option<Announcement>;
+
+/// The news of a blob for its recipient.
+#[derive(Debug)]
+pub struct Announcement {
+    pub mailbox: MailboxKey,
+    pub position: BlobPosition,
+    pub attached: Option<Attached>,
+    /// The lifetime that the sender has asked for.
+    pub lifetime: Option<Duration>,
+    /// Whether the blob may cause a push.
+    pub wakes: bool,
+}
 
 #[derive(Debug, Default)]
 pub struct Outcome {

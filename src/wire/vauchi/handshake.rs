@@ -28,9 +28,13 @@ const FEATURES: [&str; 8] = [
 /// The feature that the relay announces in addition on Noise connections.
 const NOISE_FEATURE: &str = "noise_nk";
 
+/// The features that the relay announces in addition with the extension `answers`. A client need not ask for them.
+const APPLICATION_FEATURES: &[&str] = &["ttl", "wake"];
+
 /// Returns the features that the relay announces.
-pub(super) fn features(noise: bool) -> impl Iterator<Item = &'static str> {
-    FEATURES.into_iter().chain(noise.then_some(NOISE_FEATURE)).chain(Extensions::ALL.names())
+pub(super) fn features(noise: bool, answers: bool) -> impl Iterator<Item = &'static str> {
+    let additional = APPLICATION_FEATURES.iter().copied().filter(move |_| answers);
+    FEATURES.into_iter().chain(noise.then_some(NOISE_FEATURE)).chain(Extensions::ALL.names()).chain(additional)
 }
 
 /// Reasons to close the connection after its handshake.

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::mem;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -129,6 +130,16 @@ impl<'a> Members<'a> {
 
     /// Reads a number that may be missing or null.
     pub(super) fn optional_number(&mut self, name: &str) -> Result<Option<u64>, DecodeError> {
+        self.or_default(name)
+    }
+
+    /// Reads a number above zero that may be missing or null.
+    pub(super) fn optional_positive(&mut self, name: &str) -> Result<Option<NonZeroU64>, DecodeError> {
+        self.or_default(name)
+    }
+
+    /// Reads a flag that may be missing or null.
+    pub(super) fn optional_bool(&mut self, name: &str) -> Result<Option<bool>, DecodeError> {
         self.or_default(name)
     }
 

@@ -4,6 +4,7 @@
 //! borrowed from the frame and have no length limit here; only arrays of bytes are copied.
 
 use std::borrow::Cow;
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
@@ -42,6 +43,7 @@ client_payloads! {
     }
 
     /// A blob for a mailbox. Clients send and receive it.
+    #[derive(Default)]
     EncryptedUpdate<'a> {
         /// The routing id of the recipient's mailbox. Any string is accepted.
         recipient_id: Cow<'a, str> = text,
@@ -50,6 +52,10 @@ client_payloads! {
         sender_id: Option<Cow<'a, str>> = ignored_text,
         /// The content, which may be empty.
         ciphertext: Bytes = contents,
+        /// The lifetime of the blob, if it is to be shorter than the relay's.
+        ttl_secs: Option<NonZeroU64> = optional_positive,
+        /// Whether the blob may cause a push. It may by default.
+        wake: Option<bool> = optional_bool,
     }
 
     /// An acknowledgment of a message. Clients send and receive it.
@@ -241,7 +247,9 @@ impl RelayPayload<'_> {
                 w.start("HandshakeAck");
                 w.number("protocol_version", &PROTOCOL_VERSION.into());
                 w.text("server_version", server_version);
-                w.list("features", features(*noise).chain(offers.names()), |w, feature| w.string(feature));
+                w.list("features", features(*noise, terms.is_some()).chain(offers.names()), |w, feature| {
+                    w.string(feature)
+                });
                 w.optional_text("push_key", &offers.push_key);
                 if let Some((now, limits)) = terms {
                     w.number("server_time_ms", &now.0);

@@ -35,8 +35,12 @@ fn members_may_have_any_order_and_unknown_ones_are_ignored() {
         r#"{"ciphertext" : [ 1 , 2 ], "later":{"ciphertext":[256]}, "version":"x", "later":null,
             "sender_id":[7], "key_hashes":7, "recipient_id":"a\u0062", "type":"Encrypted\u0055pdate"}"#,
     );
-    let expected =
-        EncryptedUpdate { recipient_id: "ab".into(), sender_id: None, ciphertext: Bytes::from_static(&[1, 2]) };
+    let expected = EncryptedUpdate {
+        recipient_id: "ab".into(),
+        sender_id: None,
+        ciphertext: Bytes::from_static(&[1, 2]),
+        ..Default::default()
+    };
     assert_eq!(update, Ok(ClientPayload::EncryptedUpdate(expected)));
 }
 
@@ -124,7 +128,12 @@ fn payload() -> impl Strategy<Value = ClientPayload<'static>> {
         handshake().prop_map(ClientPayload::Handshake),
         (text(), proptest::option::of(text()), blob()).prop_map(|(recipient_id, sender_id, ciphertext)| {
             let (recipient_id, sender_id) = (recipient_id.into(), sender_id.map(Into::into));
-            ClientPayload::EncryptedUpdate(EncryptedUpdate { recipient_id, sender_id, ciphertext })
+            ClientPayload::EncryptedUpdate(EncryptedUpdate {
+                recipient_id,
+                sender_id,
+                ciphertext,
+                ..Default::default()
+            })
         }),
         (text(), status).prop_map(|(message_id, status)| {
             ClientPayload::Acknowledgment(Acknowledgment { message_id: message_id.into(), status })
@@ -194,8 +203,7 @@ proptest! {
         let expected = EncryptedUpdate {
             recipient_id: recipient_id.as_str().into(),
             sender_id: Some(sender_id.as_str().into()),
-            ciphertext: ciphertext.clone(),
-        };
+            ciphertext: ciphertext.clone(), ..Default::default() };
         let expected = message(&message_id, 1_771_000_000, ClientPayload::EncryptedUpdate(expected));
         let raw = outgoing.encode_raw();
         prop_assert_eq!(Incoming::decode_raw(&raw), Ok(expected.clone()));

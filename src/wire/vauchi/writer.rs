@@ -3,6 +3,8 @@
 //! This stands in for serde_json, which checks each byte of each name and string for escapes, one at a time. Even with
 //! our arrays in its `Formatter` and a single pass, it takes a fifth longer for an acknowledgment.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 
 use super::extensions::Extensions;
@@ -129,6 +131,18 @@ impl Writer {
     pub(super) fn optional_number(&mut self, name: &str, number: &Option<u64>) {
         if let Some(number) = number {
             self.number(name, number);
+        }
+    }
+
+    /// Writes nothing for `None`.
+    pub(super) fn optional_positive(&mut self, name: &str, number: &Option<NonZeroU64>) {
+        self.optional_number(name, &number.map(NonZeroU64::get));
+    }
+
+    /// Writes nothing for `None`.
+    pub(super) fn optional_bool(&mut self, name: &str, flag: &Option<bool>) {
+        if let Some(flag) = flag {
+            self.flag(name, flag);
         }
     }
 

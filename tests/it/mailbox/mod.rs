@@ -8,6 +8,7 @@ mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
 mod late_acks; // acknowledgments while the node that stores the blob is away
+mod lifetimes; // blobs that expire when their sender says
 mod limits; // sizes, quotas, rates and lifetimes
 mod messages; // each message of the protocol
 mod missed_purges; // purges that reach a store late, or by another node

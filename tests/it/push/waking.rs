@@ -6,10 +6,10 @@ use waystation::cluster::replicated_records::SUBSCRIPTION;
 use waystation::domain::mailbox::MailboxKey;
 
 use super::{Setup, connect, request, store, subscription};
-use crate::support::application::{Application, handshake};
+use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::mailbox::{proof, proven_id, with};
-use crate::support::{TestNode, id, until, until_async};
+use crate::support::{TestNode, http, id, until, until_async};
 
 /// Waits until the node has heard from all others which mailboxes have a subscription.
 async fn has_filter(node: &TestNode) {
@@ -128,4 +128,48 @@ async fn a_subscription_expires_and_a_prompt_repeat_writes_nothing() {
     until_async("the subscription expires", async || record(&node).await.is_none()).await;
     store(&node, 1).await;
     setup.expect_no_push(&node).await;
+}
+
+async fn post_with(node: &TestNode, query: &str) {
+    http(node.public, "POST", &format!("/v1/mailboxes/{}?{query}", proven_id(1))).body("x").send().await.expect(201);
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn a_quiet_blob_causes_no_push_and_a_short_lived_one_a_push_that_ends_with_it() {
+    let mut setup = Setup::new().await;
+    let node = TestNode::start(&setup.with(&[])).await;
+    setup.subscribe(&node, 1).await;
+    let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
+    request(&mut sender, &with(update(&proven_id(1)), json!({"wake": false}))).await;
+    for query in ["wake=false", "wake=False&ttl_secs=10", "wake=0"] {
+        post_with(&node, query).await;
+    }
+    setup.expect_no_push(&node).await;
+
+    for (seconds, expected, has_topic) in [(600, 500..=600, false), (u64::MAX, 2_419_200..=2_419_200, true)] {
+        post_with(&node, &format!("ttl_secs={seconds}")).await;
+        let call = setup.service.next().await;
+        assert!(expected.contains(&call.head.headers["ttl"].to_str().unwrap().parse::<u64>().unwrap()));
+        assert_eq!(call.head.headers.contains_key("topic"), has_topic);
+        call.answer(201, &[], "");
+    }
+}
+
+#[tokio::test]
+async fn a_quiet_blob_between_two_acknowledged_ones_causes_no_push() {
+    let setup = Setup::new().await;
+    let node = TestNode::start(&setup.with(&[("RELAY_WEB_PUSH_DELAY_MS", "10m")])).await;
+    setup.subscribe(&node, 1).await;
+    let (mut device, _) = connect(&node, proof(1)).await;
+    for wakes in [true, false, true] {
+        post_with(&node, &format!("wake={wakes}")).await;
+        let blob = device.expect_blob(b"x").await.id;
+        if wakes {
+            device.send("a", &json!({"type": "Acknowledgment", "message_id": blob, "status": "Delivered"}), b"").await;
+        }
+    }
+    device.ping().await;
+    node.drain().await;
+    assert!(setup.service.is_idle());
 }

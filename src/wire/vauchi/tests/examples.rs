@@ -79,6 +79,7 @@ fn store_deliver_acknowledge() {
         recipient_id: b.as_str().into(),
         sender_id: Some(a.as_str().into()),
         ciphertext: Bytes::from_static(b"hello"),
+        ..Default::default()
     };
     assert_client_sends(
         &format!(
