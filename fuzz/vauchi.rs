@@ -7,6 +7,7 @@ use waystation::wire::vauchi::extensions::Reason;
 use waystation::wire::vauchi::frame::DecodeError;
 use waystation::wire::vauchi::handshake::{Handshake, is_id};
 use waystation::wire::vauchi::incoming::{Incoming, Salvaged};
+use waystation::wire::vauchi::multicast::MAX_RECIPIENTS;
 use waystation::wire::vauchi::outgoing::{Outgoing, RelayPayload};
 use waystation::wire::vauchi::payload::ClientPayload;
 
@@ -41,6 +42,14 @@ fn raw() {
         match &message.payload {
             ClientPayload::EncryptedUpdate(update) => assert!(behind.is_empty() || update.ciphertext == behind),
             ClientPayload::DeviceSyncMessage(sync) => assert!(behind.is_empty() || sync.encrypted_payload == behind),
+            ClientPayload::MulticastUpdate(update) => {
+                assert!(behind.is_empty() || update.ciphertext == behind);
+                assert!(update.recipients.len() <= MAX_RECIPIENTS + 1);
+                if let Some((prefixes, body)) = update.split() {
+                    assert_eq!(prefixes.len(), update.recipients.len());
+                    assert_eq!([prefixes.concat(), body.into()].concat(), update.ciphertext);
+                }
+            }
             ClientPayload::Ignored => {}
             _ => assert_eq!(Incoming::decode(input).as_ref(), Ok(&message)),
         }

@@ -76,6 +76,10 @@ refusals! {
         Size = "blob_size";
         RevocationSize = "revocation_size";
         ProofSize = "proof_size";
+        /// A multicast has too many recipients.
+        Recipients = "recipients";
+        /// The blob before this one in its chain was not stored.
+        OutOfOrder = "out_of_order";
         /// The session has not proved the key that owns the mailbox, the devices or the recovery proof.
         Unproven = "unproven";
         TooManyDevices = "devices";
@@ -151,7 +155,8 @@ impl From<BlobRefusal> for Reason {
             Why::Name | Why::PushKeys => Self::Malformed,
             Why::PushEndpoint => Self::EndpointRefused,
             Why::PushKeyUnknown => Self::Unavailable,
-            Why::Size | Why::RevocationSize | Why::ProofSize => Self::TooLarge,
+            Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients => Self::TooLarge,
+            Why::OutOfOrder => Self::OutOfOrder,
             Why::Unproven => Self::NotOwner,
             Why::TooManyDevices => Self::TooManyDevices,
             Why::MailboxFull => Self::MailboxFull,

@@ -179,6 +179,21 @@ impl<K: LimitKey, C: Clock> KeyedLimiter<K, C> {
         matches!(rate.limiter.check_key_n(&key, how_many), Ok(Ok(())))
     }
 
+    /// Takes `wanted` requests at once from the budget of `key`, or a full budget if that is less. Returns how many.
+    ///
+    /// # Errors
+    /// The time until so many pass. None is taken then.
+    pub fn check_up_to(&self, key: K, wanted: NonZeroU32) -> Result<NonZeroU32, RateLimited> {
+        let rate = self.rate.load();
+        let taken = wanted.min(rate.most);
+        rate.sweep_if_due();
+        match rate.limiter.check_key_n(&key, taken) {
+            Ok(Ok(())) => Ok(taken),
+            Ok(Err(until)) => Err(RateLimited { retry_after: until.wait_time_from(rate.limiter.clock().now()) }),
+            Err(_) => Err(RateLimited { retry_after: rate.time }),
+        }
+    }
+
     /// Returns a request that has passed to the budget of `key`.
     pub fn refund(&self, key: K) {
         let rate = self.rate.load();

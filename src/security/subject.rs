@@ -1,5 +1,6 @@
 //! The subject of a token, which is a user of the application, as the services see it.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::limiter::{DigestKey, KeyedLimiter, RateLimited};
@@ -37,6 +38,14 @@ impl Subject {
     /// The time until the next one passes.
     pub fn charge_message(&self) -> Result<(), RateLimited> {
         self.messages.check(self.key)
+    }
+
+    /// Takes several messages from its budget, as [`KeyedLimiter::check_up_to`] does.
+    ///
+    /// # Errors
+    /// The time until they pass.
+    pub fn charge_messages(&self, messages: NonZeroU32) -> Result<NonZeroU32, RateLimited> {
+        self.messages.check_up_to(self.key, messages)
     }
 }
 

@@ -108,11 +108,12 @@ impl From<Failure> for Problem {
                 "the mailbox must be 64 hex digits, sender_id and Idempotency-Key text of at most 256 bytes, \
                  ttl_secs a whole number above 0, and wake true or false",
             ),
-            // Only a WebSocket has a proof, devices and a subscription.
+            // Only a WebSocket has a proof, chains, devices and a subscription.
             Reason::NotOwner
             | Reason::TooManyDevices
             | Reason::EndpointRefused
             | Reason::Blocked
+            | Reason::OutOfOrder
             | Reason::ClockSkew
             | Reason::InvalidProof
             | Reason::NonceReused => (StatusCode::FORBIDDEN, "you may not store this blob"),

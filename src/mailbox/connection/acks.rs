@@ -41,10 +41,17 @@ pub enum AckShare {
 
 /// Whether the answer to a message tells the client that all its earlier acknowledgments have been processed.
 pub fn confirms_acks(payload: &ClientPayload<'_>) -> bool {
-    use ClientPayload::{AccountRevoked, Acknowledgment, DeviceSyncAck, DeviceSyncMessage, EncryptedUpdate};
+    use ClientPayload::{
+        AccountRevoked, Acknowledgment, DeviceSyncAck, DeviceSyncMessage, EncryptedUpdate, MulticastUpdate,
+    };
     !matches!(
         payload,
-        EncryptedUpdate(_) | DeviceSyncMessage(_) | AccountRevoked(_) | Acknowledgment(_) | DeviceSyncAck(_)
+        EncryptedUpdate(_)
+            | MulticastUpdate(_)
+            | DeviceSyncMessage(_)
+            | AccountRevoked(_)
+            | Acknowledgment(_)
+            | DeviceSyncAck(_)
     )
 }
 

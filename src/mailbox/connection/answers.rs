@@ -119,5 +119,6 @@ pub fn id_to_repeat(id: &str) -> &str {
 
 fn explained(message_id: &str, failure: Failure) -> Outcome {
     let answer = frame(RelayPayload::Refusal { message_id, failure, server_time: None });
-    Outcome { has_reason: true, ..Outcome::answer(answer) }
+    // The blobs behind a refused one were on their way already, and have used up the rate.
+    Outcome { is_charged: failure.reason != Reason::OutOfOrder, ..Outcome::answer(answer) }
 }

@@ -14,7 +14,7 @@ use crate::mailbox::MAX_NAME_BYTES;
 use crate::mailbox::local_store::{BlobHeader, Receipt};
 use crate::mailbox::refusal::BlobRefusal;
 use crate::mailbox::session::{
-    Announcement, Attached, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
+    Announcement, Attached, Chained, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
 use crate::mailbox::span::{self, Timer};
 use crate::observe::work::Work;
@@ -28,14 +28,46 @@ use crate::wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
 /// may be four times as long.
 const MAX_REVOCATION_BYTES: usize = 16 << 10;
 
+/// A blob on its way from a session into the store.
+pub(super) struct Upload {
+    pub id: Arc<str>,
+    pub blob: NewBlob,
+    wakes: bool,
+    quota: Quota,
+    begun: Instant,
+    chained: Option<Chained>,
+}
+
+impl Upload {
+    pub fn new(request: &Request<'_>, update: EncryptedUpdate<'_>, quota: Quota, chained: Option<Chained>) -> Self {
+        let Request { session, id, .. } = *request;
+        let blob = NewBlob {
+            mailbox: MailboxKey::blobs(&update.recipient_id),
+            message: message_key(&session.who.routing_id, &update.recipient_id, id),
+            rank: 0,
+            from: session.sender,
+            header: BlobHeader::encode(update.sender_id.as_deref().unwrap_or_default()),
+            receipt: Receipt::encode(&session.who.routing_id, id),
+            body: update.ciphertext,
+            lifetime: update.ttl_secs.map(|seconds| Duration::from_secs(seconds.get())),
+        };
+        Self { id: id.into(), blob, wakes: update.wake.unwrap_or(true), quota, begun: Instant::now(), chained }
+    }
+}
+
 impl Connections {
-    pub(super) fn update(self: &Arc<Self>, request: Request<'_>, update: EncryptedUpdate<'_>) {
+    pub(super) fn update(
+        self: &Arc<Self>,
+        request: Request<'_>,
+        update: EncryptedUpdate<'_>,
+        chained: Option<Chained>,
+    ) {
         let sender_id = update.sender_id.as_deref().unwrap_or_default();
         if update.recipient_id.len() > MAX_NAME_BYTES || sender_id.len() > MAX_NAME_BYTES {
             return self.refuse(request, BlobRefusal::Name);
         }
-        let receipt = Receipt::encode(&request.session.who.routing_id, request.id);
-        self.store(request, update, receipt, self.context.quota());
+        let upload = Upload::new(&request, update, self.context.quota(), chained);
+        self.store(request, upload);
     }
 
     /// Stores an account revocation as a blob whose body is the original message. Its sender gets no receipts.
@@ -55,32 +87,31 @@ impl Connections {
         let sender_id = Some(revoked.sender_id.clone());
         let update = EncryptedUpdate { recipient_id, sender_id, ciphertext: message.encode(), ..Default::default() };
         let quota = Quota { bytes: None, sender_bytes: None, ..self.context.quota() };
-        self.store(request, update, Bytes::new(), quota);
+        let mut upload = Upload::new(&request, update, quota, None);
+        upload.blob.receipt = Bytes::new();
+        self.store(request, upload);
     }
 
-    fn store(self: &Arc<Self>, request: Request<'_>, update: EncryptedUpdate<'_>, receipt: Bytes, quota: Quota) {
-        let session = request.session;
-        let blob = NewBlob {
-            mailbox: MailboxKey::blobs(&update.recipient_id),
-            message: message_key(&session.who.routing_id, &update.recipient_id, request.id),
-            rank: 0,
-            from: session.sender,
-            header: BlobHeader::encode(update.sender_id.as_deref().unwrap_or_default()),
-            receipt,
-            body: update.ciphertext,
-            lifetime: update.ttl_secs.map(|seconds| Duration::from_secs(seconds.get())),
-        };
-        let wakes = update.wake.unwrap_or(true);
-        let this = self.clone();
-        let id = Arc::<str>::from(request.id);
-        session.hold_receipts(id.clone());
-        let begun = Instant::now();
-        let session = session.clone();
+    fn store(self: &Arc<Self>, request: Request<'_>, upload: Upload) {
+        let (this, session) = (self.clone(), request.session.clone());
+        session.hold_receipts(upload.id.clone());
         let turn = request.pipeline.next_turn();
-        request.run(false, async move {
-            let put = this.put(session.who.origin(), blob, wakes, quota, begun, turn).await;
-            Outcome { holds_receipts: true, ..this.outcome_of(&session, &id, put) }
-        });
+        request.run(false, async move { this.store_in_turn(&session, upload, turn).await });
+    }
+
+    /// Stores a blob whose receipts the session holds back, unless its chain is broken.
+    pub(super) async fn store_in_turn(&self, session: &Session, mut upload: Upload, turn: Turn) -> Outcome {
+        let put = if let Some(chained) = &mut upload.chained
+            && !turn.prepare(chained.is_intact()).await
+        {
+            Err(BlobRefusal::OutOfOrder)
+        } else {
+            self.put(session.who.origin(), upload.blob, upload.wakes, upload.quota, upload.begun, turn).await
+        };
+        if let Some(chained) = upload.chained.filter(|_| put.is_ok()) {
+            chained.stored();
+        }
+        Outcome { holds_receipts: true, ..self.outcome_of(session, &upload.id, put) }
     }
 
     /// Returns the answer for the sender of a blob: `Stored` or `Failed`.

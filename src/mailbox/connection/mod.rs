@@ -6,6 +6,7 @@ mod answers;
 mod blobs;
 mod device_sync;
 mod handshake;
+mod multicast;
 mod post;
 mod purge;
 mod push;
@@ -34,8 +35,9 @@ use super::purges::Purges;
 use super::push::WebPush;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
 use super::senders::Senders;
-use super::session::{Channel, MailboxKind, Outcome, Pipeline, Session};
+use super::session::{Chained, Channel, MailboxKind, Outcome, Pipeline, Session};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
+use crate::domain::mailbox::MailboxKey;
 use crate::runtime::budget::{Direction, SMALL_BYTES, step_of};
 use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
@@ -46,7 +48,7 @@ use crate::security::noise::Responder;
 use crate::security::quota::Quota;
 use crate::security::subject::Subject;
 use crate::wire::vauchi::incoming::Incoming as Message;
-use crate::wire::vauchi::payload::{ClientPayload, Status};
+use crate::wire::vauchi::payload::{Chain, ClientPayload, Status};
 
 use acks::AckShare;
 use address_share::AddressShare;
@@ -143,7 +145,7 @@ impl Protocol for MailboxProtocol {
         let Some(session) = self.session.get() else { return };
         // Unfinished requests wake the connection's task.
         while let Poll::Ready(Some(outcome)) = self.pipeline.poll_next_unpin(context) {
-            if outcome.has_reason {
+            if outcome.is_charged {
                 self.refusals.charge(session);
             }
             self.shared.answer(session, outcome);
@@ -220,6 +222,11 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
+    /// Appends a blob to its chain, if it has one. This must precede every check that may refuse the blob.
+    fn chain(&mut self, recipient_id: &str, place: Option<Chain>) -> Option<Chained> {
+        place.map(|place| self.pipeline.chains.append(MailboxKey::blobs(recipient_id), place))
+    }
+
     /// Adds the request to the connection's pipeline. With `exclusive`, no other request runs beside it.
     fn run(self, exclusive: bool, work: impl Future<Output = Outcome> + Send + 'static) {
         let account = self.session.channel.outbox.account();
@@ -274,12 +281,17 @@ impl Connections {
         if acks::confirms_acks(&message.payload) {
             pipeline.wait_for_background();
         }
-        let request = Request { session, pipeline, id: &message.message_id, bytes: frame.len() };
+        let mut request = Request { session, pipeline, id: &message.message_id, bytes: frame.len() };
+        let chained = match &message.payload {
+            ClientPayload::EncryptedUpdate(update) => request.chain(&update.recipient_id, update.chain),
+            _ => None,
+        };
         if let Err(limited) = self.rates.check(session, &message.payload) {
             return request.drop_with(limited);
         }
         match message.payload {
-            ClientPayload::EncryptedUpdate(update) => self.update(request, update),
+            ClientPayload::EncryptedUpdate(update) => self.update(request, update, chained),
+            ClientPayload::MulticastUpdate(update) => self.multicast(request, &update),
             ClientPayload::Acknowledgment(ack) => {
                 let received = ack.status == Status::ReceivedByRecipient;
                 self.acknowledge(request, MailboxKind::Blobs, &ack.message_id, received)

@@ -1,5 +1,6 @@
 //! Rate limits for the messages of clients.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use crate::config::Config;
@@ -50,6 +51,8 @@ impl Rates {
             ClientPayload::Acknowledgment(_) | ClientPayload::DeviceSyncAck(_) => Ok(()),
             // A client must stay connected while it waits for its rate. The limit of its connection bounds its pings.
             ClientPayload::Ping(_) if session.wants_answers() => Ok(()),
+            // Its handler takes the permits, once it has checked the recipients.
+            ClientPayload::MulticastUpdate(_) => Ok(()),
             ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_) => {
                 self.check_message(bucket, address, subject)?;
                 self.recovery.check(recovery_bucket).map_err(|wait| self.refuse(RateRefusal::Recovery, address, wait))
@@ -66,10 +69,32 @@ impl Rates {
         subject: Option<&Subject>,
     ) -> Result<(), Failure> {
         self.messages.check(client).map_err(|wait| self.refuse(RateRefusal::Client, address, wait))?;
-        if let Some(subject) = subject {
-            return subject.charge_message().map_err(|wait| self.refuse(RateRefusal::Subject, address, wait));
-        }
-        self.addresses.check(address).map_err(|wait| self.refuse(RateRefusal::Address, address, wait))
+        self.check_sender(address, subject, NonZeroU32::MIN).map(drop)
+    }
+
+    /// Takes one permit from the client, and one for each copy from its subject or address. It takes all or none, because
+    /// the refused copies would have to be uploaded again. Returns their number, which is lower only if the rate is.
+    pub fn check_multicast(&self, session: &Session, copies: NonZeroU32) -> Result<NonZeroU32, Failure> {
+        self.messages.check(session.bucket).map_err(|wait| self.refuse(RateRefusal::Client, session.address, wait))?;
+        self.check_sender(session.address, session.who.subject.as_ref(), copies)
+    }
+
+    /// Takes the permit for a copy beyond those of [`Self::check_multicast`].
+    pub fn check_copy(&self, session: &Session) -> Result<(), Failure> {
+        self.check_sender(session.address, session.who.subject.as_ref(), NonZeroU32::MIN).map(drop)
+    }
+
+    fn check_sender(
+        &self,
+        address: AddressKey,
+        subject: Option<&Subject>,
+        blobs: NonZeroU32,
+    ) -> Result<NonZeroU32, Failure> {
+        let (taken, why) = match subject {
+            Some(subject) => (subject.charge_messages(blobs), RateRefusal::Subject),
+            None => (self.addresses.check_up_to(address, blobs), RateRefusal::Address),
+        };
+        taken.map_err(|wait| self.refuse(why, address, wait))
     }
 
     fn refuse(&self, why: RateRefusal, address: AddressKey, wait: RateLimited) -> Failure {

@@ -153,7 +153,7 @@ async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before
             ciphertext: Bytes::new(),
             ..Default::default()
         };
-        connections.update(Request { session: &sender, pipeline: &mut pipeline, id, bytes: 1 }, update);
+        connections.update(Request { session: &sender, pipeline: &mut pipeline, id, bytes: 1 }, update, None);
     }
     let (first, second) = (pipeline.next().await.unwrap(), pipeline.next().await.unwrap());
 
@@ -254,6 +254,7 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
             connections.update(
                 request,
                 EncryptedUpdate { recipient_id, sender_id, ciphertext: content, ..Default::default() },
+                None,
             );
         }
         sent.push((*to_device, number as u8));

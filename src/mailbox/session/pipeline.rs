@@ -22,6 +22,7 @@ use tokio::sync::Notify;
 
 use super::Attached;
 use super::background::Background;
+use super::chains::Chains;
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Maximum number of requests in progress on one connection; at the limit it stops reading.
@@ -49,8 +50,8 @@ pub struct Announcement {
 pub struct Outcome {
     /// Frame of the answer.
     pub answer: Option<Bytes>,
-    /// Whether the answer is a refusal with a reason.
-    pub has_reason: bool,
+    /// Whether the answer is a refusal that counts against the connection's budget of refusals.
+    pub is_charged: bool,
     /// Whether the session holds receipts back until this answer is queued.
     pub holds_receipts: bool,
     /// The blob's recipients are notified after the answer is queued.
@@ -115,8 +116,13 @@ impl Turn {
 
     /// Waits until all earlier requests have ended.
     pub async fn wait(&self) {
+        self.wait_behind(0).await;
+    }
+
+    /// Waits until at most this many earlier requests are left.
+    pub async fn wait_behind(&self, requests: usize) {
         // They end in the task that polls this, so no notification is missed.
-        while self.order.ended.load(Ordering::Relaxed) < self.number {
+        while self.order.ended.load(Ordering::Relaxed) + requests < self.number {
             self.order.has_ended.notified().await;
         }
     }
@@ -140,6 +146,7 @@ pub struct Pipeline {
     /// `None` until the first blob.
     order: Option<Arc<Order>>,
     pub background: Background,
+    pub chains: Chains,
 }
 
 impl Pipeline {
@@ -193,6 +200,7 @@ impl Pipeline {
     pub fn shrink(&mut self) {
         if self.is_idle() {
             (self.queue, self.running, self.order) = (VecDeque::new(), VecDeque::new(), None);
+            self.chains.settle();
         }
     }
 }

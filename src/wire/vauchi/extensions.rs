@@ -110,6 +110,8 @@ pub enum Reason {
     EndpointRefused,
     /// The operator has blocked the client.
     Blocked,
+    /// The blob before this one in its chain was not stored.
+    OutOfOrder,
 }
 
 impl Reason {
@@ -133,6 +135,7 @@ impl Reason {
             Self::NoiseRequired => "noise_required",
             Self::EndpointRefused => "endpoint_refused",
             Self::Blocked => "blocked",
+            Self::OutOfOrder => "out_of_order",
         }
     }
 }

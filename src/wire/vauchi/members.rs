@@ -13,8 +13,9 @@ use serde_json::value::RawValue;
 use super::cursor::{Cursor, Text};
 use super::extensions::Extensions;
 use super::frame::DecodeError;
+use super::multicast::{Recipient, Recipients};
 use super::payload::MEMBERS;
-use super::values::{Hashes, RecoveryKeyHash, Status};
+use super::values::{Chain, Hashes, RecoveryKeyHash, Status};
 
 /// The known members of one object, each at the first position of its name in [`MEMBERS`]. Unknown ones are skipped, so
 /// the size of this struct does not depend on the frame.
@@ -151,6 +152,15 @@ impl<'a> Members<'a> {
     /// Reads a flag that clients leave out if it is false.
     pub(super) fn optional_flag(&mut self, name: &str) -> Result<bool, DecodeError> {
         self.flag(name)
+    }
+
+    /// Reads a place in a chain, which may be missing or null.
+    pub(super) fn chain(&mut self, name: &str) -> Result<Option<Chain>, DecodeError> {
+        self.optional_text(name)?.map_or(Ok(None), |text| Member::Text(&text).read())
+    }
+
+    pub(super) fn recipients(&mut self, name: &str) -> Result<Vec<Recipient<'a>>, DecodeError> {
+        self.required(name).map(|Recipients(recipients)| recipients)
     }
 
     pub(super) fn status(&mut self, name: &str) -> Result<Status, DecodeError> {

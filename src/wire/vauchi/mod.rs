@@ -15,6 +15,7 @@ pub mod frame;
 pub mod handshake;
 pub mod incoming;
 mod members;
+pub mod multicast;
 pub mod outgoing;
 pub mod payload;
 pub mod proof;

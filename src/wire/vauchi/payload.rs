@@ -10,8 +10,9 @@ use bytes::Bytes;
 
 use super::extensions::{Extensions, Failure, Limits, Offers, Reason};
 use super::handshake::{PROTOCOL_VERSION, features};
+use super::multicast::Recipient;
 use super::table::client_payloads;
-pub use super::values::{RecoveryKeyHash, Status};
+pub use super::values::{Chain, RecoveryKeyHash, Status};
 use super::writer::Writer;
 use crate::domain::clock::Millis;
 
@@ -55,6 +56,26 @@ client_payloads! {
         /// The lifetime of the blob, if it is to be shorter than the relay's.
         ttl_secs: Option<NonZeroU64> = optional_positive,
         /// Whether the blob may cause a push. It may by default.
+        wake: Option<bool> = optional_bool,
+        /// The blob's place in a chain.
+        chain: Option<Chain> = chain,
+    }
+
+    /// Blobs for several mailboxes, each made of its own prefix and a shared body. The other members apply to all of
+    /// them, as in an [`EncryptedUpdate`].
+    #[non_exhaustive]
+    MulticastUpdate<'a> {
+        /// The copies.
+        recipients: Vec<Recipient<'a>> = recipients,
+        /// The length of each prefix, which is zero by default.
+        prefix_bytes: Option<u64> = optional_number,
+        /// The prefixes in the order of the recipients, followed by the body.
+        ciphertext: Bytes = contents,
+        /// The sender that the client claims.
+        sender_id: Option<Cow<'a, str>> = optional_text,
+        /// The lifetime of the blobs.
+        ttl_secs: Option<NonZeroU64> = optional_positive,
+        /// Whether the blobs may cause pushes.
         wake: Option<bool> = optional_bool,
     }
 

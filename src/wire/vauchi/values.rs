@@ -36,6 +36,26 @@ impl Status {
     }
 }
 
+/// A blob's place in a chain: blobs for one mailbox, of which each is stored only if the one before it was.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Chain {
+    /// It depends on no earlier blob.
+    Start,
+    /// It depends on the connection's previous chained blob for its mailbox.
+    Continue,
+}
+
+impl Chain {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Start => "start",
+            Self::Continue => "continue",
+        }
+    }
+}
+
 /// The hash under which a recovery proof is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RecoveryKeyHash(pub [u8; 32]);

@@ -8,7 +8,8 @@ use std::num::NonZeroU64;
 use bytes::Bytes;
 
 use super::extensions::Extensions;
-use super::values::{RecoveryKeyHash, Status};
+use super::multicast::Recipient;
+use super::values::{Chain, RecoveryKeyHash, Status};
 use super::{array, frame};
 
 /// Counts the bytes of JSON text, and writes it if there is a buffer.
@@ -156,6 +157,20 @@ impl Writer {
         if *flag {
             self.flag(name, flag);
         }
+    }
+
+    /// Writes nothing for `None`.
+    pub(super) fn chain(&mut self, name: &str, chain: &Option<Chain>) {
+        self.optional_text(name, &chain.map(Chain::name));
+    }
+
+    pub(super) fn recipients(&mut self, name: &str, recipients: &[Recipient<'_>]) {
+        self.list(name, recipients, |writer, recipient| {
+            writer.object("recipient_id", &recipient.recipient_id, |writer| {
+                writer.text("message_id", &recipient.message_id);
+                writer.chain("chain", &recipient.chain);
+            });
+        });
     }
 
     pub(super) fn status(&mut self, name: &str, status: &Status) {

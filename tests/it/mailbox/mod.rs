@@ -7,6 +7,7 @@ mod caught_up; // the end of the backlog
 mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
+mod groups; // one frame for many mailboxes, and chains of blobs
 mod late_acks; // acknowledgments while the node that stores the blob is away
 mod lifetimes; // blobs that expire when their sender says
 mod limits; // sizes, quotas, rates and lifetimes
