@@ -28,8 +28,9 @@ impl Delivery {
             if session.kind_of(&mailbox) == MailboxKind::Devices {
                 return self.wake_all(mailbox, location, Some(attached.blob.position), false);
             }
-            // A session without access would keep the blob in memory.
-            match admit_attached(&session, attached).filter(|_| session.may_read_now(MailboxKind::Blobs)) {
+            // A session that gets no deliveries would keep the blob in memory.
+            let reads = !session.who.send_only && session.may_read_now(MailboxKind::Blobs);
+            match admit_attached(&session, attached).filter(|_| reads) {
                 Some(attached) => session.delivery.lock().add_attached(location, &attached),
                 None => drop(session.delivery.lock().add_holder(location, MailboxKind::Blobs)),
             }

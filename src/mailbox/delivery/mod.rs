@@ -203,6 +203,9 @@ impl Delivery {
     }
 
     async fn deliver(self: &Arc<Self>, session: &Arc<Session>, memory: &Allowance) -> Result<(), Stop> {
+        if session.who.send_only {
+            return Ok(());
+        }
         self.deliver_mailbox(Recipient { session, kind: MailboxKind::Blobs, mailbox: session.blobs, memory }).await?;
         let Some(mailbox) = session.device else { return Ok(()) };
         self.deliver_mailbox(Recipient { session, kind: MailboxKind::Devices, mailbox, memory }).await
@@ -350,6 +353,11 @@ impl Delivery {
                 }
                 DedupResult::Repeat => continue,
                 DedupResult::New => {}
+            }
+            if session.who.held.contains(&id) {
+                // Its acknowledgment then goes straight to its holder.
+                session.delivery.lock().record_sent(kind, id, *holder);
+                continue;
             }
             // Skips a blob whose frame exceeds the outbox or the limit of a Noise message: sending it would close every
             // connection of this mailbox. The blobs behind it are still delivered.

@@ -28,7 +28,7 @@ use tokio::sync::Notify;
 
 use crate::cluster::index::Listing;
 use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, SenderKey};
+use crate::domain::mailbox::{BlobId, MailboxKey, SenderKey};
 use crate::runtime::time;
 use crate::security::address::AddressKey;
 use crate::security::ed25519::PublicKey;
@@ -68,6 +68,10 @@ pub struct Identity {
     pub suppress_presence: bool,
     /// Whether the client itself fetches blobs that were moved to other relays.
     pub accept_hints: bool,
+    /// Whether the client wants no deliveries.
+    pub send_only: bool,
+    /// Blobs that the client still has from an earlier connection.
+    pub held: Box<[BlobId]>,
 }
 
 impl Identity {
@@ -82,6 +86,8 @@ impl Identity {
             subject: None,
             suppress_presence: handshake.suppress_presence,
             accept_hints: handshake.accept_hints,
+            send_only: handshake.send_only,
+            held: handshake.held.as_slice().into(),
         }
     }
 

@@ -15,7 +15,8 @@ use super::extensions::Extensions;
 use super::frame::DecodeError;
 use super::multicast::{Recipient, Recipients};
 use super::payload::MEMBERS;
-use super::values::{Chain, Hashes, RecoveryKeyHash, Status};
+use super::values::{Chain, Hashes, Held, RecoveryKeyHash, Status};
+use crate::domain::mailbox::BlobId;
 
 /// The known members of one object, each at the first position of its name in [`MEMBERS`]. Unknown ones are skipped, so
 /// the size of this struct does not depend on the frame.
@@ -123,6 +124,11 @@ impl<'a> Members<'a> {
     /// Reads a list of features. The shipped relay ignores it, so an invalid one asks for nothing.
     pub(super) fn extensions(&mut self, name: &str) -> Result<Extensions, DecodeError> {
         Ok(self.or_default(name).unwrap_or_default())
+    }
+
+    /// Reads the ids of held blobs. They only save traffic, so an invalid list counts as empty.
+    pub(super) fn held(&mut self, name: &str) -> Result<Vec<BlobId>, DecodeError> {
+        Ok(self.or_default::<Held>(name).unwrap_or_default().0)
     }
 
     pub(super) fn number(&mut self, name: &str) -> Result<u64, DecodeError> {

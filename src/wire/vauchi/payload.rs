@@ -15,6 +15,7 @@ use super::table::client_payloads;
 pub use super::values::{Chain, RecoveryKeyHash, Status};
 use super::writer::Writer;
 use crate::domain::clock::Millis;
+use crate::domain::mailbox::BlobId;
 
 client_payloads! {
     /// Names the mailbox of the connection. It counts only as the first message.
@@ -41,6 +42,10 @@ client_payloads! {
         timestamp: Option<u64> = optional_number,
         /// The extensions that the client asks for.
         features: Extensions = extensions,
+        /// Unacknowledged blobs that the client still has from an earlier connection, and that are not sent again.
+        held: Vec<BlobId> = held,
+        /// Whether the client wants no deliveries.
+        send_only: bool = optional_flag,
     }
 
     /// A blob for a mailbox. Clients send and receive it.

@@ -13,6 +13,7 @@ use super::incoming::{Incoming, Salvaged};
 use super::outgoing::{Outgoing, RelayPayload};
 use super::payload::*;
 use crate::domain::clock::Millis;
+use crate::domain::mailbox::BlobId;
 
 /// Puts a prefix with a wrong length before `json`.
 fn framed(json: &str) -> Vec<u8> {
@@ -102,8 +103,8 @@ fn key_hash() -> impl Strategy<Value = RecoveryKeyHash> {
 
 fn handshake() -> impl Strategy<Value = Handshake<'static>> {
     let optional = || proptest::option::of(text().prop_map(Into::into));
-    (text(), proptest::array::uniform5(optional()), any::<[bool; 4]>(), any::<Option<u64>>()).prop_map(
-        |(client_id, optional, [suppress_presence, accept_hints, answers, raw], timestamp)| {
+    (text(), proptest::array::uniform5(optional()), any::<[bool; 5]>(), any::<Option<u64>>()).prop_map(
+        |(client_id, optional, [suppress_presence, accept_hints, answers, raw, send_only], timestamp)| {
             let [device_id, routing_token, identity_public_key, nonce, signature] = optional;
             let client_id = client_id.into();
             Handshake {
@@ -117,6 +118,8 @@ fn handshake() -> impl Strategy<Value = Handshake<'static>> {
                 signature,
                 timestamp,
                 features: Extensions { answers, raw },
+                held: timestamp.and_then(|time| BlobId::first_after(Millis(time >> 24))).into_iter().collect(),
+                send_only,
             }
         },
     )

@@ -6,6 +6,10 @@ use serde::Deserialize;
 use serde::de::{Deserializer, SeqAccess, Visitor};
 
 use super::cursor::Text;
+use crate::domain::mailbox::BlobId;
+
+/// Most blobs that a handshake can list as held. Further ones are delivered again.
+const MAX_HELD: usize = 256;
 
 /// The delivery status of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
@@ -89,25 +93,41 @@ pub(super) struct Hashes(pub(super) Vec<RecoveryKeyHash>);
 /// Reads an array of strings and keeps only valid hashes, so that the result needs no more memory than the message.
 impl<'de> Deserialize<'de> for Hashes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        struct Texts;
+        deserializer.deserialize_seq(Texts { parse: RecoveryKeyHash::parse, most: usize::MAX }).map(Self)
+    }
+}
 
-        impl<'de> Visitor<'de> for Texts {
-            type Value = Hashes;
+/// An array of the ids of held blobs.
+#[derive(Debug, Default)]
+pub(super) struct Held(pub(super) Vec<BlobId>);
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("an array of texts")
-            }
+impl<'de> Deserialize<'de> for Held {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_seq(Texts { parse: |text| text.parse().ok(), most: MAX_HELD }).map(Self)
+    }
+}
 
-            fn visit_seq<A: SeqAccess<'de>>(self, mut texts: A) -> Result<Hashes, A::Error> {
-                let mut hashes = Vec::new();
-                while let Some(Text(text)) = texts.next_element()? {
-                    hashes.extend(RecoveryKeyHash::parse(&text));
-                }
-                Ok(Hashes(hashes))
+/// Reads an array of strings, and keeps the first ones that can be parsed.
+struct Texts<T> {
+    parse: fn(&str) -> Option<T>,
+    most: usize,
+}
+
+impl<'de, T> Visitor<'de> for Texts<T> {
+    type Value = Vec<T>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an array of texts")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut texts: A) -> Result<Vec<T>, A::Error> {
+        let mut values = Vec::new();
+        while let Some(Text(text)) = texts.next_element()? {
+            if values.len() < self.most {
+                values.extend((self.parse)(&text));
             }
         }
-
-        deserializer.deserialize_seq(Texts)
+        Ok(values)
     }
 }
 

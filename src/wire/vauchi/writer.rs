@@ -11,6 +11,7 @@ use super::extensions::Extensions;
 use super::multicast::Recipient;
 use super::values::{Chain, RecoveryKeyHash, Status};
 use super::{array, frame};
+use crate::domain::mailbox::BlobId;
 
 /// Counts the bytes of JSON text, and writes it if there is a buffer.
 #[derive(Debug, Default)]
@@ -105,6 +106,13 @@ impl Writer {
     pub(super) fn extensions(&mut self, name: &str, extensions: &Extensions) {
         if *extensions != Extensions::default() {
             self.list(name, extensions.names(), Self::string);
+        }
+    }
+
+    /// Writes nothing if there are none.
+    pub(super) fn held(&mut self, name: &str, ids: &[BlobId]) {
+        if !ids.is_empty() {
+            self.list(name, ids, |writer, id| writer.string(&id.to_string()));
         }
     }
 

@@ -17,6 +17,7 @@ mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
 mod posts; // blobs by HTTP
 mod raw; // contents as plain bytes
+mod resuming; // clients that want only a part of their backlog, or none
 mod returning_nodes; // blobs of nodes that were away
 mod sessions; // how connections begin, deliver and end
 mod strangers; // purges and acknowledgments under a name that another key has bound elsewhere
