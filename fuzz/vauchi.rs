@@ -97,6 +97,11 @@ fn byte_array() {
 fn handshake() {
     check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
         let Ok(Incoming { payload: ClientPayload::Handshake(handshake), .. }) = Incoming::decode(input) else { return };
+        assert!(handshake.held.len() <= 256);
+        assert!(!handshake.asks_for_challenge() || handshake.signature.is_some());
+        if let Ok(proof) = handshake.check_response([1; 32], NOW) {
+            assert_eq!(hex::encode(proof.key.0), handshake.client_id);
+        }
         let Ok(proof) = handshake.check(NOW) else { return };
         assert!(is_id(handshake.routing_id()) && is_id(&handshake.client_id));
         let Some(proof) = proof else { return };

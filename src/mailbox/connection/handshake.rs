@@ -54,12 +54,23 @@ impl MailboxProtocol {
         Ok(Step::Continue)
     }
 
+    /// The timeout of the handshake goes on until the response has come.
+    fn send_challenge(&mut self) -> Step {
+        let challenge = self.challenge.insert(Box::new(rand::random()));
+        self.channel.send(frame(RelayPayload::Challenge(challenge.as_slice())));
+        Step::Continue
+    }
+
     /// Opens the session, at once or when the client's proof has been checked.
     fn open(&mut self, frame: &[u8]) -> Result<Step, HandshakeRefusal> {
-        self.greeted = true;
         let message = Message::decode(frame).map_err(|_| HandshakeRefusal::Malformed)?;
         let ClientPayload::Handshake(handshake) = message.payload else { return Err(HandshakeRefusal::NoHandshake) };
-        let proof = handshake.check(time::now())?;
+        let proof = match self.challenge.take() {
+            Some(challenge) => Some(handshake.check_response(*challenge, time::now())?),
+            None if handshake.asks_for_challenge() => return Ok(self.send_challenge()),
+            None => handshake.check(time::now())?,
+        };
+        self.greeted = true;
         self.channel.extensions = handshake.features;
         let key = proof.as_ref().map(|proof| proof.key);
         if self.shared.is_blocked(key) {

@@ -49,6 +49,7 @@ use crate::security::quota::Quota;
 use crate::security::subject::Subject;
 use crate::wire::vauchi::incoming::Incoming as Message;
 use crate::wire::vauchi::payload::{Chain, ClientPayload, Status};
+use crate::wire::vauchi::proof::NONCE_BYTES;
 
 use acks::AckShare;
 use address_share::AddressShare;
@@ -64,6 +65,8 @@ pub struct MailboxProtocol {
     channel: Channel,
     opened: Instant,
     greeted: bool,
+    /// The challenge to which the next frame must respond.
+    challenge: Option<Box<[u8; NONCE_BYTES]>>,
     session: Arc<OnceLock<Arc<Session>>>,
     pipeline: Pipeline,
     refusals: RefusalBudget,
@@ -107,6 +110,7 @@ impl MailboxProtocol {
             channel,
             opened,
             greeted: false,
+            challenge: None,
             session,
             pipeline: Pipeline::default(),
             refusals: RefusalBudget::default(),

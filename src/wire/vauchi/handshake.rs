@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use super::extensions::Extensions;
 pub use super::payload::Handshake;
-use super::proof::{Proof, ProofError};
+use super::proof::{NONCE_BYTES, Proof, ProofError};
 use crate::domain::clock::Millis;
 
 /// Length of an id: 32 bytes in hexadecimal.
@@ -29,7 +29,7 @@ const FEATURES: [&str; 8] = [
 const NOISE_FEATURE: &str = "noise_nk";
 
 /// The features that the relay announces in addition with the extension `answers`. A client need not ask for them.
-const APPLICATION_FEATURES: &[&str] = &["ttl", "wake", "chain", "multicast", "held", "send_only"];
+const APPLICATION_FEATURES: &[&str] = &["ttl", "wake", "chain", "multicast", "held", "send_only", "challenge"];
 
 /// Returns the features that the relay announces.
 pub(super) fn features(noise: bool, answers: bool) -> impl Iterator<Item = &'static str> {
@@ -79,6 +79,28 @@ impl<'a> Handshake<'a> {
     /// # Errors
     /// [`HandshakeError`] for the first check that fails.
     pub fn check(&self, now: Millis) -> Result<Option<Proof>, HandshakeError> {
+        self.check_ids()?;
+        let Some(proof) = Proof::of(self)? else { return Ok(None) };
+        proof.verify(&self.client_id, now)?;
+        Ok(Some(proof))
+    }
+
+    /// Whether the handshake must be answered with a challenge, and must not be checked as a proof.
+    #[must_use]
+    pub fn asks_for_challenge(&self) -> bool {
+        matches!(Proof::of(self), Ok(Some(proof)) if proof.asks_for_challenge())
+    }
+
+    /// Like [`Self::check`], for the handshake that responds to a challenge.
+    ///
+    /// # Errors
+    /// [`HandshakeError`] for the first check that fails.
+    pub fn check_response(&self, challenge: [u8; NONCE_BYTES], now: Millis) -> Result<Proof, HandshakeError> {
+        self.check_ids()?;
+        Ok(Proof::of_response(self, challenge, now)?)
+    }
+
+    fn check_ids(&self) -> Result<(), HandshakeError> {
         let ids = [
             ("client_id", Some(&self.client_id)),
             ("device_id", self.device_id.as_ref()),
@@ -87,9 +109,7 @@ impl<'a> Handshake<'a> {
         if let Some((name, _)) = ids.into_iter().find(|(_, id)| id.is_some_and(|id| !is_id(id))) {
             return Err(HandshakeError::Id(name));
         }
-        let Some(proof) = Proof::of(self)? else { return Ok(None) };
-        proof.verify(&self.client_id, now)?;
-        Ok(Some(proof))
+        Ok(())
     }
 }
 

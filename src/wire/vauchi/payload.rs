@@ -237,6 +237,8 @@ pub enum RelayPayload<'a> {
         /// The relay's time, if that message is a handshake, so that the client can sign again.
         server_time: Option<Millis>,
     },
+    /// Random bytes that the client must sign in a second handshake.
+    Challenge(&'a [u8]),
     /// The answer to a [`Ping`].
     Pong,
     /// The end of the backlog, with the extension `answers`.
@@ -328,6 +330,10 @@ impl RelayPayload<'_> {
                 w.text("reason", failure.reason.name());
                 w.optional_number("retry_after_ms", &failure.retry_after_ms());
                 w.optional_number("server_time_ms", &server_time.map(|now| now.0));
+            }
+            Self::Challenge(challenge) => {
+                w.start("Challenge");
+                w.text("challenge", &hex::encode(challenge));
             }
             Self::Pong => w.start("Pong"),
             Self::CaughtUp { gap } => {

@@ -4,6 +4,10 @@
 //! replay it elsewhere. Callers must therefore accept each nonce only once in the whole cluster, for as long as its
 //! time is valid. They check this *after* the signature is verified, so that a client that cannot sign cannot use up a
 //! nonce.
+//!
+//! A client can ask for a challenge instead, whose response is valid on one connection only. It asks with a proof whose
+//! nonce is marked, which older nodes simply accept. The mark is signed, so a server that poses as an older node obtains
+//! nothing that this one would accept.
 
 use super::handshake::Handshake;
 use crate::domain::clock::Millis;
@@ -14,6 +18,12 @@ pub const NONCE_BYTES: usize = 32;
 
 /// Largest difference between a proof's time and this node's clock, in either direction, in seconds.
 pub const TIME_SKEW_SECS: u64 = 60;
+
+/// The first bytes of a nonce that asks for a challenge.
+const CHALLENGE_MARK: &[u8] = b"challenge";
+
+/// The bytes that are signed before a challenge, so that a response cannot pass for a nonce and a time.
+const CHALLENGE_CONTEXT: &[u8] = b"waystation mailbox challenge";
 
 /// A proof whose members are well-formed. [`Proof::verify`] checks whether it is valid.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +73,23 @@ impl Proof {
         Ok(Some(Self { key, nonce, timestamp, signature }))
     }
 
+    pub(super) fn asks_for_challenge(&self) -> bool {
+        self.nonce.starts_with(CHALLENGE_MARK)
+    }
+
+    /// Verifies the response to a challenge, and returns it as a proof of this moment.
+    pub(super) fn of_response(
+        handshake: &Handshake<'_>,
+        challenge: [u8; NONCE_BYTES],
+        now: Millis,
+    ) -> Result<Self, ProofError> {
+        let key = PublicKey(from_hex("client_id", &handshake.client_id)?);
+        let signature = from_hex("signature", handshake.signature.as_deref().unwrap_or_default())?;
+        let proof = Self { key, nonce: challenge, timestamp: now.0 / 1000, signature };
+        proof.verify_signature(&handshake.client_id, &[CHALLENGE_CONTEXT, &challenge].concat())?;
+        Ok(proof)
+    }
+
     /// Signs a proof, as clients do.
     #[must_use]
     pub fn sign(key: &SigningKey, nonce: [u8; NONCE_BYTES], timestamp: u64) -> Self {
@@ -84,7 +111,11 @@ impl Proof {
         if (now.0 / 1000).abs_diff(self.timestamp) > TIME_SKEW_SECS {
             return Err(ProofError::TooFar);
         }
-        if !self.key.verify(&self.signed_bytes(), &self.signature) {
+        self.verify_signature(client_id, &self.signed_bytes())
+    }
+
+    fn verify_signature(&self, client_id: &str, signed: &[u8]) -> Result<(), ProofError> {
+        if !self.key.verify(signed, &self.signature) {
             return Err(ProofError::Signature);
         }
         if hex::encode(self.key.0) == client_id { Ok(()) } else { Err(ProofError::OtherClient) }

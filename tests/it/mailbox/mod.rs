@@ -4,6 +4,7 @@ mod access; // who may read a mailbox
 mod answers; // the reasons of refusals
 mod attached; // blobs that travel with their announcement
 mod caught_up; // the end of the backlog
+mod challenges; // proofs that are valid on one connection
 mod cluster; // blobs on several nodes
 mod evacuation; // blobs of a node that is removed
 mod evacuation_order; // recipients that read while their blobs move
