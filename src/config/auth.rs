@@ -7,13 +7,17 @@ use http::Uri;
 use super::auth_values::{Location, services, signing_secret};
 use super::error::ConfigError;
 use super::kind::Kind;
+use super::origin::LayerKind;
 use super::secret::Secret;
-use super::service_set::ServiceSet;
+use super::service_set::{Service, ServiceSet};
 use super::typed::Typed;
 use super::values::Values;
 use super::{check, parse, secondary, table};
 use crate::security::jwk_set::JwkSet;
 use crate::security::reload::Reloaded;
+
+/// The default of `RELAY_RATE_LIMIT` for admitted clients, which carries a shared drawing at 30 updates a second.
+const ADMITTED_RATE: &str = "3000";
 
 /// Settings of admission by tokens.
 #[derive(Debug, Clone)]
@@ -33,8 +37,10 @@ pub struct AuthConfig {
     pub services: ServiceSet,
     /// Most open WebSockets of one subject.
     pub subject_max_connections: usize,
-    /// Most requests of one subject in a minute, and most messages.
+    /// Most requests of one subject in a minute.
     pub subject_rate: NonZeroU32,
+    /// Most messages of one subject in a minute.
+    pub subject_message_rate: NonZeroU32,
     /// Most bytes of the blobs from one subject in a store.
     pub subject_max_bytes: Option<u64>,
 }
@@ -66,7 +72,7 @@ impl AuthConfig {
         }
         let has_jwks = values.is_given(&table::AUTH_JWKS);
         let has_audience = values.is_given(&table::AUTH_AUDIENCE);
-        if !has_jwks && !values.is_given(&table::AUTH_SECRET) && !values.is_given(&table::AUTH_SECRET_FILE) {
+        if !has_keys(values) {
             // Whoever sets a claim means to close the relay, and must not get an open one for a misspelt name.
             let has_claim = has_audience || values.is_given(&table::AUTH_ISSUER);
             return if has_claim { Err(ConfigError::ClaimsWithoutKeys) } else { Ok(None) };
@@ -83,8 +89,31 @@ impl AuthConfig {
             services: values.required(&table::AUTH_SERVICES, services)?,
             subject_max_connections: Typed::read(values, &table::SUBJECT_MAX_CONNECTIONS)?,
             subject_rate: Typed::read(values, &table::SUBJECT_RATE_LIMIT)?,
+            subject_message_rate: Typed::read(values, &table::SUBJECT_MESSAGE_RATE_LIMIT)?,
             subject_max_bytes: Typed::read(values, &table::SUBJECT_MAX_STORAGE_BYTES)?,
         }))
+    }
+}
+
+fn has_keys(values: &Values) -> bool {
+    [&table::AUTH_JWKS, &table::AUTH_SECRET, &table::AUTH_SECRET_FILE].into_iter().any(|keys| values.is_given(keys))
+}
+
+/// Chooses the defaults of the rates that depend on other settings. A limit that the operator has set stays in effect.
+pub(super) fn apply_rates(values: &mut Values) {
+    let default_of =
+        |values: &Values, setting| values.origin(setting).filter(|of| of.layer == LayerKind::Default).cloned();
+    if let Some(origin) = default_of(values, &table::RATE_LIMIT)
+        && has_keys(values)
+        && values.required(&table::AUTH_SERVICES, services).is_ok_and(|closed| closed.has(Service::Mailbox))
+    {
+        values.replace(&table::RATE_LIMIT, origin, ADMITTED_RATE);
+    }
+    if default_of(values, &table::SUBJECT_MESSAGE_RATE_LIMIT).is_some()
+        && let Some(origin) = values.origin(&table::SUBJECT_RATE_LIMIT).filter(|of| of.layer != LayerKind::Default)
+        && let Ok(rate) = values.non_zero(&table::SUBJECT_RATE_LIMIT)
+    {
+        values.replace(&table::SUBJECT_MESSAGE_RATE_LIMIT, origin.clone(), &rate.to_string());
     }
 }
 

@@ -220,6 +220,7 @@ impl Config {
         let layers = sources.layers(&mut errors);
         let mut values = Values::merge(layers, &errors)?;
         errors.extend(services::apply(&mut values));
+        auth::apply_rates(&mut values);
         errors.extend(check::send_queue(&values).err());
         errors.extend(federation::check_ratios(&values).err());
         let cluster_secret = check::secret(&values, &table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE);

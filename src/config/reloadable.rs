@@ -1,6 +1,6 @@
 //! The settings that a running node can change.
 
-use super::Config;
+use super::{Config, LayerKind};
 
 /// Copies the fields of one setting from the second configuration to the first. It returns `None` if their part is off.
 type CopyFields = fn(&mut Config, &mut Config) -> Option<()>;
@@ -24,6 +24,7 @@ reloadable! { |config|
     "RELAY_CONNECTION_RATE_LIMIT" => config.limits.connection_rate;
     "RELAY_SUBJECT_MAX_CONNECTIONS" => config.auth.as_mut()?.subject_max_connections;
     "RELAY_SUBJECT_RATE_LIMIT" => config.auth.as_mut()?.subject_rate;
+    "RELAY_SUBJECT_MESSAGE_RATE_LIMIT" => config.auth.as_mut()?.subject_message_rate;
     "RELAY_SUBJECT_MAX_STORAGE_BYTES" => config.auth.as_mut()?.subject_max_bytes;
     "RELAY_FAIR_SHARING" => config.fair_sharing;
     "RELAY_VAULT_RATE_LIMIT" => config.vault.rate;
@@ -56,6 +57,11 @@ reloadable! { |config|
 impl Config {
     /// Takes the value of one setting from `new`. Returns false, and does nothing, if that needs a restart.
     pub(crate) fn reload(&mut self, name: &'static str, new: &mut Self) -> bool {
+        // One default differs from another only because admission has changed, which needs a restart.
+        let is_default = |config: &Self| config.origins.get(name).is_some_and(|of| of.layer == LayerKind::Default);
+        if name == "RELAY_RATE_LIMIT" && is_default(self) && is_default(new) {
+            return false;
+        }
         if !RELOADABLE.iter().any(|(known, copy)| *known == name && copy(self, new).is_some()) {
             return false;
         }
@@ -74,6 +80,13 @@ mod tests {
     use crate::config::table::SETTINGS;
 
     #[test]
+    fn a_relay_that_is_still_open_does_not_get_the_rate_of_admitted_clients() {
+        let mut closed =
+            Config::from_pairs([("RELAY_AUTH_SECRET", "a-secret-of-the-application-with-32-bytes")]).unwrap();
+        assert!(!Config::from_pairs([]).unwrap().reload("RELAY_RATE_LIMIT", &mut closed));
+    }
+
+    #[test]
     fn a_reloaded_setting_has_the_same_effect_as_at_the_start_and_the_manual_lists_it() {
         let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/incidents.md")).unwrap();
         let admission = ("RELAY_AUTH_SECRET", "a-secret-of-the-application-with-32-bytes");
@@ -86,6 +99,8 @@ mod tests {
             let new = Config::from_pairs([admission, (name, &value)]).unwrap();
             let mut running = Config { sources: new.sources.clone(), ..Config::from_pairs([admission]).unwrap() };
             assert!(running.reload(name, &mut new.clone()), "{name}");
+            // This one follows RELAY_SUBJECT_RATE_LIMIT.
+            running.reload("RELAY_SUBJECT_MESSAGE_RATE_LIMIT", &mut new.clone());
             assert!(format!("{running:?}") == format!("{new:?}"), "{name}");
             assert!(manual.contains(&format!("`{name}`")), "{name}");
         }

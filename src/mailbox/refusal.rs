@@ -62,7 +62,7 @@ refusals! {
     pub enum RateRefusal {
         Client = "name", "RELAY_RATE_LIMIT";
         Address = "address", "RELAY_ADDRESS_RATE_LIMIT";
-        Subject = "subject", "RELAY_SUBJECT_RATE_LIMIT";
+        Subject = "subject", "RELAY_SUBJECT_MESSAGE_RATE_LIMIT", "RELAY_SUBJECT_RATE_LIMIT";
         Recovery = "recovery", "RELAY_RECOVERY_RATE_LIMIT";
     }
 }

@@ -10,7 +10,7 @@ refusals! {
     pub enum Limit {
         AddressRate = "address", "RELAY_ADDRESS_RATE_LIMIT";
         AddressConnections = "fair_share", "RELAY_ADDRESS_MAX_CONNECTIONS";
-        SubjectRate = "subject", "RELAY_SUBJECT_RATE_LIMIT";
+        SubjectRate = "subject", "RELAY_SUBJECT_MESSAGE_RATE_LIMIT", "RELAY_SUBJECT_RATE_LIMIT";
         VaultRate = "vault", "RELAY_VAULT_RATE_LIMIT";
         MaxPending = "max_pending", "RELAY_VAULT_MAX_PENDING";
         RecordsBytes = "records_bytes", "RELAY_VAULT_RECORDS_BYTES";

@@ -54,10 +54,16 @@ settings! {
     SUBJECT_RATE_LIMIT = Setting::new(
         "RELAY_SUBJECT_RATE_LIMIT",
         per_minute(100_000_000),
-        "Rate limit per user for HTTP requests, new connections and token renewals. The same limit applies separately \
-         to messages for mailboxes and vaults",
+        "Rate limit per user for HTTP requests, new connections and token renewals",
     )
     .or("600");
+    SUBJECT_MESSAGE_RATE_LIMIT = Setting::new(
+        "RELAY_SUBJECT_MESSAGE_RATE_LIMIT",
+        per_minute(100_000_000),
+        "Rate limit per user for messages to mailboxes and vaults, counting each copy for a group. If you set only \
+         RELAY_SUBJECT_RATE_LIMIT, its value applies here too",
+    )
+    .or("12000");
     SUBJECT_MAX_STORAGE_BYTES = Setting::new(
         "RELAY_SUBJECT_MAX_STORAGE_BYTES",
         bytes(0, 1024 * TIB),

@@ -20,7 +20,8 @@ settings! {
         "RELAY_RATE_LIMIT",
         per_minute(10_000_000),
         "Rate limit for mailbox messages per proven key or, for clients without one, per client id and IP address. \
-         Acknowledgments do not count",
+         Acknowledgments do not count, and a frame for a group counts once. If mailboxes need a token, the default is \
+         3000",
     )
     .or("60");
     RECOVERY_RATE_LIMIT => recovery_rate: NonZeroU32 = Setting::new(

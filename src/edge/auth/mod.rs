@@ -76,7 +76,7 @@ impl Auth {
             config: config.clone(),
             key_server,
             requests: KeyedLimiter::per_minute(config.subject_rate, tracked),
-            messages: Arc::new(KeyedLimiter::per_minute(config.subject_rate, tracked)),
+            messages: Arc::new(KeyedLimiter::per_minute(config.subject_message_rate, tracked)),
             connections: Quota::default(),
             max_connections: config.subject_max_connections.into(),
             edge: edge.clone(),
@@ -86,7 +86,7 @@ impl Auth {
     /// Applies the reloaded limits of subjects.
     pub fn reconfigure(&self, config: &AuthConfig) {
         self.requests.set_rate(config.subject_rate);
-        self.messages.set_rate(config.subject_rate);
+        self.messages.set_rate(config.subject_message_rate);
         self.max_connections.store(config.subject_max_connections, Ordering::Relaxed);
     }
 

@@ -110,3 +110,19 @@ async fn a_subject_is_named_on_request_and_blocked_although_its_token_is_valid()
     assert_eq!(verdict(node.public, &token("export")).await, "blocked");
     assert_eq!(verdict(node.public, &token("other")).await, "Stored");
 }
+
+#[test]
+fn only_admitted_users_get_the_higher_rates_and_only_where_the_operator_has_set_none() {
+    let (requests, messages) = (("RELAY_SUBJECT_RATE_LIMIT", "600"), ("RELAY_SUBJECT_MESSAGE_RATE_LIMIT", "7"));
+    for (settings, expected) in [
+        (&[][..], (60, None)),
+        (&[SECRET], (3000, Some(12_000))),
+        (&[SECRET, ("RELAY_AUTH_SERVICES", "vault")], (60, Some(12_000))),
+        (&[SECRET, ("RELAY_RATE_LIMIT", "60"), requests], (60, Some(600))),
+        (&[SECRET, requests, messages], (3000, Some(7))),
+    ] {
+        let config = waystation::config::Config::from_pairs(settings.iter().copied()).unwrap();
+        let rates = (config.mailbox.rate.get(), config.auth.map(|auth| auth.subject_message_rate.get()));
+        assert_eq!(rates, expected, "{settings:?}");
+    }
+}
