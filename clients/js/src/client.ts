@@ -3,7 +3,7 @@
 import { Tokens } from "./admission/tokens.js";
 import { Turn } from "./admission/turn.js";
 import { invalid, parsePositive, parseUrl } from "./arguments.js";
-import { notify, type Report, WaystationError } from "./errors.js";
+import { asError, notify, type Report, WaystationError } from "./errors.js";
 import { parseIdentity } from "./identity.js";
 import { Inbox } from "./inbox/inbox.js";
 import { Outbox } from "./outbox/outbox.js";
@@ -50,6 +50,8 @@ export class Client {
   readonly #closed = new AbortController();
   /** The calls of `caughtUp` that have no result yet. */
   readonly #waiters = new Set<Deferred<CaughtUp>>();
+  /** The last failure of each node since the client was connected, so that only news is reported. */
+  readonly #failures = new Map<string | undefined, string>();
   #backlog?: CaughtUp;
   #connection?: Connection;
   #state: State = { status: "connecting" };
@@ -57,9 +59,9 @@ export class Client {
 
   /** @internal */
   constructor(options: Options, { restoresOutbox } = { restoresOutbox: true }) {
+    const identity = parseIdentity(options.identity);
     const urls = [options.urls ?? []].flat().map(parseUrl);
     if (urls.length === 0) throw invalid("urls must list at least one node");
-    const identity = parseIdentity(options.identity);
     const timeoutMs = Math.min(DAY_MS, parsePositive(options.answerTimeoutMs ?? ANSWER_TIMEOUT_MS, "answerTimeoutMs"));
     const maxOutboxBytes = parsePositive(options.maxOutboxBytes ?? MAX_BYTES, "maxOutboxBytes");
     const maxInboxBytes = parsePositive(options.maxInboxBytes ?? MAX_BYTES, "maxInboxBytes");
@@ -79,14 +81,17 @@ export class Client {
       caughtUp: (backlog) => void this.#backlogEnded(backlog),
       disconnected: (error, nextUrl) => this.#disconnected(error, nextUrl),
       renewalFailed: this.#report,
-      gaveUp: (error) => {
-        this.#report(error);
-        this.#closing ??= this.#shutDown(error);
-      },
+      gaveUp: (error) => this.#giveUp(error),
     });
     this.#setState({ status: "connecting", url: this.#dialer.url });
-    const ready = Promise.all([loadSockets(), restoresOutbox && this.#outbox.restore(), this.#inbox?.restore()]);
-    void ready.then(() => this.#dialer.dial());
+    Promise.all([loadSockets(options.WebSocket), restoresOutbox && this.#outbox.restore(), this.#inbox?.restore()])
+      .then(([openSocket]) => this.#dialer.start(openSocket))
+      .catch((cause: unknown) => this.#giveUp(asError(cause, "platform")));
+  }
+
+  /** Keeps Vue from wrapping the client in a proxy, through which private fields cannot be reached. */
+  get [Symbol.toStringTag](): string {
+    return "Client";
   }
 
   get state(): State {
@@ -155,6 +160,11 @@ export class Client {
     if (this.#closing) throw this.#state.error ?? new WaystationError("closed");
   }
 
+  #giveUp(error: WaystationError): void {
+    this.#report(error);
+    this.#closing ??= this.#shutDown(error);
+  }
+
   #setState(state: State): void {
     if (this.#state.status === "closed") return;
     this.#state = state;
@@ -163,6 +173,7 @@ export class Client {
 
   #connected(connection: Connection, limits: Limits): void {
     this.#connection = connection;
+    this.#failures.clear();
     this.#setState({ status: "connected", url: connection.url });
     this.#inbox?.resume(connection, limits);
     if (this.#closing) return;
@@ -175,7 +186,9 @@ export class Client {
     this.#inbox?.pause();
     this.#scheduler.pause();
     this.#push.pause(error);
-    if (!this.#options.onState && !this.#closing && error.reason !== this.#state.reason) this.#report(error);
+    const isNews = ![this.#failures.get(this.#state.url), this.#state.error?.message].includes(error.message);
+    this.#failures.set(this.#state.url, error.message);
+    if (isNews && !this.#options.onState && !this.#closing) this.#report(error);
     this.#setState({ status: "connecting", url: nextUrl, reason: error.reason, error });
   }
 

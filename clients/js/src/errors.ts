@@ -1,5 +1,6 @@
 const EXPLANATIONS = {
   invalid_argument: "An argument is invalid",
+  platform: "This platform lacks something that the library needs",
   too_large: "The message is too large",
   outbox_full: "The outbox is full; wait for earlier sends, or raise maxOutboxBytes",
   timeout: "The relay has not confirmed the request in time",

@@ -5,13 +5,14 @@ import { bytesToHex, concatBytes, hexToBytes, isBytes, randomBytes, u32 } from "
 import { ed25519, x25519 } from "@noble/curves/ed25519.js";
 import { invalid, parseKey } from "./arguments.js";
 import { Lru } from "./lru.js";
+import { checkPlatform } from "./platform.js";
 
 const NONCE_BYTES = 24;
 const TAG_BYTES = 16;
 export const BOX_OVERHEAD = NONCE_BYTES + TAG_BYTES;
 
 /** A key agreement costs far more than the encryption of a small message, so its result is cached. */
-const CACHED_KEYS = 1000;
+const CACHED_KEYS = 2000;
 
 /** A key pair, and thereby a mailbox. Logging it or converting it to JSON shows only the id. */
 export class Identity {
@@ -26,6 +27,7 @@ export class Identity {
   }
 
   static generate(): Identity {
+    checkPlatform();
     return new Identity(ed25519.utils.randomSecretKey());
   }
 
@@ -40,6 +42,16 @@ export class Identity {
     return bytesToHex(this.#seed);
   }
 
+  /** Keeps Vue from wrapping the identity in a proxy, through which private fields cannot be reached. */
+  get [Symbol.toStringTag](): string {
+    return "Identity";
+  }
+
+  /** @internal */
+  static isProxy(identity: Identity): boolean {
+    return !(#seed in identity);
+  }
+
   /** @internal */
   sign(bytes: Uint8Array): Uint8Array {
     return ed25519.sign(bytes, this.#seed);
@@ -48,11 +60,7 @@ export class Identity {
   /** @internal Returns the id in lower case, or throws if nothing can be encrypted for it. */
   parseRecipient(input: unknown): string {
     const id = parseKey(input, "the recipient's id");
-    try {
-      this.#sharedKey(id);
-    } catch {
-      throw invalid("the recipient's id is not an Ed25519 public key; check it for typing errors");
-    }
+    this.#sharedKey(id);
     return id;
   }
 
@@ -69,15 +77,26 @@ export class Identity {
   }
 
   #sharedKey(other: string): Uint8Array {
-    const key = this.#sharedKeys.get(other) ?? agree(this.#seed, hexToBytes(other));
+    const key = this.#sharedKeys.get(other) ?? agree(this.#seed, other);
     this.#sharedKeys.set(other, key);
     return key;
   }
 }
 
-/** Is `crypto_box_beforenm` on the X25519 forms of the keys. Like libsodium, it refuses keys that no seed yields. */
-function agree(seed: Uint8Array, publicKey: Uint8Array): Uint8Array {
-  if (!ed25519.Point.fromBytes(publicKey).isTorsionFree()) throw new Error("the key is outside the main subgroup");
+/** Like libsodium, this refuses keys that no seed yields. */
+function isPublicKey(id: string): boolean {
+  try {
+    const point = ed25519.Point.fromHex(id);
+    return !point.isSmallOrder() && point.isTorsionFree();
+  } catch {
+    return false;
+  }
+}
+
+/** Is `crypto_box_beforenm` on the X25519 forms of the keys. */
+function agree(seed: Uint8Array, id: string): Uint8Array {
+  if (!isPublicKey(id)) throw invalid("the id is not an Ed25519 public key; check it for typing errors");
+  const publicKey = hexToBytes(id);
   const point = x25519.getSharedSecret(ed25519.utils.toMontgomerySecret(seed), ed25519.utils.toMontgomery(publicKey));
   const key = new Uint8Array(32);
   hsalsa(u32(new TextEncoder().encode("expand 32-byte k")), u32(point), new Uint32Array(4), u32(key));
@@ -85,6 +104,8 @@ function agree(seed: Uint8Array, publicKey: Uint8Array): Uint8Array {
 }
 
 export function parseIdentity(input: unknown): Identity {
-  if (input instanceof Identity) return input;
+  checkPlatform();
+  if (input instanceof Identity && !Identity.isProxy(input)) return input;
+  if (input instanceof Identity) throw invalid("the identity is wrapped in a Proxy; keep it out of reactive state");
   throw invalid("the identity must come from Identity.generate() or Identity.fromSecret()");
 }

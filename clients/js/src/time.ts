@@ -1,5 +1,7 @@
 /** Backoff, and waits that end. */
 
+import { WaystationError } from "./errors.js";
+
 export type Timer = ReturnType<typeof setTimeout>;
 
 export const DAY_MS = 86_400_000;
@@ -18,7 +20,7 @@ export function backoff(failures: number, longestMs: number): number {
 export async function within<T>(ms: number, work: Promise<T>, signal?: AbortSignal): Promise<T | "timeout"> {
   const late = deferred<"timeout">();
   const timer = setTimeout(() => late.resolve("timeout"), ms);
-  const abort = (): void => late.reject(signal?.reason as Error);
+  const abort = (): void => late.reject(reasonOf(signal));
   if (signal?.aborted) abort();
   signal?.addEventListener("abort", abort);
   try {
@@ -27,6 +29,11 @@ export async function within<T>(ms: number, work: Promise<T>, signal?: AbortSign
     clearTimeout(timer);
     signal?.removeEventListener("abort", abort);
   }
+}
+
+/** React Native's signals keep no reason. */
+export function reasonOf(closed?: AbortSignal): Error {
+  return (closed?.reason as Error | undefined) ?? new WaystationError("closed");
 }
 
 export async function pause(ms: number, signal: AbortSignal): Promise<void> {

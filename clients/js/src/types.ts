@@ -31,7 +31,12 @@ export interface Options {
   maxOutboxBytes?: number;
   /** The limit for messages that are not handled yet. The default is 256 MB. */
   maxInboxBytes?: number;
+  /** Replaces the platform's WebSocket. The token then travels in the URL. */
+  WebSocket?: SocketClass;
 }
+
+/** A class that behaves like the standard `WebSocket`. */
+export type SocketClass = new (url: string) => object;
 
 export interface State {
   readonly status: "connecting" | "connected" | "closed";

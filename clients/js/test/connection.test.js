@@ -5,10 +5,12 @@ import { test } from "node:test";
 import { promisify } from "node:util";
 import timers from "@sinonjs/fake-timers";
 import { Identity } from "waystation-client";
+import WebSocket from "ws";
 import { DAY_MS } from "../dist/time.js";
+import { fakeClock } from "./support/clock.js";
 import { startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
-import { startRefusing, startScripted } from "./support/scripted.js";
+import { startDead, startRefusing, startScripted } from "./support/scripted.js";
 import { until } from "./support/until.js";
 import { numbers, startUser } from "./support/user.js";
 
@@ -131,4 +133,35 @@ test("the process exits after close, also if the node is silent and a send has a
   const options = { cwd: import.meta.dirname, timeout: 25_000 };
   const { stdout } = await promisify(execFile)(process.execPath, ["--input-type=module", "-e", program], options);
   assert.equal(stdout, "unavailable\nclosed\n");
+});
+
+test("the failure of each node is reported once, although they have the same reason", async (t) => {
+  let attempts = 0;
+  const drop = (code) => startScripted(t, ({ socket }) => ++attempts && socket.close(code));
+  const alice = startUser(t, [await drop(4001), await drop(4002)], { onState: undefined });
+  await until(() => attempts >= 5);
+  assert.deepEqual(alice.errors, ["disconnected", "disconnected"]);
+});
+
+test("a client dials at once when the device is online again", async (t) => {
+  const [events, dead] = [new EventTarget(), await startDead(t)];
+  globalThis.addEventListener = events.addEventListener.bind(events);
+  t.after(() => delete globalThis.addEventListener);
+  fakeClock(t, Date.now());
+  const alice = startUser(t, dead);
+  while (alice.reconnects.length < 1) await new Promise(setImmediate);
+  events.dispatchEvent(new Event("online"));
+  while (alice.reconnects.length < 2) await new Promise(setImmediate);
+  assert.deepEqual(alice.reconnects, ["disconnected", "disconnected"]);
+  await alice.close();
+});
+
+test("a WebSocket that cannot send, and an identity in a proxy, are named as the cause", async (t) => {
+  class Broken extends WebSocket {
+    send = () => assert.fail("no mask");
+  }
+  const dead = await startDead(t);
+  const alice = startUser(t, dead, { WebSocket: Broken });
+  assert.match((await until(() => alice.state.error)).message, /cannot send: no mask/);
+  assert.throws(() => startUser(t, dead, { identity: new Proxy(alice.identity, {}) }), /wrapped in a Proxy/);
 });

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { createHmac } from "node:crypto";
+import { once } from "node:events";
+import { createServer } from "node:http";
 import { test } from "node:test";
 import { startNode } from "./support/node.js";
 import { startDead } from "./support/scripted.js";
@@ -38,4 +40,25 @@ test("a relay without admission or without TURN says that it has no credentials"
     const alice = startUser(t, await startNode(t, settings), { token: sign });
     await assert.rejects(alice.turnCredentials(), { reason: "unsupported" });
   }
+});
+
+test("credentials are found at any path and behind a prefix, and the token reaches no other application", async (t) => {
+  const [node, strayTokens] = [await startNode(t, { ...ADMISSION, ...TURN }), []];
+  const site = createServer(async ({ url, headers: { authorization } }, response) => {
+    if (!/^\/(relay|broken)\//.test(url)) strayTokens.push(authorization);
+    if (!url.startsWith("/relay/")) return response.writeHead(404).end();
+    const headers = authorization && { authorization };
+    const answer = await fetch(`http://127.0.0.1:${node.port}${url.slice(6)}`, { headers });
+    response.writeHead(answer.status).end(await answer.text());
+  });
+  await once(site.on("upgrade", (_, socket) => socket.destroy()).listen(0, "127.0.0.1"), "listening");
+  t.after(() => site.close());
+  const root = `ws://127.0.0.1:${site.address().port}`;
+  const ask = (url) => startUser(t, { url }, { token: sign }).turnCredentials();
+  for (const url of [`${node.url}/mail`, `${root}/relay`, `${root}/relay/?app=1`, `${root}/relay/mail`]) {
+    assert.ok((await ask(url)).ttl > 0, url);
+  }
+  assert.deepEqual(strayTokens, []);
+  await assert.rejects(ask(`${root}/broken`), { reason: "refused", message: /404/ });
+  assert.deepEqual(strayTokens, [undefined]);
 });

@@ -3,7 +3,7 @@
 import { invalid } from "../arguments.js";
 import { type Reason, WaystationError } from "../errors.js";
 import type { RelayClock } from "../relay/clock.js";
-import { within } from "../time.js";
+import { reasonOf, within } from "../time.js";
 import type { TokenSource } from "../types.js";
 import { parseToken, redact, type Token } from "./jwt.js";
 
@@ -54,7 +54,7 @@ export class Tokens {
   }
 
   async #ask(): Promise<Token | undefined> {
-    this.closed.throwIfAborted();
+    if (this.closed.aborted) throw reasonOf(this.closed);
     const token = await within(this.timeoutMs, this.#call().then(parseToken), this.closed);
     if (token === "timeout") throw new WaystationError("token_failed", `it gave no answer in ${this.timeoutMs} ms`);
     this.#cached = token;

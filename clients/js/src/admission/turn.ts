@@ -45,7 +45,7 @@ export class Turn {
     const token = await this.tokens.current();
     const request = new AbortController();
     try {
-      const outcome = await within(this.timeoutMs, get(url, token, request.signal), this.closed);
+      const outcome = await within(this.timeoutMs, find(url, token, request.signal), this.closed);
       return outcome === "timeout" ? new WaystationError("unresponsive", url) : outcome;
     } finally {
       request.abort();
@@ -53,11 +53,30 @@ export class Turn {
   }
 }
 
+/**
+ * Asks below the WebSocket's path, which may be the prefix of a proxy. A node takes WebSockets at any path, though, so
+ * the route may be further up. Another application may be there too, so the token follows only if a relay asks for it.
+ */
+async function find(url: string, token: Token | undefined, signal: AbortSignal): Promise<Outcome> {
+  const [scheme, , ...parts] = url.replace(/^ws/, "http").replace(/\/*(\?.*)?$/, "").split("/");
+  const base = (): string => `${scheme}//${parts.join("/")}`;
+  const outcome = await get(base(), token, signal);
+  while (!isFromRelay(outcome) && parts.length > 1) {
+    parts.pop();
+    if (isFromRelay(await get(base(), undefined, signal))) return get(base(), token, signal);
+  }
+  return outcome;
+}
+
+function isFromRelay(outcome: Outcome): boolean {
+  return !(outcome instanceof WaystationError && ["disconnected", "refused"].includes(outcome.reason));
+}
+
 async function get(url: string, token: Token | undefined, signal: AbortSignal): Promise<Outcome> {
   const headers = token && { Authorization: `Bearer ${token.text}` };
   let response: Response;
   try {
-    response = await fetch(new URL(PATH, url.replace(/^ws/, "http")), { headers, signal, redirect: "error" });
+    response = await fetch(url + PATH, { headers, signal, redirect: "manual" });
   } catch (cause) {
     return new WaystationError("disconnected", `${url}: ${redact(cause)}`);
   }

@@ -6,7 +6,7 @@ import type { Timer } from "../time.js";
 import type { CaughtUp } from "../types.js";
 import { encodeRequest, parseIncoming } from "./protocol.js";
 import type { Answer, Delivery, Incoming, Limits, Offer } from "./protocol.js";
-import { destroySocket, openSocket } from "./socket.js";
+import { destroySocket } from "./socket.js";
 import type { Watchdog } from "./watchdog.js";
 
 const SERVICE_RESTART = 1012;
@@ -44,12 +44,12 @@ export class Connection {
 
   constructor(
     readonly url: string,
-    token: string | undefined,
+    socket: WebSocket,
     handshake: () => object,
     private readonly watchdog: Watchdog,
     private readonly events: ConnectionEvents,
   ) {
-    this.#socket = openSocket(url, token);
+    this.#socket = socket;
     this.#socket.binaryType = "arraybuffer";
     this.#socket.onopen = () => this.#send(this.#newId(), handshake());
     this.#socket.onmessage = ({ data }) => this.#receive(data);
@@ -104,7 +104,12 @@ export class Connection {
   }
 
   #send(id: string, payload: object, data?: Uint8Array): void {
-    if (this.#socket.readyState === this.#socket.OPEN) this.#socket.send(encodeRequest(id, payload, data));
+    try {
+      if (this.#socket.readyState === this.#socket.OPEN) this.#socket.send(encodeRequest(id, payload, data));
+    } catch (cause) {
+      const error = new WaystationError("platform", `the WebSocket cannot send: ${redact(cause)}`);
+      queueMicrotask(() => this.end(error));
+    }
   }
 
   #request(id: string, payload: object, data?: Uint8Array): Promise<Answer | undefined> {

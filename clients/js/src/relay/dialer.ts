@@ -3,12 +3,13 @@
 import { redact, type Token } from "../admission/jwt.js";
 import { Renewal } from "../admission/renewal.js";
 import type { Tokens } from "../admission/tokens.js";
-import { type Reason, type Report, WaystationError } from "../errors.js";
+import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import type { Identity } from "../identity.js";
 import { backoff, type Timer } from "../time.js";
 import type { RelayClock } from "./clock.js";
 import { Connection, type ConnectionEvents } from "./connection.js";
 import { handshake } from "./protocol.js";
+import type { OpenSocket } from "./socket.js";
 import { Watchdog } from "./watchdog.js";
 
 const LONGEST_BACKOFF_MS = 15_000;
@@ -29,6 +30,7 @@ export interface DialerEvents extends Omit<ConnectionEvents, "ended"> {
 
 export class Dialer {
   readonly #watchdogs = new Map<string, Watchdog>();
+  #openSocket!: OpenSocket;
   #connection?: Connection;
   #renewal?: Renewal;
   #connectedAt = Infinity;
@@ -52,18 +54,31 @@ export class Dialer {
     return this.urls[this.#turn % this.urls.length]!;
   }
 
-  dial(): void {
+  start(openSocket: OpenSocket): void {
     if (this.#isStopped) return;
-    this.tokens.current().then(
-      (token) => this.#open(token),
-      (error: WaystationError) => this.#redial(error),
-    );
+    this.#openSocket = openSocket;
+    globalThis.addEventListener?.("online", this.#skipBackoff);
+    this.#dial();
   }
 
   stop(error: WaystationError): void {
     this.#isStopped = true;
+    globalThis.removeEventListener?.("online", this.#skipBackoff);
     clearTimeout(this.#timer);
     this.#connection?.end(error);
+  }
+
+  readonly #skipBackoff = (): void => {
+    if (this.#timer !== undefined) this.#dial();
+  };
+
+  #dial(): void {
+    clearTimeout(this.#timer);
+    this.#timer = undefined;
+    this.tokens.current().then(
+      (token) => this.#open(token),
+      (cause: unknown) => this.#redial(asError(cause, "platform")),
+    );
   }
 
   #open(token: Token | undefined): void {
@@ -72,7 +87,7 @@ export class Dialer {
     const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
     this.#watchdogs.set(this.url, watchdog);
     try {
-      this.#connection = new Connection(this.url, token?.text, prove, watchdog, {
+      this.#connection = new Connection(this.url, this.#openSocket(this.url, token?.text), prove, watchdog, {
         ...this.events,
         connected: (connection, limits) => {
           this.#admitted(connection, token);
@@ -111,7 +126,7 @@ export class Dialer {
     if (!atOnce || !SAME_NODE.includes(error.reason)) this.#turn++;
     // The pause grows only after all nodes have had their turn.
     const pauseMs = atOnce ? 0 : backoff(Math.floor(this.#failures++ / this.urls.length), LONGEST_BACKOFF_MS);
-    this.#timer = setTimeout(() => this.dial(), pauseMs);
+    this.#timer = setTimeout(() => this.#dial(), pauseMs);
     this.events.disconnected(error, this.url);
   }
 }

@@ -1,20 +1,41 @@
 /** The WebSocket of the platform. Node uses the package `ws`: version 20 has no other, and later ones cannot be cut. */
 
-type NodeSocketClass = new (url: string, options: { headers?: Record<string, string> }) => WebSocket;
+import { WaystationError } from "../errors.js";
+import type { SocketClass } from "../types.js";
 
-let NodeSocket: NodeSocketClass | undefined;
+export type OpenSocket = (url: string, token?: string) => WebSocket;
 
-/** Imports `ws` only under Node, so that a page needs neither the package nor a bundler. */
-export async function loadSockets(): Promise<void> {
-  if (globalThis.process?.versions?.node) NodeSocket = (await import("ws")).WebSocket as unknown as NodeSocketClass;
+/** Imports `ws` only under Node, so that a page needs neither the package nor a bundler. Rejects with `platform`. */
+export async function loadSockets(given?: SocketClass): Promise<OpenSocket> {
+  const Socket: SocketClass | undefined = given ?? globalThis.WebSocket;
+  if (!given && globalThis.process?.versions?.node) {
+    try {
+      return await loadWs();
+    } catch (cause) {
+      const advice = `the package ws does not load, so keep it out of your bundle: ${String(cause)}`;
+      if (!Socket) throw new WaystationError("platform", advice, cause);
+    }
+  }
+  if (!Socket) throw new WaystationError("platform", "there is no WebSocket; pass a class as the option WebSocket");
+  // Proxies tend to log URLs, but the standard class cannot set a header (RFC 6750). A JWT needs no escaping.
+  return (url, token) => {
+    return new Socket(token ? `${url}${url.includes("?") ? "&" : "?"}access_token=${token}` : url) as WebSocket;
+  };
 }
 
-/** Proxies tend to log URLs, so the token goes there only in a browser, which cannot set a header (RFC 6750). */
-export function openSocket(url: string, token?: string): WebSocket {
-  if (NodeSocket) return new NodeSocket(url, token ? { headers: { Authorization: `Bearer ${token}` } } : {});
-  const target = new URL(url);
-  if (token) target.searchParams.set("access_token", token);
-  return new WebSocket(target.href);
+async function loadWs(): Promise<OpenSocket> {
+  // Next.js replaces the optional add-ons of ws with empty modules, which ws then calls.
+  const { env } = globalThis.process;
+  const switches = ["WS_NO_BUFFER_UTIL", "WS_NO_UTF_8_VALIDATE"].filter((name) => env[name] === undefined);
+  for (const name of switches) env[name] = "1";
+  try {
+    const { WebSocket: Socket } = await import("ws");
+    return (url, token) => {
+      return new Socket(url, token ? { headers: { Authorization: `Bearer ${token}` } } : {}) as unknown as WebSocket;
+    };
+  } finally {
+    for (const name of switches) delete env[name];
+  }
 }
 
 /** Does not wait for the node's close frame, because a frozen node would then keep the process alive. */
