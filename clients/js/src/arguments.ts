@@ -3,6 +3,8 @@
 import { isBytes } from "@noble/ciphers/utils.js";
 import { WaystationError } from "./errors.js";
 
+export const SECRET_PREFIX = "waystation-secret-";
+
 export function invalid(detail: string): WaystationError {
   return new WaystationError("invalid_argument", detail);
 }
@@ -11,6 +13,7 @@ export function invalid(detail: string): WaystationError {
 export function parseKey(input: unknown, name: string): string {
   if (typeof input !== "string") throw invalid(`${name} must be a string of 64 hex digits, but is ${typeof input}`);
   const digits = input.replace(/\s/g, "").toLowerCase();
+  if (digits.includes(SECRET_PREFIX)) throw invalid(`${name} is a secret, which must not be given to anybody`);
   if (digits.length !== 64) throw invalid(`${name} must have 64 hex digits, but has ${digits.length} characters`);
   if (/[^0-9a-f]/.test(digits)) throw invalid(`${name} has characters that are not hex digits`);
   return digits;

@@ -3,9 +3,10 @@
 import { hsalsa, xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
 import { bytesToHex, concatBytes, hexToBytes, isBytes, randomBytes, u32 } from "@noble/ciphers/utils.js";
 import { ed25519, x25519 } from "@noble/curves/ed25519.js";
-import { invalid, parseKey } from "./arguments.js";
+import { invalid, parseKey, SECRET_PREFIX } from "./arguments.js";
 import { Lru } from "./lru.js";
 import { checkPlatform } from "./platform.js";
+import { decodeSecret, encodeSecret } from "./secret.js";
 
 const NONCE_BYTES = 24;
 const TAG_BYTES = 16;
@@ -31,13 +32,24 @@ export class Identity {
     return new Identity(ed25519.utils.randomSecretKey());
   }
 
-  /** Takes the `secret` of an identity, or any Ed25519 seed of 32 bytes. */
+  /** Takes only the result of `exportSecret`, so an id cannot become a key by mistake. */
+  static importSecret(secret: string): Identity {
+    return new Identity(decodeSecret(secret));
+  }
+
+  /** Also takes any Ed25519 seed, as 32 bytes or in hex. It cannot tell such a seed from an id. */
   static fromSecret(secret: string | Uint8Array): Identity {
+    if (String(secret).toLowerCase().includes(SECRET_PREFIX)) return Identity.importSecret(String(secret));
     const digits = parseKey(isBytes(secret) ? bytesToHex(secret) : secret, "the secret");
     return new Identity(hexToBytes(digits));
   }
 
-  /** The private key in 64 hex digits. Save it to keep the mailbox. */
+  /** Returns the private key with a prefix and a checksum. Save it to keep the mailbox. */
+  exportSecret(): string {
+    return encodeSecret(this.#seed);
+  }
+
+  /** The bare seed in 64 hex digits, as other libraries take it. */
   get secret(): string {
     return bytesToHex(this.#seed);
   }
@@ -107,5 +119,5 @@ export function parseIdentity(input: unknown): Identity {
   checkPlatform();
   if (input instanceof Identity && !Identity.isProxy(input)) return input;
   if (input instanceof Identity) throw invalid("the identity is wrapped in a Proxy; keep it out of reactive state");
-  throw invalid("the identity must come from Identity.generate() or Identity.fromSecret()");
+  throw invalid("the identity must come from Identity.generate() or Identity.importSecret()");
 }

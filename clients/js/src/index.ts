@@ -1,6 +1,7 @@
 export { connect, type Client } from "./client.js";
 export { WaystationError, type Reason } from "./errors.js";
 export { fetchWaiting } from "./fetch-waiting.js";
+export { fingerprint } from "./fingerprint.js";
 export { Identity } from "./identity.js";
 export { seal } from "./seal.js";
 export { indexedDbStore } from "./stores/indexed-db.js";

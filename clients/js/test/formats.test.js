@@ -4,7 +4,7 @@ import { test } from "node:test";
 import { inspect } from "node:util";
 import fc from "fast-check";
 import sodium from "libsodium-wrappers";
-import { Identity, seal } from "waystation-client";
+import { fingerprint, Identity, seal } from "waystation-client";
 import { parseKey, parseUrl } from "../dist/arguments.js";
 import { openChunk, sealChunk } from "../dist/blob.js";
 import { decodeFrame, encodeFrame } from "../dist/frame.js";
@@ -19,6 +19,29 @@ test("an identity has the key of the relay's manual, and does not show its secre
   assert.equal(alice.id, "ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c");
   assert.equal(Identity.fromSecret(alice.secret).id, alice.id);
   assert.ok(!(JSON.stringify(alice) + inspect(alice)).includes(alice.secret));
+});
+
+test("an exported secret is taken as people save it, but not with a typing error, nor in place of an id", () => {
+  const secret = alice.exportSecret();
+  for (const text of [secret, `\ufeff"${secret.toUpperCase()}"\r\n`]) {
+    assert.deepEqual([Identity.importSecret(text).id, Identity.fromSecret(text).id], [alice.id, alice.id]);
+  }
+  for (const [index, character] of [...secret].entries()) {
+    for (const wrong of [secret.slice(0, index), [...secret].with(index, character === "1" ? "2" : "1").join("")]) {
+      assert.throws(() => Identity.importSecret(wrong), { reason: "invalid_argument" });
+    }
+  }
+  assert.throws(() => Identity.importSecret(alice.id), /is this an id/);
+  assert.throws(() => seal(bob, secret, "hi"), /is a secret/);
+});
+
+test("both users see the same fingerprint, which another device changes", () => {
+  const laptop = Identity.generate().id;
+  const expected = "43313 00542 44671 83107 14688 12376 78182 58093 23607 39545 47260 92441";
+  assert.equal(fingerprint(alice.id, bob.id), expected);
+  assert.equal(fingerprint([alice.id, laptop], bob.id), fingerprint([bob.id], [laptop.toUpperCase(), alice.id]));
+  assert.notEqual(fingerprint([alice.id, laptop], bob.id), fingerprint(alice.id, bob.id));
+  assert.throws(() => fingerprint([], bob.id), { reason: "invalid_argument" });
 });
 
 test("libsodium reads and writes blobs by the README's tables", async () => {
