@@ -76,6 +76,10 @@ export class Client {
     this.#push = new Push(records, this.#closed.signal, this.#report);
     this.#turn = new Turn(tokens, timeoutMs, this.#closed.signal);
     this.#dialer = new Dialer(urls, identity, tokens, clock, timeoutMs, {
+      preferences: () => ({
+        suppress_presence: options.suppressPresence !== false,
+        send_only: !this.#inbox,
+      }),
       connected: (connection, limits) => this.#connected(connection, limits),
       delivered: (delivery) => this.#inbox?.receive(delivery),
       caughtUp: (backlog) => void this.#backlogEnded(backlog),

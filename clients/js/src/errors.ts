@@ -25,7 +25,7 @@ const EXPLANATIONS = {
   mailbox_full: "The recipient's mailbox is full",
   sender_share: "This sender's share of the recipient's mailbox is full",
   blocked: "The relay's operator has blocked this client",
-  clock_skew: "This device's clock differs from the relay's",
+  clock_skew: "This device's clock differs from the relay's; if this persists, set the clock or upgrade the node",
   invalid_proof: "The relay does not accept the proof of the key",
   not_owner: "Another key owns this mailbox",
   noise_required: "The relay requires Noise, which this library does not speak",

@@ -31,6 +31,8 @@ export interface Options {
   maxOutboxBytes?: number;
   /** The limit for messages that are not handled yet. The default is 256 MB. */
   maxInboxBytes?: number;
+  /** With `false`, the relay tells senders of any kind when this client fetches their messages. */
+  suppressPresence?: boolean;
   /** Replaces the platform's WebSocket. The token then travels in the URL. */
   WebSocket?: SocketClass;
 }

@@ -33,7 +33,7 @@ test("a device whose clock is a day ahead is admitted, and keeps its token for a
   await alice.caughtUp();
   proxy.cut();
   await alice.send(alice.id, "hi");
-  assert.deepEqual([alice.reconnects, token.mock.callCount()], [["clock_skew", "disconnected"], 1]);
+  assert.deepEqual([alice.reconnects, token.mock.callCount()], [["disconnected"], 1]);
 });
 
 test("a fixed token that is refused closes the client with the reason, and is not shown", async (t) => {

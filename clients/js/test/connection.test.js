@@ -69,12 +69,12 @@ test("a client moves on from a full node", async (t) => {
   assert.deepEqual(alice.reconnects, ["node_full"]);
 });
 
-test("a wrong clock is corrected", async (t) => {
+test("a wrong clock does not matter", async (t) => {
   const node = await startNode(t);
   t.mock.timers.enable({ apis: ["Date"], now: Date.now() - DAY_MS });
   const alice = startUser(t, node);
   await alice.send(alice.id, "hi");
-  assert.deepEqual([await alice.texts(1), alice.reconnects], [["hi"], ["clock_skew"]]);
+  assert.deepEqual([await alice.texts(1), alice.reconnects], [["hi"], []]);
 });
 
 test("a client that every node refuses for good closes, and rejects its sends", async (t) => {

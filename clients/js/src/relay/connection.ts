@@ -40,12 +40,13 @@ export class Connection {
   #timer: Timer;
   #idleMs = 0;
   #nextId = 0;
+  #hasResponded = false;
   #hasCarriedChunk = false;
 
   constructor(
     readonly url: string,
     socket: WebSocket,
-    handshake: () => object,
+    private readonly handshake: (challenge?: string) => object,
     private readonly watchdog: Watchdog,
     private readonly events: ConnectionEvents,
   ) {
@@ -149,6 +150,10 @@ export class Connection {
 
   #finishHandshake(frame: Incoming): void {
     if (frame.type === "refusal") return this.end(relayError(frame.reason), frame.serverTimeMs);
+    if (frame.type === "challenge" && !this.#hasResponded) {
+      this.#hasResponded = true;
+      this.#send(this.#newId(), this.handshake(frame.challenge));
+    }
     if (frame.type !== "handshake") return;
     if (!frame.hasFeatures) return this.end(new WaystationError("outdated_node", this.url));
     this.#phase = "backlog";

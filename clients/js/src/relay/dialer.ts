@@ -8,7 +8,7 @@ import type { Identity } from "../identity.js";
 import { backoff, type Timer } from "../time.js";
 import type { RelayClock } from "./clock.js";
 import { Connection, type ConnectionEvents } from "./connection.js";
-import { handshake } from "./protocol.js";
+import { firstHandshake, type Preferences, response } from "./handshake.js";
 import type { OpenSocket } from "./socket.js";
 import { Watchdog } from "./watchdog.js";
 
@@ -22,6 +22,7 @@ const AT_ONCE: Reason[] = [...SAME_NODE, "draining"];
 const PERMANENT: Reason[] = ["invalid_argument", "invalid_proof", "not_owner", "noise_required"];
 
 export interface DialerEvents extends Omit<ConnectionEvents, "ended"> {
+  preferences(): Preferences;
   disconnected(error: WaystationError, nextUrl: string): void;
   /** Every node has refused this client for good. */
   gaveUp(error: WaystationError): void;
@@ -83,7 +84,10 @@ export class Dialer {
 
   #open(token: Token | undefined): void {
     if (this.#isStopped) return;
-    const prove = (): object => handshake(this.identity, this.clock.now());
+    const prove = (challenge?: string): object => {
+      if (challenge) return response(this.identity, challenge, this.events.preferences());
+      return firstHandshake(this.identity, this.clock.now(), this.events.preferences());
+    };
     const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
     this.#watchdogs.set(this.url, watchdog);
     try {

@@ -1,12 +1,10 @@
 /** The mailbox protocol with the extensions `answers` and `raw`. Nothing that a node sends is trusted to be valid. */
 
-import { bytesToHex, concatBytes, createView, randomBytes } from "@noble/ciphers/utils.js";
 import { BLOB_OVERHEAD, MAX_CHUNK_BYTES } from "../blob.js";
 import { decodeFrame, encodeFrame } from "../frame.js";
-import type { Identity } from "../identity.js";
 import { count, members, text } from "../json.js";
 
-const FEATURES = ["answers", "raw"];
+export const FEATURES = ["answers", "raw"];
 const LONGEST_RETRY_AFTER_MS = 300_000;
 
 /** A chunk counts against quotas with this many bytes beyond its data. The relay adds 512 to each blob. */
@@ -53,28 +51,12 @@ export type Incoming =
   | Answer
   | Delivery
   | { type: "handshake"; hasFeatures: boolean; limits: Limits; offer: Offer }
+  | { type: "challenge"; challenge: string }
   | { type: "caughtUp"; complete: boolean; reason: string }
   | { type: "other" };
 
 export function encodeRequest(id: string, payload: object, data?: Uint8Array): Uint8Array {
   return encodeFrame({ version: 1, message_id: id, timestamp: Math.floor(Date.now() / 1000), payload }, data);
-}
-
-/** Returns the payload that proves the key. `nowMs` is the time by the relay's clock. */
-export function handshake(identity: Identity, nowMs: number): object {
-  const nonce = randomBytes(32);
-  const timestamp = Math.floor(nowMs / 1000);
-  const signed = concatBytes(nonce, new Uint8Array(8));
-  createView(signed).setBigUint64(nonce.length, BigInt(timestamp));
-  return {
-    type: "Handshake",
-    features: FEATURES,
-    client_id: identity.id,
-    identity_public_key: identity.id,
-    nonce: bytesToHex(nonce),
-    timestamp,
-    signature: bytesToHex(identity.sign(signed)),
-  };
 }
 
 /** Throws if the bytes are not a frame. Receipts and unknown types are "other". */
@@ -85,6 +67,10 @@ export function parseIncoming(frame: Uint8Array): Incoming {
   switch (payload.type) {
     case "HandshakeAck":
       return parseHandshake(payload);
+    case "Challenge":
+      // With a shorter challenge, the response could be as long as a nonce and a time.
+      if (!/^[0-9a-f]{64}$/.test(text(payload.challenge))) throw new Error("the challenge is not 64 hex digits");
+      return { type: "challenge", challenge: text(payload.challenge) };
     case "EncryptedUpdate":
       return { type: "delivery", id, claimedSender: text(payload.sender_id), data };
     case "Acknowledgment":

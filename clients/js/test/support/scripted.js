@@ -10,7 +10,7 @@ export async function startScripted(t, onFrame) {
   server.on("connection", (socket) => {
     socket.on("message", (frame) => {
       const { message_id: id, payload } = decodeFrame(frame).header;
-      onFrame({ id, type: payload.type, socket, reply: (answer) => socket.send(encodeRequest(id, answer)) });
+      onFrame({ id, type: payload.type, payload, socket, reply: (answer) => socket.send(encodeRequest(id, answer)) });
     });
   });
   await once(server, "listening");

@@ -3,7 +3,8 @@ import { on, once } from "node:events";
 import { connect, Identity } from "waystation-client";
 import WebSocket from "ws";
 import { sealChunk } from "../../dist/blob.js";
-import { encodeRequest, handshake, parseIncoming } from "../../dist/relay/protocol.js";
+import { firstHandshake, response } from "../../dist/relay/handshake.js";
+import { encodeRequest, parseIncoming } from "../../dist/relay/protocol.js";
 import { until } from "./until.js";
 
 /** Connects a client to one or more nodes, and records its messages, and the reasons of errors and reconnects. */
@@ -27,10 +28,11 @@ export function startUser(t, nodes, { identity = Identity.generate(), ...options
 export async function countBlobs(node, identity) {
   const socket = new WebSocket(node.url);
   await once(socket, "open");
-  socket.send(encodeRequest("count", handshake(identity, Date.now())));
+  socket.send(encodeRequest("count", firstHandshake(identity, Date.now())));
   let count = 0;
   for await (const [frame] of on(socket, "message")) {
-    const { type } = parseIncoming(frame);
+    const { type, challenge } = parseIncoming(frame);
+    if (challenge) socket.send(encodeRequest("count", response(identity, challenge)));
     if (type === "caughtUp") break;
     if (type === "delivery") count++;
   }

@@ -1,0 +1,39 @@
+/**
+ * Proves the key, without signing anything that a server could keep for later.
+ *
+ * The nonce of the first handshake asks for a challenge, so a node that knows challenges never accepts it as a proof.
+ * Older nodes do, within a minute of its time, which therefore must not lie in the future.
+ */
+
+import { bytesToHex, concatBytes, createView, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
+import type { Identity } from "../identity.js";
+import { FEATURES } from "./protocol.js";
+
+/** The client's wishes for a session. */
+export interface Preferences {
+  suppress_presence: boolean;
+  send_only: boolean;
+  /** The ids of blobs that need not be delivered again. */
+  held?: string[];
+}
+
+/** `relayTimeMs` is only a server's word, so it can set the device's clock back, but not forward. */
+export function firstHandshake(identity: Identity, relayTimeMs: number, preferences: Preferences): object {
+  const nonce = randomBytes(32);
+  nonce.set(new TextEncoder().encode("challenge"));
+  const timestamp = Math.floor(Math.min(relayTimeMs, Date.now()) / 1000);
+  const signed = concatBytes(nonce, new Uint8Array(8));
+  createView(signed).setBigUint64(nonce.length, BigInt(timestamp));
+  const proof = { identity_public_key: identity.id, nonce: bytesToHex(nonce), timestamp };
+  return { ...handshake(identity, signed, { ...preferences, held: undefined }), ...proof };
+}
+
+export function response(identity: Identity, challenge: string, preferences: Preferences): object {
+  const signed = concatBytes(new TextEncoder().encode("waystation mailbox challenge"), hexToBytes(challenge));
+  return handshake(identity, signed, preferences);
+}
+
+function handshake(identity: Identity, signed: Uint8Array, preferences: Preferences): object {
+  const signature = bytesToHex(identity.sign(signed));
+  return { type: "Handshake", features: FEATURES, client_id: identity.id, signature, ...preferences };
+}
