@@ -72,13 +72,15 @@ export class Client {
     this.#options = options;
     this.#scheduler = new Scheduler(identity);
     this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report);
-    if (options.onMessage) this.#inbox = new Inbox({ ...options, maxInboxBytes }, records, this.#report);
+    const replies = { areBlocked: () => this.#scheduler.isBlocked };
+    if (options.onMessage) this.#inbox = new Inbox({ ...options, maxInboxBytes }, records, replies, this.#report);
     this.#push = new Push(records, this.#closed.signal, this.#report);
     this.#turn = new Turn(tokens, timeoutMs, this.#closed.signal);
     this.#dialer = new Dialer(urls, identity, tokens, clock, timeoutMs, {
       preferences: () => ({
         suppress_presence: options.suppressPresence !== false,
         send_only: !this.#inbox,
+        held: this.#inbox?.listHeld(),
       }),
       connected: (connection, limits) => this.#connected(connection, limits),
       delivered: (delivery) => this.#inbox?.receive(delivery),

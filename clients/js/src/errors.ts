@@ -12,6 +12,7 @@ const EXPLANATIONS = {
   unreadable: "A blob could not be opened and is dropped; set onUnreadable to receive such blobs",
   incomplete: "The rest of a file has not arrived, so its chunks are dropped",
   files_stalled: "Partial files fill the mailbox; give this client a persistent store, so that it can make room",
+  replies_stalled: "Messages fill the mailbox while a send waits; use a persistent store, or do not await replies",
   inbox_full: "The inbox is full, so messages wait at the relay; handle them faster, or raise maxInboxBytes",
   disconnected: "There is no connection to the relay",
   unresponsive: "The node does not answer",

@@ -8,6 +8,8 @@ export interface Piece {
   blobId: string;
   chunk: ReceivedChunk;
   receivedAt: number;
+  /** Orders the pieces of one millisecond. */
+  arrival: number;
   /** Whether the client has taken the chunk over from the relay; see spool.ts. */
   isSpooled: boolean;
 }
@@ -17,6 +19,8 @@ export class Assembly {
   readonly pieces = new Map<string, Piece>();
   status: "partial" | "complete" | "dropped" = "partial";
   lastReceivedAt = 0;
+  /** When the store was last searched for chunks that another tab has spooled. */
+  searchedAt = 0;
   #covered: Ranges = [];
 
   constructor(readonly first: ReceivedChunk) {}

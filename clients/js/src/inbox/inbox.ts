@@ -12,13 +12,17 @@ import type { CaughtUp, Message, Options, Unreadable } from "../types.js";
 import { Assembly, type Piece } from "./assembly.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Handled } from "./handled.js";
-import { Spool } from "./spool.js";
+import { fillsShare, Spool } from "./spool.js";
 
 /** Each blob counts this much beyond its contents, which also bounds their number. */
 const ENTRY_BYTES = 1024;
 /** Spooled chunks leave a quarter of the inbox to the blobs that are still in the mailbox. */
 const SPOOL_SHARE = 0.75;
 const PARTIAL_FILE_TTL_MS = 7 * DAY_MS;
+/** The relay takes a list of 256 held blobs. Small ones are not worth a place in it. */
+const MAX_HELD = 256;
+const MIN_HELD_BYTES = 16 * 1024;
+const STALLED_MS = 2000;
 const SWEEP_MS = 1000;
 const LONGEST_BACKOFF_MS = 60_000;
 const UNREADABLE_QUEUE = "unreadable";
@@ -33,6 +37,12 @@ interface Session {
   hasSkipped?: boolean;
 }
 
+/** The inbox's view of the outbox. */
+export interface Replies {
+  /** Whether a send waits for room in a mailbox. */
+  areBlocked(): boolean;
+}
+
 export class Inbox {
   readonly #assemblies = new Map<string, Assembly>();
   readonly #unreadable = new Set<string>();
@@ -41,12 +51,16 @@ export class Inbox {
   readonly #dispatcher: Dispatcher;
   #session?: Session;
   #timer?: Timer;
+  /** The blobs that the last handshake has listed as held. */
+  #listed: string[] = [];
+  #arrivals = 0;
   #bytes = 0;
   #isStopped = false;
 
   constructor(
     private readonly options: Options & { maxInboxBytes: number },
     private readonly records: Records,
+    private readonly replies: Replies,
     private readonly report: Report,
   ) {
     this.#handled = new Handled(records, report);
@@ -59,8 +73,17 @@ export class Inbox {
     await this.#restoreSpool();
   }
 
+  /** Returns the blobs that the next connection need not deliver again. */
+  listHeld(): string[] {
+    this.#listed = this.#held().slice(0, MAX_HELD);
+    return this.#listed;
+  }
+
   resume(connection: Connection, limits: Limits): void {
     this.#session = { connection, limits };
+    // These were handled or spooled during the handshake, and will not come again to be acknowledged.
+    const held = new Set(this.#held());
+    for (const blobId of this.#listed) if (!held.has(blobId)) this.#acknowledge(blobId);
   }
 
   pause(): void {
@@ -69,10 +92,10 @@ export class Inbox {
   }
 
   /** Waits for the handlers that run, and starts no others. */
-  stop(): Promise<void> {
+  async stop(): Promise<void> {
     this.#isStopped = true;
     clearTimeout(this.#timer);
-    return this.#dispatcher.stop();
+    await Promise.all([this.#dispatcher.stop(), this.#spool.settled()]);
   }
 
   receive(delivery: Delivery): void {
@@ -88,7 +111,10 @@ export class Inbox {
     if (known?.isSpooled || this.#handled.has(chunk)) {
       this.#acknowledge(delivery.id);
     } else if (!known && this.#admits(session, chunk.data.length, chunk.total)) {
-      this.#add({ blobId: delivery.id, chunk, receivedAt: Date.now(), isSpooled: false });
+      const piece = { blobId: delivery.id, chunk, receivedAt: Date.now(), arrival: this.#arrivals++, isSpooled: false };
+      const file = this.#add(piece);
+      // If this fails, the sweep tries again and reports why.
+      if (this.records.isPersistent && file.status === "partial") this.#spool.save(file, [piece]).catch(() => {});
     }
   }
 
@@ -109,10 +135,23 @@ export class Inbox {
     return session?.hasSkipped || session?.missedBytes !== undefined ? "inbox_full" : undefined;
   }
 
-  async #restoreSpool(): Promise<void> {
-    for (const piece of await this.#spool.restore()) {
-      if (this.#handled.has(piece.chunk)) await this.#spool.delete(piece);
-      else this.#add(piece);
+  #held(): string[] {
+    const pieces = [...this.#assemblies.values()].flatMap((assembly) => [...assembly.pieces.values()]);
+    const large = pieces.filter(({ isSpooled, chunk }) => !isSpooled && chunk.data.length >= MIN_HELD_BYTES);
+    return large.map(({ blobId }) => blobId);
+  }
+
+  async #restoreSpool(of?: ReceivedChunk): Promise<void> {
+    for (const piece of await this.#spool.restore(of)) {
+      const known = this.#assemblies.get(keyOf(piece.chunk))?.pieces.get(piece.blobId);
+      if (this.#handled.has(piece.chunk)) {
+        await this.#spool.delete(piece);
+      } else if (!known) {
+        this.#add(piece);
+      } else if (!known.isSpooled) {
+        known.isSpooled = true;
+        this.#acknowledge(piece.blobId);
+      }
     }
   }
 
@@ -133,14 +172,14 @@ export class Inbox {
     return this.#bytes + bytes + ENTRY_BYTES <= this.options.maxInboxBytes;
   }
 
-  #add(piece: Piece): void {
+  #add(piece: Piece): Assembly {
     const assembly = this.#assemblies.get(keyOf(piece.chunk)) ?? new Assembly(piece.chunk);
-    if (assembly.pieces.has(piece.blobId)) return;
     this.#assemblies.set(keyOf(piece.chunk), assembly);
     this.#bytes += piece.chunk.data.length + ENTRY_BYTES;
     const before = assembly.status;
     assembly.add(piece);
     if (assembly.status !== before) this.#dispatch(assembly);
+    return assembly;
   }
 
   #dispatch(assembly: Assembly): void {
@@ -227,6 +266,7 @@ export class Inbox {
     }
     const mayExpire = this.records.isPersistent && session.backlog?.complete;
     for (const file of this.#partialFiles()) {
+      await this.#searchSpool(file);
       await this.#handled.refresh(file.first);
       const isHandled = this.#handled.has(file.first);
       const isExpired = mayExpire && Date.now() - file.lastReceivedAt > PARTIAL_FILE_TTL_MS;
@@ -235,7 +275,26 @@ export class Inbox {
       file.status = "dropped";
       await this.#release(file);
     }
-    await this.#spool.relieve(this.#partialFiles(), session.limits);
+    await this.#relieve(this.#partialFiles(), session, "files_stalled");
+    if (this.replies.areBlocked()) await this.#relieve([...this.#assemblies.values()], session, "replies_stalled");
+  }
+
+  /** Another tab may have spooled a chunk before it reached this one. The pauses between searches double. */
+  async #searchSpool(file: Assembly): Promise<void> {
+    const dueMs = Math.max(STALLED_MS, 2 * (file.searchedAt - file.lastReceivedAt));
+    if (!this.records.isShared || Date.now() - file.lastReceivedAt < dueMs) return;
+    file.searchedAt = Date.now();
+    await this.#restoreSpool(file.first);
+  }
+
+  /** Spools the messages that have stalled. Without a persistent store, it can only report a full mailbox. */
+  async #relieve(messages: Assembly[], { limits }: Session, reason: Reason): Promise<void> {
+    const stalled = messages.filter(({ lastReceivedAt }) => Date.now() - lastReceivedAt >= STALLED_MS);
+    if (this.records.isPersistent) {
+      for (const message of stalled) if (!this.#isStopped) await this.#spool.save(message);
+    } else if (stalled[0] && fillsShare(messages, limits)) {
+      throw new WaystationError(reason, `one is from ${stalled[0].first.from}`);
+    }
   }
 
   #partialFiles(): Assembly[] {

@@ -1,9 +1,9 @@
 /**
- * Takes the chunks of stalled files over from the relay.
+ * Takes blobs over from the relay before their message is handled, by moving them into a persistent store.
  *
- * Chunks normally stay in the mailbox until their file is handled. But partial files can fill it so that none of them
- * can finish, and a dead sender looks like a slow one. Dropping chunks could lose a file, so they move to the store.
- * Without a persistent store they stay at the relay, and the stall is reported.
+ * The chunks of a file move as they arrive, so that a download survives its client, and partial files cannot fill the
+ * mailbox. Whole messages move while their handler may be waiting for room in another mailbox, whose owner may in turn
+ * be waiting for room in this one.
  */
 
 import type { ReceivedChunk } from "../blob.js";
@@ -15,68 +15,84 @@ import type { Assembly, Piece } from "./assembly.js";
 
 const PREFIX = "spool.";
 const MAX_CHUNKS = 5000;
-const STALLED_MS = 2000;
-/** After this time a file is spooled even if the mailbox has room, or each connection would download it again. */
-const ABANDONED_MS = 300_000;
 
-type Header = Omit<ReceivedChunk, "data"> & Pick<Piece, "blobId" | "receivedAt">;
+type Header = Omit<ReceivedChunk, "data"> & Pick<Piece, "blobId" | "receivedAt" | "arrival">;
 
 export class Spool {
+  readonly #keys = new Set<string>();
+  #bytes = 0;
+  #last: Promise<unknown> = Promise.resolve();
+
   constructor(
     private readonly records: Records,
     private readonly maxBytes: number,
     private readonly acknowledge: (blobId: string) => void,
   ) {}
 
-  async restore(): Promise<Piece[]> {
-    const saved = await this.records.list<Header>(PREFIX);
-    return saved.map(({ header: { blobId, receivedAt, ...chunk }, data }) => {
-      return { blobId, receivedAt, chunk: { ...chunk, data }, isSpooled: true };
+  /** Returns the pieces of all messages, or of one, in the order of their arrival. */
+  async restore(of?: ReceivedChunk): Promise<Piece[]> {
+    const saved = await this.records.list<Header>(of ? prefixOf(of) : PREFIX);
+    const pieces = saved.map(({ header: { blobId, receivedAt, arrival = 0, ...chunk }, data }) => {
+      return { blobId, receivedAt, arrival, chunk: { ...chunk, data }, isSpooled: true };
     });
+    for (const piece of pieces) this.#count(piece);
+    return pieces.sort((a, b) => a.receivedAt - b.receivedAt || a.arrival - b.arrival);
   }
 
-  /** Spools as few of the partial files as needed, beginning with the one that has stalled longest. */
-  async relieve(files: Assembly[], limits: Limits): Promise<void> {
-    const pieces = files.flatMap((file) => [...file.pieces.values()]);
-    const atRelay = pieces.filter((piece) => !piece.isSpooled);
-    const allBytes = quotaBytes(pieces);
-    let bytes = quotaBytes(atRelay);
-    let blobs = atRelay.length;
-    for (const file of files.sort((a, b) => a.lastReceivedAt - b.lastReceivedAt)) {
-      const quietMs = Date.now() - file.lastReceivedAt;
-      // Senders behind one address have one share together, so the share counts, and not the whole mailbox.
-      const isCrowded = blobs >= limits.shareBlobs || bytes + limits.chunkBytes + QUOTA_OVERHEAD > limits.shareBytes;
-      const isDue = isCrowded ? quietMs >= STALLED_MS : this.records.isPersistent && quietMs >= ABANDONED_MS;
-      if (!isDue) return;
-      if (!this.records.isPersistent) throw new WaystationError("files_stalled", `one is from ${file.first.from}`);
-      const moving = [...file.pieces.values()].filter((piece) => !piece.isSpooled);
-      bytes -= quotaBytes(moving);
-      blobs -= moving.length;
-      if (allBytes - bytes > this.maxBytes || pieces.length - blobs > MAX_CHUNKS) {
-        throw new WaystationError("inbox_full", "too many files are incomplete");
+  /** Saves and acknowledges the pieces of a message, one write at a time. It skips a file that has become whole. */
+  save(message: Assembly, pieces: Iterable<Piece> = message.pieces.values()): Promise<void> {
+    const { status } = message;
+    const saving = this.#last.then(async () => {
+      for (const piece of pieces) {
+        if (!piece.isSpooled && message.status === status) await this.#write(message, piece);
       }
-      for (const piece of moving) await this.#save(file, piece);
-    }
+    });
+    this.#last = Promise.allSettled([saving]);
+    return saving;
+  }
+
+  async settled(): Promise<void> {
+    await this.#last;
   }
 
   delete(piece: Piece): Promise<void> {
+    if (this.#keys.delete(keyOf(piece))) this.#bytes -= quotaBytes([piece]);
     return this.records.delete(keyOf(piece));
   }
 
-  async #save(file: Assembly, piece: Piece): Promise<void> {
-    if (file.status !== "partial") return;
+  async #write(message: Assembly, piece: Piece): Promise<void> {
+    if (this.#bytes + quotaBytes([piece]) > this.maxBytes || this.#keys.size >= MAX_CHUNKS) {
+      throw new WaystationError("inbox_full", "too many messages are incomplete or not handled");
+    }
     const { data, ...chunk } = piece.chunk;
-    const header: Header = { ...chunk, blobId: piece.blobId, receivedAt: piece.receivedAt };
+    const header: Header = { ...chunk, blobId: piece.blobId, receivedAt: piece.receivedAt, arrival: piece.arrival };
     await this.records.put(keyOf(piece), header, data);
-    // The file may have been handled and released during the write.
-    if (!file.pieces.has(piece.blobId)) return this.delete(piece);
+    // The message may have been handled and released during the write.
+    if (!message.pieces.has(piece.blobId)) return this.delete(piece);
+    this.#count(piece);
     piece.isSpooled = true;
     this.acknowledge(piece.blobId);
   }
+
+  #count(piece: Piece): void {
+    if (!this.#keys.has(keyOf(piece))) this.#bytes += quotaBytes([piece]);
+    this.#keys.add(keyOf(piece));
+  }
+}
+
+/** Senders behind one address have one share together, so the share counts, and not the whole mailbox. */
+export function fillsShare(messages: Assembly[], limits: Limits): boolean {
+  const pieces = messages.flatMap((message) => [...message.pieces.values()]);
+  const bytesWithNext = quotaBytes(pieces) + limits.chunkBytes + QUOTA_OVERHEAD;
+  return pieces.length >= limits.shareBlobs || bytesWithNext > limits.shareBytes;
+}
+
+function prefixOf(chunk: ReceivedChunk): string {
+  return `${PREFIX}${chunk.from}.${messageId(chunk)}-`;
 }
 
 function keyOf({ chunk }: Piece): string {
-  return `${PREFIX}${chunk.from}.${messageId(chunk)}-${chunk.offset}-${chunk.data.length}`;
+  return `${prefixOf(chunk)}${chunk.offset}-${chunk.data.length}`;
 }
 
 function quotaBytes(pieces: Piece[]): number {

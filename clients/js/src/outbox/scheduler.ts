@@ -46,6 +46,10 @@ export class Scheduler {
     return this.#session?.limits;
   }
 
+  get isBlocked(): boolean {
+    return [...this.#queues.values()].some(({ refusals }) => refusals > 0);
+  }
+
   resume(connection: Connection, limits: Limits): void {
     this.#session = { connection, limits, pacer: new Pacer(limits.messagesPerMinute) };
     this.run();

@@ -4,7 +4,7 @@ import { setTimeout as pause } from "node:timers/promises";
 
 /**
  * Starts a TCP proxy to a node. Each direction, `up` to the node and `down`, counts its `bytes`, is slowed to
- * `bytesPerMs`, and loses everything while `drops` is set.
+ * `bytesPerMs`, and loses everything while `drops` is set. A connection breaks after `lifeBytes`.
  */
 export async function startProxy(t, node) {
   const sockets = new Set();
@@ -17,6 +17,7 @@ export async function startProxy(t, node) {
     from.on("close", () => to.destroy());
     from.on("data", async (data) => {
       direction.bytes += data.length;
+      if (from.bytesRead > direction.lifeBytes) return void from.destroy();
       from.pause();
       if (direction.bytesPerMs) await pause(data.length / direction.bytesPerMs);
       if (!direction.drops) to.write(data);
