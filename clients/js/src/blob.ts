@@ -1,18 +1,32 @@
 /**
- * The format of a blob, which the README specifies. Each blob is one chunk of a message and is authenticated by itself,
- * so a stranger cannot spoil a file by adding to it.
+ * The formats of a blob, which FORMATS.md specifies. Each blob is one chunk of a message and is authenticated by
+ * itself, so a stranger cannot spoil a file by adding to it.
+ *
+ * Format 1 has the data in its box. Format 2 has there the key and the hash of a body that recipients can share. They
+ * all learn the key, so it is the hash that keeps one of them from replacing the body for the others.
  */
 
-import { bytesToHex, concatBytes, createView, hexToBytes } from "@noble/ciphers/utils.js";
+import { xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
+import { bytesToHex, concatBytes, createView, equalBytes, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
+import { sha256 } from "@noble/hashes/sha2.js";
 import { BOX_OVERHEAD, type Identity } from "./identity.js";
 import type { Position } from "./numbering.js";
 
-const VERSION = 1;
 const BOX_AT = 33;
 /** Offsets in the plaintext, which begins with the ids of sender and recipient. */
 const AT = { stream: 64, sequence: 80, total: 88, offset: 92, data: 96 };
+/** In format 2 the kind precedes those ids, so that its box is never valid as one of format 1. */
+const KIND = { message: 0, receipt: 1 };
+const KEY_BYTES = 32;
+/** Each key encrypts a single body. */
+const BODY_NONCE = new Uint8Array(24);
+/** Text begins with no byte up to this one. */
+const LAST_RESERVED_VERSION = 8;
 
 export const BLOB_OVERHEAD = BOX_AT + BOX_OVERHEAD + AT.data;
+export const PREFIX_BYTES = BLOB_OVERHEAD + 1 + 2 * KEY_BYTES;
+/** A chunk is this much larger in format 2. The body has a tag of 16 bytes. */
+export const SHARING_OVERHEAD = PREFIX_BYTES + 16 - BLOB_OVERHEAD;
 export const MAX_MESSAGE_BYTES = 100_000_000;
 /** At this size, the 25 MB that a sender may store by default are 48 chunks: less than the default burst of 60. */
 export const MAX_CHUNK_BYTES = 512 * 1024;
@@ -22,6 +36,22 @@ export interface Chunk extends Position {
   total: number;
   offset: number;
   data: Uint8Array;
+  /** Marks a list of handled messages, which only format 2 can carry. */
+  isReceipt?: boolean;
+}
+
+/** The data of a chunk, encrypted once for all its recipients. */
+export interface Body {
+  ciphertext: Uint8Array;
+  keyAndHash: Uint8Array;
+}
+
+/** The error for a blob that may be readable after an upgrade. */
+export class LaterFormat extends Error {
+  /** `isProven` says that the sender's box has opened, so the blob is not just foreign data with such a first byte. */
+  constructor(readonly from: string, readonly isProven: boolean) {
+    super("it is not in a format that this version of the library knows");
+  }
 }
 
 export interface ReceivedChunk extends Chunk {
@@ -34,6 +64,61 @@ export function isWithdrawal(chunk: Chunk): boolean {
 }
 
 export function sealChunk(identity: Identity, to: string, chunk: Chunk): Uint8Array<ArrayBuffer> {
+  if (!chunk.isReceipt) return envelope(1, identity, to, encode(identity, to, chunk));
+  const body = sealBody(chunk.data);
+  return concatBytes(sealPrefix(identity, to, chunk, body), body.ciphertext);
+}
+
+export function sealBody(data: Uint8Array): Body {
+  const key = randomBytes(KEY_BYTES);
+  const ciphertext = xsalsa20poly1305(key, BODY_NONCE).encrypt(data);
+  return { ciphertext, keyAndHash: concatBytes(key, sha256(ciphertext)) };
+}
+
+/** Returns the bytes that precede the body in one recipient's blob. */
+export function sealPrefix(identity: Identity, to: string, chunk: Chunk, body: Body): Uint8Array {
+  const kind = Uint8Array.of(chunk.isReceipt ? KIND.receipt : KIND.message);
+  return envelope(2, identity, to, concatBytes(kind, encode(identity, to, { ...chunk, data: body.keyAndHash })));
+}
+
+/** Throws unless the blob is a valid chunk that its sender has sealed for this identity. */
+export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
+  const [version = 0] = blob;
+  const from = bytesToHex(blob.subarray(1, BOX_AT));
+  if (version === 1 && blob.length >= BLOB_OVERHEAD) {
+    return decode(identity, from, identity.unbox(from, blob.subarray(BOX_AT)));
+  }
+  if (version > 1 && blob.length >= BOX_AT + BOX_OVERHEAD) {
+    const prefix = tryUnbox(identity, from, blob.subarray(BOX_AT, PREFIX_BYTES));
+    if (version === 2 && prefix && prefix[0]! <= KIND.receipt) {
+      return openShared(identity, from, prefix, blob.subarray(PREFIX_BYTES));
+    }
+    const isProven = Boolean(prefix ?? tryUnbox(identity, from, blob.subarray(BOX_AT)));
+    if (isProven || (version > 2 && version <= LAST_RESERVED_VERSION)) throw new LaterFormat(from, isProven);
+  }
+  throw new Error("it is not in this library's format");
+}
+
+function openShared(identity: Identity, from: string, prefix: Uint8Array, body: Uint8Array): ReceivedChunk {
+  if (!equalBytes(sha256(body), prefix.subarray(-KEY_BYTES))) throw new Error("its body is not the sender's");
+  const data = xsalsa20poly1305(prefix.slice(-2 * KEY_BYTES, -KEY_BYTES), BODY_NONCE).decrypt(body);
+  const chunk = decode(identity, from, prefix.subarray(1), data);
+  return prefix[0] === KIND.receipt ? { ...chunk, isReceipt: true } : chunk;
+}
+
+function tryUnbox(identity: Identity, from: string, box: Uint8Array): Uint8Array | undefined {
+  try {
+    return identity.unbox(from, box);
+  } catch {
+    return undefined;
+  }
+}
+
+function envelope(version: number, identity: Identity, to: string, plaintext: Uint8Array): Uint8Array<ArrayBuffer> {
+  return concatBytes(Uint8Array.of(version), hexToBytes(identity.id), identity.box(to, plaintext));
+}
+
+function encode(identity: Identity, to: string, chunk: Chunk): Uint8Array {
   const plaintext = new Uint8Array(AT.data + chunk.data.length);
   const view = createView(plaintext);
   plaintext.set(hexToBytes(identity.id + to + chunk.stream));
@@ -41,14 +126,10 @@ export function sealChunk(identity: Identity, to: string, chunk: Chunk): Uint8Ar
   view.setUint32(AT.total, chunk.total);
   view.setUint32(AT.offset, chunk.offset);
   plaintext.set(chunk.data, AT.data);
-  return concatBytes(Uint8Array.of(VERSION), hexToBytes(identity.id), identity.box(to, plaintext));
+  return plaintext;
 }
 
-/** Throws unless the blob is a valid chunk that its sender has sealed for this identity. */
-export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
-  if (blob[0] !== VERSION || blob.length < BLOB_OVERHEAD) throw new Error("it is not in this library's format");
-  const from = bytesToHex(blob.subarray(1, BOX_AT));
-  const plaintext = identity.unbox(from, blob.subarray(BOX_AT));
+function decode(identity: Identity, from: string, plaintext: Uint8Array, body?: Uint8Array): ReceivedChunk {
   // Both directions have the same key, so without this check a blob could be reflected to its sender.
   if (bytesToHex(plaintext.subarray(0, AT.stream)) !== from + identity.id) {
     throw new Error("it was sealed with another sender or recipient");
@@ -57,7 +138,7 @@ export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
   const sequence = Number(view.getBigUint64(AT.sequence));
   const total = view.getUint32(AT.total);
   const offset = view.getUint32(AT.offset);
-  const data = plaintext.subarray(AT.data);
+  const data = body ?? plaintext.subarray(AT.data);
   if (!Number.isSafeInteger(sequence) || total > MAX_MESSAGE_BYTES || offset + data.length > total) {
     throw new Error("its sequence, total or offset is out of range");
   }

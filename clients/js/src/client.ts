@@ -5,7 +5,7 @@ import { Turn } from "./admission/turn.js";
 import { invalid, parsePositive, parseUrl } from "./arguments.js";
 import { asError, notify, type Report, WaystationError } from "./errors.js";
 import { parseIdentity } from "./identity.js";
-import { Inbox } from "./inbox/inbox.js";
+import { Inbox, type Replies } from "./inbox/inbox.js";
 import { Outbox } from "./outbox/outbox.js";
 import { Scheduler } from "./outbox/scheduler.js";
 import { Push } from "./push/push.js";
@@ -19,6 +19,7 @@ import { DAY_MS, deferred, type Deferred, within } from "./time.js";
 import type {
   CaughtUp,
   Contents,
+  CopyResult,
   Options,
   PendingSend,
   PushRegistration,
@@ -62,6 +63,7 @@ export class Client {
     const identity = parseIdentity(options.identity);
     const urls = [options.urls ?? []].flat().map(parseUrl);
     if (urls.length === 0) throw invalid("urls must list at least one node");
+    if (options.onReceipt && !options.onMessage) throw invalid("onReceipt needs onMessage, or nothing is fetched");
     const timeoutMs = Math.min(DAY_MS, parsePositive(options.answerTimeoutMs ?? ANSWER_TIMEOUT_MS, "answerTimeoutMs"));
     const maxOutboxBytes = parsePositive(options.maxOutboxBytes ?? MAX_BYTES, "maxOutboxBytes");
     const maxInboxBytes = parsePositive(options.maxInboxBytes ?? MAX_BYTES, "maxInboxBytes");
@@ -72,7 +74,10 @@ export class Client {
     this.#options = options;
     this.#scheduler = new Scheduler(identity);
     this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report);
-    const replies = { areBlocked: () => this.#scheduler.isBlocked };
+    const replies: Replies = {
+      areBlocked: () => this.#scheduler.isBlocked,
+      sendReceipt: (to, data) => this.#outbox.sendReceipt(to, data),
+    };
     if (options.onMessage) this.#inbox = new Inbox({ ...options, maxInboxBytes }, records, replies, this.#report);
     this.#push = new Push(records, this.#closed.signal, this.#report);
     this.#turn = new Turn(tokens, timeoutMs, this.#closed.signal);
@@ -113,6 +118,15 @@ export class Client {
   async send(to: string, contents: Contents, options: SendOptions = {}): Promise<Sent> {
     this.#checkOpen();
     return this.#outbox.send(to, contents, options);
+  }
+
+  /**
+   * Encrypts and uploads the contents once for all recipients. Resolves with a result for each, in their order, when
+   * every copy is stored, has failed, or waits for room in its mailbox.
+   */
+  async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions = {}): Promise<CopyResult[]> {
+    this.#checkOpen();
+    return this.#outbox.sendToMany(recipients, contents, options);
   }
 
   /** Resolves when the client is connected, and `onMessage` has had the messages that waited in the mailbox. */
@@ -216,7 +230,9 @@ export class Client {
   async #shutDown(error: WaystationError): Promise<void> {
     this.#setState({ status: "closed", reason: error.reason, error });
     this.#closed.abort(error);
-    await within(CLOSE_STEP_MS, Promise.all([this.#inbox?.stop(), this.#outbox.saved(), this.#push.settled()]));
+    // The last handlers may add receipts to the outbox.
+    const saved = Promise.resolve(this.#inbox?.stop()).then(() => this.#outbox.saved());
+    await within(CLOSE_STEP_MS, Promise.all([saved, this.#push.settled()]));
     this.#scheduler.pause();
     this.#push.pause(error);
     if (this.#connection) await within(CLOSE_STEP_MS, this.#connection.ping());

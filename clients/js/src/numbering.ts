@@ -7,6 +7,8 @@ import { bytesToHex, randomBytes } from "@noble/ciphers/utils.js";
 import { Lru } from "./lru.js";
 
 const MAX_STREAMS = 10_000;
+/** "rcpt" and four zeros. A request that is part of the stream's id needs no new format, so older readers ignore it. */
+const RECEIPT_MARK = "7263707400000000";
 
 export interface Position {
   stream: string;
@@ -17,13 +19,23 @@ export function messageId({ stream, sequence }: Position): string {
   return `${stream}-${sequence}`;
 }
 
+export function wantsReceipt({ stream }: Position): boolean {
+  return stream.startsWith(RECEIPT_MARK);
+}
+
 export class Numbering {
   readonly #next = new Lru<Position>(MAX_STREAMS);
 
+  constructor(private readonly asksForReceipts = false) {}
+
   next(to: string): Position {
     // A stream that begins at the time in microseconds sorts behind those of earlier runs.
-    const position = this.#next.get(to) ?? { stream: bytesToHex(randomBytes(16)), sequence: Date.now() * 1000 };
+    const position = this.#next.get(to) ?? { stream: this.#newStream(), sequence: Date.now() * 1000 };
     this.#next.set(to, { ...position, sequence: position.sequence + 1 });
     return position;
+  }
+
+  #newStream(): string {
+    return this.asksForReceipts ? RECEIPT_MARK + bytesToHex(randomBytes(8)) : bytesToHex(randomBytes(16));
   }
 }

@@ -19,6 +19,12 @@ export interface Options {
   onMessage?: (message: Message) => unknown;
   /** Handles blobs that cannot be opened, by the same rules. By default they are reported and dropped. */
   onUnreadable?: (blob: Unreadable) => unknown;
+  /** Asks recipients to confirm the messages that have no lifetime, and handles their receipts like messages. */
+  onReceipt?: (receipt: Receipt) => unknown;
+  /** Decides whether a sender who asks for it learns that its message was handled. By default nobody does. */
+  allowsReceipt?: (message: Message) => boolean | Promise<boolean>;
+  /** Has all blobs of a sender deleted as they arrive, including partial files and later formats. */
+  isBlocked?: (sender: string) => boolean;
   /** Gets each send that an earlier client left in the store. By default only failures are reported. */
   onRestored?: (send: PendingSend) => unknown;
   /** Gets each new state. By default the causes of reconnects are reported as errors. */
@@ -61,6 +67,13 @@ export interface Message {
   text(): string;
 }
 
+export interface Receipt {
+  /** The recipient whose `onMessage` has handled the message, as the encryption has proven. */
+  readonly from: string;
+  /** The id of the message, or of this recipient's copy. */
+  readonly id: string;
+}
+
 export interface Unreadable {
   /** The name that came with the blob. Anybody can claim any name. */
   readonly claimedSender: string;
@@ -75,6 +88,10 @@ export interface SendOptions {
   signal?: AbortSignal;
   /** By default a send waits for as long as it can still succeed. */
   timeoutMs?: number;
+  /** The message is dropped if it is not delivered within this time, which the relay rounds up to whole seconds. */
+  lifetimeMs?: number;
+  /** With `false`, the message causes no push. */
+  wake?: boolean;
   /** Is called with `sent: 0` once the message is in the client's store, and then after each chunk. */
   onProgress?: (progress: { sent: number; total: number }) => unknown;
   /** Is called when the relay refuses the message for now. By default a lack of room is reported as an error. */
@@ -85,6 +102,19 @@ export interface Sent {
   readonly id: string;
   /** The node that stored the message, or its last chunk. */
   readonly url: string;
+}
+
+/** The result of `sendToMany` for one recipient. */
+export interface CopyResult {
+  readonly to: string;
+  /** The id under which the recipient gets the message. It is missing if no copy was queued. */
+  readonly id?: string;
+  /** A copy that is `waiting` stays in the outbox until its mailbox has room. */
+  readonly status: "stored" | "waiting" | "failed";
+  /** The reason why the copy waits, or has failed. */
+  readonly error?: WaystationError;
+  /** Settles like `send`, and need not be awaited. */
+  readonly result: Promise<Sent>;
 }
 
 /** A snapshot of a message in the outbox. */
@@ -119,6 +149,8 @@ export interface Store {
   readonly isVolatile?: boolean;
   /** Returns the entries whose keys begin with `prefix`, in any order. */
   list(prefix: string): Promise<[key: string, value: Uint8Array][]>;
+  /** Like `list`, without the values. It makes the regular search of a shared store for stranded sends cheap. */
+  listKeys?(prefix: string): Promise<string[]>;
   /** Replaces the value atomically, and resolves when it is durable. */
   put(key: string, value: Uint8Array): Promise<void>;
   delete(key: string): Promise<void>;

@@ -161,7 +161,8 @@ test("a restored file does not count twice against a share that it almost fills"
   const options = { identity: Identity.generate(), store: memoryStore() };
   const first = startUser(t, proxy, options);
   const onProgress = ({ sent }) => {
-    if (sent < 2.5 * MB) return;
+    // Two more chunks are in flight, but not the last.
+    if (sent < 1.5 * MB) return;
     proxy.cut();
     first.close();
   };

@@ -1,19 +1,24 @@
 import assert from "node:assert/strict";
-import { randomBytes } from "node:crypto";
+import { createHash, randomBytes } from "node:crypto";
 import { test } from "node:test";
 import { inspect } from "node:util";
 import fc from "fast-check";
 import sodium from "libsodium-wrappers";
 import { fingerprint, Identity, seal } from "waystation-client";
 import { parseKey, parseUrl } from "../dist/arguments.js";
-import { openChunk, sealChunk } from "../dist/blob.js";
+import { openChunk, sealBody, sealChunk, sealPrefix } from "../dist/blob.js";
 import { decodeFrame, encodeFrame } from "../dist/frame.js";
 import { Assembly } from "../dist/inbox/assembly.js";
+import { parseReceipt, Receipts } from "../dist/inbox/receipts.js";
 import { parseIncoming } from "../dist/relay/protocol.js";
 
 const [alice, bob] = [Identity.fromSecret("07".repeat(32)), Identity.fromSecret(new Uint8Array(32).fill(8))];
 const hex = (bytes) => Buffer.from(bytes).toString("hex");
 const check = (...property) => fc.assert(fc.property(...property), { numRuns: 300, seed: 1 });
+
+function sealShared(chunk, body = sealBody(chunk.data)) {
+  return Uint8Array.of(...sealPrefix(alice, bob.id, chunk, body), ...body.ciphertext);
+}
 
 test("an identity has the key of the relay's manual, and does not show its secret", () => {
   assert.equal(alice.id, "ea4a6c63e29c520abef5507b132ec5f9954776aebebe7b92421eea691446d22c");
@@ -44,7 +49,7 @@ test("both users see the same fingerprint, which another device changes", () => 
   assert.throws(() => fingerprint([], bob.id), { reason: "invalid_argument" });
 });
 
-test("libsodium reads and writes blobs by the README's tables", async () => {
+test("libsodium reads and writes blobs by the tables of FORMATS.md", async () => {
   await sodium.ready;
   const own = sodium.crypto_sign_seed_keypair(sodium.from_hex(bob.secret));
   const keys = [
@@ -62,6 +67,39 @@ test("libsodium reads and writes blobs by the README's tables", async () => {
   const box = sodium.crypto_box_easy(sodium.from_hex(bob.id + alice.id + fields), nonce, ...keys);
   const reply = sodium.from_hex(`01${bob.id}${hex(nonce)}${hex(box)}`);
   assert.deepEqual(openChunk(alice, reply), { ...chunk, from: bob.id });
+
+  const shared = sealShared(chunk);
+  const prefix = sodium.crypto_box_open_easy(shared.subarray(57, 234), shared.subarray(33, 57), ...keys);
+  const [key, body, zeros] = [prefix.subarray(97, 129), shared.subarray(234), new Uint8Array(24)];
+  const hash = createHash("sha256").update(body).digest("hex");
+  assert.equal(hex(shared.subarray(0, 33)), `02${alice.id}`);
+  assert.equal(hex(prefix), `00${alice.id}${bob.id}${fields.slice(0, -4)}${hex(key)}${hash}`);
+  assert.deepEqual(sodium.crypto_secretbox_open_easy(body, zeros, key), chunk.data);
+});
+
+test("a member who has the key cannot replace a shared body, and the relay cannot change the blob", async () => {
+  await sodium.ready;
+  const chunk = { stream: "ab".repeat(16), sequence: 5, total: 900, offset: 0, data: Uint8Array.of(1, 2) };
+  const body = sealBody(chunk.data);
+  const blob = sealShared(chunk, body);
+  assert.deepEqual(openChunk(bob, blob), { ...chunk, from: alice.id });
+  const ciphertext = sodium.crypto_secretbox_easy("no", new Uint8Array(24), body.keyAndHash.subarray(0, 32));
+  assert.throws(() => openChunk(bob, sealShared(chunk, { ...body, ciphertext })), /not the sender's/);
+  assert.throws(() => openChunk(bob, blob.subarray(0, 234).with(0, 1)), /another sender or recipient/);
+  for (const [index, byte] of blob.entries()) {
+    assert.throws(() => openChunk(bob, blob.subarray(0, index)));
+    assert.throws(() => openChunk(bob, blob.with(index, byte ^ 1)));
+  }
+});
+
+test("a receipt lists at most 256 ids, and nothing else is read from one", () => {
+  const [ids, sent] = [Array.from({ length: 300 }, (_, number) => `${"ab".repeat(16)}-${number}`), []];
+  const receipts = new Receipts((_, data) => sent.push(parseReceipt(data)));
+  ids.forEach((id) => receipts.add(alice.id, id));
+  receipts.flush();
+  assert.deepEqual(sent, [ids.slice(0, 256), ids.slice(256)]);
+  assert.equal(parseReceipt(Buffer.from(ids.join(" "))).length, 256);
+  check(fc.uint8Array(), (data) => parseReceipt(data).length === 0);
 });
 
 test("a blob does not open with any bit changed, cut short, at a third party, or reflected", () => {
@@ -80,7 +118,7 @@ test("a chunk opens as it was sealed, exactly if its numbers are in range", () =
   const sequences = fc.oneof(fc.maxSafeNat(), fc.constant(2 ** 53));
   check(sequences, size, size, fc.uint8Array(), (sequence, total, offset, data) => {
     const chunk = { from: alice.id, stream: "00".repeat(16), sequence, total, offset, data };
-    const open = () => openChunk(bob, sealChunk(alice, bob.id, chunk));
+    const open = () => openChunk(bob, data.length % 2 ? sealShared(chunk) : sealChunk(alice, bob.id, chunk));
     if (sequence < 2 ** 53 && total <= 1e8 && offset + data.length <= total) assert.deepEqual(open(), chunk);
     else assert.throws(open, /out of range/);
   });

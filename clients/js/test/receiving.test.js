@@ -132,3 +132,20 @@ test("a cipher that throws rejects the send, or makes the message unreadable", a
   await untilEmpty(node, bob.identity);
   assert.deepEqual([bob.messages, bob.errors], [[], ["unreadable"]]);
 });
+
+test("a blob of a later format stays at the relay and holds up nothing, unless its sender is blocked", async (t) => {
+  const [node, identity, sender] = [await startNode(t), Identity.generate(), Identity.generate()];
+  for (const version of [3, 200, 1]) await node.post(identity.id, seal(sender, identity.id, "a").body.with(0, version));
+  await node.post(identity.id, new Uint8Array(200).fill(3));
+  await node.post(identity.id, "Plain text is no later format. ".repeat(9));
+  const visit = async (options) => {
+    const bob = startUser(t, node, { identity, ...options });
+    await bob.caughtUp();
+    await bob.close();
+    return [bob.messages.length, bob.errors, await countBlobs(node, identity)];
+  };
+  assert.deepEqual(await visit(), [1, ["later_format", "unreadable"], 3]);
+  assert.deepEqual(await visit({ onUnreadable() {} }), [0, ["later_format"], 2]);
+  await node.post(identity.id, seal(sender, identity.id, "b").body);
+  assert.deepEqual(await visit({ isBlocked: (id) => id === sender.id }), [0, [], 0]);
+});

@@ -1,17 +1,18 @@
 /** Turns blobs into messages, hands each to the application once, and acknowledges its blobs afterwards. */
 
-import { parseContents } from "../arguments.js";
-import { openChunk, type ReceivedChunk } from "../blob.js";
+import { LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
 import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
 import type { Connection } from "../relay/connection.js";
 import type { Delivery, Limits } from "../relay/protocol.js";
 import type { Records } from "../stores/records.js";
 import { backoff, DAY_MS, type Timer } from "../time.js";
-import type { CaughtUp, Message, Options, Unreadable } from "../types.js";
+import type { CaughtUp, Options } from "../types.js";
 import { Assembly, type Piece } from "./assembly.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Handled } from "./handled.js";
+import { Handlers } from "./handlers.js";
+import { Receipts } from "./receipts.js";
 import { fillsShare, Spool } from "./spool.js";
 
 /** Each blob counts this much beyond its contents, which also bounds their number. */
@@ -35,17 +36,23 @@ interface Session {
   missedBytes?: number;
   /** Whether a message was left at the relay because it is larger than the whole inbox. */
   hasSkipped?: boolean;
+  hasKept?: boolean;
 }
 
 /** The inbox's view of the outbox. */
 export interface Replies {
   /** Whether a send waits for room in a mailbox. */
   areBlocked(): boolean;
+  sendReceipt: (to: string, data: Uint8Array) => void;
 }
 
 export class Inbox {
   readonly #assemblies = new Map<string, Assembly>();
   readonly #unreadable = new Set<string>();
+  /** Blobs of a later format. */
+  readonly #kept = new Set<string>();
+  readonly #handlers: Handlers;
+  readonly #receipts: Receipts;
   readonly #handled: Handled;
   readonly #spool: Spool;
   readonly #dispatcher: Dispatcher;
@@ -63,6 +70,8 @@ export class Inbox {
     private readonly replies: Replies,
     private readonly report: Report,
   ) {
+    this.#receipts = new Receipts(replies.sendReceipt);
+    this.#handlers = new Handlers(options, this.#receipts, report);
     this.#handled = new Handled(records, report);
     this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, (blobId) => this.#acknowledge(blobId));
     this.#dispatcher = new Dispatcher(report);
@@ -96,6 +105,7 @@ export class Inbox {
     this.#isStopped = true;
     clearTimeout(this.#timer);
     await Promise.all([this.#dispatcher.stop(), this.#spool.settled()]);
+    this.#receipts.flush();
   }
 
   receive(delivery: Delivery): void {
@@ -105,10 +115,12 @@ export class Inbox {
     try {
       chunk = openChunk(this.options.identity, delivery.data);
     } catch (cause) {
-      return this.#receiveUnreadable(session, delivery, cause);
+      // An application with `onUnreadable` expects foreign data, which can begin with any byte.
+      const isLater = cause instanceof LaterFormat && (cause.isProven || !this.options.onUnreadable);
+      return isLater ? this.#keep(session, delivery, cause.from) : this.#receiveUnreadable(session, delivery, cause);
     }
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
-    if (known?.isSpooled || this.#handled.has(chunk)) {
+    if (known?.isSpooled || this.#handled.has(chunk) || this.#handlers.isBlocked(chunk.from)) {
       this.#acknowledge(delivery.id);
     } else if (!known && this.#admits(session, chunk.data.length, chunk.total)) {
       const piece = { blobId: delivery.id, chunk, receivedAt: Date.now(), arrival: this.#arrivals++, isSpooled: false };
@@ -138,7 +150,7 @@ export class Inbox {
   #held(): string[] {
     const pieces = [...this.#assemblies.values()].flatMap((assembly) => [...assembly.pieces.values()]);
     const large = pieces.filter(({ isSpooled, chunk }) => !isSpooled && chunk.data.length >= MIN_HELD_BYTES);
-    return large.map(({ blobId }) => blobId);
+    return [...large.map(({ blobId }) => blobId), ...this.#kept];
   }
 
   async #restoreSpool(of?: ReceivedChunk): Promise<void> {
@@ -183,30 +195,15 @@ export class Inbox {
   }
 
   #dispatch(assembly: Assembly): void {
-    // Retries get the same message, because a cipher with state can decrypt it only once.
-    let message: Message | undefined;
+    const job = assembly.status === "complete" ? this.#handlers.jobFor(assembly) : undefined;
     this.#dispatcher.add(assembly.first.from, async () => {
       await this.#handled.once(assembly.first, async () => {
         // The client may have been closed while another tab held the lock.
         if (this.#isStopped) throw new WaystationError("closed");
-        if (assembly.status === "complete") message ??= await this.#decrypt(assembly);
-        if (message) await this.options.onMessage?.(message);
+        await job?.();
       });
       await this.#release(assembly);
     });
-  }
-
-  async #decrypt(assembly: Assembly): Promise<Message | undefined> {
-    const { from, sequence } = assembly.first;
-    let data = assembly.join();
-    try {
-      if (this.options.cipher) data = parseContents(await this.options.cipher.decrypt(from, data));
-    } catch (cause) {
-      await this.#handleUnreadable({ claimedSender: from, data, cause });
-      return undefined;
-    }
-    const text = (): string => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
-    return { id: messageId(assembly.first), from, sequence, data, text };
   }
 
   async #release(assembly: Assembly): Promise<void> {
@@ -226,16 +223,19 @@ export class Inbox {
     this.#unreadable.add(id);
     this.#bytes += size + ENTRY_BYTES;
     this.#dispatcher.add(UNREADABLE_QUEUE, async () => {
-      await this.#handleUnreadable({ claimedSender, data, cause });
+      await this.#handlers.unreadable({ claimedSender, data, cause });
       this.#unreadable.delete(id);
       this.#bytes -= size + ENTRY_BYTES;
       this.#acknowledge(id);
     });
   }
 
-  async #handleUnreadable(blob: Unreadable): Promise<void> {
-    if (this.options.onUnreadable) await this.options.onUnreadable(blob);
-    else this.report(new WaystationError("unreadable", undefined, blob.cause));
+  /** Leaves a blob at the relay, for a later version of the application. */
+  #keep(session: Session, { id }: Delivery, from: string): void {
+    if (this.#handlers.isBlocked(from)) return this.#acknowledge(id);
+    if (!session.hasKept) this.report(new WaystationError("later_format", `one is from ${from}`));
+    session.hasKept = true;
+    if (this.#kept.size < MAX_HELD) this.#kept.add(id);
   }
 
   /** Without a connection the blob comes again, and is then acknowledged as a duplicate. */

@@ -1,41 +1,30 @@
-/** The life of a send: it is admitted, encrypted, saved, handed to the scheduler, and settled exactly once. */
+/** Admits sends, keeps them within the limit of memory, and takes up those that other clients have left. */
 
 import { invalid, parseContents, parsePositive } from "../arguments.js";
-import { MAX_CHUNK_BYTES } from "../blob.js";
 import { asError, notify, type Report, WaystationError } from "../errors.js";
-import { messageId, Numbering, type Position } from "../numbering.js";
+import { Numbering } from "../numbering.js";
 import type { Records } from "../stores/records.js";
-import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
-import type { Contents, Options, PendingSend, SendOptions, Sent } from "../types.js";
+import { deferred } from "../time.js";
+import type { Contents, CopyResult, Options, PendingSend, SendOptions, Sent } from "../types.js";
+import { keyOf, load, type SavedSend } from "./saved.js";
 import type { Scheduler } from "./scheduler.js";
-import { checkSize, Transfer } from "./transfer.js";
+import { ENTRY_BYTES, Send, type SendContext } from "./send.js";
+import { checkSize, type Terms } from "./transfer.js";
 
-const PREFIX = "outbox.";
-/** Each message counts this much beyond its contents, which also bounds their number. */
-const ENTRY_BYTES = 2048;
-
-interface Header {
-  to: string;
-  position: Position;
-  /** Milliseconds since 1970, so that a timeout outlives a restart. */
-  deadline?: number;
-}
-
-interface Entry {
-  id: string;
-  bytes: number;
-  transfer: Transfer;
-  result: Deferred<Sent>;
-  signal?: AbortSignal;
-  abort: () => void;
-  timer?: Timer;
-}
+const MAX_RECIPIENTS = 1000;
+/** Beyond this share of the outbox, full mailboxes get no more copies or receipts, or they would crowd out the rest. */
+const BLOCKED_SHARE = 0.5;
 
 export class Outbox {
-  readonly #entries = new Map<string, Entry>();
-  readonly #numbering = new Numbering();
+  readonly #sends = new Map<string, Send>();
+  /** Expired messages leave gaps, of which a recipient remembers only so many, so they have their own streams. */
+  readonly #numberings: Record<"lasting" | "expiring" | "receipts", Numbering>;
   /** The last preparation for each recipient. The next one waits for it, because a cipher may have state. */
   readonly #preparing = new Map<string, Promise<void>>();
+  readonly #context: SendContext;
+  /** The sends that have ended while the store is being read, and that the result may still have. */
+  #ended?: Set<string>;
+  #lastOrder = 0;
   #bytes = 0;
   #isClosed = false;
 
@@ -44,50 +33,68 @@ export class Outbox {
     private readonly scheduler: Scheduler,
     private readonly records: Records,
     private readonly report: Report,
-  ) {}
+  ) {
+    const lasting = new Numbering(Boolean(options.onReceipt));
+    this.#numberings = { lasting, expiring: new Numbering(), receipts: new Numbering() };
+    this.#context = { scheduler, records, report, released: (send, bytes) => this.#released(send, bytes) };
+  }
 
   get pending(): PendingSend[] {
-    return [...this.#entries.values()].map((entry) => this.#snapshot(entry));
+    return [...this.#sends.values()].flatMap((send) => (send.terms.isReceipt ? [] : send.pending));
+  }
+
+  /** The keys of the records of all pending sends. */
+  get keys(): string[] {
+    return [...this.#sends.keys()];
   }
 
   /** Queues the sends of earlier clients ahead of this one's. It has to finish before the first connection. */
   async restore(): Promise<void> {
-    const saved = await this.records.list<Header>(PREFIX);
-    if (this.#isClosed) return;
-    const newer = [...this.#entries.values()];
-    saved.sort((a, b) => a.header.position.sequence - b.header.position.sequence);
-    for (const { header, data } of saved) {
-      if (this.#entries.has(messageId(header.position))) continue;
-      const entry = this.#add(header, data, {});
-      entry.transfer.ready(data);
-      entry.transfer.isPartlySent = data.length > MAX_CHUNK_BYTES;
-      notify(this.options.onRestored, this.#snapshot(entry), this.report);
-      entry.result.promise.catch((error: WaystationError) => {
-        if (!this.options.onRestored && !this.#isClosed) this.report(error);
-      });
+    const restored = await this.adopt(() => true);
+    for (const send of this.#sends.values()) {
+      if (!restored.has(send)) for (const transfer of send.transfers) this.scheduler.append(transfer);
     }
-    for (const { transfer } of newer) this.scheduler.append(transfer);
+  }
+
+  /** Queues the sends in the store whose keys are chosen. Calls must not overlap. */
+  async adopt(isChosen: (key: string) => boolean): Promise<Set<Send>> {
+    const ended = (this.#ended = new Set());
+    const saved = await load(this.records);
+    this.#ended = undefined;
+    const chosen = saved.filter(({ key }) => isChosen(key) && !this.#sends.has(key) && !ended.has(key));
+    const adopted = new Set(this.#isClosed ? [] : chosen.map((each) => this.#resume(each)));
+    this.scheduler.run();
+    return adopted;
   }
 
   send(recipient: string, contents: Contents, options: SendOptions): Promise<Sent> {
     const to = this.options.identity.parseRecipient(recipient);
-    const data = parseContents(contents);
-    const timeoutMs = parsePositive(options.timeoutMs ?? Infinity, "timeoutMs");
-    if (options.signal && !(options.signal instanceof AbortSignal)) throw invalid("signal must be an AbortSignal");
-    if (options.signal?.aborted) throw new WaystationError("aborted", undefined, options.signal.reason);
-    this.#checkRoom(data.length);
+    return this.#admit([to], parseContents(contents), parseTerms(options), options).pending[0]!.result;
+  }
 
-    const deadline = timeoutMs < Infinity ? Date.now() + timeoutMs : undefined;
-    const header = { to, position: this.#numbering.next(to), deadline };
-    const entry = this.#add(header, data, options);
-    const prepared = Promise.resolve(this.#preparing.get(to))
-      .then(() => this.#prepare(entry, header))
-      .catch((cause: unknown) => this.#fail(entry, asError(cause, "cipher_failed")))
-      .finally(() => {
-        if (this.#preparing.get(to) === prepared) this.#preparing.delete(to);
-      });
-    this.#preparing.set(to, prepared);
-    return entry.result.promise;
+  async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions): Promise<CopyResult[]> {
+    const [data, terms] = [parseContents(contents), parseTerms(options)];
+    const checked = parseList(recipients).map((recipient) => this.#checkRecipient(recipient));
+    const ids = [...new Set(checked.filter((id) => typeof id === "string"))];
+    // The application's cipher gives each recipient different contents.
+    const isShared = ids.length > 1 && !this.options.cipher;
+    if (!isShared) this.#checkRoom(ids.length * (data.length + ENTRY_BYTES));
+    const sends = isShared
+      ? [this.#admit(ids, data, { ...terms, isShared }, options)]
+      : ids.map((id) => this.#admit([id], data.slice(), terms, options));
+    const results = await Promise.all(sends.flatMap((send) => send.outcomes));
+    const byId = new Map(results.map((result) => [result.to, result]));
+    return checked.map((id) => (typeof id === "string" ? byId.get(id)! : id));
+  }
+
+  /** Nobody waits for a receipt, so one for which there is no room is left out. */
+  sendReceipt(to: string, data: Uint8Array): void {
+    if (this.#isClosed || this.#crowdsOut(to)) return;
+    try {
+      this.#admit([to], data, { isReceipt: true, isQuiet: true }, { onWaiting() {} });
+    } catch (cause) {
+      this.report(asError(cause, "outbox_full"));
+    }
   }
 
   /** Resolves when all sends so far are in the store, or have failed. */
@@ -98,88 +105,94 @@ export class Outbox {
   /** Rejects all sends, and leaves them in the store for the next client. */
   close(error: WaystationError): void {
     this.#isClosed = true;
-    for (const entry of this.#entries.values()) {
-      const isUnsaved = this.records.isPersistent && entry.transfer.phase === "preparing";
-      if (isUnsaved) this.#fail(entry, new WaystationError("store_failed", "the client closed before it had saved"));
-      if (this.#remove(entry)) entry.result.reject(error);
+    for (const send of this.#sends.values()) send.close(error);
+  }
+
+  /** Returns the id, or the result for a recipient who gets no copy. */
+  #checkRecipient(recipient: string): string | CopyResult {
+    try {
+      const to = this.options.identity.parseRecipient(recipient);
+      if (!this.#crowdsOut(to)) return to;
+      throw new WaystationError("outbox_full", "its second half is kept for mailboxes that have room");
+    } catch (cause) {
+      const [error, result] = [asError(cause, "invalid_argument"), deferred<Sent>()];
+      result.reject(error);
+      return { to: recipient, status: "failed", error, result: result.promise };
     }
   }
 
-  #checkRoom(size: number): void {
-    const tooLarge = checkSize(size, this.scheduler.limits);
+  #crowdsOut(to: string): boolean {
+    return this.#bytes > BLOCKED_SHARE * this.options.maxOutboxBytes && this.scheduler.blockedBy(to) !== undefined;
+  }
+
+  #checkRoom(bytes: number): void {
+    const room = this.options.maxOutboxBytes;
+    if (bytes > room) throw new WaystationError("too_large", `${bytes} bytes do not fit into maxOutboxBytes`);
+    if (this.#bytes + bytes > room) throw new WaystationError("outbox_full");
+  }
+
+  #admit(ids: string[], data: Uint8Array, terms: Terms, options: SendOptions): Send {
+    const tooLarge = checkSize(data.length, terms, this.scheduler.limits);
     if (tooLarge) throw tooLarge;
-    const room = this.options.maxOutboxBytes - ENTRY_BYTES;
-    if (size > room) throw new WaystationError("too_large", `${size} bytes do not fit into maxOutboxBytes`);
-    if (this.#bytes + size > room) throw new WaystationError("outbox_full");
+    this.#checkRoom(data.length + ids.length * ENTRY_BYTES);
+    const numbering = this.#numberings[terms.isReceipt ? "receipts" : terms.expiresAt ? "expiring" : "lasting"];
+    const addresses = ids.map((to) => ({ to, position: numbering.next(to) }));
+    const order = (this.#lastOrder = Math.max(this.#lastOrder + 1, Date.now() * 1000));
+    const send = this.#add({ key: keyOf(addresses[0]!, terms), order, addresses, terms, data }, options);
+
+    const to = ids[0]!;
+    const prepared = Promise.resolve(this.#preparing.get(to))
+      .then(() => send.prepare(terms.isReceipt ? undefined : this.options.cipher))
+      .catch((cause: unknown) => send.fail(asError(cause, "cipher_failed")))
+      .finally(() => {
+        if (this.#preparing.get(to) === prepared) this.#preparing.delete(to);
+      });
+    this.#preparing.set(to, prepared);
+    return send;
   }
 
-  #add({ to, position, deadline }: Header, data: Uint8Array, { signal, onProgress, onWaiting }: SendOptions): Entry {
-    const id = messageId(position);
-    const transfer = new Transfer(to, position, data, {
-      progressed: () => {
-        if (this.#entries.has(id)) notify(onProgress, { sent: transfer.sent, total: transfer.total }, this.report);
-      },
-      waits: ({ reason }) => {
-        if (!this.#entries.has(id)) return;
-        if (onWaiting) notify(onWaiting, reason, this.report);
-        else if (reason !== "rate_limited") this.report(new WaystationError(reason, `a message to ${to} waits`));
-      },
-      stored: (url) => {
-        if (this.#remove(entry)) void this.records.delete(PREFIX + id).then(() => entry.result.resolve({ id, url }));
-      },
-      failed: (error) => this.#fail(entry, error),
-    });
-    const abort = (): void => this.#fail(entry, new WaystationError("aborted", undefined, signal?.reason));
-    const entry: Entry = { id, bytes: data.length + ENTRY_BYTES, transfer, result: deferred(), abort };
-    this.#entries.set(id, entry);
-    this.#bytes += entry.bytes;
-    this.scheduler.append(transfer);
-    // Node warns of more than ten listeners on one signal, so each send listens to a signal of its own.
-    entry.signal = signal && (AbortSignal.any?.([signal]) ?? signal);
-    entry.signal?.addEventListener("abort", abort);
-    if (deadline !== undefined) this.#expireAt(deadline, entry);
-    return entry;
+  #resume(saved: SavedSend): Send {
+    const send = this.#add(saved, {});
+    send.resume();
+    for (const pending of saved.terms.isReceipt ? [] : send.pending) {
+      notify(this.options.onRestored, pending, this.report);
+      pending.result.catch((error: WaystationError) => {
+        if (!this.options.onRestored && !this.#isClosed && error.reason !== "expired") this.report(error);
+      });
+    }
+    return send;
   }
 
-  async #prepare({ id, transfer }: Entry, header: Header): Promise<void> {
-    // The send may be aborted during each wait.
-    if (!this.#entries.has(id)) return;
-    const { cipher } = this.options;
-    const data = cipher ? parseContents(await cipher.encrypt(transfer.to, transfer.data)) : transfer.data;
-    if (!this.#entries.has(id)) return;
-    await this.records.put(PREFIX + id, header, data);
-    transfer.ready(data);
-    transfer.events.progressed();
-    this.scheduler.run();
+  #add(saved: SavedSend, options: SendOptions): Send {
+    const send = new Send(saved, options, this.#context);
+    this.#sends.set(send.key, send);
+    this.#bytes += saved.data.length + saved.addresses.length * ENTRY_BYTES;
+    return send;
   }
 
-  #expireAt(deadline: number, entry: Entry): void {
-    const expire = (): void => {
-      if (Date.now() < deadline) return this.#expireAt(deadline, entry);
-      const reason = this.scheduler.waitingFor(entry.transfer.to);
-      this.#fail(entry, new WaystationError("timeout", reason, reason && new WaystationError(reason)));
-    };
-    // Timers overflow at 25 days, so a long timeout is taken in steps.
-    entry.timer = setTimeout(expire, Math.max(0, Math.min(DAY_MS, deadline - Date.now())));
+  #released(send: Send, bytes: number): void {
+    this.#bytes -= bytes;
+    if (send.transfers.size > 0) return;
+    this.#sends.delete(send.key);
+    this.#ended?.add(send.key);
   }
+}
 
-  #fail(entry: Entry, error: WaystationError): void {
-    if (!this.#remove(entry)) return;
-    this.scheduler.cancel(entry.transfer);
-    void this.records.delete(PREFIX + entry.id);
-    entry.result.reject(error);
-  }
+function parseList(recipients: Iterable<string>): string[] {
+  if (typeof recipients === "string" || !recipients?.[Symbol.iterator]) throw invalid("recipients must be a list");
+  const list = [...recipients];
+  if (list.length > MAX_RECIPIENTS) throw invalid(`a message can have at most ${MAX_RECIPIENTS} recipients`);
+  return list;
+}
 
-  /** Returns whether the send was still pending. */
-  #remove(entry: Entry): boolean {
-    if (!this.#entries.delete(entry.id)) return false;
-    this.#bytes -= entry.bytes;
-    clearTimeout(entry.timer);
-    entry.signal?.removeEventListener("abort", entry.abort);
-    return true;
-  }
-
-  #snapshot({ id, transfer: { to, sent, total }, result, abort }: Entry): PendingSend {
-    return { id, to, sent, total, waitingFor: this.scheduler.waitingFor(to), result: result.promise, abort };
-  }
+function parseTerms({ signal, timeoutMs, lifetimeMs, wake = true }: SendOptions): Terms {
+  const after = (ms: unknown, name: string): number | undefined => {
+    const time = Date.now() + parsePositive(ms ?? Infinity, name);
+    return time < Number.MAX_SAFE_INTEGER ? time : undefined;
+  };
+  const terms = { deadline: after(timeoutMs, "timeoutMs"), expiresAt: after(lifetimeMs, "lifetimeMs"), isQuiet: !wake };
+  if (typeof wake !== "boolean") throw invalid("wake must be true or false");
+  if (signal && !(signal instanceof AbortSignal)) throw invalid("signal must be an AbortSignal");
+  if (signal?.aborted) throw new WaystationError("aborted", undefined, signal.reason);
+  return terms;
 }

@@ -1,23 +1,25 @@
 /**
- * Decides which blob is sent next.
- *
- * Requests behind a refused blob would overtake it, so each recipient has a queue with one blob in flight. The queues
- * take turns, and one that has to wait holds up no other.
+ * Decides which blob is sent next. Each recipient has a queue. The queues take turns, and one that has to wait holds up
+ * no other. Queues that have the same chunk next share its upload.
  */
 
-import { type Chunk, isWithdrawal, MAX_CHUNK_BYTES, sealChunk } from "../blob.js";
+import { type Chunk, isWithdrawal, MAX_CHUNK_BYTES } from "../blob.js";
 import { type Reason, relayError, type WaystationError } from "../errors.js";
 import type { Identity } from "../identity.js";
-import { messageId } from "../numbering.js";
-import type { Connection } from "../relay/connection.js";
+import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Limits, Refusal } from "../relay/protocol.js";
 import { backoff, type Timer } from "../time.js";
 import { Pacer } from "./pacer.js";
-import { checkSize, type Transfer } from "./transfer.js";
+import { Queue } from "./queue.js";
+import type { Outgoing, Transfer } from "./transfer.js";
+import { checkTransfer, copiesPerFrame, type Copy, upload } from "./upload.js";
 
-const WINDOW_BLOBS = 32;
+/** With one more frame, this stays within the 256 blobs in flight for which the node keeps their order. */
+const WINDOW_BLOBS = 128;
 const WINDOW_BYTES = 2 * MAX_CHUNK_BYTES;
 const LONGEST_BACKOFF_MS = 30_000;
+/** The retry of a large chunk occupies the line, so for one member of a group the backoff starts at four seconds. */
+const SKIPPED_BACKOFFS = 4;
 const NODE_TROUBLE: Reason[] = ["node_full", "unavailable"];
 const TEMPORARY: Reason[] = [...NODE_TROUBLE, "rate_limited", "mailbox_full", "sender_share"];
 
@@ -27,18 +29,12 @@ interface Session {
   pacer: Pacer;
 }
 
-class Queue {
-  transfers = new Set<Transfer>();
-  isInFlight = false;
-  refusals = 0;
-  obstacle?: { error: WaystationError; session: Session; retryAt: number };
-}
-
 export class Scheduler {
   readonly #queues = new Map<string, Queue>();
   readonly #inFlight = { blobs: 0, bytes: 0 };
   #session?: Session;
   #timer?: Timer;
+  #isRunDue = false;
 
   constructor(private readonly identity: Identity) {}
 
@@ -47,7 +43,7 @@ export class Scheduler {
   }
 
   get isBlocked(): boolean {
-    return [...this.#queues.values()].some(({ refusals }) => refusals > 0);
+    return [...this.#queues.values()].some((queue) => queue.blockedBy);
   }
 
   resume(connection: Connection, limits: Limits): void {
@@ -62,7 +58,7 @@ export class Scheduler {
 
   /** Puts the transfer at the end of its queue, also if it is queued already. */
   append(transfer: Transfer): void {
-    const queue = this.#queues.get(transfer.to) ?? new Queue();
+    const queue = this.#queues.get(transfer.to) ?? new Queue(transfer.to);
     this.#queues.set(transfer.to, queue);
     queue.transfers.delete(transfer);
     queue.transfers.add(transfer);
@@ -74,7 +70,8 @@ export class Scheduler {
     else this.#remove(transfer);
     const queue = this.#queues.get(transfer.to);
     if (queue?.obstacle && transfer.isPartlySent) queue.obstacle.retryAt = 0;
-    queueMicrotask(() => this.run());
+    if (!this.#isRunDue) queueMicrotask(() => this.run());
+    this.#isRunDue = true;
   }
 
   waitingFor(to: string): Reason | undefined {
@@ -83,65 +80,106 @@ export class Scheduler {
     return this.#queues.get(to)?.obstacle?.error.reason ?? (isPaced ? "rate_limited" : undefined);
   }
 
+  blockedBy(to: string): WaystationError | undefined {
+    return this.#queues.get(to)?.blockedBy;
+  }
+
   /** Sends all that may be sent now, and sets the timer for the rest. */
   run(): void {
+    this.#isRunDue = false;
     clearTimeout(this.#timer);
     const session = this.#session;
     if (!session) return;
     const now = performance.now();
+    /** The offsets at which groups wait for a member, so that not each of the others has to find that out. */
+    const waiting = new Map<Outgoing, number>();
     let wakeAt = Infinity;
+    // A queue that has sent moves to the end of the map, where this loop meets it again.
     for (const queue of this.#queues.values()) {
-      if (this.#inFlight.blobs >= WINDOW_BLOBS || this.#inFlight.bytes >= WINDOW_BYTES) return;
+      if (this.#inFlight.blobs >= WINDOW_BLOBS) return;
       if (session.pacer.readyAt > now) {
         wakeAt = session.pacer.readyAt;
         break;
       }
-      const [transfer] = queue.transfers;
+      const transfer = this.#next(session, queue);
       const { obstacle } = queue;
-      if (queue.isInFlight || !transfer || transfer.phase === "preparing") continue;
+      if (!transfer || waiting.get(transfer.message) === transfer.offset) continue;
       if (obstacle && obstacle.retryAt > now) {
         wakeAt = Math.min(wakeAt, obstacle.retryAt);
-      } else if (obstacle?.session === session && NODE_TROUBLE.includes(obstacle.error.reason)) {
+      } else if (obstacle?.connection === session.connection && NODE_TROUBLE.includes(obstacle.error.reason)) {
         // The client moves only after the pause, so it still receives, and makes room, when all nodes are full.
         return session.connection.end(obstacle.error);
-      } else {
-        void this.#transmit(session, queue, transfer);
+      } else if (!transfer.isLarge || this.#inFlight.bytes < (queue.blockedBy ? NEGLIGIBLE_BYTES : WINDOW_BYTES)) {
+        if (this.#start(session, transfer)) waiting.clear();
+        else waiting.set(transfer.message, transfer.offset);
       }
     }
     if (wakeAt < Infinity) this.#timer = setTimeout(() => this.run(), Math.ceil(wakeAt - now));
   }
 
-  async #transmit(session: Session, queue: Queue, transfer: Transfer): Promise<void> {
-    const tooLarge = transfer.phase === "ready" && checkSize(transfer.total - transfer.sent, session.limits);
-    if (tooLarge) return transfer.events.failed(tooLarge);
-    const { to } = transfer;
-    const chunk = transfer.nextChunk(session.limits);
-    // A repeated chunk has the same id, so the relay stores it once.
-    const id = `${messageId(chunk)}-${chunk.offset}-${chunk.data.length}`;
+  #next({ connection, limits }: Session, queue: Queue): Transfer | undefined {
+    const head = queue.hasRoom(connection.offer, limits) ? queue.head : undefined;
+    if (queue.inFlight === 0) head?.rewind();
+    return head?.message.isReady ? head : undefined;
+  }
 
-    session.pacer.sent(performance.now());
-    this.#countInFlight(queue, chunk, 1);
-    const answer = await session.connection.put(id, to, sealChunk(this.identity, to, chunk));
-    this.#countInFlight(queue, chunk, -1);
+  /** Sends the transfer's next chunk to all who have it next, or returns false to wait for one who soon will. */
+  #start(session: Session, first: Transfer): boolean {
+    const most = copiesPerFrame(first, session.connection.offer, session.limits);
+    const transfers = [first];
+    let isEarly = false;
+    for (const other of first.message.transfers) {
+      if (transfers.length === most) break;
+      if (other === first || other.isDispatched || other.offset > first.offset) continue;
+      const queue = this.#queues.get(other.to)!;
+      if (this.#next(session, queue) === other && other.offset === first.offset) transfers.push(other);
+      else isEarly ||= isWorthWaitingFor(queue, first);
+    }
+    if (isEarly && transfers.length < most) return false;
+    void this.#transmit(session, first, transfers);
+    return true;
+  }
 
-    if (answer?.type === "success") this.#stored(session, queue, transfer, chunk);
-    if (answer?.type === "refusal") this.#refused(session, queue, transfer, answer);
-    // A map iterates in the order of insertion, so this gives the other queues their turn first.
-    this.#queues.delete(to);
-    if (queue.transfers.size > 0) this.#queues.set(to, queue);
+  async #transmit(session: Session, first: Transfer, transfers: Transfer[]): Promise<void> {
+    const { connection, limits, pacer } = session;
+    const error = checkTransfer(first, connection.offer, limits);
+    if (error) return transfers.forEach(({ events }) => events.failed(error));
+    const copies = transfers.map((transfer) => {
+      const queue = this.#queues.get(transfer.to)!;
+      const chain: Copy["chain"] = queue.inFlight++ > 0 ? "continue" : "start";
+      this.#queues.delete(queue.to);
+      this.#queues.set(queue.to, queue);
+      return { to: queue.to, chunk: transfer.nextChunk(limits), chain, queue, transfer };
+    });
+
+    pacer.sent(performance.now());
+    this.#countInFlight(copies, 1);
+    const answers = await upload(connection, this.identity, first.message.terms, copies);
+    this.#countInFlight(copies, -1);
+
+    if (answers.some((answer) => answer.type === "refusal" && answer.reason !== "out_of_order")) {
+      pacer.refused(performance.now());
+    }
+    for (const [index, { queue, transfer, chunk }] of copies.entries()) {
+      const answer = answers[index];
+      if (!queue.isBroken && answer?.type === "success") this.#stored(session, queue, transfer, chunk);
+      if (!queue.isBroken && answer?.type === "refusal") this.#refused(session, queue, transfer, answer);
+      queue.landed(answer?.type === "success");
+      this.#dropIfIdle(queue);
+    }
     this.run();
   }
 
-  #countInFlight(queue: Queue, chunk: Chunk, change: 1 | -1): void {
-    queue.isInFlight = change > 0;
-    this.#inFlight.blobs += change;
-    this.#inFlight.bytes += change * chunk.data.length;
+  #countInFlight(copies: Copy[], change: 1 | -1): void {
+    this.#inFlight.blobs += change * copies.length;
+    this.#inFlight.bytes += change * copies[0]!.chunk.data.length;
   }
 
   #stored(session: Session, queue: Queue, transfer: Transfer, chunk: Chunk): void {
     queue.refusals = 0;
     queue.obstacle = undefined;
-    if (isWithdrawal(chunk)) return this.#remove(transfer);
+    if (isWithdrawal(chunk)) this.#remove(transfer);
+    if (transfer.isWithdrawn) return;
     transfer.advance(chunk);
     transfer.events.progressed();
     if (transfer.sent < transfer.total) return;
@@ -149,28 +187,45 @@ export class Scheduler {
     transfer.events.stored(session.connection.url);
   }
 
-  #refused(session: Session, queue: Queue, transfer: Transfer, { reason, retryAfterMs }: Refusal): void {
+  #refused({ connection, pacer }: Session, queue: Queue, transfer: Transfer, { reason, retryAfterMs }: Refusal): void {
     const now = performance.now();
     const error = relayError(reason);
-    session.pacer.refused(now);
     if (retryAfterMs === undefined && !TEMPORARY.includes(error.reason)) {
-      return transfer.phase === "withdrawn" ? this.#remove(transfer) : transfer.events.failed(error);
+      return transfer.isWithdrawn ? this.#remove(transfer) : transfer.events.failed(error);
     }
     let pauseMs = retryAfterMs ?? 0;
     if (error.reason === "rate_limited") {
-      session.pacer.emptyUntil(now + pauseMs);
+      pacer.emptyUntil(now + pauseMs);
+    } else if (NODE_TROUBLE.includes(error.reason)) {
+      pauseMs = Math.max(pauseMs, backoff(queue.refusals++, LONGEST_BACKOFF_MS));
     } else {
       const others = [...this.#queues.values()].filter((other) => other !== queue && other.refusals > 0).length;
-      const fairMs = NODE_TROUBLE.includes(error.reason) ? 0 : others * session.pacer.retryIntervalMs;
-      pauseMs = Math.max(pauseMs, fairMs, backoff(queue.refusals++, LONGEST_BACKOFF_MS));
+      const skipped = transfer.message.terms.isShared && transfer.total > NEGLIGIBLE_BYTES ? SKIPPED_BACKOFFS : 0;
+      const backoffMs = backoff(skipped + queue.refusals++, LONGEST_BACKOFF_MS);
+      pauseMs = Math.max(pauseMs, others * pacer.retryIntervalMs, backoffMs);
+      queue.isBehind = true;
     }
-    if (error.reason !== queue.obstacle?.error.reason) transfer.events.waits(error);
-    queue.obstacle = { error, session, retryAt: now + pauseMs };
+    const isNews = error.reason !== queue.obstacle?.error.reason;
+    queue.obstacle = { error, connection, retryAt: now + pauseMs };
+    if (isNews) transfer.events.waits(error);
+    if (isNews && queue.blockedBy) for (const { events } of queue.transfers) events.blocked(error);
   }
 
   #remove(transfer: Transfer): void {
     const queue = this.#queues.get(transfer.to);
-    queue?.transfers.delete(transfer);
-    if (queue?.transfers.size === 0 && !queue.isInFlight) this.#queues.delete(transfer.to);
+    if (queue?.transfers.delete(transfer)) this.#dropIfIdle(queue);
   }
+
+  #dropIfIdle(queue: Queue): void {
+    if (queue.transfers.size === 0 && queue.inFlight === 0) this.#queues.delete(queue.to);
+  }
+}
+
+/**
+ * A large chunk waits for a member who lags, because a second upload would cost more. A small one waits only behind
+ * other small ones for groups, so that the members get back into step. All queues have their messages in the same
+ * order, so the oldest chunk never waits for a later one.
+ */
+function isWorthWaitingFor({ isBehind, head }: Queue, transfer: Transfer): boolean {
+  return !isBehind && (transfer.isLarge || Boolean(head?.message.terms.isShared && !head.isLarge));
 }

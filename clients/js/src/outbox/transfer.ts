@@ -1,70 +1,120 @@
-/** A message on its way to the relay, and how it is cut into chunks. */
+/** A message on its way to the mailbox of one recipient, and how it is cut into chunks. */
 
-import { type Chunk, MAX_MESSAGE_BYTES } from "../blob.js";
+import { type Chunk, MAX_MESSAGE_BYTES, SHARING_OVERHEAD } from "../blob.js";
 import { WaystationError } from "../errors.js";
 import type { Position } from "../numbering.js";
+import { NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import { type Limits, QUOTA_OVERHEAD } from "../relay/protocol.js";
 import { DAY_MS } from "../time.js";
 
+/** How a message is to be sent. Times are milliseconds since 1970, so that they outlive a restart. */
+export interface Terms {
+  deadline?: number;
+  expiresAt?: number;
+  isQuiet?: boolean;
+  isReceipt?: boolean;
+  /** Whether several recipients may get it with one upload. */
+  isShared?: boolean;
+}
+
+/** The part of a message that all its transfers have in common. */
+export interface Outgoing {
+  readonly terms: Terms;
+  /** The transfers that are still pending. */
+  readonly transfers: Set<Transfer>;
+  data: Uint8Array;
+  /** Whether it is encrypted and saved. */
+  isReady: boolean;
+}
+
 export interface TransferEvents {
   progressed(): void;
+  /** The relay has refused this transfer for now. */
   waits(obstacle: WaystationError): void;
+  /** The mailbox has no room for this transfer, or for one before it. */
+  blocked(obstacle: WaystationError): void;
   stored(url: string): void;
   failed(error: WaystationError): void;
 }
 
 export class Transfer {
-  /** A message is `preparing` until it is encrypted and saved. Of a `withdrawn` one, only that notice is sent. */
-  phase: "preparing" | "ready" | "withdrawn" = "preparing";
   /** Whether the relay may hold a part of the message, which is of no use without the rest. */
   isPartlySent = false;
+  /** Whether the last chunk is in flight. */
+  isDispatched = false;
+  /** The bytes that are stored. */
   sent = 0;
-  total: number;
+  /** The start of the first chunk that is not in flight. */
+  offset = 0;
+  #withdrawnBytes?: number;
   #advancedAt = Date.now();
 
   constructor(
     readonly to: string,
     readonly position: Position,
-    public data: Uint8Array,
+    public message: Outgoing,
     readonly events: TransferEvents,
-  ) {
-    this.total = data.length;
+  ) {}
+
+  get total(): number {
+    return this.#withdrawnBytes ?? this.message.data.length;
   }
 
-  ready(data: Uint8Array): void {
-    this.phase = "ready";
-    this.data = data;
-    this.total = data.length;
+  get isWithdrawn(): boolean {
+    return this.#withdrawnBytes !== undefined;
   }
 
+  /** Whether the next chunk takes noticeable time on a slow link. */
+  get isLarge(): boolean {
+    return this.message.data.length - this.offset > NEGLIGIBLE_BYTES;
+  }
+
+  /** From now on, only the notice that the message is given up remains to be sent. */
   withdraw(): void {
-    this.phase = "withdrawn";
-    this.data = new Uint8Array();
+    this.#withdrawnBytes = this.total;
+    this.message = { terms: { isQuiet: true }, transfers: new Set([this]), data: new Uint8Array(), isReady: true };
+    this.rewind();
   }
 
   /** Chunks are cut as they are sent, because the next node may have a smaller limit. */
   nextChunk(limits: Limits): Chunk {
-    // The recipient does not keep the beginning of a file for ever.
-    if (Date.now() - this.#advancedAt > DAY_MS) this.sent = 0;
-    const data = this.data.subarray(this.sent, this.sent + limits.chunkBytes);
-    this.isPartlySent ||= data.length < this.total;
-    return { ...this.position, total: this.total, offset: this.sent, data };
+    const { offset, total, message: { terms } } = this;
+    const data = this.message.data.subarray(offset, offset + chunkBytesOf(terms, limits));
+    this.offset += data.length;
+    this.isDispatched = this.offset >= this.message.data.length;
+    this.isPartlySent ||= data.length < total;
+    return { ...this.position, total, offset, data, isReceipt: terms.isReceipt };
   }
 
   advance(chunk: Chunk): void {
     this.sent = chunk.offset + chunk.data.length;
     this.#advancedAt = Date.now();
   }
+
+  /** Goes back to the first chunk that is not stored. */
+  rewind(): void {
+    // The recipient does not keep the beginning of a file for ever.
+    if (Date.now() - this.#advancedAt > DAY_MS) this.sent = 0;
+    this.offset = this.sent;
+    this.isDispatched = false;
+  }
+}
+
+/** A chunk for format 2 leaves at least a quarter of its frame to the recipients. */
+export function chunkBytesOf({ isShared, isReceipt }: Terms, { chunkBytes, blobBytes }: Limits): number {
+  return isShared || isReceipt ? Math.min(chunkBytes, Math.ceil(0.75 * blobBytes)) : chunkBytes;
 }
 
 /** Returns an error if so many bytes do not even fit into an empty mailbox. */
-export function checkSize(bytes: number, limits?: Limits): WaystationError | undefined {
+export function checkSize(bytes: number, terms: Terms, limits?: Limits): WaystationError | undefined {
   const exceeds = (limit: string) => new WaystationError("too_large", `${bytes} bytes do not fit into ${limit}`);
   if (bytes > MAX_MESSAGE_BYTES) return exceeds(`the library's limit of ${MAX_MESSAGE_BYTES}`);
   if (!limits) return undefined;
-  const { chunkBytes, shareBlobs, shareBytes } = limits;
+  const { shareBlobs, shareBytes } = limits;
+  const chunkBytes = chunkBytesOf(terms, limits);
   const chunks = Math.max(1, Math.ceil(bytes / chunkBytes));
-  if (bytes + chunks * QUOTA_OVERHEAD > shareBytes) return exceeds(`a sender's share of ${shareBytes}, with overhead`);
+  const overhead = QUOTA_OVERHEAD + (terms.isShared ? SHARING_OVERHEAD : 0);
+  if (bytes + chunks * overhead > shareBytes) return exceeds(`a sender's share of ${shareBytes}, with overhead`);
   if (chunks > shareBlobs) return exceeds(`a sender's share of ${shareBlobs} chunks of ${chunkBytes}`);
   return undefined;
 }

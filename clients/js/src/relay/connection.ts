@@ -15,7 +15,7 @@ const UNAUTHORIZED = 4401;
 const NOT_ADMITTED_NOW = ["keys_unavailable", "subject_rate", "subject_connections"];
 const HEARTBEAT_MS = 10_000;
 /** So many bytes cross even a slow link well within the timeout. */
-const NEGLIGIBLE_BYTES = 16 * 1024;
+export const NEGLIGIBLE_BYTES = 16 * 1024;
 
 export interface ConnectionEvents {
   connected(connection: Connection, limits: Limits): void;
@@ -28,7 +28,10 @@ export interface ConnectionEvents {
 interface Request {
   id: string;
   bytes: number;
-  resolve(answer: Answer | undefined): void;
+  /** The id of each answer that is due. A multicast gets one for each copy, unless it is refused as a whole. */
+  expected: string[];
+  answers: Answer[];
+  resolve(answers: Answer[]): void;
 }
 
 export class Connection {
@@ -67,9 +70,9 @@ export class Connection {
     this.#timer = setTimeout(() => this.end(new WaystationError("unresponsive", url)), watchdog.baseMs);
   }
 
-  /** Stores a blob. Resolves with `undefined` if the connection ends before the answer. */
-  put(id: string, to: string, blob: Uint8Array): Promise<Answer | undefined> {
-    return this.#request(id, { type: "EncryptedUpdate", recipient_id: to }, blob);
+  /** Stores blobs with these ids. Resolves with their answers, of which the last are missing if the connection ends. */
+  put(ids: string[], payload: object, data: Uint8Array): Promise<Answer[]> {
+    return this.#request(ids.length === 1 ? ids[0]! : this.#newId(), ids, payload, data);
   }
 
   /** The answer also confirms that all earlier acknowledgments are done. */
@@ -77,9 +80,10 @@ export class Connection {
     return this.ask({ type: "Ping" });
   }
 
-  /** Sends a request without contents. Resolves like `put`. */
-  ask(payload: object): Promise<Answer | undefined> {
-    return this.#request(this.#newId(), payload);
+  /** Sends a request without contents. Resolves with `undefined` if the connection ends before the answer. */
+  async ask(payload: object): Promise<Answer | undefined> {
+    const id = this.#newId();
+    return (await this.#request(id, [id], payload))[0];
   }
 
   /** The node does not answer. If it refuses the token, it closes the connection. */
@@ -96,7 +100,7 @@ export class Connection {
     this.#phase = "ended";
     clearTimeout(this.#timer);
     destroySocket(this.#socket);
-    for (const request of this.#requests.splice(0)) request.resolve(undefined);
+    for (const request of this.#requests.splice(0)) request.resolve(request.answers);
     this.events.ended(error, serverTimeMs);
   }
 
@@ -113,12 +117,12 @@ export class Connection {
     }
   }
 
-  #request(id: string, payload: object, data?: Uint8Array): Promise<Answer | undefined> {
-    if (this.#phase === "ended") return Promise.resolve(undefined);
+  #request(id: string, expected: string[], payload: object, data?: Uint8Array): Promise<Answer[]> {
+    if (this.#phase === "ended") return Promise.resolve([]);
     this.#send(id, payload, data);
     const bytes = data?.length ?? 0;
     this.#hasCarriedChunk ||= bytes > NEGLIGIBLE_BYTES;
-    return new Promise((resolve) => this.#requests.push({ id, bytes, resolve }));
+    return new Promise((resolve) => this.#requests.push({ id, bytes, expected, answers: [], resolve }));
   }
 
   #receive(data: unknown): void {
@@ -166,12 +170,15 @@ export class Connection {
 
   #answer(answer: Answer): void {
     // A refusal has no id if the node could not read the request. Answers are in order, so it is for the oldest.
-    const request = this.#requests.find(({ id }) => id === answer.id || answer.id === "");
+    const isWhole = ({ id }: Request): boolean => id === answer.id || answer.id === "";
+    const request = this.#requests.find((each) => isWhole(each) || each.expected[each.answers.length] === answer.id);
     if (!request) return;
-    this.#requests.splice(this.#requests.indexOf(request), 1);
-    request.resolve(answer);
     this.#idleMs = 0;
     this.watchdog.answered();
+    request.answers = isWhole(request) ? request.expected.map(() => answer) : [...request.answers, answer];
+    if (request.answers.length < request.expected.length) return;
+    this.#requests.splice(this.#requests.indexOf(request), 1);
+    request.resolve(request.answers);
     // This wait says nothing about the time that the backlog, or a much larger request, will take.
     const awaitsLarger = this.#requests.some(({ bytes }) => bytes > request.bytes + NEGLIGIBLE_BYTES);
     if (this.#phase === "live" && !awaitsLarger) this.watchdog.adapt();

@@ -11,6 +11,8 @@ const LONGEST_RETRY_AFTER_MS = 300_000;
 export const QUOTA_OVERHEAD = BLOB_OVERHEAD + 512;
 
 export interface Limits {
+  /** The bytes that fit into a frame beside its envelope. */
+  blobBytes: number;
   /** The data in one chunk. */
   chunkBytes: number;
   messagesPerMinute: number;
@@ -25,6 +27,11 @@ export interface Offer {
   serverTimeMs?: number;
   /** Whether a token has admitted the connection. Only then does the node take a new one. */
   takesTokens?: boolean;
+  hasChains?: boolean;
+  hasMulticast?: boolean;
+  hasLifetimes?: boolean;
+  /** Whether a blob can be stored without causing a push. */
+  canBeQuiet?: boolean;
   hasPush?: boolean;
   /** The public VAPID key, in Base64 for URLs. */
   pushKey?: string;
@@ -93,6 +100,10 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
     offer: {
       serverTimeMs: count(payload.server_time_ms),
       takesTokens: offered.includes("token"),
+      hasChains: offered.includes("chain"),
+      hasMulticast: offered.includes("multicast"),
+      hasLifetimes: offered.includes("ttl"),
+      canBeQuiet: offered.includes("wake") || !offered.includes("push"),
       hasPush: offered.includes("push"),
       pushKey: text(payload.push_key) || undefined,
     },
@@ -116,6 +127,7 @@ function parseAcknowledgment(payload: Record<string, unknown>): Incoming {
 function parseLimits(limits: Record<string, unknown>): Limits {
   const limit = (name: string): number => count(limits[name]) ?? Number.MAX_SAFE_INTEGER;
   return {
+    blobBytes: Math.max(1, limit("blob_bytes")),
     chunkBytes: Math.max(1, Math.min(MAX_CHUNK_BYTES, limit("blob_bytes") - BLOB_OVERHEAD)),
     messagesPerMinute: Math.max(1, limit("messages_per_minute")),
     shareBytes: Math.min(limit("sender_bytes"), limit("mailbox_bytes")),

@@ -38,12 +38,15 @@ export function indexedDbStore(name = "waystation"): Store {
 
   return {
     async list(prefix) {
-      const range = IDBKeyRange.bound(prefix, `${prefix}\uffff`);
+      const range = rangeOf(prefix);
       const { keys, values } = await transact("readonly", (table) => ({
         keys: table.getAllKeys(range),
         values: table.getAll(range),
       }));
       return keys.result.map((key, index) => [key as string, values.result[index] as Uint8Array]);
+    },
+    async listKeys(prefix) {
+      return (await transact("readonly", (table) => table.getAllKeys(rangeOf(prefix)))).result as string[];
     },
     async put(key, value) {
       await transact("readwrite", (table) => table.put(value, key));
@@ -57,4 +60,8 @@ export function indexedDbStore(name = "waystation"): Store {
       await (locks ? locks.request(`${name}.${lockName}`, task) : task());
     },
   };
+}
+
+function rangeOf(prefix: string): IDBKeyRange {
+  return IDBKeyRange.bound(prefix, `${prefix}\uffff`);
 }

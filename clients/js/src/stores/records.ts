@@ -43,6 +43,13 @@ export class Records {
     });
   }
 
+  /** Like `list`, without reading the records if the store allows that. */
+  async keys(prefix: string): Promise<string[]> {
+    const full = this.#prefix + prefix;
+    const read = async (store: Store) => store.listKeys?.(full) ?? (await store.list(full)).map(([key]) => key);
+    return ((await this.#use(read).catch(this.report)) ?? []).map((key) => key.slice(this.#prefix.length));
+  }
+
   /** Rejects with `store_failed`. */
   async put(key: string, header: object, data?: Uint8Array): Promise<void> {
     const { identity } = this;

@@ -1,0 +1,199 @@
+/** The life of a message in the outbox: it is encrypted, saved, scheduled, and settled once for each recipient. */
+
+import { parseContents } from "../arguments.js";
+import { MAX_CHUNK_BYTES } from "../blob.js";
+import { notify, type Report, WaystationError } from "../errors.js";
+import { messageId } from "../numbering.js";
+import type { Records } from "../stores/records.js";
+import { DAY_MS, deferred, type Deferred, type Timer } from "../time.js";
+import type { Cipher, CopyResult, PendingSend, SendOptions, Sent } from "../types.js";
+import { type Address, save, type SavedSend } from "./saved.js";
+import type { Scheduler } from "./scheduler.js";
+import { type Outgoing, type Terms, Transfer } from "./transfer.js";
+
+/** Each copy counts this much beyond the contents, which also bounds their number. */
+export const ENTRY_BYTES = 2048;
+
+export interface SendContext {
+  scheduler: Scheduler;
+  records: Records;
+  report: Report;
+  /** Is called for each copy that leaves the outbox. */
+  released(send: Send, bytes: number): void;
+}
+
+interface Copy {
+  id: string;
+  transfer: Transfer;
+  result: Deferred<Sent>;
+  /** Resolves as soon as the copy is stored, has failed, or waits for room. */
+  outcome: Deferred<CopyResult>;
+}
+
+export class Send implements Outgoing {
+  readonly key: string;
+  readonly terms: Terms;
+  readonly transfers = new Set<Transfer>();
+  data: Uint8Array;
+  isReady = false;
+  readonly #order: number;
+  readonly #size: number;
+  readonly #copies = new Set<Copy>();
+  readonly #signal?: AbortSignal;
+  #timer?: Timer;
+  #progress = -1;
+  #savedCopies: number;
+
+  constructor(saved: SavedSend, private readonly options: SendOptions, private readonly context: SendContext) {
+    ({ key: this.key, terms: this.terms, data: this.data, order: this.#order } = saved);
+    this.#size = saved.data.length;
+    this.#savedCopies = saved.addresses.length;
+    for (const address of saved.addresses) this.#add(address);
+    // Node warns of more than ten listeners on one signal, so each send listens to a signal of its own.
+    this.#signal = options.signal && (AbortSignal.any?.([options.signal]) ?? options.signal);
+    this.#signal?.addEventListener("abort", this.#abort);
+    this.#watchClock();
+  }
+
+  get pending(): PendingSend[] {
+    return [...this.#copies].map((copy) => {
+      const { id, transfer: { to, sent, total }, result } = copy;
+      const abort = (): void => this.#fail(copy, new WaystationError("aborted"));
+      return { id, to, sent, total, waitingFor: this.context.scheduler.waitingFor(to), result: result.promise, abort };
+    });
+  }
+
+  get outcomes(): Promise<CopyResult>[] {
+    return [...this.#copies].map(({ outcome }) => outcome.promise);
+  }
+
+  /** A send with a cipher has a single recipient. */
+  async prepare(cipher?: Cipher): Promise<void> {
+    const [first] = this.transfers;
+    if (cipher && first) this.data = parseContents(await cipher.encrypt(first.to, this.data));
+    // The send may be aborted during each wait.
+    if (this.#copies.size > 0) await this.#save();
+    if (this.#copies.size === 0) return;
+    this.isReady = true;
+    this.#progressed(0);
+    for (const copy of this.#copies) this.#blocked(copy, this.context.scheduler.blockedBy(copy.transfer.to));
+    this.context.scheduler.run();
+  }
+
+  /** Takes the place of `prepare` for a send from the store. */
+  resume(): void {
+    this.isReady = true;
+    for (const transfer of this.transfers) transfer.isPartlySent = transfer.total > MAX_CHUNK_BYTES;
+  }
+
+  fail(error: WaystationError): void {
+    for (const copy of this.#copies) this.#fail(copy, error);
+  }
+
+  /** Rejects all copies, and leaves them in the store for the next client. */
+  close(error: WaystationError): void {
+    const isUnsaved = this.context.records.isPersistent && !this.isReady;
+    if (isUnsaved) this.fail(new WaystationError("store_failed", "the client closed before it had saved"));
+    for (const copy of this.#copies) if (this.#remove(copy)) reject(copy, error);
+  }
+
+  #add({ to, position }: Address): void {
+    const transfer: Transfer = new Transfer(to, position, this, {
+      progressed: () => this.#copies.has(copy) && this.#progressed(transfer.sent),
+      waits: (error) => this.#copies.has(copy) && this.#waits(to, error),
+      blocked: (error) => this.#blocked(copy, error),
+      stored: (url) => void this.#stored(copy, url),
+      failed: (error) => this.#fail(copy, error),
+    });
+    const copy: Copy = { id: messageId(position), transfer, result: deferred(), outcome: deferred() };
+    this.#copies.add(copy);
+    this.transfers.add(transfer);
+    this.context.scheduler.append(transfer);
+  }
+
+  /** A group's progress is that of the copy which is furthest ahead. */
+  #progressed(sent: number): void {
+    if (this.terms.isShared && sent <= this.#progress) return;
+    this.#progress = sent;
+    notify(this.options.onProgress, { sent, total: this.data.length }, this.context.report);
+  }
+
+  #waits(to: string, { reason }: WaystationError): void {
+    if (this.options.onWaiting) notify(this.options.onWaiting, reason, this.context.report);
+    else if (reason !== "rate_limited") this.context.report(new WaystationError(reason, `a message to ${to} waits`));
+  }
+
+  #blocked(copy: Copy, error?: WaystationError): void {
+    if (error && this.isReady) decide(copy, "waiting", error);
+  }
+
+  async #stored(copy: Copy, url: string): Promise<void> {
+    if (!this.#remove(copy)) return;
+    await this.#updateRecord();
+    copy.result.resolve({ id: copy.id, url });
+    decide(copy, "stored");
+  }
+
+  #fail(copy: Copy, error: WaystationError): void {
+    if (!this.#remove(copy)) return;
+    this.context.scheduler.cancel(copy.transfer);
+    void this.#updateRecord(true);
+    reject(copy, error);
+  }
+
+  readonly #abort = (): void => this.fail(new WaystationError("aborted", undefined, this.#signal?.reason));
+
+  /** Returns whether the copy was still pending. */
+  #remove(copy: Copy): boolean {
+    if (!this.#copies.delete(copy)) return false;
+    this.transfers.delete(copy.transfer);
+    this.context.released(this, ENTRY_BYTES + (this.#copies.size === 0 ? this.#size : 0));
+    if (this.#copies.size > 0) return true;
+    clearTimeout(this.#timer);
+    this.#signal?.removeEventListener("abort", this.#abort);
+    return true;
+  }
+
+  #save(): Promise<void> {
+    const { key, terms, data } = this;
+    this.#savedCopies = this.#copies.size;
+    return save(this.context.records, { key, terms, data, order: this.#order, addresses: [...this.transfers] });
+  }
+
+  /**
+   * A stored copy that the record still lists only costs a duplicate after a restart. So the record, which has the
+   * contents too, is rewritten only if a copy must not be resumed, or if the others may wait for long.
+   */
+  async #updateRecord(hasFailed = false): Promise<void> {
+    const { records, scheduler, report } = this.context;
+    if (this.#copies.size === 0) return records.delete(this.key);
+    // The other answers to the same frame are handled first.
+    await Promise.resolve();
+    if (this.#copies.size === 0 || this.#copies.size === this.#savedCopies) return;
+    if (hasFailed || [...this.transfers].every(({ to }) => scheduler.blockedBy(to))) await this.#save().catch(report);
+  }
+
+  #watchClock(): void {
+    const { deadline = Infinity, expiresAt = Infinity } = this.terms;
+    const end = Math.min(deadline, expiresAt);
+    const expire = (): void => {
+      if (Date.now() < end) return this.#watchClock();
+      for (const copy of this.#copies) {
+        const reason = this.context.scheduler.waitingFor(copy.transfer.to);
+        const cause = reason && new WaystationError(reason);
+        this.#fail(copy, new WaystationError(end === deadline ? "timeout" : "expired", reason, cause));
+      }
+    };
+    // Timers overflow at 25 days, so a long timeout is taken in steps.
+    if (end < Infinity) this.#timer = setTimeout(expire, Math.max(0, Math.min(DAY_MS, end - Date.now())));
+  }
+}
+
+function decide({ id, transfer, result, outcome }: Copy, status: CopyResult["status"], error?: WaystationError): void {
+  outcome.resolve({ to: transfer.to, id, status, error, result: result.promise });
+}
+
+function reject(copy: Copy, error: WaystationError): void {
+  copy.result.reject(error);
+  decide(copy, "failed", error);
+}
