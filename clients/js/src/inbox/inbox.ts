@@ -3,11 +3,12 @@
 import { LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
 import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
-import type { Connection } from "../relay/connection.js";
+import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Delivery, Limits } from "../relay/protocol.js";
 import type { Records } from "../stores/records.js";
 import { backoff, DAY_MS, type Timer } from "../time.js";
 import type { CaughtUp, Options } from "../types.js";
+import { Acknowledgments, MAX_HELD } from "./acknowledgments.js";
 import { Assembly, type Piece } from "./assembly.js";
 import { Dispatcher } from "./dispatcher.js";
 import { Handled } from "./handled.js";
@@ -20,9 +21,6 @@ const ENTRY_BYTES = 1024;
 /** Spooled chunks leave a quarter of the inbox to the blobs that are still in the mailbox. */
 const SPOOL_SHARE = 0.75;
 const PARTIAL_FILE_TTL_MS = 7 * DAY_MS;
-/** The relay takes a list of 256 held blobs. Small ones are not worth a place in it. */
-const MAX_HELD = 256;
-const MIN_HELD_BYTES = 16 * 1024;
 const STALLED_MS = 2000;
 const SWEEP_MS = 1000;
 const LONGEST_BACKOFF_MS = 60_000;
@@ -51,6 +49,7 @@ export class Inbox {
   readonly #unreadable = new Set<string>();
   /** Blobs of a later format. */
   readonly #kept = new Set<string>();
+  readonly #acks = new Acknowledgments();
   readonly #handlers: Handlers;
   readonly #receipts: Receipts;
   readonly #handled: Handled;
@@ -58,8 +57,6 @@ export class Inbox {
   readonly #dispatcher: Dispatcher;
   #session?: Session;
   #timer?: Timer;
-  /** The blobs that the last handshake has listed as held. */
-  #listed: string[] = [];
   #arrivals = 0;
   #bytes = 0;
   #isStopped = false;
@@ -73,7 +70,7 @@ export class Inbox {
     this.#receipts = new Receipts(replies.sendReceipt);
     this.#handlers = new Handlers(options, this.#receipts, report);
     this.#handled = new Handled(records, report);
-    this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, (blobId) => this.#acknowledge(blobId));
+    this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, this.#acks);
     this.#dispatcher = new Dispatcher(report);
   }
 
@@ -84,15 +81,14 @@ export class Inbox {
 
   /** Returns the blobs that the next connection need not deliver again. */
   listHeld(): string[] {
-    this.#listed = this.#held().slice(0, MAX_HELD);
-    return this.#listed;
+    const pieces = [...this.#assemblies.values()].flatMap((assembly) => [...assembly.pieces.values()]);
+    const large = pieces.filter(({ isSpooled, chunk }) => !isSpooled && chunk.data.length > NEGLIGIBLE_BYTES);
+    return [...large.map(({ blobId }) => blobId), ...this.#acks.unconfirmed, ...this.#kept].slice(0, MAX_HELD);
   }
 
   resume(connection: Connection, limits: Limits): void {
     this.#session = { connection, limits };
-    // These were handled or spooled during the handshake, and will not come again to be acknowledged.
-    const held = new Set(this.#held());
-    for (const blobId of this.#listed) if (!held.has(blobId)) this.#acknowledge(blobId);
+    this.#acks.resume(connection);
   }
 
   pause(): void {
@@ -121,7 +117,7 @@ export class Inbox {
     }
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
     if (known?.isSpooled || this.#handled.has(chunk) || this.#handlers.isBlocked(chunk.from)) {
-      this.#acknowledge(delivery.id);
+      this.#acks.send(delivery.id, chunk.data.length);
     } else if (!known && this.#admits(session, chunk.data.length, chunk.total)) {
       const piece = { blobId: delivery.id, chunk, receivedAt: Date.now(), arrival: this.#arrivals++, isSpooled: false };
       const file = this.#add(piece);
@@ -147,23 +143,14 @@ export class Inbox {
     return session?.hasSkipped || session?.missedBytes !== undefined ? "inbox_full" : undefined;
   }
 
-  #held(): string[] {
-    const pieces = [...this.#assemblies.values()].flatMap((assembly) => [...assembly.pieces.values()]);
-    const large = pieces.filter(({ isSpooled, chunk }) => !isSpooled && chunk.data.length >= MIN_HELD_BYTES);
-    return [...large.map(({ blobId }) => blobId), ...this.#kept];
-  }
-
   async #restoreSpool(of?: ReceivedChunk): Promise<void> {
     for (const piece of await this.#spool.restore(of)) {
       const known = this.#assemblies.get(keyOf(piece.chunk))?.pieces.get(piece.blobId);
-      if (this.#handled.has(piece.chunk)) {
-        await this.#spool.delete(piece);
-      } else if (!known) {
-        this.#add(piece);
-      } else if (!known.isSpooled) {
-        known.isSpooled = true;
-        this.#acknowledge(piece.blobId);
-      }
+      // The client that has spooled it may have lost its acknowledgment.
+      if (!known?.isSpooled) this.#acks.send(piece.blobId, piece.chunk.data.length);
+      if (this.#handled.has(piece.chunk)) await this.#spool.delete(piece);
+      else if (known) known.isSpooled = true;
+      else this.#add(piece);
     }
   }
 
@@ -213,7 +200,7 @@ export class Inbox {
     for (const piece of pieces) {
       this.#bytes -= piece.chunk.data.length + ENTRY_BYTES;
       if (piece.isSpooled) await this.#spool.delete(piece);
-      else this.#acknowledge(piece.blobId);
+      else this.#acks.send(piece.blobId, piece.chunk.data.length);
     }
   }
 
@@ -226,21 +213,16 @@ export class Inbox {
       await this.#handlers.unreadable({ claimedSender, data, cause });
       this.#unreadable.delete(id);
       this.#bytes -= size + ENTRY_BYTES;
-      this.#acknowledge(id);
+      this.#acks.send(id, size);
     });
   }
 
   /** Leaves a blob at the relay, for a later version of the application. */
   #keep(session: Session, { id }: Delivery, from: string): void {
-    if (this.#handlers.isBlocked(from)) return this.#acknowledge(id);
+    if (this.#handlers.isBlocked(from)) return this.#acks.send(id);
     if (!session.hasKept) this.report(new WaystationError("later_format", `one is from ${from}`));
     session.hasKept = true;
     if (this.#kept.size < MAX_HELD) this.#kept.add(id);
-  }
-
-  /** Without a connection the blob comes again, and is then acknowledged as a duplicate. */
-  #acknowledge(blobId: string): void {
-    this.#session?.connection.acknowledge(blobId);
   }
 
   #sweepLater(session: Session, failures: number): void {

@@ -11,6 +11,7 @@ import { WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
 import { type Limits, QUOTA_OVERHEAD } from "../relay/protocol.js";
 import type { Records } from "../stores/records.js";
+import type { Acknowledgments } from "./acknowledgments.js";
 import type { Assembly, Piece } from "./assembly.js";
 
 const PREFIX = "spool.";
@@ -26,7 +27,7 @@ export class Spool {
   constructor(
     private readonly records: Records,
     private readonly maxBytes: number,
-    private readonly acknowledge: (blobId: string) => void,
+    private readonly acks: Acknowledgments,
   ) {}
 
   /** Returns the pieces of all messages, or of one, in the order of their arrival. */
@@ -71,7 +72,7 @@ export class Spool {
     if (!message.pieces.has(piece.blobId)) return this.delete(piece);
     this.#count(piece);
     piece.isSpooled = true;
-    this.acknowledge(piece.blobId);
+    this.acks.send(piece.blobId, data.length);
   }
 
   #count(piece: Piece): void {
