@@ -6,6 +6,7 @@ import { invalid, parsePositive, parseUrl } from "./arguments.js";
 import { asError, notify, type Report, WaystationError } from "./errors.js";
 import { parseIdentity } from "./identity.js";
 import { Inbox, type Replies } from "./inbox/inbox.js";
+import { Adoption, handedOver, handOver } from "./outbox/adoption.js";
 import { Outbox } from "./outbox/outbox.js";
 import { Scheduler } from "./outbox/scheduler.js";
 import { Push } from "./push/push.js";
@@ -45,6 +46,7 @@ export class Client {
   readonly #dialer: Dialer;
   readonly #scheduler: Scheduler;
   readonly #outbox: Outbox;
+  readonly #adoption: Adoption;
   readonly #inbox?: Inbox;
   readonly #push: Push;
   readonly #turn: Turn;
@@ -74,6 +76,7 @@ export class Client {
     this.#options = options;
     this.#scheduler = new Scheduler(identity);
     this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report);
+    this.#adoption = new Adoption(this.#outbox, records, this.#report);
     const replies: Replies = {
       areBlocked: () => this.#scheduler.isBlocked,
       sendReceipt: (to, data) => this.#outbox.sendReceipt(to, data),
@@ -95,7 +98,7 @@ export class Client {
       gaveUp: (error) => this.#giveUp(error),
     });
     this.#setState({ status: "connecting", url: this.#dialer.url });
-    Promise.all([loadSockets(options.WebSocket), restoresOutbox && this.#outbox.restore(), this.#inbox?.restore()])
+    Promise.all([loadSockets(options.WebSocket), restoresOutbox && this.#restoreSends(), this.#inbox?.restore()])
       .then(([openSocket]) => this.#dialer.start(openSocket))
       .catch((cause: unknown) => this.#giveUp(asError(cause, "platform")));
   }
@@ -180,6 +183,12 @@ export class Client {
     if (this.#closing) throw this.#state.error ?? new WaystationError("closed");
   }
 
+  async #restoreSends(): Promise<void> {
+    await handedOver(this.#options.identity.id);
+    await this.#outbox.restore();
+    this.#adoption.start();
+  }
+
   #giveUp(error: WaystationError): void {
     this.#report(error);
     this.#closing ??= this.#shutDown(error);
@@ -230,9 +239,10 @@ export class Client {
   async #shutDown(error: WaystationError): Promise<void> {
     this.#setState({ status: "closed", reason: error.reason, error });
     this.#closed.abort(error);
+    handOver(this.#options.identity.id, within(CLOSE_STEP_MS, this.#outbox.saved()));
     // The last handlers may add receipts to the outbox.
     const saved = Promise.resolve(this.#inbox?.stop()).then(() => this.#outbox.saved());
-    await within(CLOSE_STEP_MS, Promise.all([saved, this.#push.settled()]));
+    await within(CLOSE_STEP_MS, Promise.all([saved, this.#adoption.stop(), this.#push.settled()]));
     this.#scheduler.pause();
     this.#push.pause(error);
     if (this.#connection) await within(CLOSE_STEP_MS, this.#connection.ping());

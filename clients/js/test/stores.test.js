@@ -7,8 +7,10 @@ import { Identity, indexedDbStore, memoryStore, seal } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { Handled } from "../dist/inbox/handled.js";
 import { Records } from "../dist/stores/records.js";
+import { fakeClock } from "./support/clock.js";
 import { newDirectory, startNode } from "./support/node.js";
 import { startDead } from "./support/scripted.js";
+import { shared } from "./support/shared.js";
 import { until } from "./support/until.js";
 import { countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
 
@@ -59,6 +61,33 @@ test("two clients on a store with a lock send and handle each message once betwe
   await untilEmpty(node, options.identity);
   assert.deepEqual(handled, numbers(20));
 });
+
+test("a client that is made while the last one still saves sends that one's message first", async (t) => {
+  const [node, options] = [await startNode(t), { identity: Identity.generate(), store: fileStore(newDirectory()) }];
+  const [bob, first] = [startUser(t, node), startUser(t, await startDead(t), options)];
+  Promise.allSettled([first.send(bob.id, "0"), first.send(bob.id, "1"), first.close()]);
+  await startUser(t, node, options).send(bob.id, "2");
+  assert.deepEqual(await bob.texts(3), numbers(3));
+});
+
+for (const end of ["closes", "crashes"]) {
+  test(`a running client adopts another's sends only after that one ${end}`, async (t) => {
+    const [dead, identity, store] = [await startDead(t), Identity.generate(), shared(memoryStore())];
+    const [clock, ownStore] = [fakeClock(t, Date.now()), { ...store }];
+    const [tab, other] = [store, ownStore].map((each) => startUser(t, dead, { identity, store: each }));
+    await clock.tickAsync(1000);
+    Promise.allSettled(numbers(2).map((text) => other.send(identity.id, text)));
+    const ids = other.outbox.map(({ id }) => id);
+    await clock.tickAsync(60_000);
+    assert.deepEqual(tab.outbox, []);
+    if (end === "closes") await other.close();
+    else ownStore.list = () => new Promise(() => {});
+    await clock.tickAsync(end === "closes" ? 2000 : 12_000);
+    assert.deepEqual(tab.outbox.map(({ id }) => id), ids);
+    await Promise.all([tab.close(), other.close()]);
+    assert.deepEqual(await store.list(`${identity.id}.lease.`), []);
+  });
+}
 
 test("a send whose deadline has passed during a restart is reported, and not sent", async (t) => {
   const [node, options] = [await startNode(t), { identity: Identity.generate(), store: memoryStore() }];
