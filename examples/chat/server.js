@@ -1,35 +1,46 @@
-// The application's server. It serves the page, signs tokens for the relay, and tells each user the other's public key.
+// The application's server. It serves the page, signs tokens for the relay, and lists the devices of each user.
 // Messages and calls never pass through it.
 
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync, renameSync, writeFileSync } from "node:fs";
 import { createServer } from "node:http";
 import { join } from "node:path";
 
 import { build } from "esbuild";
 import { SignJWT } from "jose";
 
-const { PORT, RELAY_URLS, RELAY_AUTH_SECRET } = process.env;
-if (!PORT || !RELAY_URLS || !RELAY_AUTH_SECRET) {
-  throw new Error("Set PORT, RELAY_URLS and RELAY_AUTH_SECRET, as start.sh does.");
+const MAX_DEVICES = 20;
+
+const { PORT, RELAY_URLS, RELAY_AUTH_SECRET, DEVICES_FILE } = process.env;
+if (!PORT || !RELAY_URLS || !RELAY_AUTH_SECRET || !DEVICES_FILE) {
+  throw new Error("Set PORT, RELAY_URLS, RELAY_AUTH_SECRET and DEVICES_FILE, as start.sh does.");
 }
 const host = `localhost:${PORT}`;
 const nodes = RELAY_URLS.split(",");
 const secret = new TextEncoder().encode(RELAY_AUTH_SECRET);
 
-/** @typedef {{ name: string, urls: string[], device?: string }} User */
-/** Each user tries another node first, so that messages cross the cluster. @type {User[]} */
-const [alice, bob] = [
-  { name: "Alice", urls: nodes },
-  { name: "Bob", urls: nodes.toReversed() },
-];
+/** @typedef {{ name: string, devices: string[] }} User */
+/** Pages drop the messages of unknown devices, so the list must outlive a restart. @type {User[]} */
+const users = existsSync(DEVICES_FILE)
+  ? JSON.parse(readFileSync(DEVICES_FILE, "utf8"))
+  : ["Alice", "Bob", "Carol"].map((name) => ({ name, devices: [] }));
+
+/** Returns whether the device now belongs to this user. @param {User} user @param {string} device */
+function addDevice(user, device) {
+  if (user.devices.length < MAX_DEVICES && !users.some(({ devices }) => devices.includes(device))) {
+    user.devices.push(device);
+    writeFileSync(`${DEVICES_FILE}~`, JSON.stringify(users), { flush: true });
+    renameSync(`${DEVICES_FILE}~`, `${DEVICES_FILE}`);
+  }
+  return user.devices.includes(device);
+}
 
 /**
  * A REAL LOGIN BELONGS HERE: check the request's session cookie, and return its user.
- * This example believes the path, so whoever reaches it can be Alice or Bob. That is why it listens on loopback only.
+ * This example believes the path, so whoever reaches it can be any user. That is why it listens on loopback only.
  * @param {import("node:http").IncomingMessage} request
  */
 function authenticate(request) {
-  return [alice, bob].find(({ name }) => request.url?.startsWith(`/${name.toLowerCase()}/`));
+  return users.find(({ name }) => request.url?.startsWith(`/${name.toLowerCase()}/`));
 }
 
 /** Tokens can be short-lived, because the library asks for the next one in time. @param {User} user */
@@ -75,20 +86,19 @@ const refusal = (status, body) => ({ status, type: "text/plain", body });
 async function answer(request) {
   // Another site could point its own name at 127.0.0.1, and would then be allowed to read tokens.
   const user = request.headers.host === host && authenticate(request);
-  if (!user) return refusal(403, `Open http://${host}/alice/ or http://${host}/bob/`);
+  if (!user) return refusal(403, `Open http://${host}/alice/, /bob/ or /carol/`);
 
   const { pathname, searchParams } = new URL(`http://${host}${request.url}`);
   const resource = pathname.split("/").slice(2).join("/");
   if (resource === "session" && request.method === "PUT") {
     const device = searchParams.get("device") ?? "";
     if (!/^[0-9a-f]{64}$/.test(device)) return refusal(400, "A device's id has 64 hex digits.");
-    user.device = device;
-    return json({ name: user.name, urls: user.urls, token: await signToken(user) });
+    if (!addDevice(user, device)) return refusal(409, "This device is somebody else's, or you have too many.");
+    // Users try different nodes first, so that messages cross the cluster.
+    const urls = users.indexOf(user) % 2 ? nodes.toReversed() : nodes;
+    return json({ name: user.name, urls, token: await signToken(user) });
   }
-  if (resource === "contact") {
-    const { name, device } = user === alice ? bob : alice;
-    return json({ name, device });
-  }
+  if (resource === "users") return json(users);
   return files.get(resource) ?? refusal(404, "There is no such page.");
 }
 
@@ -104,10 +114,11 @@ const server = createServer(async (request, response) => {
 
 server.listen(Number(PORT), "127.0.0.1", () => {
   console.log(`
-The chat runs. Open both sides, each in a window of its own:
+The chat runs. Open each user in a window. Another browser, or a private window, is a further device.
 
   Alice   http://${host}/alice/
   Bob     http://${host}/bob/
+  Carol   http://${host}/carol/
 
 For a notification, click Bob's bell, close his window, and write as Alice.
 Firefox calls through loopback only if media.peerconnection.ice.loopback is true in about:config.

@@ -56,5 +56,5 @@ done
 echo "Two nodes run at $one and $two. Their logs are in $data."
 [ "$(uname)" = Linux ] || echo "Calls will fail on this machine, because the built-in TURN server needs Linux."
 
-PORT=$port RELAY_URLS=$one,$two node "$(dirname "$0")/server.js" &
+PORT=$port RELAY_URLS=$one,$two DEVICES_FILE=$data/devices.json node "$(dirname "$0")/server.js" &
 wait $! || fail "the server has ended"

@@ -32,12 +32,14 @@ def check(report: Report, work: Path) -> None:
     ):
         until("the chat runs", lambda: make.poll() is not None or "Ctrl+C" in log.read_text(), TIMEOUT_SECONDS)
         assert make.poll() is None, log.read_text()
-        alice, bob = re.findall(r"http://localhost\S+", log.read_text())
+        alice, bob, _ = re.findall(r"http://localhost\S+", log.read_text())
         with report.check("the chat listens on loopback only, and its nodes and its server refuse what they should"):
             _check_refusals()
         chat_chromium.check(report, work, alice, bob)
         with report.check("in Firefox, the bell subscribes, and a node's push becomes a notification"):
             chat_firefox.notify_a_closed_page(work, push_url, alice, bob)
+        with report.check("the chat's server gives a device to one user, and a user at most twenty"):
+            _check_devices()
         os.killpg(make.pid, signal.SIGINT)
 
 
@@ -103,10 +105,17 @@ def _check_refusals() -> None:
     for node in (PORT + 1, PORT + 2):
         assert _status(node, "POST", f"/v1/mailboxes/{device}") == 401, "a node admits strangers"
     assert _status(PORT, "PUT", f"/alice/session?device={device}", host="other.example") == 403, "another host"
-    assert _status(PORT, "PUT", f"/carol/session?device={device}") == 403, "an unknown user"
+    assert _status(PORT, "PUT", f"/dave/session?device={device}") == 403, "an unknown user"
     assert _status(PORT, "PUT", "/alice/session?device=ab") == 400, "a malformed id"
-    assert _status(PORT, "GET", f"/alice/session?device={device}") == 404, "a link replaces the key"
+    assert _status(PORT, "GET", f"/alice/session?device={device}") == 404, "a link adds a device"
     assert _status(PORT, "GET", "/alice/server.js") == 404, "a file that is not public"
+
+
+def _check_devices() -> None:
+    """Carol has one device already."""
+    statuses = [_status(PORT, "PUT", f"/carol/session?device={number:064x}") for number in range(20)]
+    assert statuses == [200] * 19 + [409], statuses
+    assert _status(PORT, "PUT", f"/bob/session?device={0:064x}") == 409
 
 
 def _status(port: int, method: str, path: str, host: str = "localhost") -> int:

@@ -1,4 +1,4 @@
-"""One person plays both sides of the chat in Chromium. Each step goes on with the conversation of those before it."""
+"""One person plays all users of the chat in Chromium. Each step goes on with the conversation of those before it."""
 
 import shutil
 import subprocess
@@ -46,8 +46,8 @@ import { connect, Identity } from "waystation-client";
 const [page, secret] = process.argv.slice(1);
 const alice = Identity.fromSecret(secret);
 const { urls, token } = await (await fetch(`${page}session?device=${alice.id}`, { method: "PUT" })).json();
-const { device } = await (await fetch(`${page}contact`)).json();
-const text = (text) => JSON.stringify({ kind: "text", time: 0, text }) + "\\n";
+const [, { devices: [device] }] = await (await fetch(`${page}users`)).json();
+const text = (text) => JSON.stringify({ kind: "text", chat: "Carol", time: 0, text }) + "\\n";
 const malformed = ["no JSON", "null\\n", '{"kind":"poll"}\\n', text({ toString: 1 })];
 for (const [identity, messages] of [[Identity.generate(), [text("Odd")]], [alice, [...malformed, text("Last")]]]) {
     const client = connect({ urls, token, identity });
@@ -90,6 +90,39 @@ class Conversation:
         subprocess.run(command, cwd=self._work / "examples/chat", check=True, timeout=TIMEOUT_SECONDS)
         expect(self.bob.locator(".bubble").last).to_contain_text("Last")
         expect(self.bob.locator(".bubble")).to_have_count(before + 1)
+        expect(self.bob.locator(".bubble").last).to_have_attribute("data-chat", "Alice")
+
+    def a_second_browser_loses_nothing_and_both_get_the_whole_chat(self) -> None:
+        self._close_bob()
+        _write(self.alice, "Before")
+        with self._other_browser() as browser:
+            laptop = browser.new_page()
+            laptop.goto(self.alice.url)
+            _write(laptop, "From the laptop")
+            expect(self.alice.locator(".synced")).to_contain_text("From the laptop")
+            _write(self.alice, "After")
+            self.bob = self.open(self.bob.url)
+            for text in ("Before", "From the laptop", "After"):
+                expect(self.bob.locator(".received", has_text=text)).to_have_count(1)
+            _write(self.bob, "To both")
+            for page in (self.alice, laptop):
+                expect(page.locator(".received").last).to_contain_text("To both")
+
+    def the_group_sees_who_types_and_who_has_written(self) -> None:
+        with self.open(self.alice.url.replace("alice", "carol")) as carol:
+            for page in (carol, self.bob):
+                page.get_by_role("button", name="Everyone").click()
+
+            def bob_sees_her_type() -> bool:
+                carol.press("#text", "x")
+                return self.bob.text_content("#typing") == "Carol is typing…"
+
+            until("Bob sees that Carol types", bob_sees_her_type, TIMEOUT_SECONDS)
+            _write(carol, "Hello, all")
+        expect(self.bob.locator(".bubble:visible")).to_contain_text("CarolHello, all")
+        expect(self.bob.locator("#typing")).to_be_empty()
+        expect(self.alice.locator(".unread")).to_have_text("Everyone")
+        expect(self.alice.get_by_text("Hello, all")).to_be_hidden()
 
     def a_push_notifies_while_the_page_is_closed(self) -> None:
         self._close_bob()
@@ -120,7 +153,7 @@ class Conversation:
         self._expect_no_call()
 
     def the_history_keeps_only_the_latest_entries(self) -> None:
-        entry = {"kind": "text", "time": 0, "status": "received"}
+        entry = {"kind": "text", "chat": "Bob", "time": 0, "status": "received"}
         entries = [{**entry, "id": f"{number}", "text": f"({number})"} for number in range(MAX_ENTRIES)]
         self.alice.evaluate(USE_DATABASE, ["history", "put", entries, "entries"])
         _write(self.alice, "One more")
@@ -133,6 +166,10 @@ class Conversation:
         expect(self.bob.locator("#accept")).to_be_visible()
         self._context.clock.fast_forward(RING_MS)
         self._expect_no_call()
+
+    def _other_browser(self) -> BrowserContext:
+        assert self._context.browser
+        return self._context.browser.new_context()
 
     def _expect_no_call(self) -> None:
         for page in (self.alice, self.bob):
@@ -195,6 +232,8 @@ def check(report: Report, work: Path, alice: str, bob: str) -> None:
             chat.messages_cross_two_nodes_and_stay_text,
             chat.a_photo_arrives_scaled_down_and_another_file_is_refused,
             chat.messages_of_strangers_and_malformed_ones_are_dropped,
+            chat.a_second_browser_loses_nothing_and_both_get_the_whole_chat,
+            chat.the_group_sees_who_types_and_who_has_written,
             chat.a_push_notifies_while_the_page_is_closed,
             chat.a_call_reaches_a_closed_page_and_its_media_passes_the_turn_servers_of_both_nodes,
             chat.a_call_can_be_declined,

@@ -3,16 +3,16 @@
 import { createStore, get, update } from "idb-keyval";
 import { Identity, indexedDbStore } from "waystation-client";
 
-/** The path `/alice/` or `/bob/`. It keeps the two apart when one browser plays both. */
+/** The user's path, such as `/alice/`. It keeps users apart when one browser plays several. */
 export const HOME = new URL(".", location.href).pathname;
 
 const REQUEST_TIMEOUT_MS = 10_000;
 const keys = createStore(`${HOME}keys`, "keys");
 
-export interface Contact {
+export interface User {
   name: string;
-  /** The id of the contact's mailbox, which is its public key. It is missing until the contact has opened the chat. */
-  device?: string;
+  /** The ids of the user's mailboxes, which are public keys. There is one for each browser that has opened the chat. */
+  devices: string[];
 }
 
 interface Session {
@@ -23,7 +23,7 @@ interface Session {
 
 /** Returns the user's name, and the options that `connect` and `fetchWaiting` have in common. */
 export async function signIn() {
-  await update<string>("secret", (secret) => secret ?? Identity.generate().secret, keys);
+  await update<string>("secret", (secret) => secret ?? Identity.generate().exportSecret(), keys);
   const identity = Identity.fromSecret((await get<string>("secret", keys))!);
 
   const openSession = () => request<Session>("PUT", `session?device=${identity.id}`);
@@ -32,8 +32,8 @@ export async function signIn() {
   return { name, options: { urls, identity, token, store: indexedDbStore(`${HOME}mailbox`) } };
 }
 
-export function fetchContact(): Promise<Contact> {
-  return request("GET", "contact");
+export function fetchUsers(): Promise<User[]> {
+  return request("GET", "users");
 }
 
 async function request<Answer>(method: string, path: string): Promise<Answer> {

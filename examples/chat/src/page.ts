@@ -2,40 +2,46 @@
 
 import { connect, type Client, type Message } from "waystation-client";
 
-import { fetchContact, signIn } from "./account";
+import { signIn } from "./account";
 import { Phone } from "./call";
+import { Directory } from "./directory";
 import * as history from "./history";
 import { receive, send, track } from "./messages";
-import { element, showContact, showError, showHistory, showState } from "./view";
+import * as typing from "./typing";
+import { element, openChat, showChats, showError, showHistory, showState, showTypists } from "./view";
 
-const CONTACT_REFRESH_MS = 2000;
+const DIRECTORY_REFRESH_MS = 2000;
 const MAX_PHOTO_PIXELS = 1600;
 
 async function main(): Promise<void> {
   const { name, options } = await signIn();
-  let contact = await fetchContact();
-  showContact(name, contact);
+  const directory = new Directory(name, options.identity.id);
+  await directory.refresh();
+  showChats(directory);
 
+  const onMessage = (message: Message) => receiveAndNotify(directory, message);
   const client = connect({ ...options, onMessage, onRestored: track, onState: showState, onError: showError });
-  const post = (content: history.Content) => send(client, contact.device ?? "", content);
+  const post = (content: history.Content) => send(client, directory, content);
   const phone = new Phone(client, post);
   setUpComposer(post);
+  element("text").oninput = () => typing.announce(client, directory, openChat);
+  typing.watch(showTypists);
   void setUpNotifications(client);
   await history.watch((entries) => {
     showHistory(entries);
     phone.follow(entries);
   });
 
-  // The contact may join later, or move to another browser. While the server is down, the last key stays in use.
+  // Users and devices may join later. While the server is down, the last list stays in use.
   for (;;) {
-    await new Promise((resolve) => setTimeout(resolve, CONTACT_REFRESH_MS));
-    contact = await fetchContact().catch(() => contact);
-    showContact(name, contact);
+    await new Promise((resolve) => setTimeout(resolve, DIRECTORY_REFRESH_MS));
+    await directory.refresh().catch(() => undefined);
+    showChats(directory);
   }
 }
 
-async function onMessage(message: Message): Promise<void> {
-  const notification = await receive(message);
+async function receiveAndNotify(directory: Directory, message: Message): Promise<void> {
+  const notification = await receive(directory, message);
   // A tab in the background acknowledges its messages, so no push comes for them.
   if (notification && document.hidden && globalThis.Notification?.permission === "granted") {
     const registration = await navigator.serviceWorker.getRegistration();
@@ -72,7 +78,7 @@ function setUpComposer(post: (content: history.Content) => Promise<void>): void 
     event.preventDefault();
     const text = field.value.trim();
     field.value = "";
-    if (text) await post({ kind: "text", text });
+    if (text) await post({ chat: openChat, kind: "text", text });
   };
 
   const picker = element<HTMLInputElement>("photo");
@@ -80,7 +86,7 @@ function setUpComposer(post: (content: history.Content) => Promise<void>): void 
   picker.onchange = async () => {
     const file = picker.files?.[0];
     picker.value = "";
-    if (file) await post({ kind: "photo", photo: await shrink(file) });
+    if (file) await post({ chat: openChat, kind: "photo", photo: await shrink(file) });
   };
 }
 
@@ -89,7 +95,10 @@ async function shrink(file: File): Promise<Blob> {
   const image = await createImageBitmap(file);
   const scale = Math.min(1, MAX_PHOTO_PIXELS / Math.max(image.width, image.height));
   const canvas = new OffscreenCanvas(Math.ceil(image.width * scale), Math.ceil(image.height * scale));
-  canvas.getContext("2d")!.drawImage(image, 0, 0, canvas.width, canvas.height);
+  // JPEG has no transparency, and would turn it black.
+  const context = Object.assign(canvas.getContext("2d")!, { fillStyle: "white" });
+  context.fillRect(0, 0, canvas.width, canvas.height);
+  context.drawImage(image, 0, 0, canvas.width, canvas.height);
   return canvas.convertToBlob({ type: "image/jpeg", quality: 0.85 });
 }
 

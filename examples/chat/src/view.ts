@@ -2,24 +2,64 @@
 
 import type { State } from "waystation-client";
 
-import type { Contact } from "./account";
+import { type Directory, GROUP } from "./directory";
 import type { Entry } from "./history";
+import type { Notice } from "./typing";
 
-const STATUS = { sending: " · Sending…", sent: " ✓", failed: " · Not sent", received: "" };
+const STATUS = { sending: " · Sending…", sent: " ✓", failed: " · Not sent", received: "", synced: "" };
 const CALL_STATUS = { ringing: "Incoming video call", connecting: "Calling…", connected: "Connected", over: "" };
 const bubbles = new Map<string, HTMLElement>();
+const tabs = new Map<string, HTMLElement>();
+let lastTypists: Notice[] = [];
+let hasShownHistory = false;
+
+export let openChat = "";
 
 export function element<Kind extends HTMLElement>(id: string): Kind {
   return document.getElementById(id) as Kind;
 }
 
-export function showContact(me: string, { name, device }: Contact): void {
-  document.title = `${me} · Waystation Chat`;
-  element("me").textContent = `You are ${me}`;
-  for (const label of document.querySelectorAll(".name")) label.textContent = name;
-  for (const avatar of document.querySelectorAll(".avatar")) avatar.textContent = name[0];
-  element<HTMLInputElement>("text").placeholder = device ? `Message ${name}` : `Waiting for ${name} to join…`;
-  for (const id of ["dial", "attach", "text", "send"]) element(id).toggleAttribute("disabled", !device);
+export function showChats(directory: Directory): void {
+  if (tabs.size === 0) for (const chat of directory.chats) addTab(directory, chat);
+  openChat ||= directory.chats[0];
+  document.title = `${directory.me} · Waystation Chat`;
+  element("me").textContent = directory.me;
+  showName(document.querySelector("header")!, openChat);
+  for (const [chat, tab] of tabs) tab.ariaCurrent = String(chat === openChat);
+  tabs.get(openChat)?.classList.remove("unread");
+  for (const bubble of bubbles.values()) bubble.hidden = bubble.dataset.chat !== openChat;
+
+  const members = directory.othersIn(openChat);
+  const devices = members.flatMap((user) => user.devices).length;
+  const names = openChat === GROUP ? `${members.map(({ name }) => name).join(", ")} · ` : "";
+  element("members").textContent = `${names}${devices} ${devices === 1 ? "device" : "devices"}`;
+  showTypists(lastTypists);
+  // A user without a device has no mailbox, and would never get the message.
+  const absent = members.find((user) => user.devices.length === 0)?.name;
+  element<HTMLInputElement>("text").placeholder = absent ? `Waiting for ${absent} to join…` : `Message ${openChat}`;
+  for (const id of ["dial", "attach", "text", "send"]) element(id).toggleAttribute("disabled", Boolean(absent));
+  element("dial").hidden = openChat === GROUP;
+}
+
+function addTab(directory: Directory, chat: string): void {
+  const tab = Object.assign(document.createElement("button"), { textContent: chat });
+  tab.onclick = () => {
+    openChat = chat;
+    showChats(directory);
+  };
+  tabs.set(chat, tab);
+  element("chats").append(tab);
+}
+
+export function showName(within: Element, name: string): void {
+  within.querySelector(".name")!.textContent = name;
+  within.querySelector(".avatar")!.textContent = name[0];
+}
+
+export function showTypists(typists: Notice[]): void {
+  lastTypists = typists;
+  const names = typists.filter(({ chat }) => chat === openChat).map(({ author }) => author).sort();
+  element("typing").textContent = names[0] ? `${names.join(" and ")} ${names[1] ? "are" : "is"} typing…` : "";
 }
 
 export function showState({ status, url, error }: State): void {
@@ -55,10 +95,15 @@ export function showHistory(entries: Entry[]): void {
     bubble.remove();
     bubbles.delete(id);
   }
+  hasShownHistory = true;
 }
 
-function addBubble({ id, kind, text = "", photo, status }: Entry): HTMLElement {
+function addBubble({ id, chat, author, kind, text = "", photo, status }: Entry): HTMLElement {
   const bubble = document.createElement("p");
+  bubble.dataset.chat = chat;
+  bubble.hidden = chat !== openChat;
+  if (status === "received" && chat === GROUP) bubble.appendChild(document.createElement("b")).append(author);
+  if (status === "received" && bubble.hidden && hasShownHistory) tabs.get(chat)?.classList.add("unread");
   if (photo) bubble.append(Object.assign(new Image(), { src: URL.createObjectURL(photo), alt: "Photo" }));
   else bubble.append(kind === "offer" ? "Video call" : text);
   bubble.append(document.createElement("small"));

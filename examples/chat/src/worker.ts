@@ -3,6 +3,7 @@
 import { fetchWaiting, type Message } from "waystation-client";
 
 import { HOME, signIn } from "./account";
+import { Directory } from "./directory";
 import { receive } from "./messages";
 
 declare const self: ServiceWorkerGlobalScope;
@@ -17,11 +18,13 @@ self.addEventListener("notificationclick", (event) => {
 async function fetchAndNotify(): Promise<void> {
   // Browsers expect a notification for every push, so there is one even if nothing could be fetched.
   let latest = { title: "Waystation Chat", body: "Open the chat to see what is new." };
-  const onMessage = async (message: Message) => {
-    latest = (await receive(message)) ?? latest;
-  };
   try {
-    const { options } = await signIn();
+    const { name, options } = await signIn();
+    const directory = new Directory(name, options.identity.id);
+    await directory.refresh();
+    const onMessage = async (message: Message) => {
+      latest = (await receive(directory, message)) ?? latest;
+    };
     await fetchWaiting({ ...options, onMessage });
   } finally {
     await self.registration.showNotification(latest.title, { body: latest.body });
