@@ -9,7 +9,7 @@ const [form] = document.forms
 const log = (/** @type {string} */ line) => document.getElementById('log')?.append(`${line}\n`)
 globalThis.addEventListener('unhandledrejection', ({ reason }) => log(`${reason}`))
 
-localStorage.seed ??= Identity.generate().secret
+localStorage.seed ??= Identity.generate().exportSecret()
 const identity = Identity.fromSecret(localStorage.seed)
 const client = connect({
   urls: options.get('relay') ?? 'ws://127.0.0.1:8080',

@@ -36,7 +36,7 @@ def main() -> int:
     logs: dict[str, str] = {}
     with report.check("each client to paste is short"):
         files = [file for pattern in ("[!.]*/*.py", "[!.]*/*.js") for file in README.parent.glob(pattern)]
-        files = [file for file in files if file.parent.name != "chat"]
+        files = [file for file in files if file.parent.name not in ("chat", "node_modules")]
         assert not [file for file in files if len(file.read_bytes().splitlines()) > MAX_LINES]
     with report.check("the Python client waits as long as it is told, and gives the reason of a refusal"):
         refusals.fill_a_mailbox(work)
@@ -65,7 +65,8 @@ def main() -> int:
 
 
 def _use_nodes(report: Report, shell: Shell, work: Path) -> None:
-    for heading in ("A mailbox", "A vault and its agent", "Two libp2p peers", "A call", "An admin call"):
+    on_mailboxes = ("A mailbox", "A shared document", "A group with forward secrecy")
+    for heading in (*on_mailboxes, "A vault and its agent", "Two libp2p peers", "A call", "An admin call"):
         with report.check(f"the commands of '{heading}' print what is shown"):
             shell.follow(heading)
     with report.check("both mailbox clients have proven their keys, and drop forged messages"):
