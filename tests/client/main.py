@@ -11,6 +11,7 @@ import admission
 import connection
 import order
 import packed
+import platforms
 import push
 import storage
 from report import Report
@@ -28,10 +29,12 @@ CHECKS: list[Check] = [
     packed.the_packed_library_runs_its_first_example_in_node_and_built_by_vite,
     order.later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them,
     order.with_postgres_the_order_outlives_a_node,
+    storage.an_open_tab_sends_what_a_closed_one_has_left,
     storage.the_outbox_outlives_a_reload,
     storage.an_outbox_that_two_tabs_share_arrives_once,
     storage.only_one_of_two_tabs_handles_a_message,
     storage.a_visit_and_an_open_page_handle_each_message_once,
+    platforms.the_packed_library_runs_in_bun_deno_vue_next_and_with_the_globals_of_react_native,
 ]
 
 

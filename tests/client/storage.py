@@ -32,6 +32,15 @@ def the_outbox_outlives_a_reload(scene: Scene) -> None:
     assert alice.read("restored") == 0, "messages that the relay had stored were still in the outbox"
 
 
+def an_open_tab_sends_what_a_closed_one_has_left(scene: Scene) -> None:
+    [node] = scene.start_nodes(1)
+    staying, closing = scene.open_tab(), scene.open_tab()
+    User(staying, "alice", [node], is_persistent=True).reaches(status="connected")
+    User(closing, "alice", [Node("down", "eu", scene.folder)], is_persistent=True).put_into_outbox("bob", *TEXTS)
+    closing.close()
+    User(staying, "bob", [node]).has_received(*TEXTS)
+
+
 def an_outbox_that_two_tabs_share_arrives_once(scene: Scene) -> None:
     node = Node("late", "eu", scene.folder)
     first = User(scene.open_tab(), "alice", [node], is_persistent=True)

@@ -1,0 +1,3 @@
+import { exchange } from "./exchange.mjs";
+
+console.log(await exchange(...process.argv.slice(2)));
