@@ -17,6 +17,7 @@ NEMESIS_LOAD ?= protocol
 NEMESIS_SEED ?= 1
 NEMESIS_SECONDS ?= 60
 NEMESIS_FAULTS ?= all
+BENCH_SECONDS ?= 300
 SOAK_STORE ?= rocksdb
 SOAK_SECONDS ?= 3600
 
@@ -135,7 +136,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis soak crowd torture failovers evacuation moves upgrade image-test fuzz bench
+.PHONY: nemesis soak crowd torture failovers evacuation moves upgrade client-upgrade image-test fuzz bench client-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
@@ -165,6 +166,9 @@ upgrade: ## test a rolling upgrade from the last release, and the rollback
 	$(POSTGRES)
 	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade:: a_node_is_rolled_back
 
+client-upgrade: ## test the JavaScript library beside its first release, at old and new nodes
+	$(PREPARE) --only-paths scripts/client-upgrade.sh
+
 image-test: ## compile both images from source, and test the Compose cluster and Railway's image
 	$(PREPARE) --only-paths scripts/containers.sh --from-source
 
@@ -174,6 +178,10 @@ fuzz: ## test every parser with libFuzzer (FUZZ_SECONDS)
 bench: ## run the benchmarks
 	$(POSTGRES)
 	$(PREPARE) cargo bench
+
+client-bench: library examples/node_modules/.package-lock.json $(if $(BINARY),,build) ## measure groups, a document and a bad line (BENCH_SECONDS)
+	BENCH_SECONDS=$(BENCH_SECONDS) $(PREPARE) --only-paths sh -c \
+		'BINARY=$${BINARY:-$$CARGO_TARGET_DIR/release/waystation} exec node --test-reporter=spec clients/js/bench/groups.js'
 
 ##@ Regenerate files
 .PHONY: settings screenshot version

@@ -7,7 +7,7 @@ export default defineConfig(
   { ignores: ["dist"] },
   js.configs.recommended,
   { rules: { "max-len": ["error", 120] } },
-  { files: ["test/**"], languageOptions: { globals: globals.node } },
+  { files: ["test/**", "bench/**"], languageOptions: { globals: globals.node } },
   {
     files: ["src/**/*.ts"],
     extends: [typescript.configs.recommendedTypeChecked],

@@ -16,11 +16,11 @@ export function newDirectory() {
 }
 
 /** Starts a real node on loopback, with default limits but for `settings`. It ends with the test `t`. */
-export async function startNode(t, settings = {}) {
-  assert.ok(process.env.BINARY, "set BINARY to the path of a waystation binary");
+export async function startNode(t, settings = {}, binary = process.env.BINARY) {
+  assert.ok(binary, "set BINARY to the path of a waystation binary");
   const env = { RELAY_SERVICES: "mailbox", RELAY_STORAGE_BACKEND: "memory", RELAY_DATA_DIR: newDirectory() };
   for (const port of ["LISTEN", "GRPC", "GOSSIP", "ADMIN"]) env[`RELAY_${port}_ADDR`] = "127.0.0.1:0";
-  const child = spawn(process.env.BINARY, ["serve"], { env: { ...env, ...settings } });
+  const child = spawn(binary, ["serve"], { env: { ...env, ...settings } });
   const exited = once(child, "exit");
   const signal = (name) => child.kill(name);
   const kill = () => signal("SIGKILL") && exited;

@@ -1,6 +1,6 @@
 import { randomBytes } from "node:crypto";
 import { on, once } from "node:events";
-import { connect, Identity } from "waystation-client";
+import * as current from "waystation-client";
 import WebSocket from "ws";
 import { sealChunk } from "../../dist/blob.js";
 import { firstHandshake, response } from "../../dist/relay/handshake.js";
@@ -8,9 +8,9 @@ import { encodeRequest, parseIncoming } from "../../dist/relay/protocol.js";
 import { until } from "./until.js";
 
 /** Connects a client to one or more nodes, and records its messages, and the reasons of errors and reconnects. */
-export function startUser(t, nodes, { identity = Identity.generate(), ...options } = {}) {
+export function startUser(t, nodes, { library = current, identity = library.Identity.generate(), ...options } = {}) {
   const [messages, errors, reconnects] = [[], [], []];
-  const client = connect({
+  const client = library.connect({
     urls: [nodes].flat().map(({ url }) => url),
     identity,
     onMessage: (message) => messages.push(message),
@@ -46,7 +46,7 @@ export function untilEmpty(node, identity) {
 
 /** Returns a function that posts a range of `file` as a chunk of a new sender's message. */
 export function chunkPoster(node, to, file, total = file.length) {
-  const sender = Identity.generate();
+  const sender = current.Identity.generate();
   const header = { stream: randomBytes(16).toString("hex"), sequence: 1, total };
   return (offset, end) => node.post(to, sealChunk(sender, to, { ...header, offset, data: file.subarray(offset, end) }));
 }
