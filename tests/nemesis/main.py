@@ -66,6 +66,9 @@ def plan_of(options):
     if not options.mbit > 0:
         raise ValueError("--mbit must be above 0")
     settings = dict(pair.split("=", 1) for pair in options.env)
+    if options.load == "library":
+        # Expired notices count as blobs until they are swept, and the run waits for empty stores.
+        settings.setdefault("RELAY_CLEANUP_INTERVAL", "10")
     old_binary, programs = options.old_binary, options.postgres_programs
     return Plan(options.binary, options.setup, nodes, options.skew, old_binary, programs, settings, options.mbit)
 

@@ -56,6 +56,16 @@ class LibraryChecks(unittest.TestCase):
         self.deliver(3, 0)
         self.expect("message twice")
 
+    def test_the_group_gets_each_message_once_and_no_notice_twice(self) -> None:
+        self.send(1, 0)
+        self.events[-2]["isForGroup"] = True
+        self.deliver(2, 0)
+        self.expect("copy lost", "notices twice or never")
+        for titles in ([], ["copy twice or damaged", "notices twice or never"]):
+            self.note(3, "copy", client="chromium", number=0, digest="good")
+            self.note(3, "notice", client="chromium", sequence=1, **{"as": "copy"})
+            self.expect(*titles)
+
     def test_a_message_arrives_whole(self) -> None:
         self.send(1, 0)
         self.deliver(2, 0, digest="bad")

@@ -3,6 +3,7 @@
 import bisect
 import itertools
 import math
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
@@ -13,6 +14,8 @@ Event = dict[str, Any]
 CLIENTS = ("node", "chromium")
 # Each of these takes a node that a client uses, so a run that has one must show a reconnect.
 DISCONNECTING = {"kill", "kill2", "drain", "blackout"}
+# The library has at most so many blobs in flight to one recipient.
+WINDOW = 128
 
 
 def check(run: Run) -> Iterator[Finding]:
@@ -20,6 +23,7 @@ def check(run: Run) -> Iterator[Finding]:
         yield from direction.check_sends()
         yield from direction.check_deliveries()
         yield from direction.check_order()
+        yield from direction.check_group()
     for event in run.of["error"]:
         yield _judge_error(run, event)
     if len(run.of["send"]) != run.of["library"][0]["planned"]:
@@ -54,6 +58,8 @@ class Direction:
         self._sent = self._first_of_each("send", sender)
         self._stored = self._first_of_each("stored", sender)
         self._arrived = self._first_of_each("deliver", recipient)
+        # Only these have the exact time of their answer.
+        self._direct = [number for number in self._stored if not self._sent[number].get("isForGroup")]
 
     def check_sends(self) -> Iterator[Finding]:
         rejected = self._first_of_each("rejected", self._sender)
@@ -64,7 +70,7 @@ class Direction:
                 yield self._finding("send never settled", send, "has no outcome")
             elif number not in self._arrived:
                 yield self._finding("message lost", self._stored[number], f"stored at {self._stored[number]['node']}")
-        for first, second in itertools.pairwise(self._stored):
+        for first, second in itertools.pairwise(self._direct):
             if second < first:
                 yield self._finding("message stored out of order", self._stored[second], f"after {first}")
 
@@ -89,14 +95,29 @@ class Direction:
                     yield self._judge_overtaking(number, overtakers)
                 bisect.insort(seen, number)
 
+    def check_group(self) -> Iterator[Finding]:
+        """The second device gets each lasting message for the group once. A notice may expire, but never doubles."""
+        sent = [event for event in self._sent.values() if event.get("isForGroup")]
+        due, got = (
+            Counter((event["number"], event["from"], event["digest"]) for event in events)
+            for events in (sent, self._events("copy", self._recipient))
+        )
+        for kind, wrong in (("copy lost", due - got), ("copy twice or damaged", got - due)):
+            yield from (Finding(kind, f"message {number} from {self._sender}") for number, _, _ in wrong)
+        notices = Counter((event["as"], event["sequence"]) for event in self._events("notice", self._recipient))
+        if sent and set(notices.values()) != {1}:
+            yield Finding("notices twice or never", f"from {self._sender}: {notices.most_common(3)}")
+
     def summary(self) -> str:
         files = [number for number in self._stored if self._is_file(number)]
         interrupted = sum(len(self._offered_to(number)) > 1 for number in files)
         in_faults = sum(bool(self._run.faults_between(event["t"], event["t"], 0)) for event in self._stored.values())
         reconnects = len(self._events("connected", self._sender)[1:])
+        copies, notices = (len(self._events(kind, self._recipient)) for kind in ("copy", "notice"))
         return (
             f"from {self._sender}: {len(self._stored)} stored ({in_faults} in a fault), {len(self._arrived)} arrived, "
-            f"among them {len(files)} files ({interrupted} across a change of node); {reconnects} reconnects"
+            f"among them {len(files)} files ({interrupted} across a change of node); {reconnects} reconnects; "
+            f"{copies} copies for the group and {notices} notices arrived"
         )
 
     def _judge_overtaking(self, number: int, overtakers: list[int]) -> Finding:
@@ -134,9 +155,9 @@ class Direction:
         return self._nodes_of(self._sender, self._left_outbox(number), self._stored[number]["t"])
 
     def _left_outbox(self, number: int) -> float:
-        """The library sends a message only when the one before it is stored, so no earlier fault is an excuse."""
-        send = self._sent[number]
-        return float(max(send["t"], self._stored.get(number - 1, send)["t"]))
+        """The library sends a message only when it is within the window, so no earlier fault is an excuse."""
+        before = self._direct[: bisect.bisect(self._direct, number - WINDOW)][-1:]
+        return float(max([self._sent[number]["t"], *(self._stored[earlier]["t"] for earlier in before)]))
 
     def _nodes_of(self, client: str, since: float, till: float) -> set[str]:
         connections = itertools.pairwise([*self._events("connected", client), {"t": math.inf}])

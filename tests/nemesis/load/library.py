@@ -86,10 +86,11 @@ class Clients:
         return (urls[: len(urls) // 2], urls[len(urls) // 2 :])[index]
 
     def _outstanding(self) -> int:
-        """Each message has two steps to take: it is stored, and it arrives."""
+        """Each message has two steps to take: it is stored, and it arrives. One for the group arrives again."""
         counts = Counter(event["is"] for event in self._history.events)
         expected = self._traffic.messages + self._traffic.files - counts["rejected"]
-        return 2 * expected - counts["stored"] - counts["deliver"]
+        copies = sum(bool(event.get("isForGroup")) for event in self._history.events)
+        return 2 * expected + copies - counts["stored"] - counts["deliver"] - counts["copy"]
 
     def _blobs(self) -> dict[str, float | None]:
         return {node.name: node.metrics().get("waystation_mailbox_blobs") for node in self._testbed.nodes}

@@ -17,13 +17,15 @@ import { connect, Identity } from "../../../../clients/js/dist/index.js";
 // With the default timeout a client would sit out every pause. With this one it leaves a paused node, which later wakes
 // up and stores what the client has meanwhile repeated elsewhere.
 const ANSWER_TIMEOUT_MS = 3000;
+const NOTICE = { lifetimeMs: 10_000, wake: false, onWaiting() {} };
+const MESSAGES_PER_NOTICE = 10;
 const NUMBER_BYTES = 4;
 const MAX_MESSAGE_BYTES = 2000;
 // `getRandomValues` fills no more at once.
 const RANDOM_BYTES = 65_536;
 
 /**
- * Starts the exchange, and returns the client.
+ * Starts the exchange, until its result is closed.
  * @param {Plan} plan
  * @param {import("../../../../clients/js/dist/index.js").Store} store
  * @param {(line: string) => void} print
@@ -41,35 +43,70 @@ export function exchange(plan, store, print) {
     identity,
     store,
     answerTimeoutMs: ANSWER_TIMEOUT_MS,
-    onMessage: async ({ from, sequence, data }) => note("deliver", { from, sequence, ...(await describe(data)) }),
+    onMessage: (message) => receive("deliver", message),
     onError: (error) => note("error", { reason: error.reason, what: String(error) }),
     onState: ({ status, url, reason }) => note(status, { url, reason }),
   });
 
-  /** @param {number} number @param {Uint8Array} data */
-  async function send(number, data) {
+  // A second device is the third member of the partner's group. It tries the nodes in the opposite order.
+  const second = connect({
+    urls: plan.urls.toReversed(),
+    identity: secondDevice(plan.secret),
+    store,
+    answerTimeoutMs: ANSWER_TIMEOUT_MS,
+    onMessage: (message) => receive("copy", message),
+    onError: (error) => error.reason === "unavailable" || note("error", { what: String(error) }),
+    onState() {},
+  });
+  const group = [partner, secondDevice(plan.partnerSecret).id];
+
+  /** @param {string} kind @param {import("../../../../clients/js/dist/index.js").Message} message */
+  async function receive(kind, { from, sequence, data }) {
+    if (data.length === 0) note("notice", { as: kind, sequence });
+    else note(kind, { from, sequence, ...(await describe(data)) });
+  }
+
+  /** @param {number} number @param {Uint8Array} data @param {boolean} isForGroup */
+  async function send(number, data, isForGroup) {
     // The promise also waits for the client's own store, so the last progress has the time of the relay's answer.
     let wall = 0;
-    const { url } = await client.send(partner, data, {
+    /** @type {import("../../../../clients/js/dist/index.js").SendOptions} */
+    const options = {
       onProgress: () => (wall = wallSeconds()),
       onWaiting: (reason) => note("waiting", { number, reason }),
-    });
-    note("stored", { number, url, wall });
+    };
+    if (!isForGroup) return note("stored", { number, url: (await client.send(partner, data, options)).url, wall });
+    // The progress of a group may be that of the other copy, so its time is only known to be no later than now.
+    const [first, other] = await client.sendToMany(group, data, options);
+    note("stored", { number, url: (await first.result).url });
+    await other.result;
+  }
+
+  async function sendNotice() {
+    for (const { result } of await client.sendToMany(group, "", NOTICE)) {
+      result.catch((error) => error.reason === "expired" || note("error", { what: String(error) }));
+    }
   }
 
   async function sendAll() {
     const began = performance.now();
-    for (const [number, { share, bytes }] of timetable(plan).entries()) {
+    for (const [number, { share, bytes, isForGroup }] of timetable(plan).entries()) {
       const earlyMs = began + share * plan.seconds * 1000 - performance.now();
       if (earlyMs > 0) await new Promise((resolve) => setTimeout(resolve, earlyMs));
       const data = contents(number, bytes);
-      note("send", { from: identity.id, ...(await describe(data)) });
-      send(number, data).catch((error) => note("rejected", { number, what: String(error) }));
+      note("send", { from: identity.id, isForGroup, ...(await describe(data)) });
+      if (number % MESSAGES_PER_NOTICE === 0) void sendNotice();
+      send(number, data, isForGroup).catch((error) => note("rejected", { number, what: String(error) }));
     }
   }
 
   sendAll().catch((error) => note("error", { what: String(error) }));
-  return client;
+  return { close: () => Promise.all([client.close(), second.close()]) };
+}
+
+/** @param {string} secret */
+function secondDevice(secret) {
+  return Identity.fromSecret([...secret].reverse().join(""));
 }
 
 function wallSeconds() {
@@ -81,10 +118,12 @@ function timetable(plan) {
   const messages = Array.from({ length: plan.messages }, (_, index) => ({
     share: index / plan.messages,
     bytes: NUMBER_BYTES + (index % (MAX_MESSAGE_BYTES - NUMBER_BYTES)),
+    isForGroup: index % 3 === 0,
   }));
   const files = Array.from({ length: plan.files }, (_, index) => ({
     share: (index + plan.filePhase) / plan.files,
     bytes: plan.fileBytes,
+    isForGroup: index % 2 === 0,
   }));
   return [...messages, ...files].sort((first, second) => first.share - second.share);
 }
