@@ -12,7 +12,7 @@ from websockets.sync.client import ClientConnection, connect
 ROOT = Path(__file__).parents[2]
 PAGE = (ROOT / "docs/mailbox-protocol.md").read_text(encoding="utf-8")
 LINE = re.compile(r"^(\w+) +([→←]) (\S+) +(\{.*\})(?: \+ (\w+))?$", re.MULTILINE)
-NAMES = re.compile(r"\b(ALICE|BOB|CAROL|PHONE|LAPTOP|HASH)\b")
+NAMES = re.compile(r"\b(ALICE|BOB|CAROL|ERIN|FRED|PHONE|LAPTOP|HASH)\b")
 TIMEOUT_SECONDS = 30
 
 
