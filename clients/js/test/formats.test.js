@@ -10,6 +10,7 @@ import { openChunk, sealBody, sealChunk, sealPrefix } from "../dist/blob.js";
 import { decodeFrame, encodeFrame } from "../dist/frame.js";
 import { Assembly } from "../dist/inbox/assembly.js";
 import { parseReceipt, Receipts } from "../dist/inbox/receipts.js";
+import { Parts } from "../dist/relay/parts.js";
 import { parseIncoming } from "../dist/relay/protocol.js";
 
 const [alice, bob] = [Identity.fromSecret("07".repeat(32)), Identity.fromSecret(new Uint8Array(32).fill(8))];
@@ -124,6 +125,18 @@ test("a chunk opens as it was sealed, exactly if its numbers are in range", () =
   });
 });
 
+test("a blob resumes behind another one, and parts that do not fit are refused", () => {
+  const parts = new Parts();
+  const add = (id, offset, total, ...bytes) => parts.add({ id, offset, total, data: Uint8Array.from(bytes) })?.data;
+  add("a", 0, 3, 1, 2);
+  assert.deepEqual(parts.resume(), { parts: true, resume_id: "a", resume_offset: 2 });
+  add("b", 0, 2, 8);
+  assert.deepEqual([hex(add("b", 1, 2, 9)), hex(add("a", 2, 3, 3))], ["0809", "010203"]);
+  for (const wrong of [["a", 1, 3], ["c", 0, 0], ["c", 0, 2 ** 24 + 1]]) assert.throws(() => add(...wrong, 1), /fit/);
+  for (let offset = 0; offset < 1024; offset++) add("d", offset, 2000, 1);
+  assert.throws(() => add("d", 1024, 2000, 1), /fit/);
+});
+
 test("a frame decodes as it was encoded, and not if its JSON is cut", () => {
   check(fc.string({ unit: "binary" }), fc.uint8Array(), fc.nat(), (text, data, cut) => {
     const frame = encodeFrame({ text }, data);
@@ -135,7 +148,7 @@ test("a frame decodes as it was encoded, and not if its JSON is cut", () => {
 test("any JSON from a node parses into usable values", () => {
   const any = fc.oneof(fc.jsonValue(), fc.integer());
   const payload = fc.record({
-    type: fc.constantFrom("HandshakeAck", "Acknowledgment", "EncryptedUpdate", "CaughtUp", "Pong", "Novel"),
+    type: fc.constantFrom("HandshakeAck", "Acknowledgment", "EncryptedUpdate", "BlobPart", "CaughtUp", "Pong", "Novel"),
     status: fc.constantFrom("Stored", "Failed", "Delivered"),
     limits: fc.oneof(any, fc.record({ blob_bytes: any, messages_per_minute: any, idle_timeout_ms: any })),
     ...Object.fromEntries(["message_id", "features", "reason", "retry_after_ms"].map((name) => [name, any])),

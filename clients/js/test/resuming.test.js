@@ -23,6 +23,15 @@ for (const [name, open] of [["without a store", () => {}], ["with a store", () =
   });
 }
 
+test("a file passes lines that break before one chunk of the usual size is through", async (t) => {
+  const [node, identity, file] = [await startNode(t), Identity.generate(), randomBytes(600_000)];
+  const [up, down] = [await startProxy(t, node), await startProxy(t, node)];
+  [up.up.lifeBytes, up.up.bytesPerMs, down.down.lifeBytes] = [400_000, 300, 300_000];
+  await startUser(t, node).send(identity.id, file);
+  await startUser(t, up).send(identity.id, file);
+  assert.ok((await startUser(t, down, { identity }).received(2)).every(({ data }) => file.equals(data)));
+});
+
 test("each short visit keeps its part of a file", async (t) => {
   const [node, identity, file, got] = [await startNode(t), Identity.generate(), randomBytes(300), []];
   const [post, store] = [chunkPoster(node, identity.id, file), fileStore(newDirectory())];

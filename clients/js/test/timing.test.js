@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { ChunkSize } from "../dist/outbox/chunk-size.js";
 import { Pacer } from "../dist/outbox/pacer.js";
 import { Watchdog } from "../dist/relay/watchdog.js";
 import { backoff, DAY_MS } from "../dist/time.js";
@@ -44,6 +45,18 @@ test("the pacer allows a burst of one minute, and then the rate, for blobs and f
       pacer[event](now);
     }
   }
+});
+
+test("chunks shrink from the second fruitless connection on, as far as the sender's share allows", () => {
+  const [size, limits] = [new ChunkSize(), { chunkBytes: 524_288, shareBytes: 25e6, shareBlobs: 500 }];
+  const afterBreak = (total) => {
+    size.disconnected(524_288);
+    return size.limitsFor(total, limits).chunkBytes;
+  };
+  afterBreak(1e6);
+  size.answered(524_288);
+  const expected = [524_288, 131_072, 32_768, 32_768, 48_000, 524_288];
+  assert.deepEqual([1e6, 1e6, 1e6, 1e6, 12e6, 13e6].map(afterBreak), expected);
 });
 
 test("a backoff has jitter, and stays within its bound", () => {

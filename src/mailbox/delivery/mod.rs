@@ -6,6 +6,7 @@
 
 mod attached;
 mod caught_up;
+mod frames;
 mod hints;
 mod holders;
 mod memory;
@@ -26,7 +27,7 @@ use tokio::sync::Notify;
 
 use super::acks::Acks;
 use super::context::Context;
-use super::local_store::{BlobHeader, DeviceHeader, LocalStore};
+use super::local_store::LocalStore;
 use super::nodes::{MIN_PAGE_BYTES, Nodes, Unreadable};
 use super::purges::Purges;
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session};
@@ -36,7 +37,6 @@ use crate::observe::work::Work;
 use crate::runtime::backoff::Backoff;
 use crate::store::{Page, PageLimit, StoreError, StoredBlob};
 use crate::wire::vauchi::extensions::Reason;
-use crate::wire::vauchi::outgoing::RelayPayload;
 
 use holders::Marks;
 use memory::Allowance;
@@ -361,15 +361,15 @@ impl Delivery {
             }
             // Skips a blob whose frame exceeds the outbox or the limit of a Noise message: sending it would close every
             // connection of this mailbox. The blobs behind it are still delivered.
-            let Some(frame) = encode(session, blob, kind) else {
+            let Some(frames) = frames::encode(session, blob, kind) else {
                 session.delivery.lock().backlog.add_gap(Reason::TooLarge);
                 self.context.metrics.mailbox.undeliverable.inc();
                 continue;
             };
-            session.channel.outbox.wait_for_room(frame.len(), WINDOW_BYTES).await;
+            session.channel.outbox.wait_for_room(frames::bytes(&frames), WINDOW_BYTES).await;
             sent.push((*holder, id.message()));
             traces.extend(timer.map(|_| span::trace_of(id, &blob.body)));
-            if !session.send(frame) {
+            if !frames.into_iter().all(|frame| session.send(frame)) {
                 span::deliver(timer, &traces, false);
                 return Err(Stop::Closed);
             }
@@ -390,27 +390,4 @@ impl Delivery {
         }
         Ok(())
     }
-}
-
-/// Encodes the frame that delivers a blob; `None` if that is too large, or the header cannot be decoded.
-fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) -> Option<bytes::Bytes> {
-    let id = blob.position.id.to_string();
-    if kind == MailboxKind::Devices {
-        let header = DeviceHeader::decode(&blob.header)?;
-        let payload = RelayPayload::DeviceSyncMessage {
-            identity_id: &session.who.client_id,
-            target_device_id: &header.target_device_id,
-            sender_device_id: &header.sender_device_id,
-            encrypted_payload: &blob.body,
-            version: blob.position.rank,
-        };
-        return session.channel.delivery(&id, payload, blob.body.len());
-    }
-    let header = BlobHeader::decode(&blob.header)?;
-    let payload = RelayPayload::EncryptedUpdate {
-        recipient_id: &session.who.routing_id,
-        sender_id: &header.sender_id,
-        ciphertext: &blob.body,
-    };
-    session.channel.delivery(&id, payload, blob.body.len())
 }

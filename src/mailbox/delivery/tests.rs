@@ -8,6 +8,7 @@ use futures::FutureExt;
 use super::*;
 use crate::domain::mailbox::{Quota, SenderKey};
 use crate::mailbox::context::tests::context;
+use crate::mailbox::local_store::BlobHeader;
 use crate::mailbox::parts::Parts;
 use crate::mailbox::session::tests::session;
 use crate::mailbox::session::{Channel, Identity, PendingAck};

@@ -72,6 +72,10 @@ pub struct Identity {
     pub send_only: bool,
     /// Blobs that the client still has from an earlier connection.
     pub held: Box<[BlobId]>,
+    /// Whether large blobs are delivered in parts.
+    pub wants_parts: bool,
+    /// A blob of which the client still has this many bytes.
+    pub resume: Option<(BlobId, u64)>,
 }
 
 impl Identity {
@@ -88,6 +92,8 @@ impl Identity {
             accept_hints: handshake.accept_hints,
             send_only: handshake.send_only,
             held: handshake.held.as_slice().into(),
+            wants_parts: handshake.parts && handshake.features.raw,
+            resume: handshake.resume_id.as_ref().and_then(|id| id.parse().ok()).zip(handshake.resume_offset),
         }
     }
 

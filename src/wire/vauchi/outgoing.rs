@@ -38,7 +38,9 @@ impl Outgoing<'_> {
     #[must_use]
     pub fn encode_raw(&self) -> Bytes {
         let contents = match self.payload {
-            RelayPayload::EncryptedUpdate { ciphertext, .. } => Some(ciphertext),
+            RelayPayload::EncryptedUpdate { ciphertext, .. } | RelayPayload::BlobPart { ciphertext, .. } => {
+                Some(ciphertext)
+            }
             RelayPayload::DeviceSyncMessage { encrypted_payload, .. } => Some(encrypted_payload),
             _ => None,
         };

@@ -44,6 +44,12 @@ client_payloads! {
         features: Extensions = extensions,
         /// Unacknowledged blobs that the client still has from an earlier connection, and that are not sent again.
         held: Vec<BlobId> = held,
+        /// Whether large blobs are to be delivered in parts, which needs the extension `raw`.
+        parts: bool = optional_flag,
+        /// The id of a blob whose first parts the client still has.
+        resume_id: Option<Cow<'a, str>> = optional_text,
+        /// The number of bytes that it has of that blob.
+        resume_offset: Option<u64> = optional_number,
         /// Whether the client wants no deliveries.
         send_only: bool = optional_flag,
     }
@@ -195,6 +201,17 @@ pub enum RelayPayload<'a> {
         /// The blob.
         ciphertext: &'a [u8],
     },
+    /// A part of the delivery of a large blob.
+    BlobPart {
+        /// The sender, as sent with the blob.
+        sender_id: &'a str,
+        /// The position of this part in the blob.
+        offset: u64,
+        /// The size of the blob.
+        total: u64,
+        /// The bytes of this part.
+        ciphertext: &'a [u8],
+    },
     /// The status of a message that the client sent.
     Acknowledgment {
         /// The id of that message.
@@ -288,6 +305,13 @@ impl RelayPayload<'_> {
                 w.start("EncryptedUpdate");
                 w.text("recipient_id", recipient_id);
                 w.text("sender_id", sender_id);
+                w.contents("ciphertext", ciphertext);
+            }
+            Self::BlobPart { sender_id, offset, total, ciphertext } => {
+                w.start("BlobPart");
+                w.text("sender_id", sender_id);
+                w.number("offset", offset);
+                w.number("total", total);
                 w.contents("ciphertext", ciphertext);
             }
             Self::Acknowledgment { message_id, status } => {

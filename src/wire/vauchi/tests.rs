@@ -103,9 +103,9 @@ fn key_hash() -> impl Strategy<Value = RecoveryKeyHash> {
 
 fn handshake() -> impl Strategy<Value = Handshake<'static>> {
     let optional = || proptest::option::of(text().prop_map(Into::into));
-    (text(), proptest::array::uniform5(optional()), any::<[bool; 5]>(), any::<Option<u64>>()).prop_map(
+    (text(), proptest::array::uniform6(optional()), any::<[bool; 5]>(), any::<Option<u64>>()).prop_map(
         |(client_id, optional, [suppress_presence, accept_hints, answers, raw, send_only], timestamp)| {
-            let [device_id, routing_token, identity_public_key, nonce, signature] = optional;
+            let [device_id, routing_token, identity_public_key, nonce, signature, resume_id] = optional;
             let client_id = client_id.into();
             Handshake {
                 client_id,
@@ -120,6 +120,9 @@ fn handshake() -> impl Strategy<Value = Handshake<'static>> {
                 features: Extensions { answers, raw },
                 held: timestamp.and_then(|time| BlobId::first_after(Millis(time >> 24))).into_iter().collect(),
                 send_only,
+                parts: raw,
+                resume_id,
+                resume_offset: timestamp,
             }
         },
     )

@@ -37,3 +37,22 @@ async fn a_client_that_only_sends_leaves_its_mail_at_the_relay() {
     }
     assert_eq!(Application::open(node.public, handshake(&id('a'))).await.backlog().await.0, [b"1", b"2"]);
 }
+
+#[tokio::test]
+async fn a_large_blob_comes_in_parts_from_where_the_client_has_stopped() {
+    let node = TestNode::start(&[]).await;
+    let blob: Vec<u8> = (0..=250).cycle().take(70_000).collect();
+    Application::idle(node.public, handshake(&id('a'))).await.store("m", &id('b'), &blob).await;
+    let blob_id = Application::open(node.public, handshake(&id('b'))).await.expect_blob(&blob).await.id;
+    for (resumed, offset, start) in [("other", 9, 0), (&blob_id, 9, 9), (&blob_id, 70_000, 0), (&blob_id, u64::MAX, 0)]
+    {
+        let wishes = json!({"parts": true, "resume_id": resumed, "resume_offset": offset});
+        let mut client = Application::open(node.public, with(handshake(&id('b')), wishes)).await;
+        for (offset, expected) in (start..).step_by(32_768).zip(blob[start..].chunks(32_768)) {
+            let part = client.next().await;
+            assert_eq!(part.payload, json!({"type": "BlobPart", "sender_id": "S", "offset": offset, "total": 70_000}));
+            assert!(part.id == blob_id && part.contents == expected);
+        }
+        client.expect("CaughtUp").await;
+    }
+}

@@ -9,6 +9,7 @@ import type { Identity } from "../identity.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Limits, Refusal } from "../relay/protocol.js";
 import { backoff, type Timer } from "../time.js";
+import { ChunkSize } from "./chunk-size.js";
 import { Pacer } from "./pacer.js";
 import { Queue } from "./queue.js";
 import type { Outgoing, Transfer } from "./transfer.js";
@@ -32,6 +33,7 @@ interface Session {
 export class Scheduler {
   readonly #queues = new Map<string, Queue>();
   readonly #inFlight = { blobs: 0, bytes: 0 };
+  #chunkSize = new ChunkSize();
   #session?: Session;
   #timer?: Timer;
   #isRunDue = false;
@@ -52,6 +54,7 @@ export class Scheduler {
   }
 
   pause(): void {
+    this.#chunkSize.disconnected(this.#inFlight.bytes);
     this.#session = undefined;
     clearTimeout(this.#timer);
   }
@@ -144,18 +147,20 @@ export class Scheduler {
     const { connection, limits, pacer } = session;
     const error = checkTransfer(first, connection.offer, limits);
     if (error) return transfers.forEach(({ events }) => events.failed(error));
+    const sizes = this.#chunkSize.limitsFor(first.total, limits);
     const copies = transfers.map((transfer) => {
       const queue = this.#queues.get(transfer.to)!;
       const chain: Copy["chain"] = queue.inFlight++ > 0 ? "continue" : "start";
       this.#queues.delete(queue.to);
       this.#queues.set(queue.to, queue);
-      return { to: queue.to, chunk: transfer.nextChunk(limits), chain, queue, transfer };
+      return { to: queue.to, chunk: transfer.nextChunk(sizes), chain, queue, transfer };
     });
 
     pacer.sent(performance.now());
     this.#countInFlight(copies, 1);
     const answers = await upload(connection, this.identity, first.message.terms, copies);
     this.#countInFlight(copies, -1);
+    if (answers.length > 0) this.#chunkSize.answered(copies[0]!.chunk.data.length);
 
     if (answers.some((answer) => answer.type === "refusal" && answer.reason !== "out_of_order")) {
       pacer.refused(performance.now());
@@ -218,6 +223,7 @@ export class Scheduler {
 
   #dropIfIdle(queue: Queue): void {
     if (queue.transfers.size === 0 && queue.inFlight === 0) this.#queues.delete(queue.to);
+    if (this.#queues.size === 0) this.#chunkSize = new ChunkSize();
   }
 }
 

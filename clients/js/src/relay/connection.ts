@@ -4,6 +4,7 @@ import { redact } from "../admission/jwt.js";
 import { relayError, WaystationError } from "../errors.js";
 import type { Timer } from "../time.js";
 import type { CaughtUp } from "../types.js";
+import type { Parts } from "./parts.js";
 import { encodeRequest, parseIncoming } from "./protocol.js";
 import type { Answer, Delivery, Incoming, Limits, Offer } from "./protocol.js";
 import { destroySocket } from "./socket.js";
@@ -51,6 +52,7 @@ export class Connection {
     socket: WebSocket,
     private readonly handshake: (challenge?: string) => object,
     private readonly watchdog: Watchdog,
+    private readonly parts: Parts,
     private readonly events: ConnectionEvents,
   ) {
     this.#socket = socket;
@@ -132,6 +134,7 @@ export class Connection {
       if (typeof data === "string") throw new Error("the server sent text");
       const bytes = new Uint8Array(data as ArrayBuffer);
       frame = parseIncoming(bytes);
+      if (frame.type === "part") frame = this.parts.add(frame) ?? frame;
       this.#hasCarriedChunk ||= bytes.length > NEGLIGIBLE_BYTES;
       this.watchdog.received(bytes.length);
     } catch (cause) {

@@ -9,6 +9,7 @@ import { backoff, type Timer } from "../time.js";
 import type { RelayClock } from "./clock.js";
 import { Connection, type ConnectionEvents } from "./connection.js";
 import { firstHandshake, type Preferences, response } from "./handshake.js";
+import { Parts } from "./parts.js";
 import type { OpenSocket } from "./socket.js";
 import { Watchdog } from "./watchdog.js";
 
@@ -31,6 +32,7 @@ export interface DialerEvents extends Omit<ConnectionEvents, "ended"> {
 
 export class Dialer {
   readonly #watchdogs = new Map<string, Watchdog>();
+  readonly #parts = new Parts();
   #openSocket!: OpenSocket;
   #connection?: Connection;
   #renewal?: Renewal;
@@ -85,13 +87,14 @@ export class Dialer {
   #open(token: Token | undefined): void {
     if (this.#isStopped) return;
     const prove = (challenge?: string): object => {
-      if (challenge) return response(this.identity, challenge, this.events.preferences());
-      return firstHandshake(this.identity, this.clock.now(), this.events.preferences());
+      if (!challenge) return firstHandshake(this.identity, this.clock.now(), this.events.preferences());
+      return { ...response(this.identity, challenge, this.events.preferences()), ...this.#parts.resume() };
     };
     const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
     this.#watchdogs.set(this.url, watchdog);
     try {
-      this.#connection = new Connection(this.url, this.#openSocket(this.url, token?.text), prove, watchdog, {
+      const socket = this.#openSocket(this.url, token?.text);
+      this.#connection = new Connection(this.url, socket, prove, watchdog, this.#parts, {
         ...this.events,
         connected: (connection, limits) => {
           this.#admitted(connection, token);
@@ -125,6 +128,9 @@ export class Dialer {
     if (this.#permanentFailures >= this.urls.length) return this.events.gaveUp(error);
 
     if (performance.now() - this.#connectedAt >= STABLE_MS) this.#failures = this.#skippedBackoffs = 0;
+    // A line that keeps breaking is still worth using while a download gets on.
+    if (this.#parts.hasProgressed && error.reason === "disconnected") this.#failures = 0;
+    this.#parts.hasProgressed = false;
     this.#connectedAt = Infinity;
     const atOnce = !isPermanent && AT_ONCE.includes(error.reason) && this.#skippedBackoffs++ <= this.urls.length;
     if (!atOnce || !SAME_NODE.includes(error.reason)) this.#turn++;

@@ -44,6 +44,12 @@ export interface Delivery {
   data: Uint8Array;
 }
 
+export interface Part extends Omit<Delivery, "type"> {
+  type: "part";
+  offset: number;
+  total: number;
+}
+
 export interface Refusal {
   type: "refusal";
   id: string;
@@ -57,6 +63,7 @@ export type Answer = Refusal | { type: "success"; id: string };
 export type Incoming =
   | Answer
   | Delivery
+  | Part
   | { type: "handshake"; hasFeatures: boolean; limits: Limits; offer: Offer }
   | { type: "challenge"; challenge: string }
   | { type: "caughtUp"; complete: boolean; reason: string }
@@ -80,6 +87,10 @@ export function parseIncoming(frame: Uint8Array): Incoming {
       return { type: "challenge", challenge: text(payload.challenge) };
     case "EncryptedUpdate":
       return { type: "delivery", id, claimedSender: text(payload.sender_id), data };
+    case "BlobPart": {
+      const [offset = 0, total = 0] = [count(payload.offset), count(payload.total)];
+      return { type: "part", id, claimedSender: text(payload.sender_id), data, offset, total };
+    }
     case "Acknowledgment":
       return parseAcknowledgment(payload);
     case "Pong":

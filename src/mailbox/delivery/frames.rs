@@ -1,0 +1,63 @@
+//! Encodes the delivery of a blob: as one frame, or in parts.
+//!
+//! A client sees only whole WebSocket messages. Without parts, a line that breaks sooner than one blob takes would never
+//! get past that blob.
+
+use bytes::Bytes;
+use smallvec::{SmallVec, smallvec};
+
+use crate::mailbox::local_store::{BlobHeader, DeviceHeader};
+use crate::mailbox::session::{MailboxKind, Session};
+use crate::store::StoredBlob;
+use crate::wire::vauchi::outgoing::RelayPayload;
+
+/// The size of a part, which takes two seconds at 128 kbit/s.
+const PART_BYTES: usize = 32 << 10;
+
+type Frames = SmallVec<[Bytes; 1]>;
+
+pub(super) fn bytes(frames: &Frames) -> usize {
+    frames.iter().map(Bytes::len).sum()
+}
+
+/// Returns `None` if the delivery is too large, or the header cannot be decoded.
+pub(super) fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) -> Option<Frames> {
+    let id = blob.position.id.to_string();
+    let whole = |payload: RelayPayload<'_>| {
+        session.channel.delivery(&id, payload, blob.body.len()).map(|frame| smallvec![frame])
+    };
+    if kind == MailboxKind::Devices {
+        let header = DeviceHeader::decode(&blob.header)?;
+        return whole(RelayPayload::DeviceSyncMessage {
+            identity_id: &session.who.client_id,
+            target_device_id: &header.target_device_id,
+            sender_device_id: &header.sender_device_id,
+            encrypted_payload: &blob.body,
+            version: blob.position.rank,
+        });
+    }
+    let sender_id = &BlobHeader::decode(&blob.header)?.sender_id;
+    parts(session, blob, &id, sender_id).or_else(|| {
+        whole(RelayPayload::EncryptedUpdate {
+            recipient_id: &session.who.routing_id,
+            sender_id,
+            ciphertext: &blob.body,
+        })
+    })
+}
+
+/// Returns the parts that the client lacks, unless the blob is to be sent whole. They are queued together, so that they
+/// need the same memory for the same time as one frame.
+fn parts(session: &Session, blob: &StoredBlob, id: &str, sender_id: &str) -> Option<Frames> {
+    if !session.who.wants_parts || blob.body.len() <= PART_BYTES {
+        return None;
+    }
+    let total = blob.body.len() as u64;
+    let resumed = session.who.resume.filter(|(of, offset)| *of == blob.position.id && *offset < total);
+    let start = resumed.map_or(0, |(_, offset)| offset);
+    let parts = (start..).step_by(PART_BYTES).zip(blob.body.get(start as usize..)?.chunks(PART_BYTES));
+    let frames = parts.map(|(offset, ciphertext)| {
+        session.channel.delivery(id, RelayPayload::BlobPart { sender_id, offset, total, ciphertext }, ciphertext.len())
+    });
+    frames.collect::<Option<Frames>>().filter(|frames| bytes(frames) <= session.channel.outbox.limit() / 2)
+}
