@@ -166,3 +166,20 @@ test("a WebSocket that cannot send, and an identity in a proxy, are named as the
   assert.match((await until(() => alice.state.error)).message, /cannot send: no mask/);
   assert.throws(() => startUser(t, dead, { identity: new Proxy(alice.identity, {}) }), /wrapped in a Proxy/);
 });
+
+test("a line that breaks after each chunk is dialled again without a growing pause", async (t) => {
+  const server = await startScripted(t, ({ id, type, reply, socket }) => {
+    if (type === "Handshake") return reply({ type: "HandshakeAck", features: ["answers", "raw"] });
+    reply({ type: "Acknowledgment", message_id: id, status: "Stored" });
+    socket.close();
+  });
+  const clock = fakeClock(t, Date.now());
+  const alice = startUser(t, server);
+  const sending = alice.send(alice.id, randomBytes(2_000_000));
+  for (let breaks = 1; breaks <= 4; breaks++) {
+    while (alice.reconnects.length < breaks) await new Promise(setImmediate);
+    if (breaks < 4) clock.next();
+  }
+  assert.ok(performance.now() <= 3 * 250);
+  await Promise.all([sending, alice.close()]);
+});

@@ -29,6 +29,7 @@ export interface ConnectionEvents {
 interface Request {
   id: string;
   bytes: number;
+  followsLarger: boolean;
   /** The id of each answer that is due. A multicast gets one for each copy, unless it is refused as a whole. */
   expected: string[];
   answers: Answer[];
@@ -38,6 +39,8 @@ interface Request {
 export class Connection {
   /** Is empty until the handshake is done. */
   offer: Offer = {};
+  /** Whether a part of a file has passed, in either direction. */
+  hasProgressed = false;
   readonly #socket: WebSocket;
   readonly #requests: Request[] = [];
   #phase: "handshake" | "backlog" | "live" | "ended" = "handshake";
@@ -124,7 +127,8 @@ export class Connection {
     this.#send(id, payload, data);
     const bytes = data?.length ?? 0;
     this.#hasCarriedChunk ||= bytes > NEGLIGIBLE_BYTES;
-    return new Promise((resolve) => this.#requests.push({ id, bytes, expected, answers: [], resolve }));
+    const followsLarger = this.#hasLarger(bytes);
+    return new Promise((resolve) => this.#requests.push({ id, bytes, followsLarger, expected, answers: [], resolve }));
   }
 
   #receive(data: unknown): void {
@@ -134,6 +138,7 @@ export class Connection {
       if (typeof data === "string") throw new Error("the server sent text");
       const bytes = new Uint8Array(data as ArrayBuffer);
       frame = parseIncoming(bytes);
+      this.hasProgressed ||= frame.type === "part";
       if (frame.type === "part") frame = this.parts.add(frame) ?? frame;
       this.#hasCarriedChunk ||= bytes.length > NEGLIGIBLE_BYTES;
       this.watchdog.received(bytes.length);
@@ -182,9 +187,13 @@ export class Connection {
     if (request.answers.length < request.expected.length) return;
     this.#requests.splice(this.#requests.indexOf(request), 1);
     request.resolve(request.answers);
+    this.hasProgressed ||= answer.type === "success" && request.bytes > NEGLIGIBLE_BYTES;
     // This wait says nothing about the time that the backlog, or a much larger request, will take.
-    const awaitsLarger = this.#requests.some(({ bytes }) => bytes > request.bytes + NEGLIGIBLE_BYTES);
-    if (this.#phase === "live" && !awaitsLarger) this.watchdog.adapt();
+    if (this.#phase === "live" && !request.followsLarger && !this.#hasLarger(request.bytes)) this.watchdog.adapt();
+  }
+
+  #hasLarger(bytes: number): boolean {
+    return this.#requests.some((request) => request.bytes > bytes + NEGLIGIBLE_BYTES);
   }
 
   #watch(heartbeatMs: number): void {

@@ -19,6 +19,7 @@ const STABLE_MS = 5000;
 /** The same node serves the next connection, because it is not at fault. */
 const SAME_NODE: Reason[] = ["clock_skew", "inbox_full", "token_expired"];
 const AT_ONCE: Reason[] = [...SAME_NODE, "draining"];
+const BAD_LINE: Reason[] = ["disconnected", "unresponsive"];
 /** Trying the same node again would not help. */
 const PERMANENT: Reason[] = ["invalid_argument", "invalid_proof", "not_owner", "noise_required"];
 
@@ -128,9 +129,8 @@ export class Dialer {
     if (this.#permanentFailures >= this.urls.length) return this.events.gaveUp(error);
 
     if (performance.now() - this.#connectedAt >= STABLE_MS) this.#failures = this.#skippedBackoffs = 0;
-    // A line that keeps breaking is still worth using while a download gets on.
-    if (this.#parts.hasProgressed && error.reason === "disconnected") this.#failures = 0;
-    this.#parts.hasProgressed = false;
+    // A line that keeps breaking is still worth using while a file gets on.
+    if (this.#connection?.hasProgressed && BAD_LINE.includes(error.reason)) this.#failures = 0;
     this.#connectedAt = Infinity;
     const atOnce = !isPermanent && AT_ONCE.includes(error.reason) && this.#skippedBackoffs++ <= this.urls.length;
     if (!atOnce || !SAME_NODE.includes(error.reason)) this.#turn++;

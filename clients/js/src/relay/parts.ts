@@ -14,8 +14,6 @@ interface Unfinished {
 }
 
 export class Parts {
-  /** Whether a part has arrived since this was last reset. */
-  hasProgressed = false;
   #current?: Unfinished;
   /** The start that the last handshake has claimed to have. Other blobs may come before its rest. */
   #resumed?: Unfinished;
@@ -35,7 +33,6 @@ export class Parts {
     if (!start || start.parts.length === MAX_PARTS || bytes > total || total > MAX_BLOB_BYTES) {
       throw new Error("a part does not fit its blob");
     }
-    this.hasProgressed = true;
     if (bytes === total) return { type: "delivery", id, claimedSender, data: concatBytes(...start.parts, data) };
     this.#current = { id, bytes, parts: [...start.parts, data] };
     return undefined;
