@@ -21,6 +21,8 @@ make -s library tests/client/node_modules/.package-lock.json
 if [ $# = 0 ]; then
     scripts/lint.sh typescript
     BINARY=$(realpath "$binary") npm --prefix clients/js test
+    make -s examples/node_modules/.package-lock.json
+    BINARY=$(realpath "$binary") node --test-reporter=spec clients/js/test/examples/failures.js
 fi
 
 command -v chromium >/dev/null || deploy/debian/require.sh chromium
