@@ -85,6 +85,7 @@ export class Client {
     this.#push = new Push(records, this.#closed.signal, this.#report);
     this.#turn = new Turn(tokens, timeoutMs, this.#closed.signal);
     this.#dialer = new Dialer(urls, identity, tokens, clock, timeoutMs, {
+      prepare: () => within(timeoutMs, Promise.resolve(this.#inbox?.refresh()), this.#closed.signal),
       preferences: () => ({
         suppress_presence: options.suppressPresence !== false,
         send_only: !this.#inbox,

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { test } from "node:test";
-import { fetchWaiting, Identity } from "waystation-client";
+import { fetchWaiting, Identity, seal } from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { newDirectory, startNode } from "./support/node.js";
 import { startProxy } from "./support/proxy.js";
@@ -57,6 +57,22 @@ test("a tab finishes a file whose beginning another tab has taken from the relay
   proxy.down.drops = false;
   await post(100, 200);
   assert.ok(file.equals((await tab.received(1))[0].data));
+});
+
+test("a page that returns handles a file which the worker has begun before the message behind it", async (t) => {
+  const [node, sender, file] = [await startNode(t), Identity.generate(), randomBytes(200)];
+  const options = { identity: Identity.generate(), store: shared(fileStore(newDirectory())) };
+  const [proxy, post] = [await startProxy(t, node), chunkPoster(node, options.identity.id, file, 200, sender)];
+  const page = startUser(t, proxy, options);
+  await page.caughtUp();
+  proxy.down.drops = true;
+  await post(0, 100);
+  await fetchWaiting({ ...options, urls: node.url, onMessage: assert.fail });
+  await post(100, 200);
+  await node.post(page.id, seal(sender, page.id, "caption").body);
+  proxy.cut();
+  proxy.down.drops = false;
+  assert.deepEqual((await page.received(2)).map(({ data }) => data.length), [200, 7]);
 });
 
 test("chunks beyond the bound of the store stay at the relay", async (t) => {

@@ -79,6 +79,11 @@ export class Inbox {
     await this.#restoreSpool();
   }
 
+  /** Reads what a worker or another tab has spooled, which comes before the messages that the relay still has. */
+  async refresh(): Promise<void> {
+    if (await this.#spool.hasNews()) await this.#restoreSpool();
+  }
+
   /** Returns the blobs that the next connection need not deliver again. */
   listHeld(): string[] {
     const pieces = [...this.#assemblies.values()].flatMap((assembly) => [...assembly.pieces.values()]);
@@ -132,8 +137,7 @@ export class Inbox {
     if (!session || session.backlog) return;
     session.backlog = backlog;
     this.#sweepLater(session, 0);
-    // Another tab may have spooled chunks while this one was not connected.
-    if (this.records.isShared) await this.#restoreSpool();
+    await this.refresh();
   }
 
   /** Waits for the messages that have arrived, and returns the reason if some of them remain. */

@@ -40,6 +40,11 @@ export class Spool {
     return pieces.sort((a, b) => a.receivedAt - b.receivedAt || a.arrival - b.arrival);
   }
 
+  /** Whether another client has spooled something that this one has not read. */
+  async hasNews(): Promise<boolean> {
+    return this.records.isShared && (await this.records.keys(PREFIX)).some((key) => !this.#keys.has(key));
+  }
+
   /** Saves and acknowledges the pieces of a message, one write at a time. It skips a file that has become whole. */
   save(message: Assembly, pieces: Iterable<Piece> = message.pieces.values()): Promise<void> {
     const { status } = message;

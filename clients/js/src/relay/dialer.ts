@@ -24,6 +24,8 @@ const BAD_LINE: Reason[] = ["disconnected", "unresponsive"];
 const PERMANENT: Reason[] = ["invalid_argument", "invalid_proof", "not_owner", "noise_required"];
 
 export interface DialerEvents extends Omit<ConnectionEvents, "ended"> {
+  /** Is awaited before each attempt. */
+  prepare(): Promise<unknown>;
   preferences(): Preferences;
   disconnected(error: WaystationError, nextUrl: string): void;
   /** Every node has refused this client for good. */
@@ -79,8 +81,8 @@ export class Dialer {
   #dial(): void {
     clearTimeout(this.#timer);
     this.#timer = undefined;
-    this.tokens.current().then(
-      (token) => this.#open(token),
+    Promise.all([this.tokens.current(), this.events.prepare()]).then(
+      ([token]) => this.#open(token),
       (cause: unknown) => this.#redial(asError(cause, "platform")),
     );
   }

@@ -45,8 +45,7 @@ export function untilEmpty(node, identity) {
 }
 
 /** Returns a function that posts a range of `file` as a chunk of a new sender's message. */
-export function chunkPoster(node, to, file, total = file.length) {
-  const sender = current.Identity.generate();
+export function chunkPoster(node, to, file, total = file.length, sender = current.Identity.generate()) {
   const header = { stream: randomBytes(16).toString("hex"), sequence: 1, total };
   return (offset, end) => node.post(to, sealChunk(sender, to, { ...header, offset, data: file.subarray(offset, end) }));
 }
