@@ -188,10 +188,18 @@ impl Delivery {
         let mut acks = session.delivery.lock().pending_acks(holder).map(PendingAcks::take).unwrap_or_default();
         // A session that has lost one of its mailboxes may still read the other.
         acks.retain(|ack| session.may_read_now(ack.kind));
-        let results = join_all(acks.iter().map(|ack| self.nodes.acknowledge_at(session, holder, *ack))).await;
-        let unconfirmed = acks.iter().zip(&results).filter(|(_, result)| result.is_none());
-        unconfirmed.for_each(|(ack, _)| session.retry_later(holder, *ack));
-        results.iter().all(Option::is_some)
+        let mut unconfirmed = Vec::new();
+        for batch in acks.chunks(MAX_MESSAGES) {
+            if unconfirmed.is_empty() {
+                let results = join_all(batch.iter().map(|ack| self.nodes.acknowledge_at(session, holder, *ack))).await;
+                unconfirmed
+                    .extend(batch.iter().zip(results).filter_map(|(ack, result)| result.is_none().then_some(*ack)));
+            } else {
+                unconfirmed.extend_from_slice(batch);
+            }
+        }
+        unconfirmed.iter().for_each(|ack| session.retry_later(holder, *ack));
+        unconfirmed.is_empty()
     }
 
     /// Skips a node that failed. Its blobs are delivered after a retry delay, or earlier if it reports blobs itself.

@@ -3,8 +3,12 @@
 use super::{MailboxKind, Receipts};
 use crate::domain::mailbox::MessageKey;
 
-/// Maximum number of pending acknowledgments, and of pending delivery marks, for each node.
-const MAX: usize = 256;
+/// Maximum number of pending acknowledgments for each node. It covers a full mailbox of the default size, because the
+/// blobs of further ones take up their senders' shares until the client reconnects.
+const MAX_ACKS: usize = 1024;
+
+/// Maximum number of pending delivery marks for each node.
+const MAX_MARKS: usize = 256;
 
 /// An acknowledgment that a client sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,14 +29,14 @@ pub struct PendingAcks {
 
 impl PendingAcks {
     pub fn add(&mut self, ack: PendingAck) {
-        if self.acks.len() < MAX {
+        if self.acks.len() < MAX_ACKS {
             self.acks.push(ack);
         }
     }
 
     /// Adds delivered messages whose marks the node has not confirmed.
     pub fn add_marks(&mut self, messages: &[MessageKey]) {
-        let room = MAX.saturating_sub(self.marks.len());
+        let room = MAX_MARKS.saturating_sub(self.marks.len());
         self.marks.extend(messages.iter().take(room));
     }
 
@@ -66,13 +70,13 @@ mod tests {
     fn pending_acks_are_taken_once_in_order_up_to_a_limit() {
         let (mut pending, message) = (PendingAcks::default(), |n: usize| MessageKey::of("s", "r", &n.to_string()));
         let ack = |n| PendingAck { kind: MailboxKind::Blobs, message: message(n), receipts: Receipts::None };
-        let messages: Vec<_> = (0..=MAX).map(message).collect();
+        let messages: Vec<_> = (0..=MAX_MARKS).map(message).collect();
         pending.add_marks(&messages[..2]);
         pending.add_marks(&messages[2..]);
         assert!(pending.has_marks());
-        (0..=MAX).for_each(|n| pending.add(ack(n)));
-        assert_eq!(pending.take_marks(), messages[..MAX]);
-        assert_eq!(pending.take(), (0..MAX).map(ack).collect::<Vec<_>>());
+        (0..=MAX_ACKS).for_each(|n| pending.add(ack(n)));
+        assert_eq!(pending.take_marks(), messages[..MAX_MARKS]);
+        assert_eq!(pending.take(), (0..MAX_ACKS).map(ack).collect::<Vec<_>>());
         assert!(pending.take_marks().is_empty() && pending.take().is_empty());
     }
 }

@@ -11,7 +11,7 @@ use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, heal, split};
 use crate::support::federation::{federated_clusters_by_proxy, is_federated};
 use crate::support::mailbox::{deliver_from_second, expect_only_new};
-use crate::support::metrics::count;
+use crate::support::metrics::{count, counter_is};
 use crate::support::{Process, TestMailbox, TestNode, id, on_disk, until};
 
 /// Most tombstones of one mailbox that a node writes for messages which it has not delivered.
@@ -169,4 +169,22 @@ async fn a_federated_cluster_writes_tombstones_for_its_own_unreachable_node() {
     until("the tombstone is written", || tombstones(&eu[0]) == (1, 0)).await;
     heal(eu).await;
     expect_only_new(eu).await;
+}
+
+#[tokio::test]
+async fn a_long_backlog_that_is_acknowledged_while_its_holder_is_unreachable_goes_without_a_reconnect() {
+    let nodes = TestNode::cluster(2, &[("RELAY_RATE_LIMIT", "1000")]).await;
+    let mut sender = TestMailbox::plain(nodes[1].public, &id('a')).await;
+    let mut recipient = TestMailbox::quiet(nodes[0].public, &id('b')).await;
+    for number in 0..300 {
+        sender.update(&number.to_string(), &id('b'), b"x").await;
+    }
+    let blobs = recipient.expect_blobs(&vec![b"x".to_vec(); 300]).await;
+    split(&nodes).await;
+    for blob in &blobs {
+        recipient.acknowledge(blob, "Delivered").await;
+    }
+    recipient.settle().await;
+    heal(&nodes).await;
+    counter_is(|| nodes[1].count_blobs(), 0).await;
 }
