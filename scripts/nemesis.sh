@@ -5,7 +5,7 @@
 #
 # usage: [BINARY=FILE] [NEMESIS_SETUP=cluster] [NEMESIS_LOAD=protocol] [WAYSTATION_RELEASED=FILE] nemesis.sh [OPTION…]
 #   BINARY                the waystation to run [default: the one that was built last]
-#   NEMESIS_SETUP         cluster, postgres, mixed, federation, federation-postgres or federation-mixed
+#   NEMESIS_SETUP         cluster, postgres, two-postgres, mixed, federation, federation-postgres or federation-mixed
 #   NEMESIS_LOAD          protocol, or library for clients/js in Node and Chromium
 #   WAYSTATION_RELEASED   the old node or region of the mixed set-ups [default: the release that with-release.sh builds]
 #   OPTION                of tests/nemesis/main.py, such as --seed 7 or --help

@@ -17,7 +17,7 @@ from load import Load
 from load.library import UNFIT_FAULTS, Traffic, running_clients
 from testbed import health, schedule
 from testbed.network import enter_private_namespaces
-from testbed.setups import FEDERATIONS, SETUPS, SMALLEST_CLUSTER, SMALLEST_REGIONS, Plan, running_testbed
+from testbed.setups import SETUPS, Plan, fewest_nodes, running_testbed
 from timing import SPREAD_SECONDS
 
 # The load goes on for so long after everything must have settled, so that what is still wrong shows.
@@ -55,7 +55,7 @@ def argument_parser():
 
 def plan_of(options):
     """Raises `ValueError` if the options do not fit together."""
-    fewest = sum(SMALLEST_REGIONS.values()) if options.setup in FEDERATIONS else SMALLEST_CLUSTER
+    fewest = fewest_nodes(options.setup)
     nodes = options.nodes or max(5, fewest)
     if nodes < fewest:
         raise ValueError(f"the set-up {options.setup} needs {fewest} nodes or more")

@@ -11,8 +11,8 @@ TOO_LITTLE = "the run did too little to mean anything"
 REFUSED = "RELAY_UNAUTHORIZED"
 
 
-class Checks(unittest.TestCase):
-    """Each history has a cut from second 20 to 30. `test_region_checks.py` has those of federations."""
+class Histories(unittest.TestCase):
+    """Each history has a cut from second 20 to 30."""
 
     def setUp(self):
         self.events, self.sessions = [], itertools.count()
@@ -55,6 +55,10 @@ class Checks(unittest.TestCase):
         )
         violations = {title for title, reason in judge(Run(head + self.events)) if not reason}
         self.assertEqual(violations, {TOO_LITTLE, *titles})
+
+
+class Checks(Histories):
+    """`test_region_checks.py` has the histories of federations, and `test_database_checks.py` of two databases."""
 
     def test_a_stored_blob_must_be_delivered(self):
         self.store(1, "n1")

@@ -7,6 +7,7 @@ from checks.library import Event
 from checks.run import Run
 
 NODES = ["n1", "n2", "n3", "n4"]
+DATABASES = {"n1": "db1", "n2": "db2", "n3": "db2", "n4": "db1"}
 FILE_BYTES = 1000
 OUT_OF_ORDER = "message out of order"
 
@@ -44,6 +45,8 @@ class LibraryChecks(unittest.TestCase):
 
     def expect(self, *titles: str, setup: str = "cluster") -> None:
         head: list[Event] = [{"t": 0, "is": "node", "node": node, "cluster": "main"} for node in NODES]
+        if setup == "two-postgres":
+            head = [event | {"database": DATABASES[event["node"]]} for event in head]
         head.append({"t": 0, "is": "setup", "setup": setup, "skew": 0, "old_node": None})
         head.append({"t": 0, "is": "library", "planned": self.planned, "file_bytes": FILE_BYTES})
         self.assertEqual({title for title, reason in judge(Run(head + self.events)) if not reason}, set(titles))
@@ -104,6 +107,14 @@ class LibraryChecks(unittest.TestCase):
         self.overtake(25, "n2", ["n1"], NODES)
         self.expect()
         self.expect("message overtaken while its node was out of reach", setup="postgres")
+
+    def test_a_message_may_be_overtaken_through_another_database(self) -> None:
+        self.overtake(25, "n2", ["n4"], NODES)
+        self.expect(setup="two-postgres")
+
+    def test_a_message_is_not_overtaken_through_its_own_database(self) -> None:
+        self.overtake(25, "n4", ["n1"], NODES)
+        self.expect(OUT_OF_ORDER, setup="two-postgres")
 
     def test_a_sender_that_has_not_moved_is_not_overtaken(self) -> None:
         self.overtake(25, "n1", ["n1"], NODES)

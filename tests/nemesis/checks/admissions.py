@@ -10,8 +10,9 @@ EVERYWHERE = {
     "a store was unavailable/fault": "the library tells the application that the backlog is incomplete",
     "loss of a wiped node is listed": "a node that returns without its data is a problem",
 }
-# One database has all blobs and bindings, so it has no slow store and no second opinion.
-ON_DISKS = {
+# One database has all blobs and bindings, so it has no slow store and no second opinion. With two, a finding has one of
+# these titles only if it involves both.
+BETWEEN_STORES = {
     "purged blob came back/fault": "blobs of a store may come until it has heard of the purge",
     "young vault name taken by a second key/fault": "a name bound in a split may have two keys until it heals",
     "message overtaken while its node was out of reach": "later messages do not wait for a node that the sender left",
@@ -47,7 +48,7 @@ AT_THE_OLD_NODE = {
 def admission(run, finding):
     """The reason for which a finding is admitted, or None."""
     reasons = dict(EVERYWHERE)
-    reasons |= ON_DISKS if run.setup != "postgres" else {}
+    reasons |= BETWEEN_STORES if run.setup != "postgres" else {}
     reasons |= BETWEEN_CLUSTERS if run.is_federation else {}
     reasons |= WITH_WRONG_CLOCK if run.skew and run.setup != "postgres" else {}
     if finding.title in reasons:

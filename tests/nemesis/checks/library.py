@@ -134,14 +134,15 @@ class Direction:
 
     def _may_pass(self, number: int, holder: str) -> bool:
         """Whether this message took a way around the holder, while the recipient's node could not read from that."""
-        if self._offered_to(number) == {holder}:
+        holders = self._run.sharers(holder)
+        if self._offered_to(number) <= holders:
             return False
         since, till = self._left_outbox(number), self._arrived[number]["t"]
         readers = self._nodes_of(self._recipient, since, till)
         for cut in self._run.of["out-of-reach"]:
             if cut["since"] <= till and since <= cut["t"] + self._run.settle:
                 sides = itertools.permutations(cut["sides"])
-                if any(holder in these and self._are_behind(readers, those, holder) for these, those in sides):
+                if any(holders.intersection(these) and self._are_behind(readers, those, holder) for these, those in sides):
                     return True
         return False
 

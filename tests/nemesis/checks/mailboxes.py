@@ -90,10 +90,11 @@ class Blobs:
         ]
         if not purges:
             return
+        # The record of a purge is in the store, where each of its nodes finds it.
         here = [
             one
             for one in purges
-            if one.node == delivery["node"] and not run.was_wiped(one.node, one.asked, delivery["t"])
+            if one.node in run.sharers(delivery["node"]) and not run.was_wiped(one.node, one.asked, delivery["t"])
         ]
         # The old node is to blame for its purges only if no other node has answered one.
         purgers = {purge.node for purge in purges}
@@ -102,6 +103,8 @@ class Blobs:
             yield self._finding("purged blob came back as a repeat", delivery, purges[-1], blamed)
         elif here:
             yield self._finding("node delivered a blob that it had purged", delivery, here[-1])
+        elif run.has_two_databases and purgers & run.sharers(stored["node"]):
+            yield self._finding("purged blob came back from the database that purged it", delivery, purges[-1])
         elif all(self._is_lost_with_its_disk(purge, delivery) for purge in purges):
             yield Finding("purge lost with its disk", f"{delivery['blob']} of {delivery['box']}, {purges[-1]}")
         else:

@@ -29,9 +29,11 @@ class Names:
         self._run = run
         # The time at which the owner's key was first accepted, by name.
         self._bound = {}
+        self._bound_at: dict[str, str] = {}
         accepted = [event for event in run.of["register"] if event["said"] == ACCEPTED]
         for event in sorted(run.of["bound"] + accepted, key=lambda event: event["t"]):
             self._bound.setdefault(event["name"], event["t"])
+            self._bound_at.setdefault(event["name"], event["node"])
         # The time from which the second key may rightly have won for good, by name.
         self._lost = {}
         for squat in run.of["squat"]:
@@ -39,9 +41,11 @@ class Names:
                 self._lost.setdefault(squat["name"], squat["opened"])
 
     def _is_young(self, event):
-        """Whether a fault came before the binding had spread."""
-        since = self._bound.get(event["name"])
-        return since is not None and bool(self._run.faults_between(since, since + SPREAD_SECONDS))
+        """Whether a fault came before the binding had spread. It need not spread within one of two databases."""
+        run, since = self._run, self._bound.get(event["name"])
+        if since is None or (run.has_two_databases and event["node"] in run.sharers(self._bound_at[event["name"]])):
+            return False
+        return bool(run.faults_between(since, since + SPREAD_SECONDS))
 
     def _may_win(self, squat):
         """An attempt that had no answer may have bound the name too."""

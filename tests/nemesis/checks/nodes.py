@@ -1,11 +1,11 @@
-"""Healthy nodes serve while links are cut, and after the healing no node has a problem."""
+"""Healthy nodes serve while links are cut or another database is down, and after the healing no node has a problem."""
 
 import json
 
 from checks.run import Finding, Run
 from timing import SERVICE_SECONDS, SPREAD_SECONDS
 
-HALF_FAILURES = ("tcp", "pair")
+HALF_FAILURES = ("tcp", "pair", "database_silent", "database_crash")
 
 
 def listed_in(status):
@@ -32,13 +32,13 @@ def _check_probe(run, probe):
     waited = probe["t"] - probe["opened"]
     if (probe["is_served"] and waited <= SERVICE_SECONDS) or probe["node"] == run.old_node:
         return
-    if _meets_one_half_failure(run, probe["opened"], min(probe["t"], probe["opened"] + SERVICE_SECONDS)):
+    if meets_one_half_failure(run, probe["opened"], min(probe["t"], probe["opened"] + SERVICE_SECONDS)):
         result = "served" if probe["is_served"] else "not served"
         text = f"{probe['client']} came to {probe['node']} at {probe['opened']:.1f}: {result} after {waited:.1f} s"
         yield run.finding("healthy node did not serve in time", probe["opened"], probe["t"], text)
 
 
-def _meets_one_half_failure(run, since, till):
+def meets_one_half_failure(run, since, till):
     """Whether nothing else can be the cause. Connections to a database take longer to recover than links do."""
     faults = set(run.faults_between(since, till, SPREAD_SECONDS))
     faults |= {fault for fault in run.faults_between(since, till) if fault.name.startswith("database")}

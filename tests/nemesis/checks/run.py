@@ -43,9 +43,11 @@ class Run:
         self.setup, self.skew, self.old_node = setup["setup"], setup["skew"], setup["old_node"]
         self.old_cluster, self.database_cluster = setup.get("old_cluster"), setup.get("database_cluster")
         self.is_federation = self.setup == "federation"
+        self.has_two_databases = self.setup == "two-postgres"
         self.uses_library = bool(self.of["library"])
         self.settle = settle_seconds(self.setup)
         self.cluster_of = {event["node"]: event["cluster"] for event in self.of["node"]}
+        self.database_of = {event["node"]: event.get("database") for event in self.of["node"]}
         ends = {event["number"]: event["t"] for event in self.of["fault-over"]}
         faults = [Fault(event["fault"], event["t"], ends.get(event["number"], math.inf)) for event in self.of["fault"]]
         self.faults = [fault for fault in faults if fault.name != "none"]
@@ -59,6 +61,12 @@ class Run:
 
     def uses_database(self, node: str) -> bool:
         return self.setup == "postgres" or self.cluster_of.get(node, "") == self.database_cluster
+
+    def sharers(self, node: str) -> set[str]:
+        """With two databases, all nodes of this node's database. Otherwise only the node itself."""
+        if not self.has_two_databases:
+            return {node}
+        return {other for other, database in self.database_of.items() if database == self.database_of[node]}
 
     def was_wiped(self, node, since, till=math.inf):
         """Whether the node lost its store in this time. A node of a database has none to lose."""

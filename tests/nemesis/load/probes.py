@@ -1,10 +1,11 @@
-"""New clients that come to healthy nodes while links are cut, and record how long they wait."""
+"""New clients that come to healthy nodes while links or another database fail, and record how long they wait."""
 
 import time
 
 from clients.dcp import ACCEPTED, Vault
 from clients.keys import Key
 from clients.mailbox import MailboxClient, new_name
+from testbed.node import Node
 from timing import SERVICE_SECONDS
 
 # A probe waits beyond the limit, so that the report can tell late from never.
@@ -43,14 +44,18 @@ class Probes:
         if nodes := self._testbed.must_serve:
             self._workers.once(self._probe, "a new vault", _new_vault, rng.choice(nodes))
             self._workers.once(self._probe, "a new key", _new_key, rng.choice(nodes))
-            self._workers.once(self._probe_mailbox, rng.choice(nodes))
+            holder = rng.choice(nodes)
+            self._workers.once(self._probe_mailbox, holder, rng.choice(self._readers(holder, nodes)))
             time.sleep(0.5)
 
-    def _probe_mailbox(self, node):
-        """Stores a blob at this very node, and reads it there."""
+    def _readers(self, holder: Node, healthy: list[Node]) -> list[Node]:
+        """The nodes that need no link to read a blob of the holder."""
+        return [node for node in healthy if node is holder or (node.database and node.database is holder.database)]
+
+    def _probe_mailbox(self, holder, reader):
         name, text = new_name(), new_name()
-        if self._probe("a sender", _sender, node, name, text):
-            self._probe("a recipient without a key", _recipient, node, name, text)
+        if self._probe("a sender", _sender, holder, name, text):
+            self._probe("a recipient without a key", _recipient, reader, name, text)
 
     def _probe(self, client, visit, node, *arguments):
         opened = self._history.now()

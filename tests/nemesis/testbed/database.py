@@ -5,32 +5,57 @@ import pwd
 import signal
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from testbed.network import SUBNET
+from testbed.network import SUBNET, Machine
 from testbed.system import ENVIRONMENT, comes_true, run
 
 
-@contextmanager
-def running_database(programs, machine, log):
-    """Runs a server until the `with` block ends, and yields the settings of a node that uses it."""
-    with tempfile.TemporaryDirectory(prefix="waystation-nemesis-database-") as folder, log.open("ab") as output:
-        as_user, data = _give_to_ordinary_user(folder), Path(folder) / "data"
+class Database:
+    """A server whose files outlive its processes. A node uses it if it has these `settings`."""
+
+    def __init__(self, programs: Path, machine: Machine, folder: Path, log: Path) -> None:
+        self.name, self.ip = machine.name, machine.ip
+        url = f"postgres://relay@{self.ip}/postgres"
+        self.settings = {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": url}
+        self._programs, self._machine, self._log = programs, machine, log
+        self._server: subprocess.Popen[bytes] | None = None
+        as_user, data = _give_to_ordinary_user(folder), folder / "data"
         run(*as_user, programs / "initdb", "-D", data, "--username=relay", "--auth=trust", "--no-sync", "--no-locale")
         with (data / "pg_hba.conf").open("a") as access:
             access.write(f"host all relay {SUBNET}.0/24 trust\n")
         # The server keeps the connections of nodes that were killed during a cut.
-        options = [f"--listen_addresses={machine.ip}", "--unix_socket_directories=", "--max_connections=400"]
-        command = [*machine.inside, *as_user, programs / "postgres", "-D", data, *options]
-        server = subprocess.Popen(command, cwd="/", env=ENVIRONMENT, stdout=output, stderr=output)
+        options = [f"--listen_addresses={self.ip}", "--unix_socket_directories=", "--max_connections=400"]
+        self._command = [*machine.inside, *as_user, programs / "postgres", "-D", data, *options]
+
+    def __repr__(self) -> str:
+        return self.name
+
+    def start(self) -> None:
+        with self._log.open("ab") as log:
+            self._server = subprocess.Popen(self._command, cwd="/", env=ENVIRONMENT, stdout=log, stderr=log)
+        if not comes_true(lambda: _is_ready(self._programs, self._machine), 60):
+            raise RuntimeError(f"PostgreSQL did not start:\n{self._log.read_text()}")
+
+    def crash(self) -> None:
+        """Ends the server without a checkpoint, so that its next start replays the WAL."""
+        if self._server:
+            self._server.send_signal(signal.SIGQUIT)
+            self._server.wait()
+
+
+@contextmanager
+def running_database(programs: Path, machine: Machine, log: Path) -> Iterator[Database]:
+    """Runs a server until the `with` block ends."""
+    with tempfile.TemporaryDirectory(prefix="waystation-nemesis-database-") as folder:
+        database = Database(programs, machine, Path(folder), log)
         try:
-            if not comes_true(lambda: _is_ready(programs, machine), 60):
-                raise RuntimeError(f"PostgreSQL did not start:\n{log.read_text()}")
-            yield {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": f"postgres://relay@{machine.ip}/postgres"}
+            database.start()
+            yield database
         finally:
-            server.send_signal(signal.SIGQUIT)
-            server.wait()
+            database.crash()
 
 
 def _give_to_ordinary_user(folder):

@@ -2,7 +2,7 @@
 
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from random import Random
 
 from testbed.network import both_ways, one_way, random_share
@@ -106,8 +106,11 @@ def flap(testbed, rng):
 
 @contextmanager
 def _cut_from_database(testbed, nodes, others=()):
-    with testbed.network.dropping(both_ways(nodes, [testbed.database, *others])):
-        yield f"{nodes} | {['database', *others]}"
+    targets = [*testbed.databases, *others]
+    # With a second database, a later message has a way around the blobs that these nodes cannot read.
+    detour = testbed.out_of_reach(nodes) if len(testbed.databases) > 1 else nullcontext()
+    with detour, testbed.network.dropping(both_ways(nodes, targets)):
+        yield f"{nodes} | {targets}"
 
 
 def database_some(testbed, rng):
@@ -120,7 +123,7 @@ def database_all(testbed, _rng):
 
 
 def database_split(testbed, rng):
-    """The cluster splits, and only one side reaches the database."""
+    """The cluster splits, and only one side reaches a database."""
     return _cut_from_database(testbed, *rng.sample(_minority_and_rest(testbed, rng, [testbed.database_cluster]), 2))
 
 

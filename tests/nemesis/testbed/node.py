@@ -31,17 +31,17 @@ SETTINGS = {
 class Node:
     """A node of the cluster named `cluster`, with its files in `folder`. Clients connect to `address`."""
 
-    def __init__(self, machine, cluster, binary, folder, settings):
+    def __init__(self, machine, cluster, binary, folder, settings, database=None):
         self.name, self.ip = machine.name, machine.ip
         self.address = (machine.ip, CLIENT_PORT)
-        self.cluster = cluster
+        self.cluster, self.database = cluster, database
         self.binary = binary
         self.log = folder / f"{self.name}.log"
         self.process = None
         self._inside = machine.inside
         self._data = folder / self.name
         own = {"RELAY_NODE_ID": self.name, "RELAY_ADVERTISE_HOST": self.ip, "RELAY_DATA_DIR": str(self._data)}
-        self.settings = SETTINGS | own | settings
+        self.settings = SETTINGS | own | (database.settings if database else {}) | settings
 
     def __repr__(self):
         return self.name

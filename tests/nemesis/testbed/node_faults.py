@@ -8,6 +8,7 @@ import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
+from random import Random
 
 from testbed.setups import Testbed
 from testbed.system import comes_true
@@ -25,9 +26,9 @@ def _bring_up(testbed, nodes, pause=0):
     for node in nodes:
         testbed.start(node)
         time.sleep(pause)
-    seconds = READY_SECONDS + (DATABASE_PATIENCE_SECONDS if testbed.database else 0)
+    seconds = READY_SECONDS + (DATABASE_PATIENCE_SECONDS if testbed.databases else 0)
     comes_true(lambda: all(node.is_ready() or not node.runs() for node in nodes), seconds)
-    if testbed.database and time.monotonic() > began + DATABASE_PATIENCE_SECONDS:
+    if testbed.databases and time.monotonic() > began + DATABASE_PATIENCE_SECONDS:
         _bring_up(testbed, [node for node in nodes if not node.runs()])
 
 
@@ -46,6 +47,11 @@ def kill(testbed, rng):
 
 def kill2(testbed, rng):
     return _killed(testbed, testbed.victims(rng)[:2])
+
+
+def kill_users(testbed: Testbed, rng: Random) -> AbstractContextManager[str]:
+    """All nodes of one database die, so nobody can read it."""
+    return _killed(testbed, testbed.users(testbed.victims(rng)[0].database))
 
 
 @contextmanager

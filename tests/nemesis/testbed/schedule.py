@@ -8,16 +8,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from history import History
-from testbed import network_faults, node_faults
-from testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, Testbed
+from testbed import network_faults, node_faults, outages
+from testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, TWO_DATABASES, Testbed
 from timing import SPREAD_SECONDS
 
 NETWORK = ["halves", "isolate", "bridge", "pair", "oneway", "udp", "tcp", "loss", "flap"]
 DATABASE = ["database_some", "database_all", "database_split"]
+OUTAGES = ["database_silent", "database_crash", "database_crash_both"]
 REGIONS = ["regions", "regions_isolate", "regions_reset", "regions_congested", "regions_oneway", "regions_some"]
 PROCESS = ["kill", "kill2", "pause", "drain", "blackout"]
 MEMBERS = ["join", "leave"]
-CUTS = NETWORK + DATABASE + REGIONS
+CUTS = NETWORK + DATABASE + OUTAGES + REGIONS
 
 LENGTHS = [1, 2.5, 4, 6, 9, 13, 19]
 PAUSES = [0.3, 1, 2, 4, 7]
@@ -29,13 +30,14 @@ Turn = tuple[str, float, float, random.Random]
 
 def fault_names(words, setup):
     """Expands the names of groups, and raises `ValueError` for a fault that this set-up does not have."""
-    own = (DATABASE if setup in DATABASE_CLUSTERS else []) + (REGIONS if setup in FEDERATIONS else [])
+    database = DATABASE + ([*OUTAGES, "kill_users"] if setup == TWO_DATABASES else [])
+    own = (database if setup in DATABASE_CLUSTERS else []) + (REGIONS if setup in FEDERATIONS else [])
     # The set-up's own cuts are listed twice, so that a short run has some.
     everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"]
-    groups = {"network": NETWORK, "database": DATABASE, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
+    groups = {"network": NETWORK, "database": database, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
     groups["all"] = everything
     # With PostgreSQL, a data directory holds no blob that sabotage could delete.
-    known = {*everything, "grow", "none", *([] if setup == "postgres" else ["sabotage"])}
+    known = {*everything, "grow", "none", *([] if setup in ("postgres", TWO_DATABASES) else ["sabotage"])}
     names = [name for word in words for name in groups.get(word, [word])]
     if unknown := sorted(set(names) - known):
         raise ValueError(f"the set-up {setup} has no fault {', '.join(unknown)}")
@@ -87,7 +89,7 @@ def _run_lane(testbed, turns, deadline, numbers):
     history = testbed.history
     while time.monotonic() < deadline:
         name, length, pause, rng = next(turns)
-        fault = getattr(network_faults if name in CUTS else node_faults, name)
+        fault = getattr(outages if name in OUTAGES else network_faults if name in CUTS else node_faults, name)
         with _recorded(history, name, next(numbers)), fault(testbed, rng) as description:
             history.say(f"{name} {description}")
             time.sleep(length)

@@ -9,7 +9,7 @@ from pathlib import Path
 from random import Random
 
 from testbed.clock import skewed_clock
-from testbed.database import running_database
+from testbed.database import Database, running_database
 from testbed.lines import REGIONS, Lines
 from testbed.network import Network
 from testbed.node import Node
@@ -17,15 +17,24 @@ from testbed.system import comes_true
 from timing import settle_seconds
 
 FEDERATIONS = ("federation", "federation-postgres", "federation-mixed")
-SETUPS = ("cluster", "postgres", "mixed", *FEDERATIONS)
+TWO_DATABASES = "two-postgres"
+SETUPS = ("cluster", "postgres", TWO_DATABASES, "mixed", *FEDERATIONS)
 # These set-ups have a cluster that uses PostgreSQL, or one that starts with the old release.
-DATABASE_CLUSTERS = {"postgres": "main", "federation-postgres": "us"}
+DATABASE_CLUSTERS = {"postgres": "main", TWO_DATABASES: "main", "federation-postgres": "us"}
 OLD_CLUSTERS = {"federation-mixed": "us"}
 FEDERATION_PORT = 7402
 # Some faults need a node between two others.
 SMALLEST_CLUSTER = 3
 # One region of that size is enough, and spares a small machine two nodes.
 SMALLEST_REGIONS = dict(zip(REGIONS, (SMALLEST_CLUSTER, 2, 2), strict=True))
+# A database needs a second node to serve its blobs when the first fails.
+NODES_PER_DATABASE = 2
+
+
+def fewest_nodes(setup: str) -> int:
+    if setup in FEDERATIONS:
+        return sum(SMALLEST_REGIONS.values())
+    return 2 * NODES_PER_DATABASE if setup == TWO_DATABASES else SMALLEST_CLUSTER
 
 
 @dataclass
@@ -58,16 +67,20 @@ class Testbed:
         # The members change while faults add and remove nodes.
         self.nodes = []
         self.all_nodes_ever = []
-        # During a cut of links only, these are the nodes that must serve their clients as if nothing had happened.
+        # While only links or one of two databases fail, these nodes must serve their clients as if nothing had happened.
         self.must_serve = []
         # A load with few clients enters the node of each here, so that the faults do not miss them.
         self.in_use = {}
-        self.lines = self.database = self.old_node = self.skewed_node = None
+        self.databases: list[Database] = []
+        self.lines = self.old_node = self.skewed_node = None
         self._folder = folder
         self._settings = {cluster: {"RELAY_CLUSTER_SECRET": secrets.token_hex(32)} for cluster in self.clusters}
 
     def members(self, cluster):
         return [node for node in self.nodes if node.cluster == cluster]
+
+    def users(self, database: Database) -> list[Node]:
+        return [node for node in self.nodes if node.database is database]
 
     def pick(self, rng, cluster=None):
         """Any node that runs, as a load balancer would choose it."""
@@ -79,6 +92,8 @@ class Testbed:
         return self.pick(rng, rng.choice([cluster for cluster in self.clusters if cluster != node.cluster]))
 
     def can_spare(self, node: Node) -> bool:
+        if node.database and len(self.users(node.database)) <= NODES_PER_DATABASE:
+            return False
         return len(self.members(node.cluster)) > SMALLEST_REGIONS.get(node.cluster, SMALLEST_CLUSTER)
 
     def victims(self, rng, cluster=None):
@@ -96,13 +111,15 @@ class Testbed:
         self.history.note("out-of-reach", since=since, sides=sides)
 
     def add_node(self, cluster):
-        """Adds a member, which is not started yet."""
+        """Adds a member, which is not started yet. Of several databases, it gets the one with the fewest nodes."""
         machine = self.network.add_machine(f"n{len(self.all_nodes_ever) + 1}")
         if self.lines:
             self.lines.connect(machine, cluster)
         settings = self._settings[cluster] | self.plan.settings
-        node = Node(machine, cluster, self.binaries[cluster], self._folder, settings)
-        self.history.note("node", node=node.name, cluster=cluster)
+        databases = self.databases if cluster == self.database_cluster else []
+        database = min(databases, key=lambda database: len(self.users(database)), default=None)
+        node = Node(machine, cluster, self.binaries[cluster], self._folder, settings, database)
+        self.history.note("node", node=node.name, cluster=cluster, database=database and database.name)
         self.all_nodes_ever.append(node)
         self.nodes.append(node)
         self._publish_addresses()
@@ -144,10 +161,10 @@ class Testbed:
         addresses = {f"{cluster}.test": [node.ip for node in self.members(cluster)] for cluster in self.clusters}
         self.network.set_host_names(addresses)
 
-    def _share_database(self, cleanup):
-        self.database = self.network.add_machine("db")
-        server = running_database(self.plan.postgres_programs, self.database, self._folder / "postgres.log")
-        self._settings[self.database_cluster] |= cleanup.enter_context(server)
+    def _start_databases(self, cleanup: ExitStack) -> None:
+        for name in ("db1", "db2") if self.plan.setup == TWO_DATABASES else ("db",):
+            machine, log = self.network.add_machine(name), self._folder / f"{name}.log"
+            self.databases.append(cleanup.enter_context(running_database(self.plan.postgres_programs, machine, log)))
 
     def _federate(self, cleanup: ExitStack) -> None:
         self.lines = Lines(self.network, self.plan.mbit)
@@ -180,7 +197,7 @@ class Testbed:
     def set_up(self, cleanup):
         """Starts everything, and leaves it to the exit stack `cleanup` to end it."""
         if self.database_cluster:
-            self._share_database(cleanup)
+            self._start_databases(cleanup)
         if self.is_federation:
             self._federate(cleanup)
         cleanup.callback(self._kill_all)
