@@ -387,16 +387,16 @@ groups:
       # A failover takes less than a minute.
       - alert: WaystationPostgresUnreachable
         expr: |
-          waystation_postgres_up == 0
-            and on (namespace, pod, job, instance) waystation_store_info{backend="postgres"}
+          (waystation_postgres_up == 0)
+            * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
         for: 2m
         labels:
           severity: critical
         annotations:
           summary: A node cannot use its database
           description: >-
-            {{ or $labels.pod $labels.instance }} has not been able to write to PostgreSQL for 2 minutes. Until it
-            reconnects, it refuses new blobs and vault registrations.
+            {{ or $labels.pod $labels.instance }} has not been able to write to store {{ $labels.store }} for 2
+            minutes. Until it reconnects, it refuses new blobs and vault registrations.
           action: >-
             Look for the cause in the node's log. Check that the database has a primary, a synchronous standby if it
             requires one, free disk space and a correct clock. Nodes reconnect automatically.
@@ -405,13 +405,17 @@ groups:
       - alert: WaystationPostgresMayLoseBlobs
         expr: |
           max by (namespace, job, store, level) (
-            (
-              waystation_postgres_durability{level=~"none|asynchronous"} == 1
-                or
-              waystation_postgres_durability{level="local"} == 1
-                and on (namespace, job) max_over_time(waystation_postgres_durability{level="synchronous"}[1d]) == 1
-            )
+            (waystation_postgres_durability{level=~"none|asynchronous"} == 1)
               * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
+              or
+            (waystation_postgres_durability{level="local"} == 1)
+              * on (namespace, pod, job, instance) group_left (store) waystation_store_info{backend="postgres"}
+              and on (namespace, job, store) max_over_time(
+                (
+                  waystation_store_info{backend="postgres"}
+                    and on (namespace, pod, job, instance) waystation_postgres_durability{level="synchronous"} == 1
+                )[1d:5m]
+              )
           )
         for: 15m
         labels:
@@ -440,8 +444,8 @@ groups:
             Store {{ $labels.store }} holds {{ $value | humanizePercentage }} of `RELAY_MAX_STORAGE_BYTES`. At 100 %
             all its nodes answer senders with `Failed`.
           action: >-
-            Raise `RELAY_MAX_STORAGE_BYTES` on all nodes if the database's disk has room, or offload blobs to a
-            federated cluster (`RELAY_FEDERATION_PEERS`). Adding nodes does not help, because they share the database.
+            Raise `RELAY_MAX_STORAGE_BYTES` on all its nodes if the database's disk has room, add a database, or offload
+            blobs to a federated cluster (`RELAY_FEDERATION_PEERS`). More nodes on the same database do not help.
 
       - alert: WaystationPostgresOldSnapshot
         expr: |
