@@ -3,9 +3,9 @@
 
 ## Nodes
 
-# -- Number of nodes. Without PostgreSQL, [evacuate nodes](#remove-nodes) before you lower it
+# -- Number of nodes, for each database if there are several. Without PostgreSQL, [evacuate nodes](#remove-nodes) before you lower it
 replicaCount: 1
-# -- Allow an upgrade or an installation that leaves the blobs of some nodes on claims that no node mounts
+# -- Allow an upgrade or an installation that leaves blobs on claims that no node mounts, or in a database that no node uses
 leaveBlobsBehind: false
 # -- Name of the region. Clusters that federate need different ones
 region: default
@@ -51,7 +51,7 @@ persistence:
   whenScaled: Retain
 
 postgres:
-  # -- Secret with the URL of a database, in which all nodes then keep their blobs: see [PostgreSQL](#postgresql)
+  # -- Secret with the URL of a database, in which the nodes then keep their blobs: see [PostgreSQL](#postgresql)
   existingSecret: ""
   # -- Key of the URL in that Secret
   key: uri
@@ -62,6 +62,8 @@ postgres:
     clientSecret: ""
   # -- Keep only the first node on the database, to [move out](#move-out-of-postgresql)
   movingOut: false
+  # -- [Further databases](#several-databases) by name, each with nodes of its own. An entry takes `existingSecret`, `key` and `tls` as above, and may override `replicaCount` and `settings`
+  databases: {}
 
 ## Secrets
 
@@ -307,9 +309,9 @@ autoscaling:
   enabled: false
   # -- Also remove nodes, one every five minutes. Needs PostgreSQL, because their blobs would otherwise stay behind
   scaleDown: false
-  # -- Minimum number of nodes
+  # -- Minimum number of nodes, for each database if there are several
   minReplicas: 3
-  # -- Maximum number of nodes
+  # -- Maximum number of nodes, for each database if there are several
   maxReplicas: 6
   # -- Average CPU use at which a node is added, in percent of what is requested
   targetCPUUtilizationPercentage: 70
@@ -362,13 +364,13 @@ networkPolicy:
   metrics: []
   # -- NetworkPolicy peers that may reach the admin port; empty: anybody
   admin: []
-  # -- Rules for outgoing traffic. If you set any, only your rules, DNS, the other nodes, the database and `networkPolicy.https` are allowed
+  # -- Rules for outgoing traffic. If you set any, only your rules, DNS, the other nodes, the databases and `networkPolicy.https` are allowed
   egress: []
   # -- NetworkPolicy peers for push services, OpenID providers and `auth.jwks.url`, if `egress` is restricted; empty: public addresses
   https: []
-  # -- NetworkPolicy peers for the database, if `egress` is restricted; empty: any
+  # -- NetworkPolicy peers for all databases, if `egress` is restricted; empty: any
   postgres: []
-  # -- Port of the database's pods, or of its pooler
+  # -- Port of the databases' pods, or of their poolers. For further ports, add rules to `networkPolicy.egress`
   postgresPort: 5432
 
 # -- Requests and limits of each node

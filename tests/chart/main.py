@@ -9,6 +9,7 @@ from check import Check
 from checks import (
     applications,
     configuration,
+    databases,
     generated_parts,
     lint,
     postgres,
@@ -27,6 +28,7 @@ PARTS = [
     configuration,
     releases,
     postgres,
+    databases,
     applications,
 ]
 CHECKS: list[Check] = [check for part in PARTS for check in part.CHECKS]

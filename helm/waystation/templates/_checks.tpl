@@ -1,11 +1,16 @@
 {{/* Rules for values that a schema cannot express. Each message names a value and the cure, and all come at once. */}}
 
 {{- define "waystation.check" -}}
+{{- $wrong := include "waystation.eachGroup" (dict "root" . "template" "waystation.checkGroup") -}}
+{{- range list "databases" "liveRetiredGroups" }}{{ $wrong = print $wrong (include (printf "waystation.check.%s" .) $) }}{{ end -}}
+{{- /* Groups share most values, and so most mistakes. */ -}}
+{{- if $wrong }}{{ fail (print "these values cannot be used:\n" (splitList "\n- " $wrong | uniq | join "\n- ")) }}{{ end -}}
+{{- end -}}
+
+{{- define "waystation.checkGroup" -}}
 {{- $checks := list "name" "settings" "federation" "storage" "postgres" "memory" "scaling" "services" "clients" "tls" "auth" "webPush" "turn" "operators" -}}
-{{- $checks = concat $checks (list "liveSecrets" "liveRetiredSecrets" "liveClaims" "liveName" "liveNodes" "liveStoppedNodes" "liveMovingIn" "liveMovingOut" "livePorts") -}}
-{{- $wrong := "" -}}
-{{- range $checks }}{{ $wrong = print $wrong (include (printf "waystation.check.%s" .) $) }}{{ end -}}
-{{- if $wrong }}{{ fail (print "these values cannot be used:\n" $wrong) }}{{ end -}}
+{{- $checks = concat $checks (list "liveSecrets" "liveRetiredSecrets" "liveClaims" "liveSelector" "liveName" "liveNodes" "liveStoppedNodes" "liveMovingIn" "liveMovingOut" "livePorts") -}}
+{{- range $checks }}{{ include (printf "waystation.check.%s" .) $ }}{{ end -}}
 {{- end -}}
 
 {{- define "waystation.check.name" -}}

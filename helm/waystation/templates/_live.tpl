@@ -1,7 +1,22 @@
 {{/* Checks against what is in the cluster. They find nothing wrong where Helm cannot look, as in `helm template`. */}}
 
 {{- define "waystation.liveStatefulSet" -}}
-{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "waystation.fullname" .) | toJson -}}
+{{- lookup "apps/v1" "StatefulSet" .Release.Namespace (include "waystation.groupName" .) | toJson -}}
+{{- end -}}
+
+{{/* The StatefulSets of this release's nodes, as a JSON list. `fullname` is the part of a name without the database. */}}
+{{- define "waystation.liveGroups" -}}
+{{- $groups := list }}
+{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
+{{- $release := get (.metadata.annotations | default dict) "meta.helm.sh/release-name" }}
+{{- $labels := .metadata.labels | default dict }}
+{{- if and (eq $release $.Release.Name) (hasPrefix (print $.Chart.Name "-") (get $labels "helm.sh/chart")) }}
+{{- $database := get $labels (include "waystation.databaseLabel" $) }}
+{{- $fullname := trimSuffix (print "-" $database) .metadata.name }}
+{{- $groups = append $groups (dict "name" .metadata.name "fullname" $fullname "database" $database "replicas" .spec.replicas) }}
+{{- end }}
+{{- end }}
+{{- toJson $groups -}}
 {{- end -}}
 
 {{/* Not empty if this pod takes clients. */}}
@@ -80,12 +95,9 @@ that was replaced last, and must not become the next one.
 
 {{/* Under another name, nodes would begin with new claims, and leave their data on the old ones. */}}
 {{- define "waystation.check.liveName" -}}
-{{- $name := include "waystation.fullname" . }}
-{{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
-{{- $release := get (.metadata.annotations | default dict) "meta.helm.sh/release-name" }}
-{{- $chart := get (.metadata.labels | default dict) "helm.sh/chart" }}
-{{- if and (eq $release $.Release.Name) (hasPrefix (print $.Chart.Name "-") $chart) (ne .metadata.name $name) }}
-- fullnameOverride: an upgrade cannot rename nodes, because their data would stay behind; set it to {{ .metadata.name }}
+{{- range include "waystation.liveGroups" . | fromJsonArray }}
+{{- if ne .fullname (include "waystation.fullname" $) }}
+- fullnameOverride: an upgrade cannot rename nodes, because their data would stay behind; set it to {{ .fullname }}
 {{- end }}
 {{- end }}
 {{- end -}}
@@ -100,7 +112,7 @@ A node that serves from PostgreSQL has moved its blobs there.
 {{- $wanted := int .Values.replicaCount -}}
 {{- if and (or $live .Release.IsUpgrade) $wanted (not .Values.autoscaling.enabled) (not .Values.leaveBlobsBehind) }}
 {{- range $index := untilStep $wanted (dig "spec" "replicas" (add1 $wanted) $live | int) 1 }}
-{{- $name := printf "%s-%d" (include "waystation.fullname" $) $index }}
+{{- $name := printf "%s-%d" (include "waystation.groupName" $) $index }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace $name }}
 {{- if and (include "waystation.podIsReady" $pod) (not (include "waystation.podUsesPostgres" $pod.spec)) }}
 - replicaCount: {{ $name }} still serves, and its blobs would be lost to their recipients; raise the value, or empty the node first:
@@ -145,7 +157,7 @@ node was emptied.
 {{- if $p2p.quic }}{{ $ports = append $ports (printf "%d/UDP" (int $p2p.port)) }}{{ end }}
 {{- $tls := include "waystation.tls" . | fromYaml }}
 {{- if $tls.enabled }}{{ $ports = append $ports (printf "%d/TCP" (int $tls.port)) }}{{ end }}
-{{- include "waystation.check.portsOf" (dict "root" . "component" "p2p" "suffix" "-p2p-0" "ports" $ports) }}
+{{- include "waystation.check.portsOf" (dict "root" . "component" "p2p" "name" (print (include "waystation.groupName" .) "-p2p-0") "ports" $ports) }}
 {{- end }}
 {{- $turn := .Values.turn.service -}}
 {{- if and .Values.turn.enabled $turn.enabled }}
@@ -153,15 +165,15 @@ node was emptied.
 {{- range include "waystation.turnPorts" . | fromYamlArray }}
 {{- if or (eq .protocol "UDP") $turn.tcp }}{{ $ports = append $ports (printf "%d/%s" (int .port) .protocol) }}{{ end }}
 {{- end }}
-{{- include "waystation.check.portsOf" (dict "root" . "component" "turn" "suffix" "-turn" "ports" $ports) }}
+{{- include "waystation.check.portsOf" (dict "root" . "component" "turn" "name" (print (include "waystation.fullname" .) "-turn") "ports" $ports) }}
 {{- end }}
 {{- end }}
 {{- end -}}
 
-{{/* Takes root, the component and the suffix of a Service, and the ports that it is to have. */}}
+{{/* Takes root, the component and the name of a Service, and the ports that it is to have. */}}
 {{- define "waystation.check.portsOf" -}}
 {{- $namespace := .root.Release.Namespace -}}
-{{- $live := lookup "v1" "Service" $namespace (print (include "waystation.fullname" .root) .suffix) }}
+{{- $live := lookup "v1" "Service" $namespace .name }}
 {{- $ports := list }}
 {{- range ($live.spec | default dict).ports }}{{ $ports = append $ports (printf "%d/%s" (int .port) .protocol) }}{{ end }}
 {{- if and $live (ne (sortAlpha $ports | toJson) (sortAlpha .ports | toJson)) }}

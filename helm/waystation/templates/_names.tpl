@@ -16,17 +16,17 @@
 {{- include "waystation.fullname" . }}-headless
 {{- end -}}
 
-{{/* The number of nodes that the release has at least. */}}
+{{/* The number of nodes that a group has at least. */}}
 {{- define "waystation.fewestNodes" -}}
 {{- ternary .Values.autoscaling.minReplicas .Values.replicaCount .Values.autoscaling.enabled | int -}}
 {{- end -}}
 
-{{/* The names of all pods that the StatefulSet may have, as a JSON list. */}}
+{{/* The names of all pods that a group may have, as a JSON list. */}}
 {{- define "waystation.pods" -}}
 {{- $most := ternary .Values.autoscaling.maxReplicas .Values.replicaCount .Values.autoscaling.enabled | int -}}
 {{- $pods := list -}}
 {{- range $index := until $most -}}
-{{- $pods = append $pods (printf "%s-%d" (include "waystation.fullname" $) $index) -}}
+{{- $pods = append $pods (printf "%s-%d" (include "waystation.groupName" $) $index) -}}
 {{- end -}}
 {{- toJson $pods -}}
 {{- end -}}

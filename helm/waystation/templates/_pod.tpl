@@ -43,7 +43,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 affinity: {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- with .Values.topologySpreadConstraints }}
-{{- $selector := dict "matchLabels" (include "waystation.selectorLabels" $ | fromYaml) }}
+{{- $selector := dict "matchLabels" (include "waystation.groupLabels" $ | fromYaml) }}
 topologySpreadConstraints:
   {{- range . }}
   - {{ merge (deepCopy .) (dict "labelSelector" $selector) | toJson }}

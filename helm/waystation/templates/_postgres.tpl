@@ -49,15 +49,12 @@ PGSSLKEY: /etc/waystation/postgres-tls/tls.key
 {{- $hasQuota := or $settings.RELAY_MAX_STORAGE_BYTES (.Values.limits | default dict).RELAY_MAX_STORAGE_BYTES -}}
 {{- range .Values.extraEnv }}{{ if eq .name "RELAY_MAX_STORAGE_BYTES" }}{{ $hasQuota = true }}{{ end }}{{ end -}}
 {{- if and $isUsed (not $hasQuota) }}
-- settings.RELAY_MAX_STORAGE_BYTES: only this limits the blobs of all nodes in the database; set it to half of the database's disk, such as 10GiB
+- settings.RELAY_MAX_STORAGE_BYTES: only this limits the blobs of all nodes in a database; set it to half of the database's disk, such as 10GiB
 {{- end }}
 {{- if eq (include "waystation.text" $settings.RELAY_STORAGE_BACKEND) "postgres" }}
 - settings.RELAY_STORAGE_BACKEND: remove it; postgres.existingSecret chooses PostgreSQL
 {{- else if and $isUsed $settings.RELAY_STORAGE_BACKEND }}
 - settings.RELAY_STORAGE_BACKEND: remove it, or postgres.existingSecret
-{{- end }}
-{{- if and (or $postgres.caSecret $postgres.clientSecret $postgres.movingOut) (not $postgres.existingSecret) }}
-- postgres.existingSecret: there is no database for postgres.tls and postgres.movingOut; set it, or remove them
 {{- end }}
 {{- $nodes := ternary .Values.autoscaling.minReplicas .Values.replicaCount .Values.autoscaling.enabled | int }}
 {{- if and $postgres.movingOut (lt $nodes 2) }}

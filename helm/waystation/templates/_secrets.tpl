@@ -9,18 +9,19 @@ clusterSecret.existingSecret:
   keys: {{ list "cluster-secret" (ternary "cluster-secondary-secret" "" .Values.clusterSecret.secondary) | compact | toJson }}
 {{- if include "waystation.usesPostgres" . }}
 {{- $postgres := include "waystation.postgres" . | fromYaml }}
-postgres.existingSecret:
+{{- $values := include "waystation.groupValues" . }}
+{{ $values }}.existingSecret:
   name: {{ quote $postgres.existingSecret }}
   keys: [{{ quote $postgres.key }}]
   folder: postgres/
 {{- with $postgres.caSecret }}
-postgres.tls.caSecret:
+{{ $values }}.tls.caSecret:
   name: {{ quote . }}
   keys: [ca.crt]
   folder: postgres-tls/
 {{- end }}
 {{- with $postgres.clientSecret }}
-postgres.tls.clientSecret:
+{{ $values }}.tls.clientSecret:
   name: {{ quote . }}
   keys: [tls.crt, tls.key]
   folder: postgres-tls/

@@ -1,14 +1,18 @@
+{{- include "waystation.eachGroup" (dict "root" . "template" "waystation.autoscaler") }}
+
+{{- define "waystation.autoscaler" }}
 {{- with .Values.autoscaling }}
 {{- if .enabled }}
+---
 apiVersion: autoscaling/v2
 kind: HorizontalPodAutoscaler
 metadata:
-  {{- include "waystation.metadata" (dict "root" $) | nindent 2 }}
+  {{- include "waystation.metadata" (dict "root" $ "name" (include "waystation.groupName" $)) | nindent 2 }}
 spec:
   scaleTargetRef:
     apiVersion: apps/v1
     kind: StatefulSet
-    name: {{ include "waystation.fullname" $ }}
+    name: {{ include "waystation.groupName" $ }}
   minReplicas: {{ int .minReplicas }}
   maxReplicas: {{ int .maxReplicas }}
   metrics:
@@ -24,5 +28,6 @@ spec:
     # Blobs of a node that is removed would stay on its claim.
     scaleDown: {selectPolicy: Disabled}
     {{- end }}
+{{- end }}
 {{- end }}
 {{- end }}

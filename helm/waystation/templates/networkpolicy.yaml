@@ -52,7 +52,7 @@ spec:
     - ports:
         - {port: 53, protocol: UDP}
         - {port: 53, protocol: TCP}
-    {{- if (include "waystation.postgres" $ | fromYaml).existingSecret }}
+    {{- if or (include "waystation.postgres" $ | fromYaml).existingSecret (include "waystation.databases" $ | fromJson) }}
     - ports: [{port: {{ .postgresPort | default 5432 | int }}}]
       {{- with .postgres }}
       to: {{- toYaml . | nindent 8 }}

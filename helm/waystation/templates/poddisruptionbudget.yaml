@@ -1,4 +1,5 @@
-{{- $nodes := include "waystation.pods" . | fromJsonArray | len -}}
+{{- $nodes := 0 -}}
+{{- range include "waystation.groups" . | fromYamlArray }}{{ $nodes = add $nodes .most }}{{ end -}}
 {{- if and .Values.podDisruptionBudget.enabled (gt $nodes 1) }}
 apiVersion: policy/v1
 kind: PodDisruptionBudget

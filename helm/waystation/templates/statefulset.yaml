@@ -1,9 +1,14 @@
 {{- include "waystation.check" . -}}
-{{- $live := include "waystation.liveStatefulSet" . | fromJson -}}
+{{- include "waystation.eachGroup" (dict "root" . "template" "waystation.statefulSet") }}
+
+{{- define "waystation.statefulSet" }}
+{{- $live := include "waystation.liveStatefulSet" . | fromJson }}
+{{- $labels := include "waystation.groupLabels" . | fromYaml }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "waystation.metadata" (dict "root" .) | nindent 2 }}
+  {{- include "waystation.metadata" (dict "root" . "name" (include "waystation.groupName" .) "labels" $labels) | nindent 2 }}
 spec:
   {{- if not .Values.autoscaling.enabled }}
   replicas: {{ int .Values.replicaCount }}
@@ -12,7 +17,7 @@ spec:
   replicas: {{ int $live.spec.replicas }}
   {{- else }}
   {{- /* To enlarge volumes, operators delete the StatefulSet around its pods. Then only the autoscaler knows how many there are. */}}
-  {{- with lookup "autoscaling/v2" "HorizontalPodAutoscaler" .Release.Namespace (include "waystation.fullname" .) }}
+  {{- with lookup "autoscaling/v2" "HorizontalPodAutoscaler" .Release.Namespace (include "waystation.groupName" .) }}
   {{- with dig "status" "desiredReplicas" 0 . | int }}
   replicas: {{ . }}
   {{- end }}
@@ -28,11 +33,15 @@ spec:
   {{- end }}
   selector:
     matchLabels:
-      {{- include "waystation.selectorLabels" . | nindent 6 }}
+      {{- include "waystation.groupLabels" . | nindent 6 }}
+    {{- if and (not .Database) (include "waystation.hasNarrowSelector" .) }}
+    matchExpressions:
+      - {key: {{ include "waystation.databaseLabel" . }}, operator: DoesNotExist}
+    {{- end }}
   template:
     metadata:
       labels:
-        {{- merge (include "waystation.selectorLabels" . | fromYaml) .Values.podLabels .Values.commonLabels | include "waystation.texts" | nindent 8 }}
+        {{- merge (deepCopy $labels) .Values.podLabels .Values.commonLabels | include "waystation.texts" | nindent 8 }}
       {{- with .Values.podAnnotations }}
       annotations:
         {{- include "waystation.texts" . | nindent 8 }}
@@ -56,3 +65,4 @@ spec:
           requests:
             storage: {{ .Values.persistence.size }}
   {{- end }}
+{{- end }}

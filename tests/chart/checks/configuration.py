@@ -23,9 +23,15 @@ PATHS = ("/data", "/etc/")
 
 
 def accepted(values: Path) -> None:
-    relay = relay_program()
     objects = helm.rendered("helm 4", values)
-    pod = next(item for item in objects if item["kind"] == "StatefulSet")["spec"]["template"]["spec"]
+    pods = [item["spec"]["template"]["spec"] for item in objects if item["kind"] == "StatefulSet"]
+    assert pods, "there are no nodes"
+    for pod in pods:
+        check_config(pod, objects)
+
+
+def check_config(pod: dict, objects: list[dict]) -> None:
+    relay = relay_program()
     with tempfile.TemporaryDirectory() as root:
         write_files(Path(root), pod, objects)
         environment = variables(pod["containers"][0]["env"], objects)

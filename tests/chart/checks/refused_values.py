@@ -8,6 +8,7 @@ from paths import CHART
 
 FEDERATION = "federation.enabled=true,region=eu,federation.existingSecret=federation"
 POSTGRES = "postgres.existingSecret=db-app,settings.RELAY_MAX_STORAGE_BYTES=10GiB"
+TWO = f"{POSTGRES},postgres.databases.b.existingSecret=db-b"
 KEYS = "auth.enabled=true,auth.audience=chat,auth.jwks.keys[0].kty=EC"
 # Settings as `--set` takes them, and what the message must say.
 REFUSED = {
@@ -35,6 +36,18 @@ REFUSED = {
     f"{POSTGRES},settings.RELAY_STORAGE_BACKEND=memory": ["settings.RELAY_STORAGE_BACKEND: remove it"],
     f"{POSTGRES},postgres.key=../uri": ["postgres", "key"],
     f"{POSTGRES},postgres.movingOut=true": ["postgres.movingOut", "run 2 nodes or more"],
+    f"{POSTGRES},postgres.databases.b.replicaCount=2": ["databases", "existingSecret"],
+    f"{POSTGRES},postgres.databases.b-1.existingSecret=db-b": ["b-1", "pattern"],
+    f"{TWO},postgres.databases.b.settings.RELAY_LOGLEVEL=debug": ["RELAY_LOGLEVEL", "not allowed"],
+    f"{TWO},postgres.databases.b.settings.RELAY_NODE_ID=a": ["settings.RELAY_NODE_ID: remove it"],
+    f"{TWO},postgres.databases.c.existingSecret=db-b": ["databases.c.existingSecret", "is the same database"],
+    f"{TWO},postgres.databases.b.replicaCount=0": ["postgres.databases.b.replicaCount", "Retire a database"],
+    f"{TWO},postgres.movingOut=true,replicaCount=2": ["postgres.movingOut", "retire those of postgres.databases"],
+    f"{TWO},fullnameOverride={'r' * 51}": ["postgres.databases.b", "52 characters"],
+    f"{TWO},p2p.service.firstNodePort=30400": ["p2p.service.firstNodePort", "the same ports"],
+    f"{TWO},extraEnv[0].name=RELAY_POSTGRES_URL_FILE,extraEnv[0].value=/url": ["extraEnv", "the same one"],
+    f"{TWO},limits.RELAY_RATE_LIMIT=9,postgres.databases.b.settings.RELAY_RATE_LIMIT=8": ["would override it"],
+    "postgres.databases.b.existingSecret=db-b": ["settings.RELAY_MAX_STORAGE_BYTES"],
     "autoscaling.enabled=true,autoscaling.scaleDown=true": ["autoscaling.scaleDown", "set it to false"],
     "resources.requests.memory=2Gi": ["resources.limits.memory: 1Gi", "set it to 2Gi or more"],
     "ingress.enabled=yes": ["ingress", "enabled", "boolean"],

@@ -15,8 +15,8 @@ from check import Check
 from paths import CHART, VALUE_SETS
 
 NAME_IN_CHART = f"{helm.RELEASE}-waystation"
-# A release cannot be upgraded to these: volume claims cannot be changed.
-OWN_CLAIMS = {"ephemeral-values", "everything-else-values", "postgres-values"}
+# A release cannot be upgraded to these, because volume claims cannot be changed, or not from them in one step.
+INSTALLED_ALONE = {"ephemeral-values", "everything-else-values", "postgres-values", "two-databases-values"}
 
 
 class Release:
@@ -84,7 +84,7 @@ def upgrades_to_every_value_set(program: str) -> None:
     with cluster(program) as release:
         release.install()
         for values in VALUE_SETS:
-            if values.stem not in OWN_CLAIMS:
+            if values.stem not in INSTALLED_ALONE:
                 compare(release, values, release.upgrade("--values", values))
         release.uninstall()
         left = [target.name for target in release.cluster.objects if target.kind.name != "Secret"]
@@ -93,7 +93,7 @@ def upgrades_to_every_value_set(program: str) -> None:
 
 def installs_with_other_claims(program: str) -> None:
     for values in VALUE_SETS:
-        if values.stem in OWN_CLAIMS:
+        if values.stem in INSTALLED_ALONE:
             with cluster(program) as release:
                 release.install("--values", values)
                 compare(release, values, release.upgrade("--values", values, "--set", "podAnnotations.changed=yes"))

@@ -32,8 +32,10 @@ spec:
         - --ready
         - --wait=60
         - http://{{ $name }}:{{ int .Values.service.port }}
-        {{- range until (include "waystation.fewestNodes" . | int) }}
-        - http://{{ $name }}-{{ . }}.{{ include "waystation.headless" $ }}:9090/problems
+        {{- range $group := include "waystation.groups" . | fromYamlArray }}
+        {{- range until (int .fewest) }}
+        - http://{{ $group.name }}-{{ . }}.{{ include "waystation.headless" $ }}:9090/problems
+        {{- end }}
         {{- end }}
       resources:
         requests: {cpu: 10m, memory: 32Mi}
