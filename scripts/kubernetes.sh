@@ -4,7 +4,8 @@
 # usage: [BINARY=FILE] [NODES=1] kubernetes.sh [SCENARIO…]
 #   BINARY     the binary to put into the image [default: the one that was built last]
 #   NODES      machines of the cluster
-#   SCENARIO   a function of tests/kubernetes/scenarios.py; the first is `install` [default: all]
+#   SCENARIO   a function of tests/kubernetes/scenarios.py; all but add_and_retire_databases need `install` first
+#              [default: all]
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -23,8 +24,13 @@ stop_engine=(scripts/tools/docker.sh stop)
 trap '$cluster down; "${stop_engine[@]}"; rm -rf "$CLUSTER_DIR"' EXIT
 $cluster possible
 DOCKER_HOST=$(scripts/tools/docker.sh start)
-PYTHONPATH=$PWD/tests/containers:$(scripts/tools/python.sh tests/containers/requirements.txt)
+PYTHONPATH=$PWD/tests/containers:$PWD/tests/harness:$(scripts/tools/python.sh tests/containers/requirements.txt)
 export DOCKER_HOST PYTHONPATH PYTHONDONTWRITEBYTECODE=1
+
+if [ $# = 0 ] || [[ $* == *databases* ]]; then
+    POSTGRES_PROGRAMS=$(scripts/tools/postgres-programs.sh)
+    export POSTGRES_PROGRAMS
+fi
 
 say "testing $BINARY"
 BASE=${BASE:-waystation-base} scripts/image.sh >/dev/null

@@ -1,4 +1,4 @@
-"""A PostgreSQL server on a free port of loopback, with its files in a folder of its own."""
+"""A PostgreSQL server on a free port, with its files in a folder of its own."""
 
 import os
 import pwd
@@ -14,23 +14,29 @@ TIMEOUT_SECONDS = 120
 
 
 class Database:
-    """A server whose programs are in `programs`, and whose files are in `folder`."""
+    """A server whose programs are in `programs`, and whose files are in `folder`.
 
-    def __init__(self, programs: Path, folder: Path) -> None:
+    It asks for no password, so `host` must be loopback or an address in a network namespace of the test.
+    """
+
+    def __init__(self, programs: Path, folder: Path, host: str) -> None:
+        self._host = host
         self._programs = programs
         self._data = folder / "data"
         self._folder = folder
         self._port = free_ports(1)[0]
         # PostgreSQL refuses to run as root.
         self._user = pwd.getpwnam("nobody").pw_uid if os.geteuid() == 0 else None
-        self.url = f"postgres://relay@127.0.0.1:{self._port}/postgres"
+        self.url = f"postgres://relay@{host}:{self._port}/postgres"
 
     def start(self) -> None:
         """Makes the server's files, and waits until it takes connections."""
         if self._user is not None:
             os.chown(self._folder, self._user, -1)
         self._run("initdb", "--username=relay", "--auth=trust", "--no-sync", "--no-locale")
-        options = f"-c port={self._port} -c listen_addresses=127.0.0.1 -c unix_socket_directories="
+        with (self._data / "pg_hba.conf").open("a") as access:
+            access.write("host all relay all trust\n")
+        options = f"-c port={self._port} -c listen_addresses={self._host} -c unix_socket_directories="
         self._run("pg_ctl", "start", f"--log={self._folder / 'log'}", f"--options={options}")
 
     def stop(self) -> None:
@@ -47,10 +53,10 @@ class Database:
 
 
 @contextmanager
-def running_database(programs: Path) -> Iterator[Database]:
+def running_database(programs: Path, host: str = "127.0.0.1") -> Iterator[Database]:
     """Runs a server until the `with` block ends."""
     with tempfile.TemporaryDirectory(prefix="waystation-boards-database-") as folder:
-        database = Database(programs, Path(folder))
+        database = Database(programs, Path(folder), host)
         try:
             database.start()
             yield database

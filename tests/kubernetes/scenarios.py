@@ -6,6 +6,7 @@ import json
 from websockets.asyncio.client import connect
 
 import release
+from databases import add_and_retire_databases
 from load import Load
 from nodes import fixed
 from release import NAME
@@ -162,4 +163,5 @@ async def regions_with_certificates():
 
 
 ALL = (install, call_by_grpc, upgrade_under_load, replace_the_secret_twice, scale_down_and_up, scale_by_hand,
-       failing_tests, missing_image, install_again, two_regions, regions_with_certificates)
+       failing_tests, missing_image, install_again, two_regions, regions_with_certificates,
+       add_and_retire_databases)

@@ -33,10 +33,10 @@ async def refused(script):
     return output
 
 
-def printed(heading, number=0):
-    """A block of commands below a heading of the README."""
+def printed(heading, number=0, language="sh"):
+    """A block of commands or values below a heading of the README."""
     _, section = re.split(rf"^#+ {re.escape(heading)}\n", README.read_text(), maxsplit=1, flags=re.MULTILINE)
-    return re.findall(r"^```sh\n(.*?)^```", section, flags=re.MULTILINE | re.DOTALL)[number]
+    return re.findall(rf"^```{language}\n(.*?)^```", section, flags=re.MULTILINE | re.DOTALL)[number]
 
 
 async def get(what, namespace="default"):

@@ -1,0 +1,68 @@
+"""The scenario with several databases. They run beside the control plane, in the cluster's own network."""
+
+import os
+from contextlib import ExitStack
+from pathlib import Path
+
+import release
+from database import Database, running_database
+from load import Load
+from nodes import fixed
+from release import NAME
+from shell import get, printed, refused, run
+
+CONTROL_PLANE = "10.200.0.1"
+UPGRADE = "helm upgrade --install relay helm/waystation --values values.yaml"
+REMOVE_RELEASE = """
+helm uninstall relay --wait --cascade foreground --ignore-not-found
+kubectl delete pvc --selector app.kubernetes.io/instance=relay"""
+VALUES = """
+image: {repository: registry.example/waystation, tag: v1}
+replicaCount: 2
+settings: {RELAY_MAX_STORAGE_BYTES: 1GiB}
+"""
+THIRD = "databases: {c: {existingSecret: db-c-app}}"
+
+
+def write_values(postgres: str) -> None:
+    Path("values.yaml").write_text(VALUES + postgres)
+
+
+async def pod_ids() -> set[str]:
+    return {pod["metadata"]["uid"] for pod in (await get("pods --selector app.kubernetes.io/name=waystation"))["items"]}
+
+
+async def retire(database: Database, selector: str, postgres: str) -> None:
+    """Follows the README for the nodes with this selector, and ends their database. `postgres` has the values left."""
+    evacuation = printed("Retire a database").replace("waystation/database=b", selector)
+    write_values(postgres)
+    assert "still serve" in await refused(UPGRADE)
+    await run(evacuation + printed("Retire a database", 1))
+    database.stop()
+
+
+async def add_and_retire_databases() -> str:
+    """Under load, two databases are added without a restart, and two are retired. The one that is left has all blobs."""
+    await run(REMOVE_RELEASE)
+    with ExitStack() as running:
+        programs = Path(os.environ["POSTGRES_PROGRAMS"])
+        first, second, third = (running.enter_context(running_database(programs, CONTROL_PLANE)) for _ in range(3))
+        for secret, database in {"db-app": first, "db-b-app": second, "db-c-app": third}.items():
+            await run(f"kubectl create secret generic {secret} --from-literal=uri={database.url}")
+        write_values("postgres: {existingSecret: db-app}")
+        await run(f"{UPGRADE}; kubectl rollout status statefulset/{NAME}")
+        before, address = await pod_ids(), await release.service()
+
+        async with Load(fixed(address)) as load:
+            write_values(printed("Add a database", language="yaml") + "    c: {existingSecret: db-c-app}\n")
+            await run(printed("Add a database"))
+            assert before < await pod_ids(), "a pod has restarted"
+            written = await release.store_at_each_pod()
+            await retire(second, "waystation/database=b", f"postgres: {{existingSecret: db-app, {THIRD}}}")
+            await retire(first, "!waystation/database", f"postgres: {{{THIRD}}}")
+
+        assert len(await pod_ids()) == 2
+        await run("helm test relay")
+        summary = f"{await release.read(written, address)} blobs of six pods read; {await load.result()}"
+        await run(REMOVE_RELEASE)
+    return summary
