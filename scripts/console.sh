@@ -2,7 +2,7 @@
 # Run the console against real nodes on loopback.
 #
 # usage: [BINARY=FILE] console.sh test | screenshot FILE | cost [--nodes N] [--seconds N]
-#   test         has Chromium watch two regions, and a sick cluster on PostgreSQL
+#   test         has Chromium watch two regions, a sick cluster on PostgreSQL, and a cluster on two databases
 #   screenshot   takes a picture of `waystation demo`, and beside it one of a sick cluster, whose name ends in -problems
 #   cost         measures the CPU time that an open console costs its node, and the console's memory
 #   BINARY       the waystation to run [default: the one that was built last]

@@ -1,4 +1,4 @@
-"""Has Chromium watch two regions in the console, and then a cluster that gets sick: `make console`."""
+"""Has Chromium watch two regions in the console, a cluster that gets sick, and one on two databases: `make console`."""
 
 import argparse
 import signal
@@ -10,10 +10,12 @@ from pathlib import Path
 
 import checks
 import sick_checks
+import two_databases
 from browser import tab
 from cluster import Cluster, running_cluster
 from report import Report
 from sick_cluster import running_sick_cluster
+from two_databases import running_on_two_databases
 
 # Of each log, after a failure.
 LOG_LINES = 30
@@ -31,6 +33,7 @@ def main() -> int:
     report = Report()
     _watch(report, lambda folder: running_cluster(binary, folder, 3), checks.ALL)
     _watch(report, lambda folder: running_sick_cluster(binary, folder, arguments.postgres), sick_checks.ALL)
+    _watch(report, lambda folder: running_on_two_databases(binary, folder, arguments.postgres), two_databases.ALL)
     print(report)
     return 1 if report.failed else 0
 

@@ -26,7 +26,7 @@ IS_WHOLE = """(name) => {
 }"""
 
 
-def _send_blobs(watch: Watch, node: Node) -> Process:
+def send_blobs(watch: Watch, node: Node) -> Process:
     light = ["--clients", "1", "--mailboxes", "1000", "--in-flight", "1", "--seconds", "300"]
     return watch.cluster.run("bench", "mailbox", "--url", node.url, *light)
 
@@ -35,7 +35,7 @@ def _row(page: Page, kind: str) -> Locator:
     return page.locator(f'#problems [data-kind="{kind}"]')
 
 
-def _fact(page: Page, term: str) -> Locator:
+def fact(page: Page, term: str) -> Locator:
     return page.locator("#facts > div", has=page.get_by_text(term, exact=True)).locator("dd")
 
 
@@ -47,7 +47,7 @@ def _all_problems_are_in_view(page: Page) -> None:
 
 
 @contextmanager
-def _panel(watch: Watch, node: Node) -> Iterator[None]:
+def panel(watch: Watch, node: Node) -> Iterator[None]:
     watch.node(node).click()
     try:
         yield
@@ -77,7 +77,7 @@ def the_database_is_on_the_map_and_its_bytes_are_shown_once(watch: Watch) -> Non
     expect(page.locator("#problems-title")).to_have_text("No problems")
     expect(page.locator(".database .state")).to_have_text("serving")
     expect(page.locator("#links .store:not(.down)")).to_have_count(3)
-    with _send_blobs(watch, watch.cluster.nodes[0]):
+    with send_blobs(watch, watch.cluster.nodes[0]):
         expect(page.locator(".database")).to_contain_text(re.compile(f"{SIZE} of 1 GiB"))
     expect(page.locator("#totals")).to_contain_text(re.compile(f"{SIZE} of 1 GiB"))
     expect(page.locator("#totals > div", has_text="Admission").locator("dd")).to_have_text("off at 3 nodes")
@@ -99,9 +99,9 @@ def services_that_are_off_have_no_plots(watch: Watch) -> None:
 
 def a_panel_has_uptime_cpu_memory_and_disk(watch: Watch) -> None:
     facts = {"Uptime": r"\d+ (s|min)", "CPU": r"\d+ %", "Memory": SIZE, "Disk": f"{SIZE} free of {SIZE}"}
-    with _panel(watch, watch.cluster.nodes[1]):
+    with panel(watch, watch.cluster.nodes[1]):
         for term, value in facts.items():
-            expect(_fact(watch.page, term)).to_have_text(re.compile(f"^{value}"))
+            expect(fact(watch.page, term)).to_have_text(re.compile(f"^{value}"))
 
 
 def a_node_with_a_full_disk_is_red_and_has_no_latency(watch: Watch) -> None:
@@ -112,7 +112,7 @@ def a_node_with_a_full_disk_is_red_and_has_no_latency(watch: Watch) -> None:
     latency = page.locator('.legend [data-line="store_median"] b')
     # The blobs of an earlier check count for five readings.
     expect(latency).to_have_text(NO_VALUE)
-    with _send_blobs(watch, full):
+    with send_blobs(watch, full):
         expect(page.locator('.legend [data-line="blob: disk_full"] b')).to_have_text(re.compile("[1-9]"))
         assert latency.text_content() == NO_VALUE, latency.text_content()
 
@@ -131,11 +131,11 @@ def a_node_without_its_database_is_red_and_not_ready(watch: Watch) -> None:
     expect(page.locator("#links .store.down")).to_have_attribute("data-id", second.name)
     expect(page.locator(".database")).to_contain_text(f"Unavailable to {second.name}")
     expect(watch.node(first)).to_have_attribute("data-tone", "good")
-    with _panel(watch, second):
+    with panel(watch, second):
         problem = page.locator('#own-problems [data-kind="database_away"]')
         expect(problem).to_contain_text("not permitted to log in")
         expect(problem).to_contain_text("What to do: Check that the database runs")
-    with _panel(watch, first):
+    with panel(watch, first):
         expect(page.locator("#own-problems .problem")).to_have_count(0)
     expect(watch.node(second).locator(".state")).to_have_text("not ready")
 
@@ -176,9 +176,9 @@ def what_an_earlier_release_does_not_tell_is_unknown(watch: Watch) -> None:
     def age(cluster: dict[str, Any]) -> None:
         cluster["nodes"] = [node | {"vitals": None, "cores": None} for node in cluster["nodes"]]
 
-    with _edited(watch.page, age), _panel(watch, watch.cluster.nodes[0]):
+    with _edited(watch.page, age), panel(watch, watch.cluster.nodes[0]):
         for term in ("Uptime", "CPU", "Memory", "Disk"):
-            expect(_fact(watch.page, term)).to_have_text("unknown")
+            expect(fact(watch.page, term)).to_have_text("unknown")
         expect(watch.page.locator("figure:visible")).to_have_count(8)
 
 

@@ -15,14 +15,22 @@ pub struct Database {
     /// The nodes that keep their blobs in it, and those of them that cannot use it now.
     nodes: Vec<String>,
     cut_off: Vec<String>,
+    /// The nodes that used it when they last sent their metrics, and are now dead or silent.
+    missing: Vec<String>,
     stored_bytes: Option<f64>,
     max_stored_bytes: Option<f64>,
     durability: Option<String>,
 }
 
-/// Returns each database once, however many nodes use it.
-pub fn databases(nodes: &[NodeMetrics]) -> Vec<Database> {
+/// Returns each database once, however many nodes use it. One from `before` stays while a node of it is missing.
+pub fn databases(nodes: &[NodeMetrics], before: &[Database], is_missing: impl Fn(&str) -> bool) -> Vec<Database> {
     let mut databases = BTreeMap::<_, Database>::new();
+    for Database { id, nodes, missing, .. } in before {
+        let missing: Vec<_> = nodes.iter().chain(missing).filter(|node| is_missing(node)).cloned().collect();
+        if !missing.is_empty() {
+            databases.insert(id, Database { id: id.clone(), missing, ..Database::default() });
+        }
+    }
     for node in nodes.iter().filter(|node| is_on_database(node)) {
         let database = databases.entry(&node.store_id).or_default();
         database.id.clone_from(&node.store_id);

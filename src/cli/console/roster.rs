@@ -105,8 +105,9 @@ impl Roster {
                 nodes.entry(node.id.clone()).or_insert(node);
             }
         }
+        let is_missing = |id: &str| nodes.get(id).is_some_and(|node| node.usage.is_none() && node.state != State::Left);
+        self.databases = databases(&reading.metrics.nodes, &self.databases, is_missing);
         self.nodes = nodes.into_values().collect();
-        self.databases = databases(&reading.metrics.nodes);
         let is_region = |cluster: &&Peer| !matches!(cluster.state(), PeerState::Standby | PeerState::Self_);
         let regions = reading.federated.iter().filter(is_region);
         self.federated = regions.map(|cluster| federated(cluster, &reading.metrics.nodes)).collect();

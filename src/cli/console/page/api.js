@@ -23,7 +23,8 @@
  */
 
 /** @typedef {{stored_bytes: number | null, max_stored_bytes: number | null}} Store */
-/** @typedef {Store & {id: string, nodes: string[], cut_off: string[], durability: string | null}} Database */
+/** @typedef {{nodes: string[], cut_off: string[], missing: string[]}} Users */
+/** @typedef {Store & Users & {id: string, durability: string | null}} Database */
 
 /**
  * @typedef {object} Federated

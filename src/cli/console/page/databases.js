@@ -9,10 +9,19 @@ import { problemTags } from "./problems.js";
 /** @import { Trouble } from "./health.js" */
 
 /**
+ * Returns the nodes of a database in the order of their names, with those that are dead or silent.
+ * @param {Database} database
+ */
+export function usersOf({ nodes, missing }) {
+  return [...nodes, ...missing].sort(format.byName);
+}
+
+/**
  * @param {Database} database
  * @param {Trouble[]} troubles Those of the whole cluster.
+ * @param {boolean} hasSiblings Whether there are other databases, from which this one must be told apart.
  */
-export function databaseBox(database, troubles) {
+export function databaseBox(database, troubles, hasSiblings) {
   const { id, nodes, cut_off, durability } = database;
   const own = troubles.filter((one) => isOfDatabase(one) && one.concerns.some((node) => nodes.includes(node)));
   const { word, tone } = stateOf(database, own);
@@ -21,6 +30,8 @@ export function databaseBox(database, troubles) {
     "li",
     { class: "database", "data-tone": tone, title: `Store ${id}` },
     html("header", {}, html("h3", {}, "PostgreSQL"), html("span", { class: "state" }, word)),
+    hasSiblings && html("p", { class: "store-id" }, id),
+    hasSiblings && html("p", { class: "users" }, `Used by ${format.some(usersOf(database))}`),
     isPartial && html("p", { class: "broken" }, `Unavailable to ${format.some(cut_off)}`),
     problemTags(own),
     html("dl", {}, entry("Stored", format.stored(database)), entry("Durability", durability ?? format.UNKNOWN)),
@@ -41,6 +52,7 @@ function isOfDatabase({ kind, detail }) {
  * @param {Trouble[]} own
  */
 function stateOf({ nodes, cut_off }, own) {
+  if (nodes.length === 0) return { word: "no node answers", tone: "bad" };
   if (cut_off.length === nodes.length) return { word: "unavailable", tone: "bad" };
   const served = nodes.length - cut_off.length;
   if (served < nodes.length) return { word: `serves ${served} of ${nodes.length} nodes`, tone: "warn" };

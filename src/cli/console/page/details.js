@@ -58,7 +58,8 @@ function showFacts() {
   const { word, tone } = healthOf(node?.state ?? "left", own);
   const { usage, vitals, cores } = node ?? {};
   const database = cluster?.databases.find(({ nodes }) => nodes.includes(id));
-  const inDatabase = database && (database.cut_off.includes(id) ? "in PostgreSQL, unavailable" : "in PostgreSQL");
+  const store = cluster && cluster.databases.length > 1 ? `PostgreSQL (${database?.id})` : "PostgreSQL";
+  const inDatabase = database && `in ${store}${database.cut_off.includes(id) ? ", unavailable" : ""}`;
   const disk = vitals?.disk && `${format.bytes(vitals.disk.free_bytes)} free of ${format.bytes(vitals.disk.bytes)}`;
   /** @type {(term: string, value: string | false | null | undefined) => HTMLElement} */
   const fact = (term, value) => entry(term, value || html("span", { class: "unknown" }, format.UNKNOWN));

@@ -27,9 +27,10 @@ function showTotals({ nodes, databases, federated }, troubles) {
   const reporting = usages.length < nodes.filter(isLive).length && `on ${format.counted(usages.length, "node")}`;
   const stores = [...usages.flatMap((usage) => usage.store ?? []), ...databases];
   const known = stores.filter((store) => store.stored_bytes !== null);
-  // A node that sends no metrics is taken to use the database if all others do.
+  // A node that sends no metrics is taken to use a database if all others do, unless the cluster misses its store.
   const hasOwnStores = stores.length > databases.length;
-  const isWhole = known.length === stores.length && !(hasOwnStores && usages.length < expected.length);
+  const lacksStore = hasOwnStores ? usages.length < expected.length : troubles.some(({ kind }) => kind === "node_lost");
+  const isWhole = known.length === stores.length && !lacksStore;
   const quota = `of ${format.bytes(sum(known.map((store) => store.max_stored_bytes ?? 0)))}`;
   const stored = [format.bytes(sum(known.map((store) => store.stored_bytes ?? 0))), note(isWhole ? quota : "or more")];
   const linked = federated.filter((cluster) => cluster.state !== "down").length;

@@ -2,7 +2,7 @@
 // names fit. More stand in a grid, where each says how many of its links are down.
 
 import { isLive } from "./api.js";
-import { databaseBox } from "./databases.js";
+import { databaseBox, usersOf } from "./databases.js";
 import { byId, html, show, showKept, svg } from "./dom.js";
 import { federatedBox } from "./federated.js";
 import * as format from "./format.js";
@@ -41,9 +41,9 @@ let databases = [];
  * @param {(id: string) => void} select Is called with the node that the reader selects.
  */
 export function showMap(cluster, troubles, select) {
-  nodes = [...cluster.nodes].sort((one, other) => format.byName(one.id, other.id));
+  databases = [...cluster.databases].sort((one, other) => format.byName(usersOf(one)[0], usersOf(other)[0]));
+  nodes = inOrder(cluster.nodes);
   links = nodes.flatMap((one, index) => nodes.slice(index + 1).map((other) => link(one, other)));
-  databases = cluster.databases;
   showKept(
     list,
     nodes,
@@ -55,9 +55,21 @@ export function showMap(cluster, troubles, select) {
   const regions = [...new Set(nodes.filter(isLive).map((node) => node.region))];
   show(byId("regions"), html("span", {}, regions.length > 1 ? "Regions " : "Region "), format.some(regions));
   showLinkSummary();
-  show(byId("databases"), ...databases.map((database) => databaseBox(database, troubles)));
+  show(byId("databases"), ...databases.map((database) => databaseBox(database, troubles, databases.length > 1)));
   show(byId("federated"), ...cluster.federated.map(federatedBox));
   arrange();
+}
+
+/**
+ * Sorts nodes by name. With several databases, those of each stand together, so that their lines do not cross.
+ * @param {ClusterNode[]} all
+ */
+function inOrder(all) {
+  const groups = databases.length > 1 ? databases.map(usersOf) : [];
+  const first = (/** @type {string} */ id) => groups.find((users) => users.includes(id))?.[0] ?? id;
+  return [...all].sort(({ id: one }, { id: other }) => {
+    return format.byName(first(one), first(other)) || format.byName(one, other);
+  });
 }
 
 /**
@@ -179,15 +191,16 @@ function linkLine({ from, to, state }) {
  * @param {Database} database
  * @param {number} index
  */
-function databaseLines({ nodes: users, cut_off }, index) {
+function databaseLines({ nodes: users, cut_off, missing }, index) {
   const end = place(byId("databases").children[index]);
   // The nodes of a reading and its metrics come from two calls, between which a node may have joined.
-  const shown = nodes.filter(({ id }) => users.includes(id));
+  const shown = nodes.filter(({ id }) => users.includes(id) || missing.includes(id));
   return shown.map(({ id }, rank) => {
     const start = place(list.children[indexOf(id)]);
     const [x, middle] = [end.x + (rank - (shown.length - 1) / 2) * 36, (start.bottom + end.top) / 2];
     const d = `M${start.x} ${start.bottom}C${start.x} ${middle + 8} ${x} ${middle - 8} ${x} ${end.top}`;
-    return svg("path", { class: cut_off.includes(id) ? "store down" : "store", d, "data-id": id });
+    const state = missing.includes(id) ? " absent" : cut_off.includes(id) ? " down" : "";
+    return svg("path", { class: `store${state}`, d, "data-id": id });
   });
 }
 
