@@ -58,8 +58,8 @@ impl Claims {
     pub async fn joined(&self, cluster_size: impl Fn() -> usize + Send + Sync + 'static) {
         self.inner.cluster_size.get_or_init(|| Box::new(cluster_size));
         let view = self.view();
-        // The first clients of a single node should not have to wait for the task.
-        if view.others().next().is_none() {
+        // The first clients of a single store should not have to wait for the task.
+        if view.other_stores().next().is_none() {
             self.found_cluster(&view, 0, Duration::ZERO).await.unwrap_or_else(|error| self.log_store(&error));
         }
         self.inner.behind.notify_one();
@@ -223,12 +223,15 @@ impl Claims {
 
     /// Ends the wait of a new store if there is nobody to catch up with: all nodes are new or of an older release, which
     /// is asked for each name. After a while more than half of the nodes suffice, so that a cluster can start although
-    /// one of its machines does not.
+    /// one of its machines does not. A database that sees no other store does not wait, because its seeds are usually
+    /// nodes of its own.
     async fn found_cluster(&self, view: &View, new_nodes: usize, waited: Duration) -> Result<(), StoreError> {
         let Some(by_seeds) = self.inner.cluster_size.get().map(|size| size()) else { return Ok(()) };
-        let present = 1 + new_nodes + view.others().filter(|node| !node.info.has_all_bindings).count();
+        let present =
+            1 + new_nodes + view.others().filter(|node| !node.info.has_all_bindings || view.shares_store(node)).count();
         let all = by_seeds.max(view.members.len());
-        let is_enough = present >= all || (2 * present > all && waited >= FOUNDING_DELAY);
+        let is_only_database = self.inner.is_store_shared && view.other_stores().next().is_none();
+        let is_enough = is_only_database || present >= all || (2 * present > all && waited >= FOUNDING_DELAY);
         if is_enough && self.inner.standing.is_new().await? {
             self.inner.standing.set_new(false).await?;
         }
@@ -244,7 +247,7 @@ fn candidates(view: &View) -> impl Iterator<Item = &Member> {
 /// The [`candidates`], best first.
 fn ranked(view: &View) -> Vec<&Member> {
     let mut nodes: Vec<_> = candidates(view).collect();
-    // Nodes of a database come last, because they do not pass on what another node of it has stored first.
+    // Nodes of a database come last, because they have to be told of what another node of it has stored first.
     nodes.sort_by_key(|node| (node.info.shared_store.is_some(), node.info.declines_ownership(), node.hash));
     nodes
 }

@@ -142,7 +142,7 @@ impl Claims {
             index,
             presence,
             bindings: Bindings::new(records.clone()),
-            standing: Standing::new(records, first.is_store_shared()),
+            standing: Standing::new(records),
             clock: Mutex::default(),
             rebound: RwLock::default(),
             neighbours: Mutex::default(),

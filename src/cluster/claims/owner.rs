@@ -96,6 +96,7 @@ impl Claims {
         let mut nodes = self.nodes_with_sessions(principal).await;
         let (view, owners) = self.inner.index.owners_and_unsettled(Topic::Bindings, principal.hash());
         nodes.extend(owners);
+        nodes.extend(self.relaying_siblings());
         let told = view.others().filter(|other| nodes.contains(&other.run));
         let replies = self.ask_all(told, &Body::Bound(bound(principal, &binding))).await;
         if self.inner.is_store_shared && self.inner.bindings.announced(principal).await.is_err() {

@@ -84,6 +84,8 @@ impl Claims {
         if merged.is_news() {
             self.inner.metrics.cluster.bindings_received.inc();
             self.pass_on(principal, &merged.binding, from);
+        } else if matches!(from, Source::Node(node) if self.relaying_siblings().contains(node)) {
+            self.tell_neighbours(principal, &merged.binding, None);
         }
         self.announce_merged(principal, &merged, matches!(from, Source::Node(_))).await;
         Ok(merged)
@@ -103,9 +105,22 @@ impl Claims {
             Source::Cluster(cluster, _) => (None, Some(cluster)),
         };
         self.inner.copy_queues.add(|| Row::Binding(bound(principal, binding)), cluster, time::now());
+        self.tell_neighbours(principal, binding, node);
+    }
+
+    fn tell_neighbours(&self, principal: &Principal, binding: &Binding, except: Option<&NodeRun>) {
         self.had_news();
-        let woken = self.inner.neighbours.lock().add(bound(principal, binding), node);
+        let woken = self.inner.neighbours.lock().add(bound(principal, binding), except);
         woken.into_iter().for_each(|node| self.inner.batches.request(node));
+    }
+
+    /// The other nodes of this database, if bindings may have to pass through it from one database to another. Each has
+    /// its own neighbours, and a binding is news only to the node that stores it. So that one tells the others, which
+    /// pass it on too.
+    pub(super) fn relaying_siblings(&self) -> Vec<NodeRun> {
+        let view = self.view();
+        let is_between = self.inner.is_store_shared && view.other_stores().nth(1).is_some();
+        view.siblings().filter(|_| is_between).map(|node| node.run.clone()).collect()
     }
 
     /// Sends the batches, for ever.

@@ -2,7 +2,7 @@
 //!
 //! A store that is new, or has lost data, lacks bindings of any age. Until it has caught up, the absence of a binding in
 //! it means nothing. A store that an older release has filled counts as caught up, because it is no worse off than it
-//! was, and so does a database that nodes share.
+//! was.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -26,9 +26,8 @@ pub struct Standing {
 }
 
 impl Standing {
-    pub fn new(records: Arc<dyn Records>, is_store_shared: bool) -> Self {
-        let is_new = OnceCell::new_with(is_store_shared.then(AtomicBool::default));
-        Self { records, is_new, marked: OnceCell::new() }
+    pub fn new(records: Arc<dyn Records>) -> Self {
+        Self { records, is_new: OnceCell::new(), marked: OnceCell::new() }
     }
 
     pub async fn is_new(&self) -> Result<bool, StoreError> {
@@ -90,7 +89,7 @@ mod tests {
     #[tokio::test]
     async fn a_store_stays_new_over_restarts_until_it_has_caught_up() {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
-        let restart = || Standing::new(records.clone(), false);
+        let restart = || Standing::new(records.clone());
         restart().before_write().await.unwrap();
         bind(&records).await;
         assert_eq!(restart().is_new().await, Ok(true));
@@ -99,10 +98,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_database_and_a_store_with_bindings_of_an_older_release_are_not_new() {
+    async fn a_store_with_bindings_of_an_older_release_is_not_new() {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
-        assert_eq!(Standing::new(records.clone(), true).is_new().await, Ok(false));
         bind(&records).await;
-        assert_eq!(Standing::new(records, false).is_new().await, Ok(false));
+        assert_eq!(Standing::new(records).is_new().await, Ok(false));
     }
 }
