@@ -32,7 +32,7 @@ impl Parts {
         let store = LocalStore::new(&context, blobs, records);
         let nodes = Nodes::new(&context, &sessions, &store);
         let purges = Purges::new(&context, &store, records.clone(), &nodes);
-        let acks = Acks::new(&context, records.clone(), &store, &nodes, &purges);
+        let acks = Acks::new(&context, &store, &nodes, &purges);
         let delivery = Delivery::new(&context, &sessions, &store, &nodes, &purges, &acks);
         let senders = Senders::new(&context, &store);
         Self { context, sessions, store, senders, nodes, purges, acks, delivery }

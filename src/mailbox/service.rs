@@ -166,6 +166,16 @@ impl MailboxService {
         self.inner.parts.nodes.absent()
     }
 
+    /// Returns the other databases that may have blobs, and have no live node.
+    pub(crate) fn absent_databases(&self) -> Vec<StoreId> {
+        self.inner.parts.store.absent_databases()
+    }
+
+    /// Returns the record which tells the other stores that this database has no blobs left.
+    pub(crate) fn evacuated_record(&self) -> (Bytes, Record) {
+        self.inner.parts.store.evacuated_record()
+    }
+
     /// Drains the service: each connection is closed once all its requests are answered.
     pub fn drain(&self) {
         self.inner.context.draining.store(true, Ordering::Relaxed);
@@ -284,7 +294,7 @@ impl MailboxService {
     /// # Errors
     /// When this node's store fails.
     pub async fn forget_store(&self, store: &StoreId) -> Result<(), StoreError> {
-        self.inner.parts.acks.forget_store(store).await
+        self.inner.parts.store.forget_store(store).await
     }
 
     /// Number of parts for [`MailboxService::sessions`].

@@ -101,7 +101,7 @@ impl DrainTask {
             if self.wait().await {
                 break;
             }
-            self.evacuation.undo();
+            self.evacuation.undo().await;
             self.vault.undrain();
             self.mailbox.undrain();
             self.p2p.iter().for_each(Host::undrain);

@@ -37,17 +37,31 @@ pub fn forget(config: &Config) {
     }
 }
 
+/// The same for a node that has been evacuated. It leaves nothing behind that only it could reach.
+pub async fn release(data_dir: PathBuf) {
+    let remove = move || std::fs::remove_file(data_dir.join(LAST_DATABASE));
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "cannot delete {LAST_DATABASE} in the data directory: check the disk");
+    }
+}
+
 /// Keeps the file current.
 pub async fn remember(database: Arc<PostgresStore>, data_dir: PathBuf) {
     let (mut news, mut kept) = (database.news(), None::<LastUse>);
-    loop {
-        let last_use = news.wait_for(|news| news.as_ref().map(|(_, last_use)| last_use) != kept.as_ref()).await;
-        let Ok(last_use) = last_use.map(|news| news.clone().map(|(_, last_use)| last_use)) else { return };
-        let (data_dir, bytes) = (data_dir.clone(), serde_json::to_vec(&last_use));
-        let write = move || file::write_private(&data_dir, LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-            tracing::warn!(%error, "cannot write {LAST_DATABASE} in the data directory: check the disk");
-        }
-        kept = last_use;
+    while news.wait_for(|news| news.as_ref().map(|(_, last_use)| last_use) != kept.as_ref()).await.is_ok() {
+        kept = save(&database, data_dir.clone()).await;
     }
+}
+
+/// Writes the file, once the node has chosen a copy of its store. Returns its content.
+pub async fn save(database: &PostgresStore, data_dir: PathBuf) -> Option<LastUse> {
+    let (_, last_use) = database.news().borrow().clone()?;
+    let bytes = serde_json::to_vec(&last_use);
+    let write = move || file::write_private(&data_dir, LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+        tracing::warn!(%error, "cannot write {LAST_DATABASE} in the data directory: check the disk");
+    }
+    Some(last_use)
 }

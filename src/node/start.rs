@@ -360,7 +360,7 @@ impl<'a> Start<'a> {
             turn: node.turn.clone(),
             federation: node.federation.clone(),
             cluster: node.cluster.clone(),
-            evacuation: Evacuation::start(&node.cluster, &node.mailbox, stores, &node.drain),
+            evacuation: Evacuation::start(&node.cluster, &node.mailbox, stores, &node.drain, &self.config.data_dir),
             move_in: node.move_in.clone(),
             metrics: self.metrics.clone(),
             closing: self.closing.clone(),

@@ -1,6 +1,6 @@
 //! `waystation admin status`: the state of a node and of its cluster.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
 use serde_json::json;
@@ -10,8 +10,12 @@ use super::unknown::Counts;
 use super::{AdminCli, print_json, problems};
 use crate::edge::admin::names::label;
 use crate::edge::admin::proto::{
-    ClusterStatusRequest, ClusterStatusResponse, MoveIn, NodeStatusRequest, NodeStatusResponse, Phase,
+    ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, MoveIn, NodeMetrics, NodeStatusRequest,
+    NodeStatusResponse, Phase,
 };
+
+const POSTGRES_UP: &str = "waystation_postgres_up";
+const BLOBS: &str = "waystation_mailbox_blobs";
 
 impl AdminCli {
     pub(super) async fn status(&mut self) -> anyhow::Result<()> {
@@ -21,12 +25,39 @@ impl AdminCli {
         if self.json {
             return print_json(&json!({ "node": node.json(), "cluster": cluster, "problems": problems }));
         }
-        for (name, value) in node_lines(&node).into_iter().chain(cluster_lines(&cluster)).chain(store_lines(&node)) {
+        let databases = self.database_lines(&node).await;
+        for (name, value) in [node_lines(&node), cluster_lines(&cluster), store_lines(&node), databases].concat() {
             say!("{name:<11} {}", printable(&value));
         }
         problems.iter().for_each(problems::print);
         Ok(())
     }
+
+    /// A line for each database, if the node has one and its cluster has several. Older releases tell none.
+    async fn database_lines(&mut self, node: &NodeStatusResponse) -> Lines {
+        if node.store.as_ref().is_none_or(|store| store.backend != "postgres") {
+            return Lines::new();
+        }
+        let names = [POSTGRES_UP, BLOBS].map(str::to_owned).to_vec();
+        let listed = self.client.list_metrics(ListMetricsRequest { names }).await;
+        let nodes = listed.map(|answer| answer.into_inner().nodes).unwrap_or_default();
+        let mut databases = BTreeMap::<&str, Vec<&NodeMetrics>>::new();
+        for node in nodes.iter().filter(|node| node.store_id != node.node_id) {
+            databases.entry(&node.store_id).or_default().push(node);
+        }
+        let several = databases.iter().filter(|_| databases.len() > 1);
+        several.map(|(id, nodes)| ("database", describe_database(id, nodes))).collect()
+    }
+}
+
+fn describe_database(id: &str, nodes: &[&NodeMetrics]) -> String {
+    let is_up = |node: &NodeMetrics| node.values.get(POSTGRES_UP) == Some(&1.0);
+    let state = match nodes.iter().find(|node| is_up(node)) {
+        Some(node) => node.values.get(BLOBS).map_or("up".to_owned(), |blobs| format!("{blobs} blobs wait")),
+        None => "unavailable".to_owned(),
+    };
+    let names: Vec<_> = nodes.iter().map(|node| node.node_id.as_str()).collect();
+    format!("{id}: {state}, nodes {}", names.join(", "))
 }
 
 type Lines = Vec<(&'static str, String)>;

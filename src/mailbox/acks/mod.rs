@@ -21,7 +21,7 @@ use super::session::Receipts;
 use crate::cluster::proto::MailAuthor;
 use crate::domain::ids::NodeRun;
 use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::{Acked, Records, StoreError};
+use crate::store::{Acked, StoreError};
 use crate::wire::vauchi::payload::Status;
 
 use fan_out::Unresponsive;
@@ -33,7 +33,6 @@ pub use unreachable::Unconfirmed;
 
 pub struct Acks {
     context: Arc<Context>,
-    records: Arc<dyn Records>,
     store: Arc<LocalStore>,
     nodes: Arc<Nodes>,
     purges: Arc<Purges>,
@@ -45,13 +44,7 @@ pub struct Acks {
 }
 
 impl Acks {
-    pub fn new(
-        context: &Arc<Context>,
-        records: Arc<dyn Records>,
-        store: &Arc<LocalStore>,
-        nodes: &Arc<Nodes>,
-        purges: &Arc<Purges>,
-    ) -> Arc<Self> {
+    pub fn new(context: &Arc<Context>, store: &Arc<LocalStore>, nodes: &Arc<Nodes>, purges: &Arc<Purges>) -> Arc<Self> {
         let context = context.clone();
         let store = store.clone();
         let nodes = nodes.clone();
@@ -60,7 +53,7 @@ impl Acks {
         let quota = TombstoneQuota::new(context.config.ttl);
         let before_pause = NodesBeforePause::new(&context.cluster);
         let marking = std::array::from_fn(|_| RwLock::default());
-        Arc::new(Self { context, records, store, nodes, purges, unresponsive, before_pause, quota, marking })
+        Arc::new(Self { context, store, nodes, purges, unresponsive, before_pause, quota, marking })
     }
 
     /// Whether the acknowledgments of an author must not be applied in this node's store.

@@ -8,10 +8,7 @@ use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::local_store::store_in;
 use crate::mailbox::nodes::Confirmed;
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, StoreError};
-
-const PREFIX: &[u8] = RecordKind::SeenStore.prefix().as_bytes();
+use crate::store::{Record, StoreError};
 
 /// Stores and federated clusters that may have a copy of an acknowledged message and have not confirmed the
 /// acknowledgment.
@@ -33,14 +30,8 @@ impl Acks {
     /// Records which other stores are in the cluster now, for as long as blobs live that they may have.
     pub async fn record_nodes(&self) {
         self.update_nodes().await;
-        let config = &self.context.config;
-        // The two intervals bridge the time until the next sweep renews the record, with a margin.
-        let until = time::now().plus(config.ttl + 2 * config.cleanup_interval);
-        for (store, _) in self.nodes.other_stores() {
-            if let Err(error) = self.records.put(key_of(&store), Record::until(Bytes::new(), until), time::now()).await
-            {
-                return self.context.store_failed("nodes seen", &error);
-            }
+        if let Err(error) = self.store.record_other_stores().await {
+            self.context.store_failed("nodes seen", &error);
         }
     }
 
@@ -51,19 +42,14 @@ impl Acks {
         // A node that has moved in before this one no longer has a store with its id.
         let view = self.context.cluster.nodes();
         if view.members.get(store.as_str()).is_none_or(|node| node.store == store) {
-            self.records.put(key.clone(), record.clone(), time::now()).await?;
+            self.store.add_other_store(&store, record.clone()).await?;
         }
         Ok(true)
     }
 
     /// Records that the store which this node had before has no blobs left, so that it is no longer missed.
     pub async fn forget_former_store(&self) -> Result<(), StoreError> {
-        self.forget_store(&(&self.context.cluster.me.node).into()).await
-    }
-
-    /// Records that a store will not come back, so that it is no longer missed.
-    pub async fn forget_store(&self, store: &StoreId) -> Result<(), StoreError> {
-        self.records.delete(key_of(store), time::now()).await
+        self.store.forget_store(&(&self.context.cluster.me.node).into()).await
     }
 
     /// Returns the stores and federated clusters that may have a message that no node knows, and that did not confirm
@@ -97,8 +83,4 @@ impl Acks {
         let stores = self.store.other_stores().await?;
         Ok(stores.into_iter().filter(|store| !confirmed.stores.contains(store)).collect())
     }
-}
-
-fn key_of(store: &StoreId) -> Bytes {
-    [PREFIX, store.as_str().as_bytes()].concat().into()
 }

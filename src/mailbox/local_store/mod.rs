@@ -11,14 +11,17 @@ mod other_stores;
 mod out_of_order;
 mod sweep;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::context::Context;
 use crate::domain::clock::Millis;
+use crate::domain::ids::StoreId;
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::runtime::rounds::Rounds;
 use crate::store::{
@@ -53,6 +56,9 @@ pub struct LocalStore {
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
+    /// The other databases that may have blobs, and a lock that keeps an earlier reading from replacing a later one.
+    databases: Mutex<BTreeSet<StoreId>>,
+    reading_databases: tokio::sync::Mutex<()>,
     /// The size of a page is known only once it is in memory, so the budget needs a bound on the reads in progress.
     page_reads: Semaphore,
 }
@@ -79,6 +85,8 @@ impl LocalStore {
             out_of_order,
             sweep_lease,
             listing,
+            databases: Mutex::default(),
+            reading_databases: tokio::sync::Mutex::default(),
             page_reads,
         })
     }

@@ -33,10 +33,12 @@ impl Nodes {
         self.expected.lock().iter().filter(|node| !view.members.contains_key(*node)).cloned().collect()
     }
 
-    /// Whether all of those nodes are live. The index forgets a node that is not, so nobody knows whose blobs it has.
+    /// Whether all of those nodes are live, and one of each database. The index forgets a node that is not, so nobody
+    /// knows whose blobs it has.
     pub fn sees_all_stores(&self) -> bool {
         let view = self.context.cluster.nodes();
         self.expected.lock().iter().all(|node| view.members.contains_key(node))
+            && self.store.absent_databases().is_empty()
     }
 
     /// Finds out which other stores of this cluster have blobs for a new session, so that these are delivered in one

@@ -20,19 +20,23 @@ mod rows;
 mod send;
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
 
+use super::last_database;
 use super::stores::Stores;
 use crate::cluster::Cluster;
+use crate::cluster::proto::StoredRecord;
+use crate::cluster::proto::row::Row;
 use crate::mailbox::MailboxService;
 use crate::observe::log_limiter::LogLimiter;
 use crate::runtime::drain_state::{DrainState, Phase};
-use crate::store::{RecordKind, Records, StoreError};
-use kinds::{BINDINGS, Kind, Rule};
+use crate::store::{Record, RecordKind, Records, StoreError};
+use kinds::{BINDINGS, Kind, Placement, Rule};
 use rows::Cursor;
 use send::{Target, does_store_stay, keep_newer};
 
@@ -52,6 +56,7 @@ pub struct Evacuation {
     mailbox: MailboxService,
     stores: Stores,
     drain: DrainState,
+    data_dir: PathBuf,
     /// Is read while rows of others are stored, so that an evacuation of this node can wait for them.
     storing: RwLock<()>,
     /// Keeps this node from binding names, from its evacuation until it is back in service.
@@ -75,12 +80,19 @@ type Passes = BTreeMap<Kind, (Stage, bool)>;
 
 impl Evacuation {
     /// Begins to accept the rows of other nodes and clusters.
-    pub fn start(cluster: &Cluster, mailbox: &MailboxService, stores: &Stores, drain: &DrainState) -> Arc<Self> {
+    pub fn start(
+        cluster: &Cluster,
+        mailbox: &MailboxService,
+        stores: &Stores,
+        drain: &DrainState,
+        data_dir: &Path,
+    ) -> Arc<Self> {
         let this = Arc::new(Self {
             cluster: cluster.clone(),
             mailbox: mailbox.clone(),
             stores: stores.clone(),
             drain: drain.clone(),
+            data_dir: data_dir.to_owned(),
             storing: RwLock::new(()),
             no_new_bindings: Mutex::default(),
             log: Mutex::new(LogLimiter::once_a_minute()),
@@ -89,9 +101,12 @@ impl Evacuation {
         this
     }
 
-    /// Lets the node bind names again, because its drain was undone.
-    pub fn undo(&self) {
+    /// Lets the node bind names again, and ties it to its database again, because its drain was undone.
+    pub async fn undo(&self) {
         self.no_new_bindings.lock().take();
+        if let Some(database) = &self.stores.database {
+            last_database::save(database, self.data_dir.clone()).await;
+        }
     }
 
     /// Hands everything over. Returns once `is_closed` says that clients can store no more, and nothing is left or
@@ -118,7 +133,7 @@ impl Evacuation {
                 (least, last_progress) = (left, Instant::now());
             }
             if is_closed && (stage == Stage::Placed || last_progress.elapsed() >= STALL_TIMEOUT) {
-                return self.end(stage);
+                return self.end(stage, targets).await;
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
@@ -140,7 +155,7 @@ impl Evacuation {
         }
     }
 
-    fn end(&self, stage: Stage) {
+    async fn end(&self, stage: Stage, targets: Vec<Target>) {
         if stage == Stage::Open {
             let left = self.drain.now();
             let store = self.cluster.is_store_shared();
@@ -151,8 +166,22 @@ impl Evacuation {
                 if store { "the database" } else { "RELAY_DATA_DIR" }
             );
         }
+        if self.cluster.is_store_shared() {
+            self.retire_database(targets).await;
+            last_database::release(self.data_dir.clone()).await;
+        }
         self.drain.set_evacuated();
         tracing::info!("moved all blobs to other nodes or clusters, which have confirmed all records too");
+    }
+
+    /// Tells the other stores not to miss this database, unless another node keeps it in service.
+    async fn retire_database(&self, mut targets: Vec<Target>) {
+        if !does_store_stay(&targets) {
+            let (key, Record { value, expires }) = self.mailbox.evacuated_record();
+            let row = Row::Record(StoredRecord { key, value, expires_ms: expires.map(|at| at.0) });
+            targets.retain(|target| !target.is_cluster() && !target.is_older);
+            self.deliver(vec![row], Placement::Everywhere, &mut targets).await;
+        }
     }
 
     /// Offers everything once that the targets may lack. Returns the stage of the kind that is furthest behind.

@@ -208,7 +208,11 @@ impl LossReport {
     fn report(&mut self, live: &Live, now: Millis) {
         let problems = &self.metrics.problems;
         let lost = self.ledger.lost_nodes(live, now).into_iter();
-        problems.replace(Kind::NodeLost, lost.map(|(node, blobs)| (node.to_string(), describe_lost(&node, blobs))));
+        let lost = lost.map(|(node, blobs)| (node.to_string(), describe_lost(&node, blobs)));
+        let databases = self.mailbox.absent_databases().into_iter().map(|store| {
+            (store.to_string(), format!("the database {store} has no running node, and its blobs are not delivered"))
+        });
+        problems.replace(Kind::NodeLost, lost.chain(databases));
         self.dismissed.send_replace(self.ledger.dismissed_nodes(live));
 
         let found = self.ledger.losses();
@@ -247,6 +251,10 @@ impl LossReport {
             return Err(DismissError::NotJoined);
         }
         let live = self.read_gossip();
+        if self.mailbox.absent_databases().contains(&node.into()) {
+            self.ledger.add_database(node.clone(), time::now());
+            self.forgotten.remove(node);
+        }
         self.ledger.dismiss(node, &live, time::now()).map_err(|refusal| match refusal {
             Refusal::Live => DismissError::Live,
             Refusal::Unknown => DismissError::Unknown,

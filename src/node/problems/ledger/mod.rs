@@ -227,6 +227,12 @@ impl Ledger {
         self.merge(Key { node, topic: Topic::Run, at: run }, entry);
     }
 
+    /// Records a database without a node as if it were a lost node, so that its dismissal reaches all stores.
+    pub fn add_database(&mut self, store: NodeId, now: Millis) {
+        let entry = Entry { store: UNKNOWN_STORE, state: State::HeldBlobs, since: now };
+        self.merge(Key { node: store, topic: Topic::Run, at: now.0 }, entry);
+    }
+
     /// Forgets the runs whose end is open. This is for a ledger that has missed what happened since it was written.
     pub fn forget_pending(&mut self) {
         self.entries.retain(|_, entry| !entry.is_pending());

@@ -117,8 +117,9 @@ impl Choice {
     fn other_store(&self, found: &str, own: &str) -> Failure {
         let cause = format!("the schema {} holds {found}, and this node has used the store {own}", self.schema);
         let advice = format!(
-            "correct RELAY_POSTGRES_URL and RELAY_POSTGRES_SCHEMA, or restore the schema. To go on without the former \
-             blobs and key bindings, {REASSIGN}, and restart the node"
+            "correct RELAY_POSTGRES_URL and RELAY_POSTGRES_SCHEMA, or restore the schema. To move the node to another \
+             database of its cluster, evacuate it first. To go on without the former blobs and key bindings, \
+             {REASSIGN}, and restart the node"
         );
         Failure::new(Kind::Refused, cause, &advice)
     }
