@@ -26,16 +26,27 @@ impl Cluster {
 
     /// Handles a request in a task of its own, so that it does not delay the stream it came from, and sends the reply.
     fn spawn_reply(&self, from: &NodeRun, ask: u64, work: impl Future<Output = reply::Body> + Send + 'static) {
-        let links = self.links.clone();
-        let from = from.clone();
+        let (links, to) = (self.links.clone(), from.clone());
+        self.spawn(from, ask, async move { links.reply(&to, ask, work.await) });
+    }
+
+    /// Like [`Cluster::spawn_reply`], for a step of a client's handshake, which must not wait for a stalled database.
+    fn spawn_for_handshake(&self, from: &NodeRun, ask: u64, work: impl Future<Output = reply::Body> + Send + 'static) {
+        let (this, to) = (self.clone(), from.clone());
+        self.spawn(from, ask, async move {
+            this.reply_unless_stalled(work, |answer| this.links.reply(&to, ask, answer)).await;
+        });
+    }
+
+    fn spawn(&self, from: &NodeRun, ask: u64, task: impl Future<Output = ()> + Send + 'static) {
         match self.permits.clone().try_acquire_owned() {
             Ok(permit) => self.supervisor.spawn_quiet(async move {
-                links.reply(&from, ask, work.await);
+                task.await;
                 drop(permit);
             }),
             Err(_) => {
                 self.metrics.drop_one("dispatch", "busy");
-                links.reply(&from, ask, pending_requests::busy());
+                self.links.reply(from, ask, pending_requests::busy());
             }
         }
     }
@@ -47,7 +58,7 @@ impl Cluster {
         ask: u64,
         work: impl Future<Output = Result<reply::Body, StoreError>> + Send + 'static,
     ) {
-        self.spawn_reply(from, ask, work.unwrap_or_else(|error| reply::Body::Failed(error.to_string())));
+        self.spawn_reply(from, ask, work.unwrap_or_else(failed));
     }
 }
 
@@ -82,10 +93,15 @@ impl FrameHandler for Cluster {
             Body::IndexReply(reply) => self.index.handle_reply(from, reply),
             Body::Claim(claim) => {
                 let claims = claims.clone();
-                self.spawn_reply(from, ask, async move { reply::Body::Claim(claims.decide(&claim).await) });
+                self.spawn_for_handshake(from, ask, async move { reply::Body::Claim(claims.decide(&claim).await) });
             }
-            Body::Bound(bound) => self.spawn_result(from, ask, claims.clone().answer_bound(from.clone(), bound)),
-            Body::BindingQuery(query) => self.spawn_result(from, ask, claims.clone().answer_query(query)),
+            Body::Bound(bound) => {
+                let answer = claims.clone().answer_bound(from.clone(), bound);
+                self.spawn_for_handshake(from, ask, answer.unwrap_or_else(failed));
+            }
+            Body::BindingQuery(query) => {
+                self.spawn_for_handshake(from, ask, claims.clone().answer_query(query).unwrap_or_else(failed));
+            }
             Body::BindingsSpread(batch) => {
                 self.spawn_result(from, ask, claims.clone().answer_spread(from.clone(), batch))
             }
@@ -125,6 +141,10 @@ impl FrameHandler for Cluster {
         self.presence.link_up(node);
         self.claims.may_have_missed(node);
     }
+}
+
+fn failed(error: StoreError) -> reply::Body {
+    reply::Body::Failed(error.to_string())
 }
 
 fn unknown() -> reply::Body {

@@ -39,6 +39,7 @@ pub mod replicated_records;
 pub mod resync;
 pub mod semaphores;
 mod settings;
+pub(crate) mod stall;
 pub mod view;
 
 use std::sync::Arc;
@@ -111,6 +112,8 @@ pub struct Cluster {
     pub federation: Arc<FederationApi>,
     /// Copies key bindings and records to federated clusters.
     pub copies: Arc<Copies>,
+    /// Tells when the store of this node has stalled.
+    own_store: Arc<dyn Records>,
     /// Permits for requests of other nodes.
     permits: Arc<Semaphore>,
     metrics: Arc<Metrics>,
@@ -139,7 +142,7 @@ impl Cluster {
         let claims = Claims::new(context.clone(), presence.clone(), records.clone(), supervisor.clone());
         let replicated = ReplicatedRecords::new(me.clone(), context.clone(), records.clone());
         let federation = Arc::default();
-        let copies = Copies::start(&context, &claims, &replicated, records, &federation, &supervisor);
+        let copies = Copies::start(&context, &claims, &replicated, records.clone(), &federation, &supervisor);
         let Context { view, links, pauses, index, .. } = context;
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let this = Self {
@@ -155,6 +158,7 @@ impl Cluster {
             services,
             federation,
             copies,
+            own_store: records,
             permits,
             metrics,
             supervisor,

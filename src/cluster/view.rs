@@ -191,14 +191,15 @@ impl View {
         self.members.values().filter(move |member| member.info.shared_store.is_none() || is_asked(member))
     }
 
-    /// The live node that this one asks for a store. Nodes prefer one that does not drain, and differ in their choice,
-    /// which spreads the load.
+    /// The live node that this one asks for a store. Nodes prefer one that can use the store and does not drain, and
+    /// differ in their choice, which spreads the load.
     #[must_use]
     pub fn node_of(&self, store: &StoreId) -> Option<&Member> {
         let has_it = |member: &&Member| member.store == *store;
         self.members.get(store.as_str()).filter(has_it).or_else(|| {
             let me = self.mine()?.hash;
-            let preference = |member: &&Member| (!member.info.draining, placement::weight(me, member.hash));
+            let preference =
+                |Member { info, hash, .. }: &&Member| (!info.unwritable, !info.draining, placement::weight(me, *hash));
             self.members.values().filter(has_it).max_by_key(preference)
         })
     }
@@ -321,6 +322,9 @@ mod tests {
         assert_eq!(asked(&View::assemble(own.clone(), [a, b.clone(), c.clone()]).0).len(), 1);
         b.info.draining = true;
         assert_eq!(asked(&View::assemble(own.clone(), [b.clone(), c]).0), ["c"]);
+        let mut cut_off = Member::test("d", 1).sharing("database");
+        cut_off.info.unwritable = true;
+        assert_eq!(asked(&View::assemble(own.clone(), [b.clone(), cut_off]).0), ["b"]);
         let (view, _) = View::assemble(own, [b]);
         assert_eq!(asked(&view), ["b"]);
         assert_eq!(view.node_of(&"b".parse().unwrap()), None, "the store that the node had before is not there");

@@ -158,6 +158,12 @@ pub trait Records: Send + Sync {
         true
     }
 
+    /// Returns once the server of the store has stopped answering, with the time of its last answer. Calls still wait for
+    /// it for some seconds. A store without a server never returns.
+    async fn stalled(&self) -> Millis {
+        std::future::pending().await
+    }
+
     /// Puts a record and replaces any existing one.
     async fn put(&self, key: Bytes, record: Record, now: Millis) -> Result<(), StoreError> {
         self.apply(vec![Write::Put { key, record }], now).await.map(|_| ())

@@ -13,6 +13,7 @@ use super::Acks;
 use super::fan_out::RetryPolicy;
 use crate::cluster::index::Topic;
 use crate::cluster::proto::{MailAuthor, MailDone, MailKnown, SharedRecord, frame::Body, reply};
+use crate::cluster::stall::Stalled;
 use crate::domain::ids::{NodeRun, StoreId};
 use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use crate::mailbox::nodes::{Remote, convert};
@@ -63,19 +64,22 @@ impl Acks {
         };
         // Nodes that are missing from the view are not asked, so after a pause no result is certain.
         let mut copies = self.retry_after_pause(look_up, |_| false).await;
-        let here = self.look_up_here(mailbox, messages).await?;
+        let here = self.context.cluster.unless_stalled(self.look_up_here(mailbox, messages)).await;
+        let here = here.unwrap_or_else(|_| Ok(KnownMessages::default()))?;
         acknowledged.lock().extend(here.acknowledged);
         copies.extend(here.copies);
         Ok(KnownMessages { acknowledged: acknowledged.into_inner(), copies })
     }
 
-    /// Looks up messages in the other stores. A copy may be delivered twice if a live node does not answer.
+    /// Looks up messages in the other stores. A copy may be delivered twice if a live node or its database does not
+    /// answer.
     async fn look_up_elsewhere(&self, mailbox: MailboxKey, messages: &[MessageKey]) -> KnownMessages {
         let ask = |run: NodeRun| {
             let known = MailKnown { mailbox: convert::mailbox(&mailbox), messages: convert::messages(messages) };
             async move {
                 match self.nodes.ask(&Remote::Node(run.clone()), Body::MailKnown(known)).await {
                     Ok(reply::Body::MailDone(done)) => Some(done),
+                    Err(error) if Stalled::is_cause_of(&error) => Some(MailDone::default()),
                     // A node without a working link delays the client no longer than one that is gone.
                     _ => self.context.cluster.links.is_silent(&run).then(MailDone::default),
                 }
@@ -115,9 +119,31 @@ impl Acks {
         messages: Vec<MessageKey>,
     ) -> Result<KnownMessages, StoreError> {
         let shared = &self.context.cluster.records;
-        let mut found = KnownMessages::default();
         let states = self.store.blobs.message_states(mailbox, messages.clone(), self.context.moment()).await?;
-        let tombstones = if shared.count_tagged_here(KIND, &hex::encode(mailbox.0)).await? > 0 {
+        let has_replicated = shared.count_tagged_here(KIND, &hex::encode(mailbox.0)).await? > 0;
+        self.judge(mailbox, messages, states, has_replicated).await
+    }
+
+    /// Like [`Acks::look_up_here`], with only such reads as a database answers for many mailboxes in one statement.
+    pub async fn look_up_each(
+        &self,
+        mailbox: MailboxKey,
+        messages: Vec<MessageKey>,
+    ) -> Result<KnownMessages, StoreError> {
+        let states = self.store.blobs.message_states(mailbox, messages.clone(), self.context.moment()).await?;
+        self.judge(mailbox, messages, states, true).await
+    }
+
+    /// Combines the states of messages with their replicated tombstones, if the mailbox may have any.
+    async fn judge(
+        &self,
+        mailbox: MailboxKey,
+        messages: Vec<MessageKey>,
+        states: Vec<MessageState>,
+        has_replicated: bool,
+    ) -> Result<KnownMessages, StoreError> {
+        let mut found = KnownMessages::default();
+        let tombstones = if has_replicated {
             try_join_all(messages.iter().map(|message| self.has_tombstone(mailbox, *message))).await?
         } else {
             vec![false; messages.len()]

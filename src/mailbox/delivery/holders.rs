@@ -202,7 +202,7 @@ impl Delivery {
         unconfirmed.is_empty()
     }
 
-    /// Skips a node that failed. Its blobs are delivered after a retry delay, or earlier if it reports blobs itself.
+    /// Skips a holder that failed. Its blobs are delivered after a retry delay, or earlier if it reports blobs itself.
     pub(super) fn leave_out(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) {
         self.context.metrics.mailbox.failed_pulls.inc();
         let failed = {

@@ -264,7 +264,13 @@ impl Delivery {
             return Ok(());
         }
         let found = match holder {
-            Holder::Here => Ok(self.store.blobs.get(mailbox, position, self.context.moment()).await?),
+            Holder::Here => {
+                let read = self.store.blobs.get(mailbox, position, self.context.moment());
+                match self.context.cluster.unless_stalled(read).await {
+                    Ok(blob) => Ok(blob?),
+                    Err(_) => Err(Unreadable),
+                }
+            }
             Holder::Other(_) if !self.nodes.has_consent_of(session, kind, holder).await => Err(Unreadable),
             Holder::Other(_) => self.nodes.pull_at(session, holder, mailbox, position).await,
         };

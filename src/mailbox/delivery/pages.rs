@@ -84,7 +84,7 @@ impl Delivery {
         Some(to.session.delivery.lock().add_target(location.as_ref(), to.kind))
     }
 
-    /// Reads the next page after the session's cursor from a holder; `None` if another node did not answer.
+    /// Reads the next page after the session's cursor from a holder; `None` if it did not answer.
     async fn read_page(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -93,17 +93,20 @@ impl Delivery {
     ) -> Result<Option<Fetched>, Stop> {
         let Recipient { session, kind, mailbox, memory } = to;
         let after = session.delivery.lock().cursor(kind, holder);
-        if holder == Holder::Here {
-            let mut page = self.store.page(mailbox, after, PAGE).await?;
-            memory.admit(session, &mut page)?;
-            return Ok(Some((Pulled { page, moved_to: self.store.moves.recent(&mailbox), ..Pulled::default() }, None)));
-        }
         if session.delivery.lock().is_paused(holder) {
-            // The node failed since the last page, and waits for its retry.
+            // The holder failed since the last page, and waits for its retry.
             session.delivery.lock().interrupted(kind, holder);
             return Ok(None);
         }
-        if self.nodes.has_consent_of(session, kind, holder).await
+        if holder == Holder::Here {
+            if let Ok(page) = self.context.cluster.unless_stalled(self.store.page(mailbox, after, PAGE)).await {
+                let mut page = page?;
+                session.delivery.lock().answered(holder);
+                memory.admit(session, &mut page)?;
+                let moved_to = self.nodes.moves_of(mailbox).await;
+                return Ok(Some((Pulled { page, moved_to, ..Pulled::default() }, None)));
+            }
+        } else if self.nodes.has_consent_of(session, kind, holder).await
             && self.flush_marks(session, holder).await
             && self.flush_acks(session, holder).await
             && let Ok((mut pulled, room)) = source.fetch(&self.nodes, session, mailbox, holder, after).await

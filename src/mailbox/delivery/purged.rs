@@ -24,7 +24,11 @@ impl Delivery {
         if batch.iter().all(|(holder, _)| *holder == Holder::Here) {
             return Ok(());
         }
-        let purge = match self.missed_purge(to, batch).await {
+        let found = match self.context.cluster.unless_stalled(self.missed_purge(to, batch)).await {
+            Ok(found) => found,
+            Err(stalled) => return self.check_dates(to, batch, stalled.last_answer),
+        };
+        let purge = match found {
             Ok(Some(purge)) => purge,
             Ok(None) => return Ok(()),
             // A damaged record must not hold up the mailbox for good.
@@ -36,6 +40,19 @@ impl Delivery {
         };
         join_all(suspects(to, batch, &purge).into_iter().map(|holder| self.send_purge(to, holder, &purge))).await;
         Err(Stop::Stale)
+    }
+
+    /// Stands in for the records while this node's database does not answer. The node can have known of no purge after
+    /// the last answer, so later blobs pass, and the holders of earlier ones wait.
+    fn check_dates(
+        self: &Arc<Self>,
+        to: Recipient<'_>,
+        batch: &[(Holder, StoredBlob)],
+        last_answer: Millis,
+    ) -> Result<(), Stop> {
+        let waiting = suspects(to, batch, &MailPurge { until_ms: last_answer.0, ..MailPurge::default() });
+        waiting.iter().for_each(|holder| self.leave_out(to, *holder));
+        if waiting.is_empty() { Ok(()) } else { Err(Stop::Stale) }
     }
 
     /// Returns the latest purge that may still have to delete a blob of the batch.

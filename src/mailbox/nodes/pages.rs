@@ -1,8 +1,12 @@
 //! Reads pages of this cluster's stores for other nodes and for federated clusters.
 
+use std::time::Duration;
+
+use futures::future::join_all;
+
 use super::MIN_PAGE_BYTES;
 use super::{NODE_TIMEOUT, Nodes, convert};
-use crate::cluster::proto::{PullPage, PullRequest};
+use crate::cluster::proto::{MailMove, MailPlace, PullPage, PullRequest};
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
 use crate::mailbox::span::{self, Timer};
@@ -14,6 +18,9 @@ use crate::store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreEr
 /// Maximum number of blobs that one request reads by position.
 const MAX_POSITIONS: usize = 64;
 
+/// Time-out for another node of this store to tell its moves: half of what the reader's node waits for the page.
+const SIBLING_TIMEOUT: Duration = Duration::from_secs(1);
+
 impl Nodes {
     /// Reads a page of any store of this cluster, or of this node's (`None`).
     pub async fn serve_page(&self, store: Option<&StoreId>, mut request: PullRequest) -> Result<PullPage, String> {
@@ -23,7 +30,8 @@ impl Nodes {
             request.bytes = room.min(request.bytes as usize) as u32;
         }
         let Some(store) = store.filter(|store| **store != self.context.cluster.store) else {
-            return self.answer_pull(&request).await.map_err(|error| error.to_string());
+            let page = self.context.cluster.unless_stalled(self.answer_pull(&request)).await;
+            return page.map_err(|stalled| stalled.to_string())?.map_err(|error| error.to_string());
         };
         let run = self.node_of(store).ok_or_else(|| "that node is gone".to_owned())?;
         self.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await.map_err(|error| error.to_string())
@@ -38,13 +46,36 @@ impl Nodes {
             false => self.read_positions(mailbox, request).await?,
         };
         span::read(timer, &page.blobs);
+        let moved_to = match request.at.is_empty() {
+            true => self.moves_of(mailbox).await,
+            false => self.store.moves.recent(&mailbox),
+        };
         Ok(PullPage {
             blobs: page.blobs.into_iter().map(convert::blob).collect(),
             more: page.more,
             now_ms: time::now().0,
-            moved_to: self.store.moves.recent(&mailbox),
+            moved_to,
             orders_receipts: true,
         })
+    }
+
+    /// Returns where blobs of a mailbox have lately moved from this node's store. Call this after its page was read.
+    ///
+    /// Once all nodes of a database drain, any of them may be evacuating it, and only that one knows.
+    pub async fn moves_of(&self, mailbox: MailboxKey) -> Vec<MailMove> {
+        let cluster = &self.context.cluster;
+        let mut moves = self.store.moves.recent(&mailbox);
+        if self.context.is_draining() && cluster.is_one_database_of_several_stores() {
+            // A request for a position that does not exist reads nothing, and is not passed on.
+            let at = vec![MailPlace::default()];
+            let request = PullRequest { mailbox: convert::mailbox(&mailbox), at, ..PullRequest::default() };
+            let view = cluster.nodes();
+            let draining = view.siblings().filter(|node| node.info.draining);
+            let asked: Vec<_> =
+                draining.map(|node| cluster.links.pull(&node.run, request.clone(), SIBLING_TIMEOUT)).collect();
+            moves.extend(join_all(asked).await.into_iter().flatten().flat_map(|page| page.moved_to));
+        }
+        moves
     }
 
     async fn read_page(&self, mailbox: MailboxKey, request: &PullRequest) -> Result<Page, StoreError> {

@@ -1,6 +1,7 @@
 //! Handles frames and requests of other nodes of this cluster.
 
 mod federation;
+mod gathering;
 mod resync;
 
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use tokio::sync::Semaphore;
 
+use self::gathering::Gathering;
 use super::access::AccessControl;
 use super::acks::Acks;
 use super::context::Context;
@@ -37,6 +39,9 @@ const MAX_REQUESTS: usize = 4096;
 /// Maximum number of mailboxes in one query: a session has two.
 const MAX_MAILBOXES: usize = 16;
 
+/// A question about more messages is worth statements of its own.
+const MAX_GATHERED_MESSAGES: usize = 32;
+
 pub struct Server {
     context: Arc<Context>,
     store: Arc<LocalStore>,
@@ -47,6 +52,9 @@ pub struct Server {
     access: Arc<AccessControl>,
     offload: Arc<Offload>,
     permits: Arc<Semaphore>,
+    /// The questions whether a mailbox has blobs here, and whether its messages are acknowledged.
+    holds: Gathering,
+    known: Gathering,
 }
 
 impl FrameHandler for Arc<Server> {
@@ -70,15 +78,12 @@ impl FrameHandler for Arc<Server> {
                 self.nodes.send_receipt_to_callers(&notice);
             }
             body => {
-                let this = self.clone();
-                let from = from.clone();
+                let (this, from) = (self.clone(), from.clone());
                 let requester = Remote::Node(from.clone());
-                self.spawn(move |reply| links.reply(&from, ask, reply), async move {
-                    match body {
-                        Body::MailKnown(known) => this.answer_known(&requester, &known).await,
-                        body => this.answer(body).await,
-                    }
-                });
+                self.spawn_with(
+                    move |reply| links.reply(&from, ask, reply),
+                    |reply| async move { this.answer_node(&requester, body, reply).await },
+                );
             }
         }
     }
@@ -131,7 +136,8 @@ impl Server {
         let access = access.clone();
         let offload = offload.clone();
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
-        Arc::new(Self { context, store, nodes, purges, acks, delivery, access, offload, permits })
+        let [holds, known] = [1, 2].map(|statements| Gathering::new(&context.supervisor, statements));
+        Arc::new(Self { context, store, nodes, purges, acks, delivery, access, offload, permits, holds, known })
     }
 
     /// Runs a request in its own task, so that it does not block the link, and replies.
@@ -140,15 +146,43 @@ impl Server {
         reply: impl FnOnce(reply::Body) + Send + 'static,
         work: impl Future<Output = Result<reply::Body, StoreError>> + Send + 'static,
     ) {
+        self.spawn_with(reply, |reply| async move { reply(work.await.unwrap_or_else(failed)) });
+    }
+
+    /// The same for a task that replies by itself.
+    fn spawn_with<R: FnOnce(reply::Body), F: Future<Output = ()> + Send + 'static>(
+        &self,
+        reply: R,
+        task: impl FnOnce(R) -> F,
+    ) {
         match self.permits.clone().try_acquire_owned() {
-            Ok(permit) => self.context.supervisor.spawn_quiet(async move {
-                reply(work.await.unwrap_or_else(|error| reply::Body::Failed(error.to_string())));
-                drop(permit);
-            }),
+            Ok(permit) => self.context.supervisor.spawn_quiet(task(reply).map(|()| drop(permit))),
             Err(_) => {
                 self.context.metrics.drop_one("mailbox", "busy");
                 reply(busy());
             }
+        }
+    }
+
+    /// Answers another node. Its readers do not wait for a database that has stalled.
+    async fn answer_node(&self, requester: &Remote, question: Body, reply: impl FnOnce(reply::Body)) {
+        let cluster = &self.context.cluster;
+        let is_ping = matches!(&question, Body::MailHolds(holds) if holds.mailboxes.is_empty());
+        let reads = matches!(question, Body::MailHolds(_) | Body::MailKnown(_) | Body::MailHints(_)) && !is_ping;
+        let writes = matches!(question, Body::MailMark(_) | Body::MailAck(_));
+        let answer = std::pin::pin!(async {
+            let answer = match question {
+                Body::MailKnown(known) => self.answer_known(requester, &known).await,
+                question => self.answer(question).await,
+            };
+            answer.unwrap_or_else(failed)
+        });
+        if reads {
+            reply(cluster.unless_stalled(answer).await.unwrap_or_else(reply::Body::from));
+        } else if writes {
+            cluster.reply_unless_stalled(answer, reply).await;
+        } else {
+            reply(answer.await);
         }
     }
 
@@ -212,7 +246,13 @@ impl Server {
     }
 
     async fn answer_holds(&self, holds: &MailHolds) -> Result<reply::Body, StoreError> {
-        let held = self.store.with_blobs_or_unlist(&decode_holds(holds)).await?;
+        let (store, mailboxes) = (self.store.clone(), decode_holds(holds));
+        let held = match mailboxes.first().copied() {
+            Some(first) if self.context.cluster.is_one_database_of_several_stores() => {
+                self.holds.run(first, async move { store.with_blobs(&mailboxes).await }.boxed()).await?
+            }
+            _ => store.with_blobs_or_unlist(&mailboxes).await?,
+        };
         Ok(reply::Body::MailHeld(MailHeld { mailboxes: convert::mailboxes(&held), ..MailHeld::default() }))
     }
 
@@ -227,7 +267,12 @@ impl Server {
             return Ok(reply::Body::Failed("the requester has not confirmed all purges yet".to_owned()));
         }
         let Some((mailbox, messages)) = decode_known(known) else { return Ok(malformed()) };
-        Ok(reply::Body::MailDone(self.acks.look_up_here(mailbox, messages).await?.into()))
+        let acks = self.acks.clone();
+        let known = match self.context.cluster.is_store_shared() && messages.len() <= MAX_GATHERED_MESSAGES {
+            true => self.known.run(mailbox, async move { acks.look_up_each(mailbox, messages).await }.boxed()).await?,
+            false => acks.look_up_here(mailbox, messages).await?,
+        };
+        Ok(reply::Body::MailDone(known.into()))
     }
 }
 
@@ -256,6 +301,10 @@ fn done(count: u64) -> reply::Body {
 
 fn ack_reply(result: AckResult) -> reply::Body {
     reply::Body::Done(result.into())
+}
+
+fn failed(error: StoreError) -> reply::Body {
+    reply::Body::Failed(error.to_string())
 }
 
 fn malformed() -> reply::Body {

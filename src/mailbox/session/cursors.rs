@@ -1,6 +1,7 @@
 //! Delivery cursors of a session: how far each store with blobs of its mailboxes has been read.
 
 mod distant;
+mod retry;
 
 use std::collections::HashSet;
 
@@ -21,6 +22,7 @@ use crate::store::StoredBlob;
 
 use distant::Distant;
 pub use distant::QueuedMarks;
+use retry::Retry;
 
 /// Maximum number of out-of-order arrivals that wait for delivery. Beyond it, a holder of blobs is read again from the
 /// front; a message to a device is delivered on its next connection.
@@ -35,6 +37,8 @@ pub struct DeliveryState {
     /// Whether new blobs may have arrived since the task last looked.
     woken: bool,
     here: Cursors,
+    /// This node's store is retried like another holder if it is a database that has stalled.
+    retry_here: Retry,
     others: Vec<RemoteHolder>,
     /// Blobs that arrived and may sort before the cursor: messages to the device with a lower version than one already
     /// delivered, and blobs that were moved from another store.
@@ -64,11 +68,7 @@ struct Cursor {
 struct RemoteHolder {
     location: Location,
     cursors: Cursors,
-    failures: u32,
-    /// Whether the node failed and waits for its retry.
-    is_paused: bool,
-    /// Number of the latest retry delay.
-    pause: u64,
+    retry: Retry,
     /// Acknowledgments and delivery marks that it has not confirmed. They are sent before the next page is read from
     /// it.
     pending: PendingAcks,
@@ -142,14 +142,15 @@ impl DeliveryState {
 
     /// Returns the holder that has just reported blobs.
     fn heard_from(&mut self, location: Option<&Location>) -> Holder {
-        let Some(location) = location else { return Holder::Here };
+        let Some(location) = location else {
+            self.retry_here.is_paused = false;
+            return Holder::Here;
+        };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
             self.others.push(RemoteHolder {
                 location: location.clone(),
                 cursors: Cursors::default(),
-                failures: 0,
-                is_paused: false,
-                pause: 0,
+                retry: Retry::default(),
                 pending: PendingAcks::default(),
                 clock_lead: None,
                 purges: Default::default(),
@@ -158,7 +159,7 @@ impl DeliveryState {
             self.others.len() - 1
         });
         // The node has just reported blobs, so it needs no retry delay.
-        self.others[at].is_paused = false;
+        self.others[at].retry.is_paused = false;
         Holder::other(at)
     }
 
@@ -216,9 +217,9 @@ impl DeliveryState {
     }
 
     fn take_if(&mut self, kind: MailboxKind, is_due: impl Fn(&Cursor) -> bool) -> Holders {
-        let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.is_paused);
+        let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.retry.is_paused);
         let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
-        let ready = std::iter::once((Holder::Here, &mut self.here)).chain(others);
+        let ready = (!self.retry_here.is_paused).then_some((Holder::Here, &mut self.here)).into_iter().chain(others);
         let due = ready.map(|(holder, of)| (holder, &mut of[kind as usize])).filter(|(_, cursor)| is_due(cursor));
         let take = |(holder, cursor): (Holder, &mut Cursor)| {
             (cursor.has_more, cursor.is_target) = (false, false);
@@ -286,39 +287,6 @@ impl DeliveryState {
     /// Returns the location of a holder; `None` for this node.
     pub fn location(&self, holder: Holder) -> Option<Location> {
         Some(self.others.get(holder.index()?)?.location.clone())
-    }
-
-    /// Records a failure of another node, which is skipped until [`DeliveryState::end_pause`] or until it answers.
-    /// Returns its number of consecutive failures and the number of the retry delay that begins.
-    pub fn failed(&mut self, holder: Holder) -> Option<(u32, u64)> {
-        let other = self.other_mut(holder)?;
-        other.is_paused = true;
-        other.failures = other.failures.saturating_add(1);
-        other.pause += 1;
-        Some((other.failures, other.pause))
-    }
-
-    /// Whether another node failed and waits for its retry.
-    pub fn is_paused(&self, holder: Holder) -> bool {
-        holder.index().and_then(|at| self.others.get(at)).is_some_and(|other| other.is_paused)
-    }
-
-    /// Whether the last request to some holder has failed.
-    pub fn has_failed_holder(&self) -> bool {
-        self.others.iter().any(|other| other.failures > 0)
-    }
-
-    /// Ends the retry delay with this number. Returns true, and the node may be retried, unless a later delay has
-    /// begun.
-    pub fn end_pause(&mut self, holder: Holder, pause: u64) -> bool {
-        let other = self.other_mut(holder).filter(|other| other.pause == pause);
-        other.map(|other| other.is_paused = false).is_some()
-    }
-
-    pub fn answered(&mut self, holder: Holder) {
-        if let Some(other) = self.other_mut(holder) {
-            (other.failures, other.is_paused) = (0, false);
-        }
     }
 
     /// Returns the unconfirmed acknowledgments of a holder; `None` for this node.

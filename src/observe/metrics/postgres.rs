@@ -30,6 +30,8 @@ metrics! {
         Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
     queued: Gauge = "postgres_queued", "Reads and writes that wait for a connection to PostgreSQL";
     retries: Counter = "postgres_retries", "Statements that were sent to PostgreSQL again after a failure";
+    stalls: Counter = "postgres_stalls",
+        "Times that PostgreSQL fell silent, so that readers went on with the other stores of the cluster";
     failures: Family<Reason, Counter> = "postgres_failures",
         "Reads and writes that failed, by reason: unavailable, timeout, unconfirmed, queue_full, clock or statement";
     dead_rows: Sampled = "postgres_dead_rows", "Dead rows in the tables of the store that vacuum has not removed yet";

@@ -48,4 +48,8 @@ impl Records for PostgresStore {
         }
         self.sweep_records(now, limit).await
     }
+
+    async fn stalled(&self) -> Millis {
+        self.database.stalled().await
+    }
 }

@@ -6,6 +6,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout_at};
 
 use super::failure::{Failure, Kind};
+use super::pulse::Pulse;
 use crate::domain::clock::Millis;
 use crate::runtime::time;
 use crate::store::clock_check::ClockCheck;
@@ -51,6 +52,7 @@ pub(super) struct Health {
     /// Whether anything has failed since the monitor last found the database usable.
     has_failed: AtomicBool,
     check_now: Notify,
+    pub(super) pulse: Pulse,
 }
 
 impl Health {
@@ -73,6 +75,17 @@ impl Health {
             if timeout_at(deadline.min(outage.wait_until), changes.changed()).await.is_err() {
                 return Err(outage.cause);
             }
+        }
+    }
+
+    /// Returns once not even reads are answered. True for the first caller that finds the server silent.
+    pub(super) async fn stalled(&self) -> bool {
+        let mut changes = self.state.subscribe();
+        let is_away = |state: &State| state.outage.as_ref().is_some_and(|outage| outage.stops(Access::Read));
+        tokio::select! {
+            biased;
+            () = async { drop(changes.wait_for(is_away).await) } => false,
+            is_news = self.pulse.stopped(|| self.check_now.notify_one()) => is_news,
         }
     }
 

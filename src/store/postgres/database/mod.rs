@@ -11,6 +11,7 @@
 //! | `pool` | the connections that the workers share |
 //! | `monitor`, `status` | checks the database every second; its findings |
 //! | `health` | whether calls are sent, wait or fail |
+//! | `pulse` | whether the server has stopped answering |
 //! | `target` | migrates the schema, and checks that this node can use it |
 //! | `copy`, `choice`, `search` | tells copies of the store apart; the rules for choosing one; finds its server |
 //! | `rivals` | finds a second server that accepts writes |
@@ -23,6 +24,7 @@ mod failure;
 mod health;
 mod monitor;
 mod pool;
+mod pulse;
 mod queue;
 mod rivals;
 mod search;
@@ -51,6 +53,7 @@ use self::search::{Patience, first_contact};
 use self::target::Target;
 use self::worker::Worker;
 use crate::config::PostgresConfig;
+use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
 use crate::observe::metrics::{PostgresMetrics, Reason};
 use crate::runtime::backoff::Backoff;
@@ -163,6 +166,15 @@ impl Database {
     pub fn outage(&self) -> Option<String> {
         let outage = self.shared.health.outage().filter(|outage| outage.wait_until <= Instant::now());
         outage.map(|outage| outage.cause.detail)
+    }
+
+    /// See [`Records::stalled`](crate::store::Records::stalled).
+    pub async fn stalled(&self) -> Millis {
+        let Shared { health, metrics, .. } = &*self.shared;
+        if health.stalled().await {
+            metrics.stalls.inc();
+        }
+        health.pulse.last_answer()
     }
 
     pub fn status(&self) -> watch::Receiver<PostgresStatus> {

@@ -63,6 +63,7 @@ impl Monitor {
         let (server, patience, neighbours) = (Some(server), Patience::AT_FAILOVER, shared.neighbours.subscribe());
         let mut monitor =
             Self { shared, server, choice, patience, neighbours, status, oldest_snapshot, oldest_unconfirmed };
+        monitor.shared.health.pulse.answered();
         monitor.show_durability(report.durability);
         monitor.take(report);
         monitor.tell();
@@ -93,7 +94,10 @@ impl Monitor {
             }
             let begun = Instant::now();
             match self.check().await {
-                Ok(report) => self.take(report),
+                Ok(report) => {
+                    self.shared.health.pulse.checked(begun.elapsed());
+                    self.take(report);
+                }
                 Err(cause) => {
                     let wait_until = if cause.kind.is_transient() { begun + MAX_WAIT } else { begun };
                     self.begin_outage(Outage { cause, wait_until });
@@ -111,6 +115,7 @@ impl Monitor {
         let (server, mut found) = match self.server.take() {
             Some(server) => {
                 let found = target.look(&server.connection, Some(&own)).await?;
+                shared.health.pulse.answered();
                 self.choice.hear(self.neighbours.borrow_and_update().clone(), &own);
                 self.choice.judge(&found, &server.endpoint)?;
                 if !found.instance.is(&own) {

@@ -158,6 +158,7 @@ impl Worker {
             }
         }
         if !rows.as_ref().is_err_and(|failure| matches!(failure.kind, Kind::Unavailable | Kind::Timeout)) {
+            self.shared.health.pulse.answered();
             self.pool.put(connection);
         }
         rows

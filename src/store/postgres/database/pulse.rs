@@ -1,0 +1,104 @@
+//! Tells a server that has stopped from one that is slow or busy, long before a statement times out.
+//!
+//! A busy server still answers some statement, or at least the check of the monitor, which has a connection of its own.
+//! A slow one gets more time, by how long its last check has taken.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::domain::clock::Millis;
+use crate::runtime::time;
+
+/// The time without any answer after which the monitor checks the server.
+const QUIET: Duration = Duration::from_millis(100);
+
+/// The least time that the server has for this check.
+const MIN_PATIENCE: Duration = Duration::from_millis(200);
+
+/// It may also take so many times as long as for the last one.
+const PATIENCE_FACTOR: u64 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Pulse {
+    /// The number of answers of the server, and the time of the last.
+    answers: AtomicU64,
+    answered_at: AtomicU64,
+    /// The answer that was awaited in vain. The server is silent until that comes.
+    overdue: AtomicU64,
+    /// How long the last check has taken, in milliseconds.
+    check_millis: AtomicU64,
+}
+
+impl Pulse {
+    /// Records that the server has answered a statement.
+    pub(super) fn answered(&self) {
+        self.answered_at.store(time::now().0, Relaxed);
+        self.answers.fetch_add(1, Relaxed);
+    }
+
+    /// The same for a check of the monitor.
+    pub(super) fn checked(&self, took: Duration) {
+        self.check_millis.store(took.as_millis() as u64, Relaxed);
+        self.answered();
+    }
+
+    pub(super) fn last_answer(&self) -> Millis {
+        Millis(self.answered_at.load(Relaxed))
+    }
+
+    /// Returns once the server is silent, and whether that is news. `check` has the monitor ask it.
+    pub(super) async fn stopped(&self, check: impl Fn()) -> bool {
+        loop {
+            let next = self.answers.load(Relaxed) + 1;
+            if self.overdue.load(Relaxed) == next {
+                return false;
+            }
+            let is_awaited = || self.answers.load(Relaxed) < next;
+            sleep(QUIET).await;
+            if is_awaited() {
+                check();
+                let usual = Duration::from_millis(PATIENCE_FACTOR * self.check_millis.load(Relaxed));
+                sleep(usual.max(MIN_PATIENCE)).await;
+            }
+            if is_awaited() {
+                return self.overdue.fetch_max(next, Relaxed) < next;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use futures::FutureExt;
+    use tokio::sync::Notify;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_silent_server_is_waited_for_once_and_a_slow_one_for_longer() {
+        let pulse = Pulse::default();
+        for (check, least) in [(Duration::ZERO, QUIET + MIN_PATIENCE), (MIN_PATIENCE, QUIET + 3 * MIN_PATIENCE)] {
+            pulse.checked(check);
+            let begun = Instant::now();
+            assert!(pulse.stopped(|| ()).await && begun.elapsed() >= least);
+            assert_eq!(pulse.stopped(|| ()).now_or_never(), Some(false));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_server_that_answers_nothing_but_its_checks_has_not_stopped() {
+        let (pulse, asked) = (Pulse::default(), Notify::new());
+        let check = || {
+            pulse.checked(Duration::ZERO);
+            asked.notify_one();
+        };
+        tokio::select! {
+            _ = pulse.stopped(check) => panic!("the server counts as stopped"),
+            () = asked.notified().then(|()| asked.notified()) => {}
+        }
+    }
+}
