@@ -21,6 +21,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::view::Superseded;
@@ -28,6 +29,7 @@ use crate::config::{Config, ConfigErrors, Sources, table};
 use crate::domain::causes::with_causes;
 use crate::node;
 use crate::observe::logs;
+use crate::runtime::standby::Standby;
 use crate::store::{reassign_sql, schema_sql};
 use args::{Arguments, Command};
 use health::Probe;
@@ -96,7 +98,10 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     match command {
         Command::Serve(flags) => {
             let config = Config::load(&flags.sources(environment))?;
-            block_on(node::serve(config))?;
+            block_on(async {
+                let _standby = Standby::start(&Handle::current());
+                node::serve(config).await
+            })?;
         }
         Command::Demo { once } => block_on(demo::demo(once))?,
         Command::CheckConfig(flags) => {

@@ -16,6 +16,7 @@ pub mod readiness;
 pub mod rounds;
 pub mod session_info;
 pub mod slot;
+pub(crate) mod standby;
 pub mod supervisor;
 pub mod time;
 pub mod websocket;
