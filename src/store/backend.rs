@@ -31,6 +31,16 @@ pub(super) trait Backend: Send + Sync {
         T: Send + 'static,
         F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static;
 
+    /// Like [`Backend::commit`], for a change that holds nobody up. On a busy store it may wait a few milliseconds, to
+    /// share the sync of the next change.
+    fn commit_soon<T, F>(&self, size: Size, change: F) -> impl Future<Output = Result<T, StoreError>> + Send
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static,
+    {
+        self.commit(size, change)
+    }
+
     /// Reads committed data. The closure runs on a thread on which a read of many blocks may block.
     fn read<T, F>(&self, read: F) -> impl Future<Output = Result<T, StoreError>> + Send
     where

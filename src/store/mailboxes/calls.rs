@@ -113,7 +113,7 @@ impl<B: Backend> Mailboxes for B {
     ) -> Result<Vec<Option<Acked>>, StoreError> {
         check_messages(&messages)?;
         let until = at.now.plus(tombstone_ttl);
-        self.commit(deletion_size(messages.len()), move |stage| changes::ack(stage, mailbox, &messages, at, until))
+        self.commit_soon(deletion_size(messages.len()), move |stage| changes::ack(stage, mailbox, &messages, at, until))
             .await
     }
 

@@ -221,6 +221,14 @@ impl Backend for RocksStore {
         self.committer.commit(size, change).await
     }
 
+    async fn commit_soon<T, F>(&self, size: Size, change: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static,
+    {
+        self.committer.commit_soon(size, change).await
+    }
+
     async fn read<T, F>(&self, read: F) -> Result<T, StoreError>
     where
         T: Send + 'static,

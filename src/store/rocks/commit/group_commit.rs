@@ -10,6 +10,7 @@ use std::time::Instant;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::Entry;
+use super::linger::Linger;
 use super::queue::{Queue, Ticket};
 use super::stager::{Next, Stager, WrittenGroup};
 use crate::observe::metrics::StoreMetrics;
@@ -33,6 +34,9 @@ struct Shared {
     queue: Queue,
     /// `Some` while a group is being written: the helper stages new changes, this many at a time.
     wake_threshold: Option<usize>,
+    linger: Linger,
+    /// Whether the committing thread waits for the queue to become due, and wakes up by itself otherwise.
+    is_lingering: bool,
     /// Groups that the helper has to answer.
     unanswered: VecDeque<WrittenGroup>,
     /// No more changes will come.
@@ -41,9 +45,17 @@ struct Shared {
     ended: bool,
 }
 
+impl Shared {
+    /// The time until which the queue may wait for another change, unless it has to be written now.
+    fn lingers_until(&self) -> Option<Instant> {
+        let may_wait = !self.closed && !self.ended && !self.queue.is_due();
+        self.linger.deadline().filter(|deadline| may_wait && Instant::now() < *deadline)
+    }
+}
+
 impl GroupCommit {
-    pub(super) fn new(metrics: StoreMetrics) -> Self {
-        Self { metrics, ..Self::default() }
+    pub(super) fn new(metrics: StoreMetrics, linger: Linger) -> Self {
+        Self { shared: Mutex::new(Shared { linger, ..Shared::default() }), metrics, ..Self::default() }
     }
 
     /// Adds a change. Its caller keeps the returned turn until it is answered or gives up.
@@ -51,6 +63,9 @@ impl GroupCommit {
         let mut shared = self.shared.lock();
         if shared.ended {
             return Err(StoreError::Stopped);
+        }
+        if !entry.may_wait {
+            shared.linger.change_arrived(Instant::now());
         }
         let waiting = shared.queue.len();
         let ticket = shared.queue.push(entry);
@@ -75,6 +90,14 @@ impl GroupCommit {
 
     /// Wakes the thread that takes new changes, if it sleeps, given how many there were before.
     fn wake(&self, shared: MutexGuard<'_, Shared>, before: usize) {
+        if shared.is_lingering {
+            let is_due = shared.queue.is_due();
+            drop(shared);
+            if is_due {
+                self.wake_committer.notify_one();
+            }
+            return;
+        }
         let waiting = shared.queue.len();
         let wake_threshold = shared.wake_threshold;
         drop(shared);
@@ -115,7 +138,15 @@ impl GroupCommit {
                 self.answer_last(&mut last_written);
                 return;
             };
-            staged.take(self.shared.lock().queue.drain());
+            let mut shared = self.shared.lock();
+            if staged.is_empty() && shared.lingers_until().is_some() {
+                drop((shared, staged));
+                self.answer_last(&mut last_written);
+                self.linger();
+                continue;
+            }
+            staged.take(shared.queue.drain());
+            drop(shared);
             if let Some(refused) = staged.stage() {
                 self.answer(refused);
             }
@@ -154,6 +185,16 @@ impl GroupCommit {
                 }
             }
         }
+    }
+
+    /// Waits while the changes in the queue, if there are any, may wait for the next one.
+    fn linger(&self) {
+        let mut shared = self.shared.lock();
+        shared.is_lingering = true;
+        while let Some(deadline) = shared.lingers_until() {
+            self.wake_committer.wait_until(&mut shared, deadline);
+        }
+        shared.is_lingering = false;
     }
 
     /// Waits for a change; false once no more will come.

@@ -1,8 +1,8 @@
 //! Group commit: waiting changes are collected, written with one sync, and answered together.
 //!
 //! A sync costs the disk a few hundred µs however much data it writes, so the more callers wait, the more share one
-//! sync. No change waits for others to join: a group is written as soon as the previous one is, with the changes that
-//! have arrived by then.
+//! sync. A group is written as soon as the previous one is, with the changes that have arrived by then. Only changes that
+//! hold nobody up [wait for others to join](linger), and only on a busy store.
 //!
 //! Changes are staged one after the other, each on top of all before it, so callers need no locks and a condition can
 //! never hold for two of them. While one thread writes a group, another stages the next on top of it. A change is
@@ -11,6 +11,7 @@
 //! written. Until the engine says that a write may succeed again, changes are refused without being staged.
 
 mod group_commit;
+mod linger;
 mod queue;
 mod stager;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use std::thread::{self, JoinHandle};
 use tokio::sync::oneshot;
 
 use self::group_commit::GroupCommit;
+use self::linger::Linger;
 use self::stager::Stager;
 use crate::observe::metrics::StoreMetrics;
 use crate::store::StoreError;
@@ -39,7 +41,11 @@ pub(super) struct Committer {
 impl Committer {
     /// Starts the threads.
     pub(super) fn start(engine: Arc<dyn Engine>, metrics: StoreMetrics) -> io::Result<Self> {
-        let group_commit = Arc::new(GroupCommit::new(metrics));
+        Self::start_with(engine, metrics, Linger::default())
+    }
+
+    fn start_with(engine: Arc<dyn Engine>, metrics: StoreMetrics, linger: Linger) -> io::Result<Self> {
+        let group_commit = Arc::new(GroupCommit::new(metrics, linger));
         let (started, is_started) = mpsc::channel();
         let thread = thread::Builder::new().name("store-commit".to_owned()).spawn({
             let group_commit = group_commit.clone();
@@ -57,9 +63,26 @@ impl Committer {
         T: Send + 'static,
         F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static,
     {
+        self.apply(size, false, change).await
+    }
+
+    /// Like [`Committer::commit`], for a change that may [wait](linger) for the next one.
+    pub(super) async fn commit_soon<T, F>(&self, size: Size, change: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static,
+    {
+        self.apply(size, true, change).await
+    }
+
+    async fn apply<T, F>(&self, size: Size, may_wait: bool, change: F) -> Result<T, StoreError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static,
+    {
         let (answer, answered) = oneshot::channel();
         let change = Box::new(Waiting { change: Some(change), staged: None, answer });
-        let _turn = self.group_commit.push(Entry { size, change })?;
+        let _turn = self.group_commit.push(Entry { size, may_wait, change })?;
         answered.await.map_err(|_| StoreError::Stopped)?
     }
 }
@@ -92,6 +115,7 @@ fn run(group_commit: &GroupCommit, engine: &dyn Engine, started: &mpsc::Sender<i
 /// A change in the queue.
 struct Entry {
     size: Size,
+    may_wait: bool,
     change: Box<dyn Change>,
 }
 

@@ -15,6 +15,9 @@ const CHANGE_BYTES: usize = 2048;
 /// Overhead of a write in the queue, besides its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 
+/// So many changes are worth a sync of their own, even if all of them may wait.
+pub(super) const MAX_LINGERING: usize = 8;
+
 impl Size {
     /// Its share of the queue, at most the whole queue, or it would wait for ever.
     pub(super) fn in_queue(self) -> usize {
@@ -41,6 +44,11 @@ impl Queue {
     /// How many changes the threads may take.
     pub(super) fn len(&self) -> usize {
         self.admitted.len()
+    }
+
+    /// Whether the changes must be written without waiting for more.
+    pub(super) fn is_due(&self) -> bool {
+        self.len() >= MAX_LINGERING || !self.outside.is_empty() || self.admitted.iter().any(|entry| !entry.may_wait)
     }
 
     /// Adds a change. Returns a ticket if it has to wait for room.

@@ -91,6 +91,11 @@ impl<'a> Stager<'a> {
         self.backlog.extend(waiting);
     }
 
+    /// Whether no change has been taken since the last group.
+    pub(super) fn is_empty(&self) -> bool {
+        self.backlog.is_empty() && self.group.changes.is_empty()
+    }
+
     /// How many changes must wait before the helper is woken while a group is in flight.
     pub(super) fn wake_threshold(&self) -> usize {
         if self.group.is_full() { usize::MAX } else { CHUNK }
@@ -101,11 +106,11 @@ impl<'a> Stager<'a> {
         let starts_group = self.in_flight.is_none() && self.group.changes.is_empty() && !self.backlog.is_empty();
         if starts_group && let Err(error) = self.engine.ready() {
             let mut refused = Group::default();
-            self.backlog.drain(..).for_each(|Entry { size, change }| refused.push(size, change));
+            self.backlog.drain(..).for_each(|Entry { size, change, .. }| refused.push(size, change));
             return Some((refused, Err(error)));
         }
         while !self.group.is_full()
-            && let Some(Entry { size, mut change }) = self.backlog.pop_front()
+            && let Some(Entry { size, mut change, .. }) = self.backlog.pop_front()
         {
             self.group.committed += usize::from(change.stage(&mut self.stage));
             self.group.push(size, change);

@@ -290,3 +290,56 @@ async fn a_change_that_waited_for_room_holds_nobody_up() {
     callers.pop().unwrap().await.unwrap();
     assert_eq!(*made.lock(), [0, 2, 3]);
 }
+
+/// Returns a committer that counts as busy, and on which changes wait for `max_delay`.
+async fn busy(disk: &Arc<Disk>, max_delay: Duration) -> Committer {
+    let committer = Committer::start_with(disk.clone(), StoreMetrics::default(), Linger::new(max_delay)).unwrap();
+    let changes = (0..=linger::BUSY_STREAK).map(|_| committer.commit(ONE, |_| Ok(Outcome::Rollback(()))));
+    join_all(changes).await;
+    committer
+}
+
+/// No test lasts so long, so no wait ends by itself.
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[tokio::test]
+async fn on_a_busy_store_a_change_that_may_wait_shares_the_write_of_the_next() {
+    let disk = Arc::new(Disk::default());
+    let committer = busy(&disk, HOUR).await;
+    for round in 1..=100 {
+        let put = |stage: &mut Stage<'_>| {
+            stage.put(Family::Records, b"k", b"v");
+            Ok(Outcome::Commit(()))
+        };
+        let next = async {
+            std::thread::yield_now();
+            committer.commit(ONE, put).await
+        };
+        assert_eq!(tokio::join!(biased; committer.commit_soon(ONE, put), next), (Ok(()), Ok(())));
+        assert_eq!(disk.writes.load(Ordering::Relaxed), round);
+    }
+}
+
+#[tokio::test]
+async fn changes_that_may_wait_are_written_at_the_deadline_when_they_are_many_and_at_the_end() {
+    let disk = Arc::new(Disk::default());
+    assert_eq!(busy(&disk, Duration::from_millis(20)).await.commit_soon(ONE, put_new).await, Ok(true));
+
+    let committer = busy(&disk, HOUR).await;
+    let answers = join_all((0..queue::MAX_LINGERING).map(|_| committer.commit_soon(ONE, put_new))).await;
+    assert!(answers.iter().all(|answer| *answer == Ok(false)));
+
+    let last = committer.commit_soon(ONE, |stage| {
+        stage.put(Family::Records, b"last", b"v");
+        Ok(Outcome::Commit(()))
+    });
+    assert!(futures::FutureExt::now_or_never(last).is_none());
+    drop(committer);
+    assert!(disk.get(Family::Records, b"last").unwrap().is_some());
+}
+
+#[tokio::test]
+async fn no_change_waits_on_a_quiet_store() {
+    let committer = Committer::start_with(Arc::new(Disk::default()), StoreMetrics::default(), Linger::new(HOUR));
+    assert_eq!(committer.unwrap().commit_soon(ONE, put_new).await, Ok(true));
+}
