@@ -12,6 +12,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
 use futures::{AsyncRead, AsyncWrite};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -165,7 +166,7 @@ impl IdleTimer {
 struct Direction<'a> {
     counter: &'a Counter,
     /// Bytes that were read and are not yet written.
-    unwritten: Vec<u8>,
+    unwritten: Bytes,
     copied: u64,
     /// Changes whenever data is read, or written later.
     progress: u64,
@@ -186,7 +187,7 @@ impl<'a> Direction<'a> {
         let now = Instant::now();
         Self {
             counter,
-            unwritten: Vec::new(),
+            unwritten: Bytes::new(),
             copied: 0,
             progress: 0,
             max_bytes: limits.bytes,
@@ -259,7 +260,7 @@ impl<'a> Direction<'a> {
                 throttle.record(read, Instant::now());
             }
             let written = write(cx, to, &buffer[..read])?;
-            self.unwritten = buffer[written..read].to_vec();
+            self.unwritten = Bytes::copy_from_slice(&buffer[written..read]);
             Ok(Poll::Ready(read))
         })
     }
@@ -268,11 +269,11 @@ impl<'a> Direction<'a> {
     fn write_rest<W: AsyncWrite + Unpin>(&mut self, cx: &mut Context<'_>, to: &mut W) -> Poll<Result<(), CircuitEnd>> {
         let written = write(cx, to, &self.unwritten)?;
         self.progress = self.progress.wrapping_add(written as u64);
-        self.unwritten.drain(..written);
+        self.unwritten.advance(written);
         if !self.unwritten.is_empty() {
             return Poll::Pending;
         }
-        self.unwritten = Vec::new();
+        self.unwritten = Bytes::new();
         Poll::Ready(Ok(()))
     }
 
