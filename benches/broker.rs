@@ -13,6 +13,7 @@
 //! | `BROKER_BENCH_ROUNDS=9` | runs nine rounds of each side in place of five |
 //! | `BROKER_BENCH_SHARE=0.2` | shortens each round to a fifth; a number above 1 lengthens it |
 //! | `BROKER_BENCH_BINARY=old:new` | measures these binaries of the relay, in place of the one just built |
+//! | `BROKER_BENCH_CALLS=1` | counts system calls and timers in a further round, which needs `perf` and root |
 
 mod brokers;
 mod servers;
@@ -33,7 +34,7 @@ const SPARE_FILES: usize = 256;
 const ONE_NODE: Work = Work::Requests { nodes: 1 };
 const TWO_NODES: Work = Work::Requests { nodes: 2 };
 
-const ROWS: [(&str, Load); 15] = [
+const ROWS: [(&str, Load); 16] = [
     ("one-node", Load { work: ONE_NODE, clients: 1, pace: InFlight(32), bytes: 256 }),
     ("one-node-8", Load { work: ONE_NODE, clients: 8, pace: InFlight(16), bytes: 256 }),
     ("one-node-20", Load { work: ONE_NODE, clients: 20, pace: InFlight(4), bytes: 600 }),
@@ -47,6 +48,7 @@ const ROWS: [(&str, Load); 15] = [
     ("lone-store", Load { work: Work::Stores, clients: 1, pace: InFlight(1), bytes: 256 }),
     ("stores", Load { work: Work::Stores, clients: 64, pace: InFlight(1), bytes: 256 }),
     ("lone-blob", Load { work: Work::Deliveries, clients: 1, pace: InFlight(1), bytes: 256 }),
+    ("sparse-blobs", Load { work: Work::Deliveries, clients: 25, pace: Every(Duration::from_secs(1)), bytes: 256 }),
     ("blobs", Load { work: Work::Deliveries, clients: 20, pace: InFlight(1), bytes: 256 }),
     ("large-blobs", Load { work: Work::Deliveries, clients: 20, pace: InFlight(1), bytes: 256 << 10 }),
 ];
@@ -144,5 +146,8 @@ async fn compare(sides: &[Broker], load: Load, options: &Options) -> anyhow::Res
         }
     }
     report::print(&results);
+    for side in sides.iter().filter(|_| options.counts_calls) {
+        println!("  {:<14} {}", side.name, side.count_calls(load, options.length).await?);
+    }
     Ok(())
 }

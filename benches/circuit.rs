@@ -3,16 +3,28 @@
 //! Each relay is a process of its own. The peers are stock ones in this process. On a machine with few cores they take
 //! most of its time, so the CPU time of each relay is reported too.
 //!
-//! `cargo bench --bench circuit`
+//! `cargo bench --bench circuit`. These variables change what it does:
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `CIRCUIT_BENCH_CIRCUITS=100` | runs only this number of circuits, and does not measure memory |
+//! | `CIRCUIT_BENCH_ROUNDS=9` | runs nine rounds of each side in place of three |
+//! | `CIRCUIT_BENCH_BINARY=old:new` | measures these binaries of the relay, in place of the one just built |
+//! | `CIRCUIT_BENCH_CALLS=1` | counts system calls and timers in a further round, which needs `perf` and root |
 
+#[path = "brokers/calls.rs"]
+mod calls;
 mod peers;
 mod servers;
 
 use std::env;
+use std::num::NonZeroUsize;
+use std::path::{Path, PathBuf, absolute};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use calls::Calls;
 use futures::future::try_join_all;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
@@ -41,7 +53,7 @@ const STOCK: &str = "--stock-relay";
 
 /// Relays through which circuits go: the source's, and the target's.
 struct Side {
-    name: &'static str,
+    name: String,
     servers: Vec<Server>,
     source: Multiaddr,
     target: Multiaddr,
@@ -66,37 +78,56 @@ async fn main() -> anyhow::Result<()> {
         return peers::stock_relay(arguments.get(at + 1).context("no port")?.parse()?).await;
     }
     require_open_files(4 * IDLE as u64)?;
-    memory().await?;
-    let sides = [stock().await?, one_node().await?, two_nodes().await?];
-    for circuits in CIRCUITS {
+    let binaries = env::var_os("CIRCUIT_BENCH_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_waystation").into());
+    let binaries: Vec<PathBuf> = env::split_paths(&binaries).map(absolute).collect::<Result<_, _>>()?;
+    let chosen = number("CIRCUIT_BENCH_CIRCUITS")?;
+    if chosen.is_none() {
+        memory(&binaries).await?;
+    }
+    let mut sides = vec![stock().await?];
+    for binary in &binaries {
+        sides.extend([one_node(binary).await?, two_nodes(binary).await?]);
+    }
+    for circuits in chosen.map_or(CIRCUITS.to_vec(), |circuits| vec![circuits]) {
         compare(&sides, circuits).await?;
     }
     Ok(())
 }
 
+/// The positive number in a variable, if that is set.
+fn number(variable: &str) -> anyhow::Result<Option<usize>> {
+    let parsed = env::var(variable).ok().map(|text| text.parse().map(NonZeroUsize::get));
+    parsed.transpose().with_context(|| format!("{variable} must be a positive number"))
+}
+
 async fn compare(sides: &[Side], circuits: usize) -> anyhow::Result<()> {
     let mut all = vec![Vec::new(); sides.len()];
-    for _ in 0..ROUNDS {
+    for _ in 0..number("CIRCUIT_BENCH_ROUNDS")?.unwrap_or(ROUNDS) {
         for (side, runs) in sides.iter().zip(&mut all) {
-            runs.push(run(side, circuits).await.with_context(|| format!("through {}", side.name))?);
+            runs.push(run(side, circuits, false).await.with_context(|| format!("through {}", side.name))?);
         }
     }
-    println!("\n{circuits} circuits      MiB/s   against stock   set-up    relay CPU");
-    let medians: Vec<_> = all.iter().map(|runs| median(runs)).collect();
-    for (side, median) in sides.iter().zip(&medians) {
+    println!("\n{:24} MiB/s     set-up      relay CPU   ratio of CPU time to stock", format!("{circuits} circuits"));
+    for (side, runs) in sides.iter().zip(&all) {
+        let Measurement { mib_a_second, cpu_ms_a_mib, set_up_ms } = median(runs);
+        let mut ratios: Vec<_> =
+            runs.iter().zip(&all[0]).map(|(run, stock)| run.cpu_ms_a_mib / stock.cpu_ms_a_mib).collect();
+        ratios.sort_by(f64::total_cmp);
+        let [least, middle, most] = [0, ratios.len() / 2, ratios.len() - 1].map(|at| ratios[at]);
         println!(
-            "{:12} {:9.1} {:15.2} {:6.2} ms {:6.2} ms/MiB",
+            "{:24} {mib_a_second:5.1} {set_up_ms:7.2} ms {cpu_ms_a_mib:7.2} ms/MiB   {middle:.2} ({least:.2} to {most:.2})",
             side.name,
-            median.mib_a_second,
-            median.mib_a_second / medians[0].mib_a_second,
-            median.set_up_ms,
-            median.cpu_ms_a_mib,
         );
+    }
+    if number("CIRCUIT_BENCH_CALLS")?.is_some() {
+        for side in sides {
+            run(side, circuits, true).await?;
+        }
     }
     Ok(())
 }
 
-async fn run(side: &Side, circuits: usize) -> anyhow::Result<Measurement> {
+async fn run(side: &Side, circuits: usize, prints_calls: bool) -> anyhow::Result<Measurement> {
     let pairs: Vec<(Peer, Peer)> =
         (0..circuits).map(|_| Ok((Peer::start()?, Peer::start()?))).collect::<anyhow::Result<_>>()?;
     try_join_all(pairs.iter().map(|(_, target)| target.reserve(&side.target))).await?;
@@ -107,12 +138,17 @@ async fn run(side: &Side, circuits: usize) -> anyhow::Result<Measurement> {
         set_up.push(source.circuit(&side.source, target.id).await?.as_secs_f64() * 1e3);
     }
     set_up.sort_by(f64::total_cmp);
+    let pids = side.servers.iter().map(|server| server.child.id());
+    let calls = prints_calls.then(|| Calls::start(pids)).transpose()?;
     let before = cpu(side)?;
     let (begun, end) = (Instant::now(), Instant::now() + RUN);
     try_join_all(pairs.iter().map(|(source, target)| source.write(target.id, end))).await?;
     let took = begun.elapsed().as_secs_f64();
     let bytes: u64 = pairs.iter().map(|(_, target)| target.sunk.load(Ordering::Relaxed)).sum();
     let mib = bytes as f64 / f64::from(1 << 20);
+    if let Some(calls) = calls {
+        println!("{:24} for a MiB: {}", side.name, calls.finish(mib)?);
+    }
     Ok(Measurement {
         mib_a_second: mib / took,
         cpu_ms_a_mib: (cpu(side)? - before).as_secs_f64() * 1e3 / mib,
@@ -142,10 +178,14 @@ fn median(runs: &[Measurement]) -> Measurement {
 }
 
 /// Prints how much resident memory an idle peer with a reservation takes at each relay.
-async fn memory() -> anyhow::Result<()> {
+async fn memory(binaries: &[PathBuf]) -> anyhow::Result<()> {
     println!("{IDLE} idle peers with a reservation: resident memory for each");
     let mut stock_bytes = None;
-    for side in [stock().await?, one_node().await?] {
+    let mut sides = vec![stock().await?];
+    for binary in binaries {
+        sides.push(one_node(binary).await?);
+    }
+    for side in sides {
         let relay = side.servers[0].child.id();
         // The first peers cause allocations that a relay makes only once.
         let _first = reserved(&side, 10).await?;
@@ -155,7 +195,7 @@ async fn memory() -> anyhow::Result<()> {
         tokio::time::sleep(Duration::from_secs(3)).await;
         let each = usage(relay)?.resident_bytes.saturating_sub(before) as f64 / IDLE as f64;
         let of_stock = each / *stock_bytes.get_or_insert(each);
-        println!("{:12} {:9.1} KiB {of_stock:9.2}", side.name, each / 1024.0);
+        println!("{:24} {:9.1} KiB {of_stock:9.2}", side.name, each / 1024.0);
     }
     Ok(())
 }
@@ -172,18 +212,22 @@ async fn stock() -> anyhow::Result<Side> {
     let server = Server::own("the stock relay", &[STOCK])?;
     let port = server.address.rsplit(':').next().context("no port")?.parse()?;
     let at = address(port).await?;
-    Ok(Side { name: "stock", servers: vec![server], source: at.clone(), target: at })
+    Ok(Side { name: "stock".to_owned(), servers: vec![server], source: at.clone(), target: at })
 }
 
-async fn one_node() -> anyhow::Result<Side> {
-    let (server, at) = node("one node", free_port()?, None).await?;
-    Ok(Side { name: "one node", servers: vec![server], source: at.clone(), target: at })
+fn name_of(binary: &Path, nodes: &str) -> String {
+    format!("{}, {nodes}", binary.file_name().unwrap_or_default().display())
 }
 
-async fn two_nodes() -> anyhow::Result<Side> {
+async fn one_node(binary: &Path) -> anyhow::Result<Side> {
+    let (server, at) = node(binary, "one node", free_port()?, None).await?;
+    Ok(Side { name: name_of(binary, "one node"), servers: vec![server], source: at.clone(), target: at })
+}
+
+async fn two_nodes(binary: &Path) -> anyhow::Result<Side> {
     let gossip = free_port()?;
-    let (first, target) = node("the target's node", gossip, None).await?;
-    let (second, source) = node("the source's node", free_port()?, Some(gossip)).await?;
+    let (first, target) = node(binary, "the target's node", gossip, None).await?;
+    let (second, source) = node(binary, "the source's node", free_port()?, Some(gossip)).await?;
     // A circuit from one node to the other fails until they know each other.
     let (one, other) = (Peer::start()?, Peer::start()?);
     other.reserve(&target).await?;
@@ -194,12 +238,17 @@ async fn two_nodes() -> anyhow::Result<Side> {
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    Ok(Side { name: "two nodes", servers: vec![first, second], source, target })
+    Ok(Side { name: name_of(binary, "two nodes"), servers: vec![first, second], source, target })
 }
 
-async fn node(name: &'static str, gossip: u16, seed: Option<u16>) -> anyhow::Result<(Server, Multiaddr)> {
+async fn node(
+    binary: &Path,
+    name: &'static str,
+    gossip: u16,
+    seed: Option<u16>,
+) -> anyhow::Result<(Server, Multiaddr)> {
     let port = free_port()?;
-    let server = Server::relay_for_peers(name, (gossip, seed), port)?;
+    let server = Server::relay_for_peers(binary, name, (gossip, seed), port)?;
     Ok((server, address(port).await?))
 }
 

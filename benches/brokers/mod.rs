@@ -2,6 +2,7 @@
 //! in `bare` takes the relay's clients. `tasks` runs the clients of a load, and `round` measures it.
 
 pub mod bare;
+mod calls;
 pub mod client;
 mod cpu;
 pub mod messages;

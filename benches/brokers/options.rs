@@ -25,6 +25,7 @@ pub struct Options {
     pub rounds: usize,
     /// The length of one round.
     pub length: Duration,
+    pub counts_calls: bool,
 }
 
 impl Options {
@@ -36,6 +37,7 @@ impl Options {
             binaries: env::split_paths(&binaries).map(absolute).collect::<Result<_, _>>()?,
             rounds: number("BROKER_BENCH_ROUNDS", 5, 1..=1000)?,
             length: ROUND.mul_f64(number("BROKER_BENCH_SHARE", 1.0, SHARES)?),
+            counts_calls: number("BROKER_BENCH_CALLS", 0, 0..=1)? == 1,
         })
     }
 }

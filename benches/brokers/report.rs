@@ -5,11 +5,11 @@ use super::round::Round;
 pub const LEGEND: &str = "\
 Figures are medians of the rounds. Times are in microseconds for each operation, and CPU time is that of all nodes.
 The kernel divides it into user and system time by sampling, so those two need long rounds to be exact.
+The column `woken` has the wake-ups of the nodes' threads for each operation.
 The columns `nodes` and `load` have the cores that the nodes and the load generator kept busy.
 Ratios are to the first side in the same round, with their range in brackets.";
 
-const HEADINGS: &str =
-    "  side          a second     CPU    user  system  latency  nodes  load  ratio of CPU time    ratio of latency";
+const HEADINGS: &str = "  side          a second     CPU    user  system  woken  latency  nodes  load  ratio of CPU time    ratio of latency";
 
 /// Takes the name and the rounds of each side.
 pub fn print(sides: &[(&str, Vec<Round>)]) {
@@ -25,11 +25,12 @@ pub fn print(sides: &[(&str, Vec<Round>)]) {
 fn figures(name: &str, rounds: &[Round]) -> String {
     let of = |value: fn(&Round) -> f64| median(&sorted(rounds.iter().map(value)));
     format!(
-        "  {name:<14} {:>7.0} {:>7.1} {:>7.1} {:>7.1} {:>8.0} {:>6.2} {:>5.2}",
+        "  {name:<14} {:>7.0} {:>7.1} {:>7.1} {:>7.1} {:>6.2} {:>8.0} {:>6.2} {:>5.2}",
         of(|round| round.per_second),
         of(Round::cpu_us),
         of(|round| round.user_us),
         of(|round| round.system_us),
+        of(|round| round.wake_ups),
         of(|round| round.latency_us),
         of(|round| round.node_cores),
         of(|round| round.generator_cores),

@@ -7,6 +7,7 @@ use anyhow::{Context, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::{sleep, timeout};
 
+use super::calls::Calls;
 use super::cpu::Reading;
 use super::tasks::{Clients, Until};
 use super::{Broker, Load, Pace, Work};
@@ -37,6 +38,8 @@ pub struct Round {
     /// User and system time of all nodes for each operation.
     pub user_us: f64,
     pub system_us: f64,
+    /// Wake-ups of the nodes' threads for each operation.
+    pub wake_ups: f64,
     /// The median time that an operation took.
     pub latency_us: f64,
     /// Cores that were busy while the clients were sending.
@@ -70,6 +73,19 @@ impl Broker {
         // Closing the connections must not take the cores from the next side.
         self.await_rest().await?;
         Ok(round)
+    }
+
+    /// Runs one more round, and describes the system calls of an operation. Counting them takes CPU time.
+    pub async fn count_calls(&self, load: Load, length: Duration) -> anyhow::Result<String> {
+        self.bounded(async {
+            let mut clients = self.start_clients(load, lead_in(load)).await?;
+            let calls = Calls::start(self.nodes.iter().map(|node| node.child.id()))?;
+            let operations = clients.run(load.pace, Until::Elapsed(length)).await.map(|latencies| latencies.len());
+            let rest = self.await_rest().await;
+            let described = calls.finish(*operations.as_ref().unwrap_or(&1) as f64);
+            operations.and(rest).and(described)
+        })
+        .await
     }
 
     /// Waits until a request is answered: nodes have to find each other first.
@@ -117,6 +133,7 @@ impl Broker {
             per_second: operations as f64 / seconds,
             user_us: cpu.user * 1e6 / operations as f64,
             system_us: (cpu.total - cpu.user) * 1e6 / operations as f64,
+            wake_ups: cpu.wake_ups as f64 / operations as f64,
             latency_us: latencies.select_nth_unstable(operations / 2).1.as_secs_f64() * 1e6,
             node_cores,
             generator_cores,

@@ -141,7 +141,12 @@ impl Server {
     }
 
     /// A relay that serves libp2p peers on `port` without limits; `gossip` is its own port, `seed` that of another.
-    pub fn relay_for_peers(name: &'static str, (gossip, seed): (u16, Option<u16>), port: u16) -> anyhow::Result<Self> {
+    pub fn relay_for_peers(
+        binary: &Path,
+        name: &'static str,
+        (gossip, seed): (u16, Option<u16>),
+        port: u16,
+    ) -> anyhow::Result<Self> {
         let (seeds, listen) = (seed.map(local).unwrap_or_default(), format!("/ip4/127.0.0.1/tcp/{port}"));
         let settings = [
             ("RELAY_STORAGE_BACKEND", "memory"),
@@ -153,7 +158,7 @@ impl Server {
             ("RELAY_P2P_ADDRESS_MAX_RESERVATIONS", "10000"),
             ("RELAY_P2P_ADDRESS_MAX_CIRCUITS", "10000"),
         ];
-        Self::serve(name, gossip, &settings)
+        Self::serve_with(binary, name, gossip, &settings)
     }
 
     /// A relay that stores blobs on disk without limits.
