@@ -5,6 +5,7 @@ use std::iter;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
 use futures::future::join_all;
 use tempfile::TempDir;
@@ -22,6 +23,9 @@ static NEXT: AtomicUsize = AtomicUsize::new(1);
 
 /// Number of threads on which a node reads its mailboxes from disk: Tokio's default.
 const READERS: usize = 512;
+
+/// Longest wait for the threads of a dropped node. Only those that a test has blocked take so long.
+const DROP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Settings of every node: free ports, and limits that no test reaches by accident.
 const DEFAULTS: &[(&str, &str)] = &[
@@ -201,8 +205,10 @@ impl TestNode {
 
 impl Drop for TestNode {
     fn drop(&mut self) {
+        // A store that is still closing when the process exits would use RocksDB's static data after its destructors.
+        // Tokio refuses to wait for one runtime inside another, hence the thread.
         if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
+            drop(std::thread::spawn(move || runtime.shutdown_timeout(DROP_TIMEOUT)).join());
         }
         // The parts of a node refer to each other, and would keep its store and its files open until all tests end.
         if let Some(node) = self.node.take() {
