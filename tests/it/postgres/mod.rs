@@ -14,5 +14,6 @@ mod owners;
 mod records;
 mod round_trip;
 mod servers;
+mod several;
 mod urls;
 mod work;
