@@ -40,6 +40,8 @@ struct Work {
     cpu_ms: f64,
 }
 
+type Figure<'a> = &'a dyn Fn(&Work) -> f64;
+
 fn main() -> anyhow::Result<()> {
     // `cargo test --benches` asks only whether this builds.
     if env::args().any(|argument| argument == "--test") {
@@ -119,7 +121,7 @@ impl Bench {
 }
 
 fn report(layouts: &[Vec<Work>]) {
-    let row = |name: &str, of: &dyn Fn(&Work) -> f64| {
+    let row = |name: &str, of: Figure| {
         let sums = layouts.iter().map(|layout| format!("{:>10.0}", layout.iter().map(of).sum::<f64>()));
         println!("{name:<28}{}", sums.collect::<String>());
     };
@@ -129,8 +131,7 @@ fn report(layouts: &[Vec<Work>]) {
         row(name, &|work| work.statements.get(name).copied().unwrap_or_default());
     }
     let statements = |work: &Work| work.statements.values().sum();
-    let totals: [(&str, &dyn Fn(&Work) -> f64); 2] =
-        [("statements", &statements), ("CPU time in ms", &|work| work.cpu_ms)];
+    let totals: [(&str, Figure); 2] = [("statements", &statements), ("CPU time in ms", &|work| work.cpu_ms)];
     totals.iter().for_each(|(name, of)| row(name, of));
     println!();
     for (name, of) in totals {
