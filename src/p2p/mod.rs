@@ -31,6 +31,7 @@ mod noise_or_tls;
 mod observed_addresses;
 mod protocols;
 mod rate_limiter;
+mod read_ahead;
 mod read_filter;
 mod refusal;
 pub mod rendezvous;

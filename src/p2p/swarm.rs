@@ -17,6 +17,8 @@ use crate::security::proxies::TrustedProxies;
 use super::boxed::Boxed;
 use super::noise_or_tls::NoiseOrTls;
 use super::protocols::Protocols;
+use super::read_ahead::ReadAhead;
+use super::read_filter::Filtered;
 use super::shared_port::SharedPort;
 use super::streams::{self, ConnectionLimits};
 use super::tcp::{Tcp, detect_websocket};
@@ -82,6 +84,7 @@ pub fn swarm(
     });
     let noise_or_tls = NoiseOrTls::new(noise::Config::new(key)?, tls::Config::new(key).map_err(tls_error)?);
     let connections = own_ports.or_transport(shared_port).or_transport(dialled_websockets);
+    let connections = connections.map(|connection, _| Filtered::new(connection, ReadAhead::default()));
     let over_tcp = connections.upgrade(Version::V1Lazy).authenticate(noise_or_tls).multiplex(yamux());
     let behaviour = Boxed(Behaviour {
         streams: streams::Behaviour::new(limits, protocols.supported(), Arc::new(protocols)),
