@@ -1,4 +1,5 @@
-//! What the answer of a push service means, and the reason that it gives.
+//! Interprets a push service's HTTP response: decides whether the push should be retried, and extracts the service's
+//! explanation for the log, with secrets redacted.
 
 use std::time::Duration;
 
@@ -9,34 +10,40 @@ use crate::domain::text::excerpt;
 use crate::runtime::time;
 use crate::security::outbound;
 
-/// The longest `Retry-After` that is obeyed.
+/// A longer `Retry-After` is capped to this.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
 
 /// The headers in which Microsoft explains a refusal. The other services use the body.
 const REASON_HEADERS: [&str; 2] = ["x-wns-status", "x-wns-error-description"];
 
-/// A word of an answer is hidden from this length on if the endpoint's path has it too, and from that length on in any
-/// case, because it may be a signature.
+/// A word of a response is redacted if it has at least this length and also occurs in the endpoint's secret path.
 const PATH_WORD_BYTES: usize = 5;
+/// A word of at least this length is always redacted, because it may be a signature.
 const TOKEN_BYTES: usize = 40;
 
-/// Why a push has not been accepted. The durations are those of `Retry-After`, or zero.
+/// Why a push was not accepted. A `Duration` is the response's `Retry-After`, or zero if it had none.
 #[derive(Debug, thiserror::Error)]
 pub enum PushError {
+    /// The subscription no longer exists, and should be removed.
     #[error("the subscription has ended")]
     Gone,
+    /// A rate limit of the service was exceeded. The push is retried.
     #[error("{0}")]
     Throttled(String, Duration),
+    /// A server error, network error or timeout occurred. The push is retried.
     #[error("{0}")]
     Failed(String, Duration),
+    /// The service refused the push, and a retry would not help.
     #[error("{0}")]
     Rejected(String),
+    /// The endpoint is at an address that the node may not call.
     #[error("the host has no public address, and none in RELAY_WEB_PUSH_ALLOWED_NETWORKS")]
     Private,
 }
 
 impl PushError {
-    /// Returns the wait if the service asks the node to slow down.
+    /// Returns the `Retry-After` if this error means that the node should slow down. A server error means that only if
+    /// it has the header.
     pub fn throttling(&self) -> Option<Duration> {
         match self {
             Self::Throttled(_, wait) => Some(*wait),
@@ -71,7 +78,8 @@ pub fn interpret(head: &Parts, body: &[u8], endpoint: &Uri) -> Result<(), PushEr
     }
 }
 
-/// Returns the status and the service's own reason. Error pages often repeat the URL, which must stay out of the log.
+/// Describes a response by its status and the service's explanation. Error pages often repeat the endpoint's URL, which
+/// is a secret, so its parts are redacted.
 fn describe(head: &Parts, body: &[u8], endpoint: &Uri) -> String {
     let body = String::from_utf8_lossy(body);
     let headers = REASON_HEADERS.iter().filter_map(|name| head.headers.get(*name)?.to_str().ok());

@@ -1,4 +1,7 @@
-//! One attempt to wake a device: checks that it still needs the push, waits for its turn, and calls the push service.
+//! Runs one attempt to wake a device by Web Push.
+//!
+//! The attempt checks that the blobs are still unacknowledged, looks up the mailbox's subscription, waits in the queue
+//! of the push service, and sends the push. Its [`Outcome`] tells the schedule whether and when to try again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +12,7 @@ use super::blobs::{Blobs, LASTING};
 use super::client::{Endpoint, Push};
 use super::queues::Turn;
 use super::schedule::{Backoff, Job, Outcome};
-use super::subscriptions::Found;
+use super::subscriptions::SubscriptionLookup;
 use crate::cluster::proto::{PushSubscription, SharedRecord};
 use crate::domain::mailbox::{BlobPosition, MailboxKey};
 use crate::observe::metrics::count;
@@ -18,13 +21,15 @@ use crate::security::limiter::DigestKey;
 use crate::security::web_push::{DeviceKeys, VapidKey};
 use crate::store::{MessageState, PageLimit, StoreError};
 
-/// How long a push stays in a queue before its job starts over. The device may have moved to another service.
+/// Maximum time that a push waits in a queue. Its job then starts over, because the device may have subscribed at
+/// another service meanwhile.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// After this long in a queue, a push is checked again before it is sent.
-const STALE: Duration = Duration::from_millis(500);
+/// If a push has waited this long in a queue, its blobs and its subscription are checked again before it is sent.
+const RECHECK_AFTER: Duration = Duration::from_millis(500);
 
-/// Whether a push waits in the queue of its service. A node that leaves has no time for that.
+/// Whether a push waits in the queue of its service or skips the queue. A node that is about to stop has no time to
+/// wait.
 #[derive(Clone, Copy)]
 pub enum Queueing {
     Wait,
@@ -32,12 +37,14 @@ pub enum Queueing {
 }
 
 impl WebPush {
+    /// Runs one attempt, and returns the job along with its outcome.
     pub(super) async fn work(&self, job: Job, queueing: Queueing) -> (Job, Outcome) {
         let (Ok(outcome) | Err(outcome)) = self.attempt(&job, queueing).await;
         (job, outcome)
     }
 
-    /// Returns an error if the job ends early. The larger steps are boxed, so that a queued push takes little memory.
+    /// Runs the steps of an attempt. `Err` is not a failure, but only lets `?` end the attempt early with an outcome.
+    /// The larger futures are boxed, so that a queued push takes little memory.
     async fn attempt(&self, job: &Job, queueing: Queueing) -> Result<Outcome, Outcome> {
         let (subscription, record) = Box::pin(self.subscription_to_wake(job)).await?;
         let (endpoint_key, begun) = (DigestKey::of(&[subscription.endpoint.as_bytes()]), time::monotonic());
@@ -45,12 +52,12 @@ impl WebPush {
             return Err(Outcome::TooEarly);
         }
         let sent = match self.client.endpoint(&subscription.endpoint) {
-            // The node that took the subscription may allow more networks than this one.
+            // The node that accepted the subscription may allow more networks than this node does.
             None => Err(PushError::Private),
             Some(endpoint) if endpoint.is_dead() => Err(PushError::Gone),
             Some(endpoint) => {
                 let turn = self.take_turn(&endpoint, &subscription, queueing).await?;
-                let is_stale = time::monotonic().since(begun) >= STALE;
+                let is_stale = time::monotonic().since(begun) >= RECHECK_AFTER;
                 if is_stale && Box::pin(self.subscription_to_wake(job)).await?.0 != subscription {
                     return Err(Outcome::Queued);
                 }
@@ -70,18 +77,21 @@ impl WebPush {
         }
     }
 
+    /// Returns the mailbox's subscription and its record, or the job's outcome if no push should be sent now.
     async fn subscription_to_wake(&self, job: &Job) -> Result<(Box<PushSubscription>, SharedRecord), Outcome> {
         if !self.or_retry(self.is_unacknowledged(job.mailbox, &job.blobs).await)? {
             return Err(Outcome::Needless);
         }
         let _permit = self.look_ups.acquire().await;
         match self.or_retry(self.subscriptions.find(job.mailbox).await)? {
-            Found::Subscription(subscription, record) => Ok((subscription, record)),
-            Found::Nothing => Err(Outcome::Needless),
-            Found::Unknown => Err(Outcome::Retry),
+            SubscriptionLookup::Subscription(subscription, record) => Ok((subscription, record)),
+            SubscriptionLookup::Nothing => Err(Outcome::Needless),
+            SubscriptionLookup::Unknown => Err(Outcome::Retry),
         }
     }
 
+    /// Whether any of `blobs` is still in this node's store. If they were too many to list, any blob in their range
+    /// counts.
     async fn is_unacknowledged(&self, mailbox: MailboxKey, blobs: &Blobs) -> Result<bool, StoreError> {
         let _permit = self.reads.acquire().await;
         let (store, at) = (&self.store.blobs, self.context.moment());
@@ -97,6 +107,7 @@ impl WebPush {
         Ok(next.blobs.iter().any(|blob| blobs.range.contains(&blob.position.id)))
     }
 
+    /// Waits until the push service's rate limit allows this push.
     async fn take_turn(
         &self,
         endpoint: &Endpoint,
@@ -113,6 +124,8 @@ impl WebPush {
         turn.ok_or(Outcome::Retry)
     }
 
+    /// Sends the push, and reports the response to the rate limiter of its service. The outer error means that nothing
+    /// was sent; the inner result is the service's response.
     async fn send(
         &self,
         job: &Job,
@@ -144,13 +157,15 @@ impl WebPush {
         Ok(sent.inspect_err(|error| self.log_failure(&endpoint.host, error)))
     }
 
-    /// Whether the device has not fetched the blob of its last push. Google gives a device 20 collapsible pushes and then
-    /// one in three minutes, so only a device that is away may get those.
+    /// Whether the blob that caused the previous push is still unacknowledged, which suggests that the device is
+    /// offline. Only then is the next push made collapsible, because Google throttles collapsible pushes to one in
+    /// three minutes after the first 20.
     async fn has_missed_last_push(&self, mailbox: MailboxKey) -> bool {
         let Some(blob) = self.last_pushed.get(&mailbox) else { return false };
         self.is_unacknowledged(mailbox, &Blobs::one(blob, LASTING)).await.unwrap_or(false)
     }
 
+    /// Logs a failed push, at most once a minute for each host and kind of error.
     fn log_failure(&self, host: &str, error: &PushError) {
         let kind = DigestKey::of(&[host.as_bytes(), error.label().as_bytes()]);
         if !matches!(error, PushError::Gone) && self.warnings.check(kind).is_ok() {
@@ -158,12 +173,14 @@ impl WebPush {
         }
     }
 
+    /// Logs a store error, and turns it into [`Outcome::Retry`].
     fn or_retry<T>(&self, result: Result<T, StoreError>) -> Result<T, Outcome> {
         result.inspect_err(|error| self.context.store_failed("push", error)).map_err(|_| Outcome::Retry)
     }
 }
 
-/// The digest of the user or key that has subscribed. Subscriptions of earlier releases have only their device's key.
+/// Returns the identity by which pushes are shared fairly: the digest of the token subject or key that subscribed.
+/// Subscriptions from earlier releases lack the digest, so the device's encryption key stands in for it.
 fn subscriber(subscription: &PushSubscription) -> &bytes::Bytes {
     subscription.subscriber.first().unwrap_or(&subscription.p256dh)
 }

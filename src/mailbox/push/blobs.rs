@@ -1,4 +1,7 @@
-//! The blobs of one mailbox for which a push is due unless they go, in bounded memory.
+//! Remembers which blobs of a mailbox are waiting for a push, so that the push can be skipped if they are all
+//! acknowledged in time.
+//!
+//! A few blobs are listed individually. To bound the memory, a longer burst is remembered only as a range of ids.
 
 use std::ops::RangeInclusive;
 
@@ -7,19 +10,20 @@ use smallvec::{SmallVec, smallvec};
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{BlobId, MessageKey};
 
-/// Most messages that are listed one by one.
+/// Maximum number of messages that are listed individually.
 const MAX_LISTED: usize = 32;
 
-/// The expiry of a blob without a lifetime of its own.
+/// The value of [`Blobs::expires`] for a blob whose sender has not set a lifetime.
 pub const LASTING: Millis = Millis(u64::MAX);
 
+/// A non-empty set of blobs in one mailbox.
 #[derive(Debug, Clone)]
 pub struct Blobs {
-    /// Spans all of them, but also the quiet blobs that were stored in between.
+    /// The ids of the first and the last blob. The range may also contain blobs whose senders asked for no push.
     pub range: RangeInclusive<BlobId>,
-    /// Their messages, or `None` if there are too many.
+    /// The message key of each blob, or `None` if there are more than [`MAX_LISTED`].
     pub messages: Option<SmallVec<[MessageKey; 2]>>,
-    /// When the last of them expires, by the monotonic clock.
+    /// The latest expiry time among the blobs, by the monotonic clock.
     pub expires: Millis,
 }
 

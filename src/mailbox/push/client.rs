@@ -1,5 +1,8 @@
-//! Sends a push to a push service (RFC 8030). Clients choose its URL, so it must be `https` at a public address, and no
-//! redirect is followed. The URL lets anybody wake the device, so only its host is ever logged.
+//! The HTTP client that sends pushes to push services (RFC 8030).
+//!
+//! A subscription's URL, its *endpoint*, is chosen by a client. To prevent server-side request forgery, the endpoint
+//! must use `https` and have a public address, and redirects are not followed. Anybody who knows an endpoint can wake
+//! its device, so only the host is ever logged.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,29 +23,30 @@ use crate::runtime::time;
 use crate::security::outbound::{self, Forbidden, Outbound, OutboundClient, Resolver, is_in_domain};
 use crate::security::web_push::{DeviceKeys, VapidKey};
 
-/// All that a push says.
+/// The payload of every push. It reveals nothing about the blobs or their senders.
 const MESSAGE: &[u8] = br#"{"type":"MailWaiting"}"#;
 
 /// A push replaces an earlier one with the same topic that still waits for the device (RFC 8030, section 5.4).
 const TOPIC: &str = "mail";
 
-/// The longest URL of a subscription, in bytes. Those of browsers have 200 to 600.
+/// Maximum length of an endpoint, in bytes. Browsers' endpoints have 200 to 600.
 const MAX_ENDPOINT_BYTES: usize = 2048;
 
 /// The timeout of a whole push, from resolving the host to the end of the answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Most services to which connections are kept open.
+/// Maximum number of push services to which connections are kept open.
 const MAX_SERVICES: u64 = 16;
 
-/// Most signatures that are kept. Those in frequent use stay when it is reached.
+/// Maximum number of cached VAPID signatures. A full cache evicts the least frequently used.
 const MAX_SIGNATURES: u64 = 10_000;
 
-/// How much of an answer is read, in bytes. A longer one closes its connection.
+/// Maximum number of bytes that are read of a response body. After a longer body, the connection is not reused.
 const MAX_ANSWER_BYTES: usize = 4096;
 
-/// How long a VAPID signature is used; it is valid for twice as long. Apple asks for at most one new one in an hour.
-const SIGNATURE_USE: Duration = Duration::from_secs(6 * 3600);
+/// How long a VAPID signature is reused. It is valid for twice as long. Apple asks senders not to sign more often than
+/// once an hour.
+const SIGNATURE_REUSE: Duration = Duration::from_secs(6 * 3600);
 
 /// The longest time for which push services keep a message.
 const MAX_TTL: Duration = Duration::from_secs(28 * 86_400);
@@ -51,20 +55,21 @@ const MAX_TTL: Duration = Duration::from_secs(28 * 86_400);
 pub struct Push {
     pub device: DeviceKeys,
     pub key: Arc<VapidKey>,
-    /// The time until its blobs expire.
+    /// The time until the blobs that caused the push expire.
     pub lifetime: Duration,
     /// Whether it may replace an earlier push that still waits for the device.
     pub is_collapsible: bool,
 }
 
-/// The URL of a subscription, which may be called.
+/// The URL of a subscription, which has passed the checks of [`PushClient::endpoint`].
 pub struct Endpoint {
     url: Uri,
     pub host: String,
 }
 
 impl Endpoint {
-    /// Whether no push can ever arrive. Edge on Android subscribes at `permanently-removed.invalid`.
+    /// Whether the host is in the reserved domain `.invalid`, so that no push can ever arrive. Edge on Android
+    /// subscribes at `permanently-removed.invalid`.
     pub fn is_dead(&self) -> bool {
         is_in_domain(&self.host, "invalid")
     }
@@ -86,7 +91,7 @@ pub struct PushClient {
     resolver: Resolver,
     /// The connections to each origin.
     services: Cache<String, OutboundClient>,
-    /// The header `Authorization`, by origin and public VAPID key.
+    /// Cached values of the `Authorization` header, by origin and public VAPID key.
     signatures: Cache<(String, String), String>,
 }
 
@@ -98,11 +103,12 @@ impl PushClient {
             outbound: config.outbound(),
             resolver: Resolver::public(config.web_push.allowed_networks.clone(), &config.web_push.proxy_hosts),
             services: Cache::new(MAX_SERVICES),
-            signatures: Cache::builder().max_capacity(MAX_SIGNATURES).time_to_live(SIGNATURE_USE).build(),
+            signatures: Cache::builder().max_capacity(MAX_SIGNATURES).time_to_live(SIGNATURE_REUSE).build(),
         }
     }
 
-    /// Parses a URL, unless it must not be called. The addresses of a name are checked for each connection.
+    /// Parses a subscription's URL, and returns `None` if the node must not call it. Host names are not resolved here,
+    /// because their addresses are checked each time a connection is opened.
     pub fn endpoint(&self, text: &str) -> Option<Endpoint> {
         if text.len() > MAX_ENDPOINT_BYTES || has_invalid_port(text) {
             return None;
@@ -131,7 +137,8 @@ impl PushClient {
 
     fn request(&self, endpoint: &Endpoint, push: &Push) -> Result<Request<Full<Bytes>>, BoxError> {
         let mut request = Request::post(&endpoint.url);
-        // A push that expires early must not replace one that would have waited for the device.
+        // A push with a short TTL gets no topic. Otherwise it could replace a long-lived push and then expire, and the
+        // device would never be woken.
         if push.is_collapsible && push.lifetime >= self.ttl {
             request = request.header("topic", TOPIC);
         }
@@ -148,12 +155,12 @@ impl PushClient {
     }
 
     fn authorization(&self, origin: String, key: &VapidKey) -> Result<String, BoxError> {
-        let sign = || key.authorization(&origin, &self.contact, time::now().plus(2 * SIGNATURE_USE));
+        let sign = || key.authorization(&origin, &self.contact, time::now().plus(2 * SIGNATURE_REUSE));
         Ok(self.signatures.try_get_with((origin.clone(), key.public().to_owned()), sign)?)
     }
 }
 
-/// Returns what arrives of a body in time, up to [`MAX_ANSWER_BYTES`].
+/// Reads a response body until it ends, the deadline passes, or [`MAX_ANSWER_BYTES`] have arrived.
 async fn read_beginning(mut body: Incoming, deadline: Instant) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < MAX_ANSWER_BYTES

@@ -1,7 +1,10 @@
-//! The VAPID key that a cluster generates: a replicated record that every node keeps.
+//! Generates the cluster's VAPID key if the operator has not configured one, and makes all nodes agree on it.
 //!
-//! Nodes that start apart may each make one, and the oldest wins. The record is not sealed, because it must outlive any
-//! change of the cluster secret. Whoever reads it can send pushes to the devices, but learns nothing of any message.
+//! The key identifies the relay to push services, and is a replicated record that every node keeps. Nodes that start
+//! without seeing each other may each generate a key, in which case the oldest wins.
+//!
+//! The record is not encrypted with the cluster secret, because the key must survive a change of that secret. Anybody
+//! who reads the record can send pushes to the devices, but learns nothing about any message.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,19 +24,20 @@ const ID: &str = "cluster";
 
 const LIFETIME: Duration = Duration::from_secs(36_500 * 86_400);
 
-/// The first and the longest pause between two comparisons with the other nodes. They begin anew when the view changes.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3600));
+/// Initial and maximum backoff between two comparisons of the key with the other nodes. The backoff is reset whenever
+/// the view changes.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(3600));
 
-/// How long a node without a key waits for nodes that do not answer, and may have one.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long a node without a key waits for unresponsive nodes, which may have one, before it generates a key itself.
+const SILENT_NODES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps `current` at the cluster's key until the node stops.
+/// Publishes the cluster's key in `current`, and keeps it up to date until the node stops.
 pub async fn follow(context: &Context, current: &watch::Sender<Option<Arc<VapidKey>>>) {
     let mut views = context.cluster.view.clone();
-    let mut backoff = Backoff::new(PAUSES.0, PAUSES.1);
+    let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
     let begun = time::monotonic();
     loop {
-        match agree(context, time::monotonic().since(begun) >= PATIENCE).await {
+        match fetch_or_create(context, time::monotonic().since(begun) >= SILENT_NODES_TIMEOUT).await {
             Ok(Some(key)) => drop(current.send_replace(Some(Arc::new(key)))),
             Ok(None) => {}
             Err(error) => context.store_failed("push key", &error),
@@ -47,8 +51,9 @@ pub async fn follow(context: &Context, current: &watch::Sender<Option<Arc<VapidK
     }
 }
 
-/// Returns the oldest key that a live node has. Makes one if all nodes say that they have none, or if `is_overdue`.
-async fn agree(context: &Context, is_overdue: bool) -> Result<Option<VapidKey>, StoreError> {
+/// Returns the oldest key that any live node has. If none is found, generates a key, provided that all nodes have
+/// answered or the wait for them `is_overdue`.
+async fn fetch_or_create(context: &Context, is_overdue: bool) -> Result<Option<VapidKey>, StoreError> {
     let records = &context.cluster.records;
     let (mut record, is_complete) = records.fetch_from_all(KIND, ID).await?;
     if record.is_none() && (is_complete || is_overdue) {
@@ -65,7 +70,8 @@ fn new_record() -> SharedRecord {
         id: ID.to_owned(),
         tag: String::new(),
         value: Bytes::copy_from_slice(VapidKey::generate().private()),
-        // The largest version wins, so it falls with time. Chance decides within a millisecond.
+        // The record with the largest version wins, so invert the timestamp to make the oldest key win. Random low bits
+        // break ties.
         version: !(now.0 << 16 | u64::from(rand::random::<u16>())),
         expires_ms: now.plus(LIFETIME).0,
     }

@@ -1,58 +1,67 @@
-//! How fast pushes go to one service: the rules, without input or output. Times are those of the monotonic clock.
+//! Adaptive rate limiting for the pushes to one push service. This file has only the algorithm and does no I/O. All
+//! times are by the monotonic clock.
 //!
-//! Services do not announce their limits, and all pushes in flight are refused once one is reached. So the *window* of
-//! pushes in flight starts small, and grows as the service accepts them. When the service throttles, pushes pause, and
-//! then leave at an *interval* that shrinks while they succeed.
+//! Services do not publish their limits, and once a limit is reached they refuse all pushes in flight. So, as in TCP's
+//! congestion control, the *window* of pushes in flight starts small and grows as the service accepts them. When the
+//! service throttles, the node backs off, and then sends pushes at an *interval* that shrinks with each success.
 //!
-//! A service also answers 429 when a single device gets too much. So only refusals for two recipients in a row count.
+//! A service also answers 429 when a single device gets too many pushes. The node therefore starts to back off only
+//! after consecutive refusals for two different recipients.
 
 use std::time::Duration;
 
 use crate::domain::clock::Millis;
 use crate::security::limiter::DigestKey;
 
-/// The first window, and the number of accepted pushes that widen a full window by one.
+/// The initial size of the window.
 const FIRST_WINDOW: usize = 4;
-const WIDENING: usize = 16;
+/// The window grows by one each time that this many pushes were accepted while it was full.
+const SUCCESSES_PER_WINDOW_STEP: usize = 16;
 
-/// How long an unanswered push counts against the window, so that endpoints which hang do not close it.
+/// How long an unanswered push occupies the window. Without this limit, a few endpoints that hang would block all other
+/// pushes.
 const SLOW_ANSWER: Duration = Duration::from_millis(500);
 
-/// The first interval if the service has said how long to pause, and if it has not.
-const INTERVAL_AFTER_PAUSE: Duration = Duration::from_millis(100);
+/// The initial interval after throttling, if the service has sent `Retry-After`.
+const FIRST_INTERVAL_WITH_RETRY_AFTER: Duration = Duration::from_millis(100);
+/// The initial interval after throttling, if the service has sent no `Retry-After`.
 const FIRST_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The most by which a limit that keeps coming back slows the recovery from it.
+/// The largest factor by which repeated throttling slows down the shrinking of the interval.
 const MAX_CAUTION: u32 = 5;
 
-/// The longest pause, which is what Microsoft asks for. One push then finds out whether the service still refuses everybody.
-pub const MAX_PAUSE: Duration = Duration::from_secs(900);
+/// The maximum backoff, which is the longest wait that Microsoft asks for. After it, a single push probes whether the
+/// service still refuses all recipients.
+pub const MAX_BACKOFF: Duration = Duration::from_secs(900);
 
-/// The time without pushes after which all is forgotten.
-pub const MEMORY: Duration = Duration::from_secs(60);
+/// After this long without a push, the window and the interval return to their initial values.
+pub const RESET_AFTER_IDLE: Duration = Duration::from_secs(60);
 
+/// The state of the rate limiter for one queue of pushes.
 #[derive(Default)]
 pub struct Pace {
-    /// When the pushes in the window have started.
+    /// The start time of each push that occupies the window, oldest first.
     in_flight: Vec<Millis>,
-    /// The pushes that were accepted while the window was full.
+    /// The number of pushes since the last backoff that were accepted while the window was full.
     accepted: usize,
     next_start: Millis,
-    /// Zero unless the service has throttled.
+    /// The minimum time between two pushes. It is zero unless the service has throttled.
     interval: Duration,
-    /// Counts the backoffs, so that pushes which were in flight together cause only one.
+    /// Increases with each backoff. Responses to pushes of an earlier round are ignored, so that pushes which were in
+    /// flight together cause only one backoff.
     round: u32,
-    /// How often the limit was reached since the interval was last zero, up to [`MAX_CAUTION`].
+    /// How often the service has throttled since the interval was last zero, up to [`MAX_CAUTION`]. The interval
+    /// shrinks this many times more slowly.
     caution: u32,
     successes_in_a_row: u32,
     backoffs_in_a_row: u32,
-    /// The recipient of the last push, if that was refused.
+    /// The recipient of the last answered push, if that push was refused.
     last_refused: Option<DigestKey>,
     last_retry_after: Duration,
 }
 
-/// A push that has started.
+/// Identifies a push in flight when its result is reported.
 #[derive(Clone, Copy)]
 pub struct Ticket {
     started: Millis,
@@ -60,9 +69,10 @@ pub struct Ticket {
 }
 
 impl Pace {
-    /// Returns how long the next push must wait, unless an answer arrives meanwhile.
+    /// Returns how long the next push must wait. A response that arrives meanwhile may change the time, so ask again
+    /// then.
     pub fn wait(&mut self, now: Millis) -> Duration {
-        if now.since(self.next_start) > MEMORY {
+        if now.since(self.next_start) > RESET_AFTER_IDLE {
             *self = Self::default();
         }
         self.in_flight.retain(|started| now.since(*started) < SLOW_ANSWER);
@@ -74,51 +84,56 @@ impl Pace {
         !self.interval.is_zero()
     }
 
+    /// Records that a push is being sent. Pass the ticket to [`Pace::end`] when the push has finished.
     pub fn start(&mut self, now: Millis) -> Ticket {
         self.in_flight.push(now);
         self.next_start = self.next_start.max(now.plus(self.interval));
         Ticket { started: now, round: self.round }
     }
 
-    /// Takes a push out of the window, whatever has become of it.
+    /// Removes a push from the window, whatever its result was.
     pub fn end(&mut self, ticket: Ticket) {
         if let Some(index) = self.in_flight.iter().position(|started| *started == ticket.started) {
             self.in_flight.remove(index);
         }
     }
 
+    /// Records that the service accepted a push, which may widen the window and shorten the interval.
     pub fn accepted(&mut self, ticket: Ticket) {
         if ticket.round != self.round {
             return;
         }
         self.accepted += usize::from(self.is_window_full());
         (self.last_refused, self.backoffs_in_a_row) = (None, 0);
-        // The nth success takes off n percent, so a passing limit is soon left behind. Each further time that the limit is
-        // reached makes these steps smaller, because every attempt to exceed it ends in a refusal.
+        // The nth success in a row shortens the interval by n percent, so the rate recovers quickly from a temporary
+        // limit. The steps get smaller each time the service throttles again, because every probe of a permanent limit
+        // costs a refused push.
         let scale = 100 * self.caution.max(1);
         self.successes_in_a_row = scale.min(self.successes_in_a_row + 1);
         let shortened = self.interval * (scale - self.successes_in_a_row) / scale;
         self.interval = Duration::from_millis(shortened.as_millis() as u64);
     }
 
-    /// A device that is refused again may have a limit of its own, so this only skips one interval.
+    /// Records that the retry of a throttled push was throttled too. The limit may apply only to that device, so this
+    /// skips one interval instead of backing off.
     pub fn throttled_again(&mut self, now: Millis) {
         self.next_start = self.next_start.max(now.plus(self.interval * 2));
     }
 
-    /// `retry_after` is zero if the service has named no time.
+    /// Records that the service throttled a push, and backs off exponentially unless the limit may apply only to this
+    /// recipient. `retry_after` is zero if the response had no such header.
     pub fn throttled(&mut self, ticket: Ticket, recipient: DigestKey, retry_after: Duration, now: Millis) {
         if ticket.round != self.round {
             return;
         }
-        // The longer of two waits may be meant for its own device only.
+        // Use the shorter of the last two `Retry-After` values, because the longer may apply to only one device.
         let asked = retry_after.min(std::mem::replace(&mut self.last_retry_after, retry_after));
         let before = self.last_refused.replace(recipient);
         if !before.map_or(self.is_throttled(), |before| before != recipient) {
             return;
         }
         if !self.is_throttled() {
-            self.interval = if asked.is_zero() { FIRST_INTERVAL } else { INTERVAL_AFTER_PAUSE };
+            self.interval = if asked.is_zero() { FIRST_INTERVAL } else { FIRST_INTERVAL_WITH_RETRY_AFTER };
             self.caution = 1;
         } else if self.backoffs_in_a_row == 0 {
             self.interval = MAX_INTERVAL.min(self.interval * 2);
@@ -126,12 +141,12 @@ impl Pace {
         }
         self.backoffs_in_a_row = self.backoffs_in_a_row.saturating_add(1);
         let backoff = self.interval.saturating_mul(2_u32.saturating_pow(self.backoffs_in_a_row));
-        self.next_start = now.plus(backoff.max(asked).min(MAX_PAUSE));
+        self.next_start = now.plus(backoff.max(asked).min(MAX_BACKOFF));
         (self.round, self.accepted, self.successes_in_a_row) = (self.round.wrapping_add(1), 0, 0);
     }
 
     fn is_window_full(&self) -> bool {
-        self.in_flight.len() >= FIRST_WINDOW + self.accepted / WIDENING
+        self.in_flight.len() >= FIRST_WINDOW + self.accepted / SUCCESSES_PER_WINDOW_STEP
     }
 }
 
@@ -141,8 +156,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends pushes to a service that is 100 ms away, and has accepted at most `budget(second)` of them by that time.
-    /// Returns the number of refusals, and the seconds until all are accepted.
+    /// Simulates a service with a round trip of 100 ms, which accepts at most `budget(t)` pushes in its first `t`
+    /// seconds. Returns the number of refusals, and the seconds until all pushes were accepted.
     fn deliver(pushes: u64, budget: impl Fn(f64) -> f64) -> (u64, u64) {
         let (mut pace, mut flying) = (Pace::default(), VecDeque::<Ticket>::new());
         let (mut now, mut accepted, mut refused) = (Millis(0), 0, 0_u64);
@@ -177,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_needs_two_recipients_and_is_bounded_and_forgotten() {
+    fn a_backoff_needs_two_recipients_and_is_bounded_and_forgotten() {
         let mut pace = Pace::default();
         let waits = [(1, 900), (1, 900), (2, 20), (3, 9000), (4, 9000)].map(|(recipient, seconds)| {
             let ticket = pace.start(Millis(0));

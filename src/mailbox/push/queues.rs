@@ -1,7 +1,8 @@
-//! The queues in which pushes wait for the [pace](super::pace) of their service.
+//! The queues in which pushes wait until the [rate limiter](super::pace) of their push service lets them go.
 //!
-//! A push queues first among those of its subscriber, and only the first of these joins the service's queue. Subscribers
-//! thus take turns, and one whose own devices are throttled holds up nobody else.
+//! A *subscriber* is the user or key that made a subscription. Each push first waits in its subscriber's queue for that
+//! service, and only the head of this queue joins the service's queue. Subscribers therefore take turns, and a
+//! subscriber whose own devices are throttled delays nobody else.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -18,43 +19,48 @@ use crate::runtime::time;
 use crate::security::limiter::DigestKey;
 use crate::security::quota::Quota;
 
-/// Most pushes that wait: in all, for one service, and for one subscriber there. Others stay in the schedule.
+/// Maximum number of queued pushes: in total, for one service, and for one subscriber at that service. Further pushes
+/// go back to the schedule and are retried.
 pub const MAX_QUEUED: usize = 4096;
 const MAX_OF_SERVICE: usize = 1024;
 const MAX_OF_SUBSCRIBER: usize = 256;
 
-/// Most queues that are remembered. Each takes about 500 bytes.
+/// Maximum number of queues whose state is kept. Each takes about 500 bytes.
 const MAX_QUEUES: u64 = 20_000;
 
 pub struct Queues {
     queues: Cache<DigestKey, Arc<Queue>>,
-    /// The waiting pushes of each queue, and under `None` of all.
+    /// Counts the waiting pushes by queue. The key `None` counts the total.
     waiting: Quota<Option<DigestKey>>,
 }
 
 struct Queue {
     key: DigestKey,
-    /// The first push holds this lock, which the others get in the order of their arrival.
+    /// The push at the head of the queue holds this lock. The lock is fair, so its waiters form the rest of the queue.
     head: tokio::sync::Mutex<()>,
     pace: Mutex<Pace>,
     answered: Notify,
 }
 
-/// The two queues that a push passes.
+/// The two queues through which a push must pass.
 pub struct Route {
     subscriber: Arc<Queue>,
     service: Arc<Queue>,
 }
 
-/// The permission to send one push, which counts as in flight until this is dropped.
+/// The permission to send one push. The push counts as in flight in both of its queues until this is dropped.
 pub struct Turn([(Arc<Queue>, Ticket); 2]);
 
 impl Queues {
     pub fn new() -> Self {
         let queues = Cache::builder().max_capacity(MAX_QUEUES).eviction_policy(EvictionPolicy::lru());
-        Self { queues: queues.time_to_idle(pace::MAX_PAUSE + pace::MEMORY).build(), waiting: Quota::default() }
+        Self {
+            queues: queues.time_to_idle(pace::MAX_BACKOFF + pace::RESET_AFTER_IDLE).build(),
+            waiting: Quota::default(),
+        }
     }
 
+    /// Returns the queues for a subscriber's pushes to the service at `origin`, and creates them if necessary.
     pub fn route(&self, origin: &str, subscriber: &[u8]) -> Route {
         let [service, subscriber] = [&[][..], subscriber].map(|name| {
             let key = DigestKey::of(&[origin.as_bytes(), name]);
@@ -64,7 +70,7 @@ impl Queues {
         Route { subscriber, service }
     }
 
-    /// Waits for the turn of a push. Returns `None` at once if it would have to wait, and too many others do.
+    /// Waits until a push may be sent. Returns `None` at once if the push would have to wait and the queues are full.
     pub async fn wait(&self, route: &Route) -> Option<Turn> {
         // Without `unconstrained`, a free lock would look busy when the task has used up its time slice.
         let mut turn = pin!(tokio::task::unconstrained(route.turn()));
@@ -82,7 +88,7 @@ impl Queues {
 }
 
 impl Route {
-    /// Takes a turn ahead of the queues, unless the service throttles.
+    /// Skips the queues and returns a turn at once, unless throttling requires the push to wait.
     pub fn jump(&self) -> Option<Turn> {
         let is_throttled = |queue: &Queue| {
             let mut pace = queue.pace.lock();
@@ -103,7 +109,7 @@ impl Route {
 }
 
 impl Queue {
-    /// Waits until the caller is first, and the pace allows a push.
+    /// Waits until the caller is at the head of the queue and the rate limiter allows a push.
     async fn reach_head(&self) -> tokio::sync::MutexGuard<'_, ()> {
         let head = self.head.lock().await;
         loop {
@@ -127,7 +133,8 @@ impl Turn {
 
     pub fn throttled(self, mailbox: MailboxKey, retry_after: Duration) {
         let [(subscriber, _), _] = &self.0;
-        // A subscriber's queue tells its mailboxes apart, and a service's queue its subscribers.
+        // A queue backs off after refusals for two different recipients. For a subscriber's queue the recipients are
+        // mailboxes, and for a service's queue they are subscribers.
         for ((queue, ticket), recipient) in self.0.iter().zip([DigestKey::of(&[&mailbox.0]), subscriber.key]) {
             queue.pace.lock().throttled(*ticket, recipient, retry_after, time::monotonic());
         }
@@ -150,11 +157,11 @@ mod tests {
     use super::*;
 
     fn refuse(queues: &Queues, origin: &str, subscriber: u8, mailbox: u8) {
-        queues.route(origin, &[subscriber]).jump().unwrap().throttled(MailboxKey([mailbox; 32]), pace::MAX_PAUSE);
+        queues.route(origin, &[subscriber]).jump().unwrap().throttled(MailboxKey([mailbox; 32]), pace::MAX_BACKOFF);
     }
 
     #[tokio::test]
-    async fn refusals_pause_first_their_subscriber_and_then_their_service() {
+    async fn refusals_hold_back_first_their_subscriber_and_then_their_service() {
         let queues = Queues::new();
         let open =
             || [("a", 1), ("a", 9), ("b", 1)].map(|(origin, user)| queues.route(origin, &[user]).jump().is_some());

@@ -1,7 +1,10 @@
-//! When each mailbox is checked for a push: the rules, without input or output. Times are those of the monotonic clock.
+//! Decides when each mailbox is checked for a push, and when a failed push is retried. This file does no I/O, and all
+//! times are by the monotonic clock.
 //!
-//! A mailbox has one entry, however many blobs it gets. Its blobs are *ripe* once their recipient has had the time to
-//! acknowledge them, and *fresh* until then. Only a ripe blob causes a push, so a lively conversation causes none.
+//! A new blob is *fresh* until its recipient has had time to acknowledge it, and *ripe* afterwards. Only a ripe blob
+//! that is still stored causes a push, so a recipient that is online gets none. A mailbox has a single entry however
+//! many blobs arrive, so a burst of blobs shares one push. When an entry is due, the caller takes a [`Job`] for it,
+//! attempts the push, and reports the [`Outcome`].
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
@@ -11,14 +14,15 @@ use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
 use crate::security::limiter::DigestKey;
 
-/// Most mailboxes that wait. Each takes about 400 bytes, and up to 900.
+/// Maximum number of mailboxes in the schedule. An entry usually takes about 400 bytes, and at most 900.
 const MAX_WAITING: usize = 100_000;
 
-/// Most attempts at one push, and the first and the longest pause between two. They take about an hour together.
+/// Maximum number of attempts at one push. With [`BACKOFF`] between them, they span about an hour.
 const MAX_ATTEMPTS: u32 = 16;
-const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(900));
+/// Initial and maximum backoff between two attempts.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(900));
 
-/// How long a push may wait for a service that throttles.
+/// A push is dropped if a throttling service has kept it waiting for this long.
 const MAX_QUEUEING: Duration = Duration::from_secs(86_400);
 
 /// An endpoint that has failed, and the time before which it is not called again.
@@ -26,18 +30,18 @@ const MAX_QUEUEING: Duration = Duration::from_secs(86_400);
 pub struct Backoff {
     pub endpoint: DigestKey,
     pub until: Millis,
-    /// Whether it has asked the node to slow down.
+    /// Whether the failure was the service asking the node to slow down.
     pub is_throttled: bool,
 }
 
-/// A mailbox that gets a push if one of these blobs is still there.
+/// The task of sending a push for a mailbox, provided that one of these blobs is still stored.
 #[derive(Debug)]
 pub struct Job {
     pub mailbox: MailboxKey,
     pub blobs: Blobs,
     pub backoff: Option<Backoff>,
-    /// How many blobs the entry had counted when the job began. The push tells of all those.
-    counted: u64,
+    /// The entry's `blob_count` when the job began. A successful push covers all those blobs, including the fresh ones.
+    blob_count: u64,
 }
 
 /// How a job has ended.
@@ -47,58 +51,61 @@ pub enum Outcome {
     Needless,
     /// The push service has given its final answer.
     Done,
-    /// The push could not be sent for a reason at this node.
+    /// The push was not sent because of a temporary problem in the relay, such as a store error or a full queue.
     Retry,
-    /// The endpoint has failed, and asks for at least this backoff.
+    /// The endpoint has failed, and must not be called again before the given time.
     Failed(Backoff),
-    /// The mailbox still has the endpoint of its [`Backoff`].
+    /// The job's [`Backoff`] has not ended and the subscription still has the same endpoint, so nothing was sent.
     TooEarly,
-    /// The push has waited in a queue without getting its turn.
+    /// The push timed out in a queue, or its subscription changed while it waited there. The job starts over at once.
     Queued,
 }
 
 #[derive(Default)]
 struct Entry {
-    /// The blobs that are ripe when the entry is due.
+    /// The blobs that will be ripe by the time the entry is due.
     ripe: Option<Blobs>,
+    /// The blobs that arrived after those in `ripe`.
     fresh: Option<Blobs>,
     last_stored: Millis,
-    counted: u64,
+    /// The number of blobs that were added after the first. It shows whether any arrived while a job was running.
+    blob_count: u64,
     failures: u32,
     backoff: Option<Backoff>,
     queued_since: Option<Millis>,
-    /// Its time in [`Schedule::due`].
+    /// When the entry is due, which is also its key in [`Schedule::due`].
     due: Millis,
 }
 
 impl Entry {
-    /// Returns the pause before the next attempt.
-    fn count_failure(&mut self, chance: f64) -> Duration {
-        let pause = RETRY.0.saturating_mul(1 << self.failures).min(RETRY.1);
+    /// Counts a failed attempt, and returns the backoff before the next one.
+    fn count_failure(&mut self, jitter: f64) -> Duration {
+        let delay = BACKOFF.0.saturating_mul(1 << self.failures).min(BACKOFF.1);
         self.failures += 1;
-        pause.mul_f64(0.5 + chance / 2.0)
+        delay.mul_f64(0.5 + jitter / 2.0)
     }
 
-    /// Returns when the endpoint may be called again. It does not inherit the failures of its predecessor.
-    fn back_off(&mut self, least: Backoff, now: Millis, chance: f64) -> Millis {
+    /// Counts a failure of an endpoint, and returns when it may be called again, which is no earlier than
+    /// `least.until`. The count starts over if the subscription has moved to another endpoint.
+    fn back_off(&mut self, least: Backoff, now: Millis, jitter: f64) -> Millis {
         if self.backoff.is_some_and(|backoff| backoff.endpoint != least.endpoint) {
             self.failures = 0;
         }
-        let until = now.plus(self.count_failure(chance)).max(least.until);
+        let until = now.plus(self.count_failure(jitter)).max(least.until);
         self.backoff.insert(Backoff { until, ..least }).until
     }
 }
 
-/// The mailboxes that wait for a push, or have had one a moment ago.
+/// The mailboxes that wait for a push. A mailbox also stays here for a while after a push, to enforce the spacing.
 pub struct Schedule {
     delay: Duration,
     pub spacing: Duration,
     entries: HashMap<MailboxKey, Entry>,
-    /// Every entry for which no job runs.
+    /// The entries that have no running job, ordered by the time at which they are due.
     due: BTreeSet<(Millis, MailboxKey)>,
 }
 
-/// A push is given up.
+/// The error for a push that is abandoned, because the schedule is full or the push has failed or waited for too long.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Dropped;
 
@@ -116,13 +123,13 @@ impl Schedule {
         self.due.first().map(|(time, _)| *time)
     }
 
-    /// Adds a blob that was just stored, unless too many other mailboxes wait.
+    /// Adds a blob that was just stored. Fails if its mailbox needs a new entry and the schedule is full.
     pub fn add(&mut self, mailbox: MailboxKey, blob: Blobs, now: Millis) -> Result<(), Dropped> {
         let recheck = self.recheck(now);
         if let Some(entry) = self.entries.get_mut(&mailbox) {
             entry.fresh = Blobs::union(entry.fresh.take(), Some(blob));
             entry.last_stored = now;
-            entry.counted += 1;
+            entry.blob_count += 1;
             if entry.backoff.is_some() && entry.due > recheck && self.due.remove(&(entry.due, mailbox)) {
                 self.set_due(mailbox, recheck);
             }
@@ -136,15 +143,15 @@ impl Schedule {
         Ok(())
     }
 
-    /// Returns a job that is due. Its mailbox has no other until [`Schedule::finish`].
+    /// Returns the next job that is due. Its mailbox gets no other job until [`Schedule::finish`] is called.
     pub fn next(&mut self, now: Millis) -> Option<Job> {
         while self.next_due()? <= now {
             let (_, mailbox) = self.due.pop_first()?;
             let entry = self.entries.get_mut(&mailbox)?;
             if let Some(mut blobs) = entry.ripe.clone() {
-                // The push also stands for the fresh blobs, so it must last as long as they do.
+                // The push also covers the fresh blobs, so it must not expire before they do.
                 blobs.expires = entry.fresh.iter().map(|fresh| fresh.expires).fold(blobs.expires, Millis::max);
-                return Some(Job { mailbox, blobs, backoff: entry.backoff, counted: entry.counted });
+                return Some(Job { mailbox, blobs, backoff: entry.backoff, blob_count: entry.blob_count });
             }
             entry.ripe = entry.fresh.take();
             if entry.ripe.is_some() {
@@ -159,15 +166,16 @@ impl Schedule {
         None
     }
 
-    /// Ends a job. `chance` is a random number from 0 to 1, which keeps retries apart.
-    pub fn finish(&mut self, job: &Job, outcome: Outcome, now: Millis, chance: f64) -> Result<(), Dropped> {
+    /// Ends a job, and schedules its mailbox's next check. `jitter` is a random number from 0 to 1 that spreads out
+    /// retries.
+    pub fn finish(&mut self, job: &Job, outcome: Outcome, now: Millis, jitter: f64) -> Result<(), Dropped> {
         let recheck = self.recheck(now);
         let Some(entry) = self.entries.get_mut(&job.mailbox) else { return Ok(()) };
         let due = match outcome {
             Outcome::Needless => now,
             Outcome::Done => now.plus(self.spacing),
-            Outcome::Retry => now.plus(entry.count_failure(chance)),
-            Outcome::Failed(least) => entry.back_off(least, now, chance),
+            Outcome::Retry => now.plus(entry.count_failure(jitter)),
+            Outcome::Failed(least) => entry.back_off(least, now, jitter),
             Outcome::TooEarly => entry.backoff.map_or(now, |backoff| backoff.until),
             Outcome::Queued => {
                 entry.queued_since.get_or_insert(now);
@@ -177,7 +185,7 @@ impl Schedule {
         let has_ended = matches!(outcome, Outcome::Needless | Outcome::Done);
         let is_overdue = entry.queued_since.is_some_and(|since| now.since(since) >= MAX_QUEUEING);
         let is_dropped = !has_ended && (entry.failures >= MAX_ATTEMPTS || is_overdue);
-        let has_new_blobs = entry.counted != job.counted;
+        let has_new_blobs = entry.blob_count != job.blob_count;
         if has_ended || is_dropped {
             (entry.failures, entry.queued_since, entry.ripe) = (0, None, None);
         }
@@ -189,7 +197,8 @@ impl Schedule {
         if is_dropped { Err(Dropped) } else { Ok(()) }
     }
 
-    /// When a mailbox that backs off is checked for a new blob. Its device may have subscribed elsewhere, at any node.
+    /// Returns the latest time at which a mailbox in backoff is checked again after a new blob. The device may have
+    /// subscribed with another endpoint meanwhile, at any node, and the backoff would not apply to that endpoint.
     fn recheck(&self, now: Millis) -> Millis {
         now.plus(self.delay.max(self.spacing))
     }
@@ -199,14 +208,15 @@ impl Schedule {
         self.due.insert((due, mailbox));
     }
 
-    /// Takes all blobs, ripe or not, for a last push. Mailboxes whose push service has failed keep waiting.
+    /// Returns jobs for all waiting blobs, ripe or not, so that their pushes can be sent at once. Skips the mailboxes
+    /// whose last attempt failed.
     pub fn take_all(&mut self) -> Vec<Job> {
         let take = |(mailbox, entry): (&MailboxKey, &mut Entry)| {
             Some(Job {
                 mailbox: *mailbox,
                 blobs: Blobs::union(entry.ripe.take(), entry.fresh.take())?,
                 backoff: entry.backoff,
-                counted: entry.counted,
+                blob_count: entry.blob_count,
             })
         };
         self.entries.iter_mut().filter(|(_, entry)| entry.failures == 0).filter_map(take).collect()
@@ -229,7 +239,8 @@ mod tests {
         BlobId::first_after(Millis(second * 1000)).unwrap()
     }
 
-    /// Stores a blob at each of these seconds. Returns the seconds at which jobs ran, and how many pushes were given up.
+    /// Stores a blob at each of these seconds. Returns the seconds at which jobs ran, and how many pushes were given
+    /// up.
     fn run(stored: &[u64], mut outcome: impl FnMut(&Job, u64) -> Outcome) -> (Vec<u64>, usize) {
         let (mut schedule, mut ran, mut dropped) = (schedule(), Vec::new(), 0);
         for second in 0..90_000 {

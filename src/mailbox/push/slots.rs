@@ -1,31 +1,34 @@
-//! Limits the pushes in flight, in all and to each host, and [shares](fair_share) both among subscribers.
+//! Limits the number of pushes in flight, both in total and to each host. Subscribers [share](fair_share) these slots
+//! fairly, so that one subscriber with slow endpoints cannot occupy them all.
 
 use bytes::Bytes;
 
 use crate::domain::fair_share;
 use crate::security::quota::{Permit, Quota};
 
-/// Most pushes at once.
+/// Maximum number of pushes in flight.
 pub const MAX_PUSHES: usize = 512;
 
-/// Most pushes to one host at once, so that a slow service leaves room for the others.
+/// Maximum number of pushes in flight to one host, so that a slow service leaves slots for the others.
 const MAX_PER_HOST: usize = 64;
 
-/// The pushes to a host, or to any, for a subscriber, or for any.
+/// The host and the subscriber by which pushes are counted. `None` stands for all hosts, or for all subscribers.
 type Group = (Option<String>, Option<Bytes>);
 
 #[derive(Default)]
 pub struct Slots(Quota<Group>);
 
 impl Slots {
-    /// Returns the permit for one push, if there is room for it.
+    /// Takes a slot for one push, or returns `None` if none is available. Without `is_fair`, only the fixed limits
+    /// apply.
     pub fn take(&self, host: &str, subscriber: Bytes, is_fair: bool) -> Option<Permit<Group>> {
         let (host, subscriber) = (Some(host.to_owned()), Some(subscriber));
         let (of_host, own, own_at_host) = ((host.clone(), None), (None, subscriber.clone()), (host, subscriber));
         let ceiling = |limit: usize, group| {
             fair_share::ceiling(limit as u64, if is_fair { self.0.used(group) as u64 } else { 0 }) as usize
         };
-        // Keys are free, so a host counts as a user too.
+        // An attacker can create any number of keys and thus of subscribers, so each host gets only a fair share of the
+        // total too.
         let of_all = ceiling(MAX_PUSHES, &own).min(ceiling(MAX_PUSHES, &of_host));
         let at_host = ceiling(MAX_PER_HOST, &own_at_host);
         let limits = [((None, None), of_all), (of_host, at_host), (own, usize::MAX), (own_at_host, usize::MAX)];

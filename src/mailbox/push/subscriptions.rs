@@ -1,4 +1,7 @@
-//! The subscriptions of mailboxes, as replicated records. An empty record says that one has been removed.
+//! Stores and looks up the Web Push subscription of each mailbox.
+//!
+//! A subscription is a replicated record, so any node that stores a blob can find it. A removed subscription leaves a
+//! tombstone, which is a newer version of the record with an empty value.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +19,17 @@ use crate::runtime::time;
 use crate::security::limiter::DigestKey;
 use crate::store::StoreError;
 
-/// A repeat is written only when this part of the lifetime has passed, because devices repeat at every connection.
+/// Devices subscribe again on every connection. To save writes, an unchanged subscription is renewed only after its
+/// lifetime divided by this number has passed.
 const RENEWAL_DIVISOR: u32 = 100;
 
-/// What a look-up has found.
-pub enum Found {
+/// The result of looking up a mailbox's subscription.
+pub enum SubscriptionLookup {
     /// The subscription, and its record.
     Subscription(Box<PushSubscription>, SharedRecord),
+    /// The mailbox has no usable subscription.
     Nothing,
-    /// A node that may have one has not answered.
+    /// No subscription was found, but a node that may have one did not answer.
     Unknown,
 }
 
@@ -35,7 +40,8 @@ pub struct Subscriptions {
 }
 
 impl Subscriptions {
-    /// Replaces the subscription of a mailbox, or removes it. That is durable on return.
+    /// Replaces the subscription of a mailbox, or removes it if `subscription` is `None`. The change is durable on
+    /// return.
     pub async fn set(&self, mailbox: MailboxKey, subscription: Option<&PushSubscription>) -> Result<(), StoreError> {
         let cluster = &self.context.cluster;
         let id = hex::encode(mailbox.0);
@@ -50,7 +56,8 @@ impl Subscriptions {
             return Ok(());
         }
         let version = cluster.claims.next_epoch(Epoch(known.version)).0.max(known.version.saturating_add(1));
-        // The record outlasts the one that it replaces, of which a node may still have a copy.
+        // The new record must not expire before the old one, or a node's leftover copy of the old one would become
+        // valid again.
         let expires_ms = expires.0.max(known.expires_ms);
         let kind = SUBSCRIPTION.to_owned();
         cluster.records.store(SharedRecord { kind, id, tag: String::new(), value, version, expires_ms }).await?;
@@ -60,23 +67,32 @@ impl Subscriptions {
         Ok(())
     }
 
-    pub async fn find(&self, mailbox: MailboxKey) -> Result<Found, StoreError> {
+    /// Looks up the subscription of a mailbox. A subscription is ignored if its subscriber is blocked or has lost the
+    /// mailbox to another key.
+    pub async fn find(&self, mailbox: MailboxKey) -> Result<SubscriptionLookup, StoreError> {
         let record = match self.context.cluster.records.look_up(SUBSCRIPTION, &hex::encode(mailbox.0)).await? {
             (Some(record), _) if !record.value.is_empty() => record,
-            (_, true) => return Ok(Found::Nothing),
-            (_, false) => return Ok(Found::Unknown),
+            (_, true) => return Ok(SubscriptionLookup::Nothing),
+            (_, false) => return Ok(SubscriptionLookup::Unknown),
         };
-        let Ok(subscription) = PushSubscription::decode(record.value.clone()) else { return Ok(Found::Nothing) };
+        let Ok(subscription) = PushSubscription::decode(record.value.clone()) else {
+            return Ok(SubscriptionLookup::Nothing);
+        };
         let mut digests = subscription.subscriber.iter().filter_map(|digest| digest[..].try_into().ok());
         if digests.any(|digest| self.context.cluster.blocklist().has(DigestKey(digest))) {
-            return Ok(Found::Nothing);
+            return Ok(SubscriptionLookup::Nothing);
         }
-        // Whoever has lost the name of a mailbox must not learn when its owner gets mail.
+        // A client that has lost the mailbox to another key must not learn when the new owner gets mail.
         let is_void = author::is_void(&self.context, subscription.author.as_ref()).await?;
-        Ok(if is_void { Found::Nothing } else { Found::Subscription(Box::new(subscription), record) })
+        Ok(if is_void {
+            SubscriptionLookup::Nothing
+        } else {
+            SubscriptionLookup::Subscription(Box::new(subscription), record)
+        })
     }
 
-    /// Removes a subscription that its push service has ended. A newer one of the same mailbox stays.
+    /// Removes a subscription that its push service has reported as gone. The tombstone is only one version newer than
+    /// `record`, so it does not override a subscription that the device has made since.
     pub async fn end(&self, record: SharedRecord) -> Result<(), StoreError> {
         let version = record.version.saturating_add(1);
         self.context.cluster.records.store(SharedRecord { value: Bytes::new(), version, ..record }).await
