@@ -1,4 +1,8 @@
-//! Delivers blobs that have come [attached](Attached) to their announcement, in place of a page of their holder.
+//! The fast path for a recipient that is online: delivers blobs that arrived [attached](Attached) to their
+//! announcement, without reading a page from their holder.
+//!
+//! Attached blobs are used only if reading the holder would certainly give the same result. In case of doubt they are
+//! dropped, and the holder is read as usual.
 
 use std::sync::Arc;
 
@@ -11,9 +15,10 @@ use crate::runtime::time;
 use crate::store::StoredBlob;
 
 impl Delivery {
-    /// Like [`Delivery::blob_stored`], and gives the sessions the blob itself.
+    /// Like [`Delivery::blob_stored`], but sends the blob along with the announcement.
     pub fn attach(self: &Arc<Self>, mailbox: MailboxKey, attached: Attached) {
-        // Earlier blobs of the mailbox may have moved away, and only a page tells its reader where to.
+        // An evacuation may have moved earlier blobs of the mailbox to another store. Only a page tells the reader
+        // where they went, so announce the blob without attaching it.
         if !self.store.moves.recent(&mailbox).is_empty() {
             return self.blob_stored(mailbox, attached.blob.position, false);
         }
@@ -21,14 +26,16 @@ impl Delivery {
         self.nodes.announce_attached(mailbox, attached);
     }
 
-    /// Wakes this node's sessions of a mailbox with a new blob of another store, or of its own (`None`).
+    /// Hands an attached blob to this node's sessions of a mailbox, and wakes them. `location` is the blob's store, or
+    /// `None` for this node's store.
     pub fn wake_all_with(self: &Arc<Self>, mailbox: MailboxKey, location: Option<&Location>, attached: &Attached) {
         for session in self.sessions.of(&mailbox) {
-            // Another cluster cannot tell a message of version zero to a device from a blob.
+            // Device messages are never delivered as attached blobs. A federated cluster may attach one anyway, because
+            // a device message of version zero looks like an ordinary blob to it.
             if session.kind_of(&mailbox) == MailboxKind::Devices {
                 return self.wake_all(mailbox, location, Some(attached.blob.position), false);
             }
-            // A session that gets no deliveries would keep the blob in memory.
+            // Do not give the blob to a session that will not deliver it, or it would stay in memory.
             let reads = !session.who.send_only && session.may_read_now(MailboxKind::Blobs);
             match admit_attached(&session, attached).filter(|_| reads) {
                 Some(attached) => session.delivery.lock().add_attached(location, &attached),
@@ -38,7 +45,8 @@ impl Delivery {
         }
     }
 
-    /// Delivers the attached blobs if they are all that the session lacks. Otherwise their holders are read next.
+    /// Delivers the session's attached blobs if no other blob has to come first. Otherwise drops them, and marks their
+    /// holders to be read.
     pub(super) async fn deliver_attached(self: &Arc<Self>, to: Recipient<'_>) -> Result<(), Stop> {
         let (mut batch, is_next) = to.session.delivery.lock().take_attached();
         if batch.is_empty() {
@@ -46,8 +54,8 @@ impl Delivery {
         }
         let is_usable = is_next
             && self.has_all_consents(to, &batch).await
-            && self.is_as_good_as_a_page(to, &batch)
-            && !self.needs_clock(to, &batch).await;
+            && self.is_still_deliverable(to, &batch)
+            && !self.may_predate_purge(to, &batch).await;
         let sent = if is_usable { self.send_attached(to, &mut batch).await } else { Ok(()) };
         let mut state = to.session.delivery.lock();
         if is_usable && sent.is_ok() {
@@ -59,6 +67,8 @@ impl Delivery {
         sent
     }
 
+    /// Sends a batch of attached blobs. If the batch is a single blob, its delivery mark may wait for the
+    /// acknowledgment.
     async fn send_attached(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -71,6 +81,7 @@ impl Delivery {
         self.send_batch(to, batch, ack.map_or(Marks::MayBeUnanswered, Marks::Delayed)).await
     }
 
+    /// Whether every federated cluster with a blob in the batch has confirmed that no other key owns the mailbox there.
     async fn has_all_consents(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
         for (holder, _) in batch {
             if !self.nodes.has_consent_of(to.session, to.kind, *holder).await {
@@ -80,16 +91,17 @@ impl Delivery {
         true
     }
 
-    /// Whether a distant blob may be older than a purge. A page tells its holder's clock, which usually rules that out
-    /// in fewer round trips than repeating the purge takes.
-    async fn needs_clock(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
+    /// Whether the batch has a blob from a federated cluster, and may predate a purge. The caller then reads a page
+    /// instead. A page carries its holder's clock, which usually settles the question in fewer round trips than
+    /// resending the purge.
+    async fn may_predate_purge(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
         let is_distant = batch.iter().any(|(holder, _)| to.session.delivery.lock().is_distant(*holder));
         is_distant && !matches!(self.missed_purge(to, batch).await, Ok(None))
     }
 
-    /// A blob may have been purged, or have expired, since it was announced. So it must be younger than the time for
-    /// which this node remembers recent purges, and its holder must be one that may be read.
-    fn is_as_good_as_a_page(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
+    /// Whether the blobs cannot have been purged or have expired since they were announced. Each blob must be young
+    /// enough that this node would still remember a purge of it, and its holder must have confirmed all earlier purges.
+    fn is_still_deliverable(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
         let now = time::now();
         let is_readable = |holder| holder == Holder::Here || self.nodes.readable_holder(to.session, holder).is_some();
         batch.iter().all(|(holder, blob)| is_fresh(blob.position.id, now) && is_readable(*holder))

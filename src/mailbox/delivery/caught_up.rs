@@ -1,4 +1,7 @@
-//! Tells a client with the extension `answers` when its backlog is delivered, and whether a part of it may be missing.
+//! Sends `CaughtUp`, which tells a client with the extension `answers` that its backlog has been delivered.
+//!
+//! The backlog is the blobs that were waiting when the session began. If a store could not be read, or a blob could not
+//! be sent, the message also reports a *gap*: the reason why part of the backlog may be missing.
 
 use std::sync::Arc;
 
@@ -8,12 +11,13 @@ use crate::wire::vauchi::extensions::Reason;
 use crate::wire::vauchi::outgoing::RelayPayload;
 
 impl Delivery {
-    /// Finds the stores that hold the backlog of a new session. On return, those of this cluster are known.
+    /// Finds the stores that hold the backlog of a new session. Returns when this cluster's stores are known. Federated
+    /// clusters are searched in the background.
     pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) {
-        // A store that returns during the search has not been asked.
+        // Check for missing stores before the search, because a store that comes back during the search is not asked.
         let sees_all = session.wants_answers() && self.nodes.sees_all_stores();
         if self.context.cluster.federation.is_federated() {
-            // The blobs of this cluster do not wait for the answers of distant ones.
+            // Search in the background, so that this cluster's blobs are not delayed by slow federated clusters.
             let (this, session) = (self.clone(), session.clone());
             self.context.until_stopped(async move {
                 let all_answered = this.nodes.find_federated_holders(&session).await;
@@ -23,11 +27,12 @@ impl Delivery {
         } else {
             end_search(session, sees_all);
         }
-        // No pass begins before this returns, so the search may count as ended already.
+        // It is safe to have marked the search as ended above, because no delivery pass begins before this function
+        // returns.
         self.nodes.find_holders(session).await;
     }
 
-    /// Sends `CaughtUp` if the pass that has just ended was the one through the backlog.
+    /// Sends `CaughtUp` if the delivery pass that has just ended was the first to read all holders.
     pub(super) async fn report_backlog(&self, session: &Session) {
         if !session.wants_answers() || !session.delivery.lock().backlog.end_pass() {
             return;
@@ -39,6 +44,7 @@ impl Delivery {
         }
     }
 
+    /// Returns the reason why part of the session's backlog may be missing, or `None` if it was delivered completely.
     fn gap(&self, session: &Session) -> Option<Reason> {
         let is_denied = |kind| session.mailbox(kind).is_some() && session.is_denied(kind);
         if is_denied(MailboxKind::Blobs) || is_denied(MailboxKind::Devices) {
@@ -52,7 +58,7 @@ impl Delivery {
 
 fn end_search(session: &Session, is_complete: bool) {
     let backlog = &mut session.delivery.lock().backlog;
-    backlog.found();
+    backlog.end_search();
     if !is_complete {
         backlog.add_gap(Reason::Unavailable);
     }

@@ -1,7 +1,7 @@
-//! Encodes the delivery of a blob: as one frame, or in parts.
+//! Encodes a blob for delivery to a client, either as one frame or, if the client supports that, split into *parts*.
 //!
-//! A client sees only whole WebSocket messages. Without parts, a line that breaks sooner than one blob takes would never
-//! get past that blob.
+//! A client receives only complete WebSocket messages. If its connection keeps breaking before a large blob has
+//! arrived, it would never get past that blob. With parts, it can resume where the last connection ended.
 
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
@@ -20,7 +20,8 @@ pub(super) fn bytes(frames: &Frames) -> usize {
     frames.iter().map(Bytes::len).sum()
 }
 
-/// Returns `None` if the delivery is too large, or the header cannot be decoded.
+/// Returns the frames that deliver a blob, or `None` if the blob is too large for this connection or its header cannot
+/// be decoded.
 pub(super) fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) -> Option<Frames> {
     let id = blob.position.id.to_string();
     let whole = |payload: RelayPayload<'_>| {
@@ -46,8 +47,9 @@ pub(super) fn encode(session: &Session, blob: &StoredBlob, kind: MailboxKind) ->
     })
 }
 
-/// Returns the parts that the client lacks, unless the blob is to be sent whole. They are queued together, so that they
-/// need the same memory for the same time as one frame.
+/// Splits a blob into parts, leaving out those that the client has from an earlier connection. Returns `None` if the
+/// blob should be sent as one frame. All parts are queued at once, so they use the memory budget just as one frame
+/// would.
 fn parts(session: &Session, blob: &StoredBlob, id: &str, sender_id: &str) -> Option<Frames> {
     if !session.who.wants_parts || blob.body.len() <= PART_BYTES {
         return None;

@@ -22,12 +22,15 @@ use crate::store::{MAX_MESSAGES, StoreError, StoredBlob};
 /// asked before it is delivered. Blobs that came since the connection began are delivered without that delay.
 const OLD: Duration = Duration::from_secs(1);
 
-/// How the delivery marks of a batch are sent.
+/// How the delivery marks of a batch are sent to other holders. A mark tells a holder that a blob has reached the
+/// client, so that the holder sends the receipt `Delivered`.
 pub(super) enum Marks {
+    /// Send the marks, and wait for the holder's reply.
     Answered,
-    /// The blobs were attached, so their holders keep receipts in order by themselves. Older releases do not.
+    /// The marks need no reply. The blobs were attached, so their holders run a release that keeps receipts in order by
+    /// itself.
     MayBeUnanswered,
-    /// The same, unless this acknowledgment comes first.
+    /// Like `MayBeUnanswered`, but first wait briefly for this acknowledgment, which makes the mark unnecessary.
     Delayed(ExpectedAck),
 }
 
@@ -46,8 +49,9 @@ impl Delivery {
         if old.is_empty() { Ok(KnownMessages::default()) } else { self.acks.look_up(to.mailbox, old).await }
     }
 
-    /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that may not be read now. They may have come
-    /// unasked, or a while ago.
+    /// Fails with [`Stop::Stale`] if the batch has blobs of a distant holder that is gone or has not confirmed all
+    /// purges. The check before a pull is not enough, because attached and prefetched blobs did not come from a recent
+    /// pull.
     pub(super) fn check_distant(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> Result<(), Stop> {
         let holders = batch.chunk_by(|(a, _), (b, _)| a == b).map(|part| part[0].0);
         let mut distant = holders.filter(|holder| to.session.delivery.lock().is_distant(*holder));
@@ -118,7 +122,8 @@ impl Delivery {
         .await;
     }
 
-    /// Has marks sent to a distant holder while the delivery goes on. Returns false if the caller has to send them.
+    /// Queues delivery marks for a distant holder, so that the delivery need not wait for the round trip. Returns false
+    /// if they cannot be queued, and the caller must send them itself.
     fn mark_in_background(self: &Arc<Self>, session: &Arc<Session>, holder: Holder, messages: &[MessageKey]) -> bool {
         let queued = session.delivery.lock().queue_marks(holder, messages);
         if queued == QueuedMarks::First {
@@ -145,13 +150,14 @@ impl Delivery {
         }
     }
 
-    /// Like [`Delivery::mark_at`], but needs no answer if all earlier marks are confirmed: the acknowledgment usually
-    /// makes one needless. Until that comes the marks count as not confirmed, so they cannot pile up at the holder.
+    /// Like [`Delivery::mark_at`], but asks for no reply if the holder has confirmed all earlier marks, because the
+    /// client's acknowledgment usually makes the reply unnecessary. Until the acknowledgment arrives, the marks count
+    /// as unconfirmed. The next call then waits for a reply, so marks cannot pile up at the holder.
     async fn mark_next(&self, session: &Session, holder: Holder, messages: &[MessageKey], needs_answer: bool) -> bool {
         let earlier = session.delivery.lock().pending_acks(holder).map(PendingAcks::take_marks).unwrap_or_default();
         if needs_answer || !earlier.is_empty() || session.delivery.lock().is_distant(holder) {
             let all = [&earlier, messages].concat();
-            // Any that do not fit are marked with their acknowledgments.
+            // Marks that do not fit into one request are dropped. Their blobs are marked when they are acknowledged.
             return self.mark_at(session, holder, &all[all.len().saturating_sub(MAX_MESSAGES)..]).await;
         }
         if let Some(pending) = session.delivery.lock().pending_acks(holder) {
@@ -202,7 +208,8 @@ impl Delivery {
         unconfirmed.is_empty()
     }
 
-    /// Skips a holder that failed. Its blobs are delivered after a retry delay, or earlier if it reports blobs itself.
+    /// Skips a holder that has failed, and retries it with exponential backoff. The backoff ends early if the holder
+    /// announces a blob.
     pub(super) fn leave_out(self: &Arc<Self>, to: Recipient<'_>, holder: Holder) {
         self.context.metrics.mailbox.failed_pulls.inc();
         let failed = {
@@ -210,13 +217,13 @@ impl Delivery {
             state.interrupted(to.kind, holder);
             state.failed(holder)
         };
-        let Some((failures, pause)) = failed else { return };
+        let Some((failures, backoff_id)) = failed else { return };
         let delay = RETRY.0.saturating_mul(1 << failures.min(10)).min(RETRY.1);
         let this = self.clone();
         let session = to.session.clone();
         self.context.until_stopped(async move {
             tokio::time::sleep(delay).await;
-            if !session.channel.outbox.is_closed() && session.delivery.lock().end_pause(holder, pause) {
+            if !session.channel.outbox.is_closed() && session.delivery.lock().end_backoff(holder, backoff_id) {
                 this.wake(&session);
             }
         });
@@ -230,7 +237,7 @@ fn is_old(id: BlobId, opened: Millis, now: Millis) -> bool {
     id.time() <= opened.plus(OLD) || !is_fresh(id, now)
 }
 
-/// Whether a blob was stored within a second of now, by the clocks of its node and of this one.
+/// Whether a blob's timestamp, which comes from its holder's clock, is within a second of this node's time.
 pub(super) fn is_fresh(id: BlobId, now: Millis) -> bool {
     now.since(id.time()) <= OLD && id.time().since(now) <= OLD
 }

@@ -1,7 +1,8 @@
-//! Keeps the blobs that are on their way to a session within the node's budget.
+//! Charges the blobs that are being delivered to a session to the node's memory budget.
 //!
-//! The size of a page is known only after it has been read. If the budget has no room for it then, the delivery drops all
-//! its pages, waits for its turn, and reads them again. It holds nothing while it waits, so deliveries cannot deadlock.
+//! The size of a page is known only after it has been read. If the budget has no room for the page, the delivery drops
+//! all its pages, queues for a permit of their total size, and then reads them again. A waiting delivery holds no
+//! memory, so deliveries cannot deadlock.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -13,23 +14,24 @@ use crate::mailbox::session::{Attached, MailboxKind, Session};
 use crate::runtime::budget::{Direction, Permit, SMALL_BYTES, step_of};
 use crate::store::{Page, StoredBlob};
 
-/// How often a waiting delivery tells its connection that it is not idle.
+/// How often a delivery that waits for memory resets its connection's idle timeout.
 const TOUCH_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The memory for the next batch of one delivery.
+/// Tracks the memory that one session's delivery needs, and has been granted, for its next batch.
 #[derive(Default)]
 pub struct Allowance(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// The weight of the pages that were read for the batch.
+    /// The bytes needed by all pages that were read for the batch, including pages for which there was no room.
     wanted: usize,
-    /// What is left of the permit for which the delivery has waited.
+    /// The unused remainder of the permit that [`Allowance::wait`] has obtained.
     granted: Option<Permit>,
 }
 
 impl Allowance {
-    /// Charges a page until its last blob is dropped. If there is no room, small blobs at its front pass all the same.
+    /// Charges a page to the budget until its last blob is dropped. If the budget has no room, the page is truncated to
+    /// the first few small blobs, which need no permit. Fails with [`Stop::NoMemory`] if that leaves nothing.
     pub(super) fn admit(&self, session: &Session, page: &mut Page) -> Result<(), Stop> {
         let bytes = session.channel.weight(page.blobs.iter().map(size).sum());
         let account = session.channel.outbox.account();
@@ -43,14 +45,15 @@ impl Allowance {
             }
             None => account.try_acquire(Direction::Outgoing, bytes),
         };
-        let Some(permit) = permit else { return keep_small(page) };
+        let Some(permit) = permit else { return truncate_to_small(page) };
         if let Some(last) = page.blobs.last_mut() {
             last.body = permit.attach(std::mem::take(&mut last.body));
         }
         Ok(())
     }
 
-    /// Begins the next batch. A small one, such as that of the session's other mailbox, does not use the turn up.
+    /// Ends the current batch, and releases the rest of the granted permit. The permit is kept after a small batch,
+    /// which may belong to the session's other mailbox and not be the one that the delivery waited for.
     pub fn end_batch(&self) {
         let mut state = self.0.lock();
         if std::mem::take(&mut state.wanted) > SMALL_BYTES {
@@ -58,12 +61,12 @@ impl Allowance {
         }
     }
 
-    /// Returns what is left, because the pass has ended.
+    /// Releases any granted memory at the end of a delivery pass.
     pub fn reset(&self) {
         *self.0.lock() = State::default();
     }
 
-    /// Waits until the pages that found no room may be read again. Returns false if the connection has closed.
+    /// Waits until the budget has room for the pages that did not fit. Returns false if the connection closes first.
     pub async fn wait(&self, session: &Session) -> bool {
         let outbox = &session.channel.outbox;
         let wanted = std::mem::take(&mut *self.0.lock()).wanted;
@@ -80,7 +83,8 @@ impl Allowance {
     }
 }
 
-/// Returns an attached blob as the session may keep it, or `None` if the budget has no room.
+/// Charges an attached blob to the session's account. Returns a clone that holds the permit, or `None` if the budget
+/// has no room.
 pub fn admit_attached(session: &Session, attached: &Attached) -> Option<Attached> {
     let bytes = step_of(session.delivery.lock().attached_bytes(), attached.blob.body.len());
     let permit = session.channel.outbox.account().try_acquire(Direction::Outgoing, session.channel.weight(bytes))?;
@@ -89,14 +93,15 @@ pub fn admit_attached(session: &Session, attached: &Attached) -> Option<Attached
     Some(attached)
 }
 
+/// Frees the session's attached blobs, and marks their holders to be read instead.
 fn drop_attached(session: &Session) {
     let mut state = session.delivery.lock();
     let (blobs, _) = state.take_attached();
     blobs.iter().for_each(|(holder, _)| state.interrupted(MailboxKind::Blobs, *holder));
 }
 
-/// Cuts a page down to what needs no permit.
-fn keep_small(page: &mut Page) -> Result<(), Stop> {
+/// Truncates a page to [`SMALL_BYTES`], for which no permit is needed. Fails if even the first blob is larger.
+fn truncate_to_small(page: &mut Page) -> Result<(), Stop> {
     let mut bytes = 0;
     page.more = true;
     page.blobs.retain(|blob| {

@@ -16,9 +16,9 @@ struct Pages {
     holder: Holder,
     blobs: VecDeque<StoredBlob>,
     more: bool,
-    /// The holders to which this one is moving its blobs.
+    /// The holders to which this holder is moving its blobs.
     targets: Holders,
-    /// The time that a move adds to the id of a blob, in milliseconds.
+    /// The milliseconds that a move adds to the timestamp in a blob's id, to convert it to the target's clock.
     shift: i64,
 }
 
@@ -27,7 +27,8 @@ impl Pages {
         Self { holder, blobs: VecDeque::new(), more: true, targets: Holders::new(), shift: 0 }
     }
 
-    /// The position that the first blob would have after its move, so that it sorts behind those that have moved.
+    /// Returns the sort key of the first blob: the position that it would have after a move. This keeps it behind the
+    /// blobs that have already moved.
     fn first(&self) -> Option<BlobPosition> {
         let position = self.blobs.front()?.position;
         Some(BlobPosition { id: position.id.shifted(self.shift), ..position })
@@ -43,7 +44,8 @@ impl Merge {
         self.holders.iter().map(|pages| pages.holder)
     }
 
-    /// Drops what was read of a holder, which may be a new one, and expects its page after the session's cursor.
+    /// Discards the buffered blobs of a holder, so that it is read again from the session's cursor. Adds the holder if
+    /// it is new.
     pub fn read_again(&mut self, holder: Holder) {
         self.holders.retain(|pages| pages.holder != holder);
         self.holders.push(Pages::new(holder));
@@ -61,12 +63,12 @@ impl Merge {
         self.holders.iter().filter(|pages| pages.more && pages.blobs.is_empty()).map(|pages| pages.holder)
     }
 
-    /// Returns the holders that have further pages, each with the blobs that are left of its last.
+    /// Returns the holders that have further pages, each with the remaining blobs of its current page.
     pub fn unfinished(&self) -> impl Iterator<Item = (Holder, &VecDeque<StoredBlob>)> {
         self.holders.iter().filter(|pages| pages.more).map(|pages| (pages.holder, &pages.blobs))
     }
 
-    /// Whether a holder has blobs left, here or in further pages.
+    /// Whether a holder has blobs left, either buffered or in further pages.
     pub fn expects(&self, holder: Holder) -> bool {
         self.holders.iter().any(|pages| pages.holder == holder && (pages.more || !pages.blobs.is_empty()))
     }
@@ -79,8 +81,8 @@ impl Merge {
         }
     }
 
-    /// Expects no more pages of a holder. Drops and returns the holders that are moving blobs to it, because their
-    /// remaining blobs must not overtake those.
+    /// Stops waiting for a holder that has failed. Also removes and returns the holders that are moving blobs to it,
+    /// because their remaining blobs must not overtake the moved ones.
     pub fn leave_out(&mut self, holder: Holder) -> Holders {
         self.add(holder, Page::default());
         self.holders.extract_if(.., |pages| pages.targets.contains(&holder)).map(|pages| pages.holder).collect()

@@ -1,7 +1,7 @@
 //! Delivery of blobs to connected recipients.
 //!
-//! A session has a delivery task only while there may be blobs for it. Its cursors record how far each *holder* (a store
-//! with blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
+//! A session has a delivery task only while there may be blobs for it. Its cursors record how far each *holder* (a
+//! store with blobs of the mailbox) was read: a blob that arrives while the session is connected is sent once, in
 //! order, and again only on the next connection, until it is acknowledged.
 
 mod attached;
@@ -232,7 +232,8 @@ impl Delivery {
         delivered
     }
 
-    /// Delivers blobs that have arrived behind the cursors of their holders. After a failure the rest is kept.
+    /// Delivers blobs that arrived at positions which the cursor of their holder had already passed. After a failure,
+    /// the remaining blobs are kept for the next pass.
     async fn deliver_arrivals(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -259,7 +260,7 @@ impl Delivery {
         position: BlobPosition,
     ) -> Result<(), Stop> {
         let Recipient { session, kind, mailbox, memory } = to;
-        if session.delivery.lock().is_paused(holder) {
+        if session.delivery.lock().is_backing_off(holder) {
             session.delivery.lock().add_out_of_order(kind, holder, position);
             return Ok(());
         }
@@ -296,7 +297,8 @@ impl Delivery {
         while to.session.may_read(to.kind).await {
             self.read_pages(to, merge, &mut ahead).await?;
             if to.kind == MailboxKind::Blobs {
-                // Blobs move oldest first, so these come before those that their former holder still has.
+                // Blobs are moved oldest first, so the moved blobs must be delivered before those that are still at the
+                // old holder.
                 let moved = to.session.delivery.lock().take_passed(to.kind);
                 self.deliver_arrivals(to, &moved).await?;
             }
@@ -326,7 +328,7 @@ impl Delivery {
         let mut traces = Vec::new();
         to.memory.end_batch();
         let known = self.known_messages(to, batch).await?;
-        // This comes second: the look-up waits for the purges of nodes whose link is new.
+        // Check purges after the look-up, because the look-up waits until newly linked nodes have sent their purges.
         self.check_purges(to, batch).await?;
         self.check_distant(to, batch)?;
         // With a single holder its cursor suffices to recognize repeats.
@@ -361,7 +363,8 @@ impl Delivery {
                 DedupResult::New => {}
             }
             if session.who.held.contains(&id) {
-                // Its acknowledgment then goes straight to its holder.
+                // The client already has this blob. Record it as sent anyway, so that its acknowledgment goes straight
+                // to its holder.
                 session.delivery.lock().record_sent(kind, id, *holder);
                 continue;
             }

@@ -1,7 +1,8 @@
-//! Reads the pages of a mailbox from its holders, and follows blobs that move from one holder to another meanwhile.
+//! Reads the pages of a mailbox from its holders, without missing blobs that an evacuation moves in the meantime.
 //!
-//! A blob is durable at its new holder before the old one deletes it. So no blob is skipped if the new holder is read
-//! after each page of the old one.
+//! A moved blob is durable at its new holder, the *target*, before the old holder deletes it. A blob that is missing
+//! from a page of the old holder is therefore at the target already. So no blob is skipped as long as the target is
+//! read again after each page of the old holder.
 
 use std::sync::Arc;
 
@@ -16,12 +17,12 @@ use crate::domain::ids::StoreId;
 use crate::mailbox::local_store::MAX_MOVES;
 use crate::mailbox::session::{Holder, Holders, Location, Pulled};
 
-/// Maximum number of times that holders are read again for one batch. Blobs may have moved on from their new holder, or
-/// back to the old one.
+/// Maximum number of rounds of rereading targets for one batch. Several may be needed, because blobs can move on from
+/// their target, or back to the old holder.
 const MAX_REREADS: usize = 3;
 
 impl Delivery {
-    /// Reads the pages that the next batch needs.
+    /// Reads the pages that `merge` needs for the next batch, and then rereads any holders to which blobs have moved.
     pub(super) async fn read_pages(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -29,7 +30,8 @@ impl Delivery {
         ahead: &mut ReadAhead<'_>,
     ) -> Result<(), Stop> {
         let mut targets = self.read_missing(to, merge, ahead).await?;
-        // Older releases and other clusters do not tell where they move blobs, but the new holder announces them.
+        // Older releases and federated clusters do not say where they move blobs. In that case the target is known from
+        // its own announcement of the blobs.
         targets.extend(to.session.delivery.lock().take_targets(to.kind));
         for _ in 0..MAX_REREADS {
             if targets.is_empty() {
@@ -44,7 +46,8 @@ impl Delivery {
         Ok(())
     }
 
-    /// Reads the missing pages. Returns the holders to which blobs have moved that these pages may lack.
+    /// Reads the next page of every holder whose page in `merge` is used up. Returns the targets to which these holders
+    /// have recently moved blobs.
     async fn read_missing(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -57,7 +60,8 @@ impl Delivery {
         let mut all_targets = SmallVec::new();
         for (holder, page) in missing.into_iter().zip(pages) {
             let Some((Pulled { page, moved_to, .. }, room)) = page? else {
-                // The retry of the holder that has failed reads these again.
+                // Holders that are moving blobs to the failed one are skipped too. They are read again when it is
+                // retried.
                 let waiting = merge.leave_out(holder);
                 waiting.into_iter().for_each(|source| to.session.delivery.lock().interrupted(to.kind, source));
                 continue;
@@ -72,7 +76,8 @@ impl Delivery {
         Ok(all_targets)
     }
 
-    /// Returns the holder to which `source` has moved blobs; `None` if it is down, because nobody waits for that.
+    /// Registers the store to which `source` has moved blobs as a holder of the session, and returns it. Returns `None`
+    /// if that store has no live node, because deliveries do not wait for a store that is down.
     fn target(&self, to: Recipient<'_>, source: Holder, moved: &MailMove) -> Option<Holder> {
         let store: StoreId = moved.store.parse().ok()?;
         let source = to.session.delivery.lock().location(source);
@@ -84,7 +89,8 @@ impl Delivery {
         Some(to.session.delivery.lock().add_target(location.as_ref(), to.kind))
     }
 
-    /// Reads the next page after the session's cursor from a holder; `None` if it did not answer.
+    /// Reads a holder's next page after the session's cursor. Returns `None` if the holder does not answer or is in
+    /// backoff.
     async fn read_page(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -93,7 +99,7 @@ impl Delivery {
     ) -> Result<Option<Fetched>, Stop> {
         let Recipient { session, kind, mailbox, memory } = to;
         let after = session.delivery.lock().cursor(kind, holder);
-        if session.delivery.lock().is_paused(holder) {
+        if session.delivery.lock().is_backing_off(holder) {
             // The holder failed since the last page, and waits for its retry.
             session.delivery.lock().interrupted(kind, holder);
             return Ok(None);

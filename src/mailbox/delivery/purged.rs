@@ -1,7 +1,8 @@
-//! Keeps blobs of other stores from being delivered if this node knows a purge that their holder has missed.
+//! Prevents the delivery of purged blobs from a holder that has missed the purge, for example because it was down.
 //!
-//! Only the holder can tell whether a blob came before a purge, because its clock has dated the blob. So this node never
-//! hides one. If a blob may be older than the purge, it sends the holder that purge, and reads the pages again.
+//! A blob's timestamp comes from its holder's clock, so only the holder can tell for certain whether the blob predates
+//! a purge. This node therefore never filters blobs itself. If a blob may predate a purge that this node knows, the
+//! node sends the purge to the holder, and then reads the pages again.
 
 use std::sync::Arc;
 
@@ -15,7 +16,8 @@ use crate::mailbox::session::{Holder, Holders, MailboxKind};
 use crate::store::{StoreError, StoredBlob};
 
 impl Delivery {
-    /// Fails with [`Stop::Stale`] if the batch may have purged blobs. Usually this reads one record and sends nothing.
+    /// Checks a batch against the mailbox's recorded purges. If a holder may have missed one, sends it the purge and
+    /// fails with [`Stop::Stale`]. Usually this costs one read of a record and no request.
     pub(super) async fn check_purges(
         self: &Arc<Self>,
         to: Recipient<'_>,
@@ -26,7 +28,7 @@ impl Delivery {
         }
         let found = match self.context.cluster.unless_stalled(self.missed_purge(to, batch)).await {
             Ok(found) => found,
-            Err(stalled) => return self.check_dates(to, batch, stalled.last_answer),
+            Err(stalled) => return self.check_while_stalled(to, batch, stalled.last_answer),
         };
         let purge = match found {
             Ok(Some(purge)) => purge,
@@ -38,24 +40,26 @@ impl Delivery {
             }
             Err(error) => return Err(error.into()),
         };
-        join_all(suspects(to, batch, &purge).into_iter().map(|holder| self.send_purge(to, holder, &purge))).await;
+        join_all(unpurged_holders(to, batch, &purge).into_iter().map(|holder| self.send_purge(to, holder, &purge)))
+            .await;
         Err(Stop::Stale)
     }
 
-    /// Stands in for the records while this node's database does not answer. The node can have known of no purge after
-    /// the last answer, so later blobs pass, and the holders of earlier ones wait.
-    fn check_dates(
+    /// Checks a batch while this node's database is stalled and the purge records cannot be read. It assumes the worst
+    /// case, a purge at the time of the database's last answer. Newer blobs are delivered, and the holders of older
+    /// blobs are retried later.
+    fn check_while_stalled(
         self: &Arc<Self>,
         to: Recipient<'_>,
         batch: &[(Holder, StoredBlob)],
         last_answer: Millis,
     ) -> Result<(), Stop> {
-        let waiting = suspects(to, batch, &MailPurge { until_ms: last_answer.0, ..MailPurge::default() });
+        let waiting = unpurged_holders(to, batch, &MailPurge { until_ms: last_answer.0, ..MailPurge::default() });
         waiting.iter().for_each(|holder| self.leave_out(to, *holder));
         if waiting.is_empty() { Ok(()) } else { Err(Stop::Stale) }
     }
 
-    /// Returns the latest purge that may still have to delete a blob of the batch.
+    /// Returns the latest purge that may apply to a blob in the batch, and that the blob's holder has not confirmed.
     pub(super) async fn missed_purge(
         &self,
         to: Recipient<'_>,
@@ -65,9 +69,11 @@ impl Delivery {
             MailboxKind::Blobs => Subject::Mailbox(to.mailbox),
             MailboxKind::Devices => Subject::Devices(&to.session.who.client_id),
         };
-        self.purges.latest(subject, |purge| !suspects(to, batch, purge).is_empty()).await
+        self.purges.latest(subject, |purge| !unpurged_holders(to, batch, purge).is_empty()).await
     }
 
+    /// Sends a purge to a holder and records its confirmation. A holder that does not confirm is retried after a
+    /// backoff.
     async fn send_purge(self: &Arc<Self>, to: Recipient<'_>, holder: Holder, purge: &MailPurge) {
         let is_applied = match self.nodes.holder(to.session, holder) {
             Some((remote, store)) => self.purges.send(&remote, Some(&store), purge).await.is_ok(),
@@ -80,8 +86,8 @@ impl Delivery {
     }
 }
 
-/// Returns the holders of those blobs in a batch that the purge may still have to delete.
-fn suspects(to: Recipient<'_>, batch: &[(Holder, StoredBlob)], purge: &MailPurge) -> Holders {
+/// Returns the holders that have not confirmed a purge, and have a blob in the batch that may predate it.
+fn unpurged_holders(to: Recipient<'_>, batch: &[(Holder, StoredBlob)], purge: &MailPurge) -> Holders {
     let state = to.session.delivery.lock();
     let mut holders = Holders::new();
     for (holder, blob) in batch {

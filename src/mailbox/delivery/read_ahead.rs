@@ -1,8 +1,12 @@
-//! Reads the backlog of distant holders in large pages, and fetches the next while the client takes the last.
+//! Prefetches the backlog from *distant* holders, those in federated clusters, to hide the long round trip.
 //!
-//! A page is as large as the line carries, and the client takes, in [`PAGE_TIME`]. Its memory comes from the budget of the
-//! node. Nobody waits for such a page: pages shrink as it runs out, down to those that are read within a cluster, and
-//! slow clients then lose what was read ahead for them.
+//! Pages from these holders are larger than usual, and the next page is requested while the client is still receiving
+//! the current one. A page is sized so that both the link between the clusters and the client can transfer it in
+//! [`PAGE_TIME`].
+//!
+//! Large pages are charged to the node's memory budget before they are requested, but no session ever waits for that
+//! memory. When memory is short, pages shrink, down to the size that is used within a cluster, and pages that were
+//! prefetched for slow clients are dropped.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,62 +21,65 @@ use crate::mailbox::session::{Holder, Location, Pulled, Session};
 use crate::runtime::budget::{Direction, Permit};
 use crate::store::{MAX_PAGE_BLOBS, PageLimit, StoredBlob};
 
-/// The most that one session reads ahead, from all its holders.
+/// Maximum bytes that one session prefetches from all its holders together.
 const SESSION_BYTES: usize = 32 << 20;
 
-/// A page takes at most one of this many parts of the free budget.
-const SHARES: usize = 8;
+/// A page may take at most the free memory budget divided by this number.
+const BUDGET_DIVISOR: usize = 8;
 
-/// How long a page may wait for its client while deliveries have less than a third of the budget left.
-const CROWDED_WAIT: Duration = PAGE_TIME.saturating_mul(2);
+/// How long a prefetched page is kept for a slow client while less than a third of the memory budget is free.
+const MAX_WAIT_IF_MEMORY_IS_SHORT: Duration = PAGE_TIME.saturating_mul(2);
 
-/// How long it may wait otherwise. Its blobs may expire meanwhile, or be acknowledged in another cluster.
+/// How long a prefetched page is kept otherwise. The limit exists because its blobs may expire meanwhile, or be
+/// acknowledged in another cluster.
 const MAX_WAIT: Duration = Duration::from_secs(60);
 
-/// How often these limits are checked while the client takes nothing.
+/// How often the two limits above are checked while a batch is being sent.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A part of the budget; `None` for a page of the usual size, which is charged once it has been read.
-type Room = Option<Permit>;
+/// The memory that is reserved for a large page. It is `None` for a page of the usual size, which is charged only after
+/// it has been read.
+type PagePermit = Option<Permit>;
 
-/// A page, and the part of the budget that it uses.
-pub type Fetched = (Pulled, Room);
+/// A page and the memory that is reserved for it.
+pub type Fetched = (Pulled, PagePermit);
 
 /// Where the next page of another holder comes from.
 pub enum Source {
-    /// It has come with the list of holders.
+    /// The page has already arrived, along with the federated cluster's list of holders.
     Arrived(Pulled),
-    /// A task is fetching it, and ends if this is dropped.
+    /// A background task is prefetching the page. Dropping the receiver cancels the task.
     Requested(oneshot::Receiver<Result<Fetched, Unreadable>>),
-    /// It has to be pulled.
-    Holder(Room),
+    /// The page has not been requested yet. The permit, if any, determines its size.
+    Holder(PagePermit),
 }
 
-/// The pages that one pass through a mailbox has read ahead.
+/// The prefetching state of one delivery pass through a mailbox.
 pub struct ReadAhead<'a> {
     delivery: &'a Delivery,
     to: Recipient<'a>,
-    held: BTreeMap<Holder, Held>,
-    /// The bytes that the client has taken lately, and the time that it has needed for them.
-    taken: (usize, Duration),
-    /// Nothing is read ahead until then, because it would probably be dropped.
-    paused_until: Option<Instant>,
+    held: BTreeMap<Holder, HolderPages>,
+    /// A recent sample of the client's throughput: the bytes sent to it, and the time that they took.
+    client_speed: (usize, Duration),
+    /// Prefetching is suspended until this time, because the pages would probably be dropped unused.
+    suspended_until: Option<Instant>,
 }
 
-/// The pages of one holder.
+/// The current and the prefetched page of one holder.
 #[derive(Default)]
-struct Held {
-    /// The room of the page that is in the merge.
-    room: Room,
-    /// The page after this position.
+struct HolderPages {
+    /// The permit for the current page, whose blobs are in the [`Merge`].
+    room: PagePermit,
+    /// The prefetched page, and the position after which it begins.
     next: Option<(BlobPosition, Source)>,
-    /// The room that was taken for that page.
+    /// The bytes that were reserved for the prefetched page.
     next_bytes: usize,
-    /// How long the pages have waited for the client.
+    /// How long these pages have been waiting for the client.
     waited: Duration,
 }
 
 impl Source {
+    /// Returns the holder's page that begins after `after`, and waits for it or requests it if necessary.
     pub async fn fetch(
         self,
         nodes: &Nodes,
@@ -98,10 +105,10 @@ impl Source {
 
 impl<'a> ReadAhead<'a> {
     pub fn new(delivery: &'a Delivery, to: Recipient<'a>) -> Self {
-        Self { delivery, to, held: BTreeMap::new(), taken: (0, Duration::ZERO), paused_until: None }
+        Self { delivery, to, held: BTreeMap::new(), client_speed: (0, Duration::ZERO), suspended_until: None }
     }
 
-    /// Returns the source of the page after a holder's cursor. The page before it is used up.
+    /// Returns where to get the page after a holder's cursor, and releases the memory of the holder's previous page.
     pub fn source(&mut self, merge: &Merge, holder: Holder) -> Source {
         let Recipient { session, kind, mailbox, .. } = self.to;
         let first = session.delivery.lock().take_first_page(kind, holder);
@@ -113,24 +120,26 @@ impl<'a> ReadAhead<'a> {
         next.map_or_else(|| Source::Holder(self.reserve(merge, holder)), |(_, source)| source)
     }
 
-    /// Keeps the room of a page that has gone into the merge.
-    pub fn hold(&mut self, holder: Holder, room: Room) {
+    /// Keeps the permit of a page for as long as its blobs are in the merge.
+    pub fn hold(&mut self, holder: Holder, room: PagePermit) {
         if room.is_some() {
-            self.held.insert(holder, Held { room, ..Held::default() });
+            self.held.insert(holder, HolderPages { room, ..HolderPages::default() });
         }
     }
 
-    /// Drops the pages of a holder, which may lack blobs that have moved there. More such blobs are likely to follow.
+    /// Drops the prefetched pages of a holder to which blobs have moved, because the pages may lack those blobs. Also
+    /// suspends prefetching briefly, since more blobs are likely to follow.
     pub fn blobs_moved_to(&mut self, holder: Holder) {
         let mut state = self.to.session.delivery.lock();
         if state.is_distant(holder) {
             state.take_first_page(self.to.kind, holder);
             self.held.remove(&holder);
-            self.paused_until = self.paused_until.max(Some(Instant::now() + PAGE_TIME));
+            self.suspended_until = self.suspended_until.max(Some(Instant::now() + PAGE_TIME));
         }
     }
 
-    /// Waits while a batch is sent, measures the client's pace, and drops the pages that it keeps waiting for too long.
+    /// Awaits `sending`, which sends a batch to the client. Meanwhile this measures the client's throughput, and drops
+    /// prefetched pages that have waited for too long.
     pub async fn watch<T>(
         &mut self,
         merge: &mut Merge,
@@ -149,29 +158,36 @@ impl<'a> ReadAhead<'a> {
                 break sent;
             }
         };
-        // Earlier batches count less and less: the first ones have only filled the buffers of the socket.
-        let (bytes, time) = if self.taken.1 > PAGE_TIME { (self.taken.0 / 2, self.taken.1 / 2) } else { self.taken };
-        self.taken = (bytes + batch_bytes, time + begun.elapsed());
+        // Decay the earlier measurements. The first batches only fill the socket's buffers, which makes the client look
+        // faster than it is.
+        let (bytes, time) = if self.client_speed.1 > PAGE_TIME {
+            (self.client_speed.0 / 2, self.client_speed.1 / 2)
+        } else {
+            self.client_speed
+        };
+        self.client_speed = (bytes + batch_bytes, time + begun.elapsed());
         sent
     }
 
+    /// Adds `waited` to the age of all pages, and drops those that exceed the limit. Their holders are read again
+    /// later.
     fn expire(&mut self, merge: &mut Merge, waited: Duration) {
         let budget = &self.delivery.context.budget;
-        let is_crowded = budget.spare(Direction::Outgoing) < budget.limit() / 3;
-        let most = if is_crowded { CROWDED_WAIT } else { MAX_WAIT };
+        let is_memory_short = budget.spare(Direction::Outgoing) < budget.limit() / 3;
+        let most = if is_memory_short { MAX_WAIT_IF_MEMORY_IS_SHORT } else { MAX_WAIT };
         self.held.retain(|holder, _| merge.expects(*holder));
         self.held.retain(|holder, held| {
             held.waited += waited;
             if held.waited > most {
                 merge.read_again(*holder);
-                self.paused_until = Some(Instant::now() + MAX_WAIT);
+                self.suspended_until = Some(Instant::now() + MAX_WAIT);
                 self.delivery.context.metrics.drop_one("mailbox", "read_ahead");
             }
             held.waited <= most
         });
     }
 
-    /// Requests the next page of each distant holder whose blobs the client will have taken by the time that arrives.
+    /// Prefetches the next page of each distant holder whose current page the client will finish within [`PAGE_TIME`].
     pub fn request_next(&mut self, merge: &Merge) {
         for (holder, left) in merge.unfinished() {
             if self.held.get(&holder).is_none_or(|held| held.next.is_none())
@@ -201,25 +217,29 @@ impl<'a> ReadAhead<'a> {
         Source::Requested(page)
     }
 
-    /// Takes the room for a large page, if the holder is distant and there is any.
-    fn reserve(&self, merge: &Merge, holder: Holder) -> Room {
+    /// Chooses the size of a large page, and reserves its memory. Returns `None` if the holder is not distant,
+    /// prefetching is suspended, or only a page of the usual size is possible.
+    fn reserve(&self, merge: &Merge, holder: Holder) -> PagePermit {
         let Location::Federated(cluster, _) = self.to.session.delivery.lock().location(holder)? else { return None };
         let account = self.to.session.channel.outbox.account();
         let held = self.held.values().map(|held| held.next_bytes + held.room.as_ref().map_or(0, Permit::bytes));
         // Each holder that has more blobs may need room for two pages.
         let of_session = SESSION_BYTES.saturating_sub(held.sum()) / (2 * merge.unfinished().count().max(1));
         let of_line = self.delivery.nodes.page_sizes.of(&cluster);
-        let bytes =
-            of_line.min(self.client_bytes()).min(of_session).min(account.budget().spare(Direction::Outgoing) / SHARES);
-        if bytes <= PAGE.bytes || self.paused_until.is_some_and(|until| Instant::now() < until) {
+        let bytes = of_line
+            .min(self.client_bytes())
+            .min(of_session)
+            .min(account.budget().spare(Direction::Outgoing) / BUDGET_DIVISOR);
+        if bytes <= PAGE.bytes || self.suspended_until.is_some_and(|until| Instant::now() < until) {
             return None;
         }
         account.try_acquire(Direction::Outgoing, bytes)
     }
 
-    /// Returns how many bytes the client takes in [`PAGE_TIME`]. It counts as fast until it has been measured.
+    /// Returns how many bytes the client can receive in [`PAGE_TIME`], or `usize::MAX` until its throughput has been
+    /// measured.
     fn client_bytes(&self) -> usize {
-        let (bytes, time) = self.taken;
+        let (bytes, time) = self.client_speed;
         if bytes < PAGE.bytes { usize::MAX } else { (bytes as f64 * PAGE_TIME.div_duration_f64(time)) as usize }
     }
 }

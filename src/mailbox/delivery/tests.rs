@@ -1,3 +1,5 @@
+//! Tests of how a delivery copes with a failing store, and with a session that loses access to its mailbox.
+
 use std::future::{poll_fn, ready};
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -1,16 +1,19 @@
-//! Sends a session's acknowledgments to a distant holder. Those that have to wait for their turn share a request, so a
-//! backlog takes neither many round trips nor the quota of requests that the other cluster grants.
+//! Batches a session's acknowledgments to a holder in a federated cluster.
+//!
+//! Only a limited number of requests may be in flight, and acknowledgments that have to wait share the next request. A
+//! long backlog therefore needs few round trips, and does not exhaust the other cluster's quota of requests.
 
 use super::client::ack_of;
 use super::{AckResult, Nodes, convert};
 use crate::cluster::proto::{Done, frame::Body, reply};
 use crate::mailbox::session::{AckQueue, Holder, PendingAck, QueuedAck, Session};
 
-/// Most acknowledgments in one request.
+/// Maximum number of acknowledgments in one request.
 pub const MAX_ACK_BATCH: usize = 64;
 
 impl Nodes {
-    /// Like [`Nodes::acknowledge_at`]. Whoever gets a turn sends the acknowledgments that wait behind its own too.
+    /// Implements [`Nodes::acknowledge_at`] for a distant holder. A call that gets to send a request includes the
+    /// acknowledgments queued behind its own, and passes their results to the calls that queued them.
     pub(super) async fn acknowledge_in_turn(
         &self,
         session: &Session,
@@ -29,12 +32,14 @@ impl Nodes {
         if let Ok(result) = result.await {
             return result.map(AckResult::from);
         }
-        // An older release has handled only the first of the batch.
+        // The holder runs an older release, which handles only the first acknowledgment of a batch. Send this one
+        // separately.
         let _turn = queue.turns.acquire().await;
         self.acknowledge_alone(session, holder, ack).await
     }
 
-    /// Returns the results of as many as the holder has handled, or `None` for each if it has not answered.
+    /// Sends a batch, and returns the results in order. An older release returns only the first result. If the holder
+    /// does not answer, every result is `None`.
     async fn send_acks(&self, session: &Session, holder: Holder, batch: &[QueuedAck]) -> Vec<Option<Done>> {
         let Some(mut request) = batch.first().and_then(|first| ack_of(session, first.ack)) else { return Vec::new() };
         request.further = batch[1..].iter().map(|queued| convert::message(queued.ack.message)).collect();

@@ -21,11 +21,12 @@ use crate::mailbox::span::{self, Timer};
 use crate::runtime::time;
 use crate::store::{Page, PageLimit, StoredBlob};
 
-/// A blob is attached for this many nodes at most. A look-up that returns more has usually returned unsettled ones, which
-/// would drop it.
+/// Maximum number of nodes to which a blob is sent attached. If a look-up returns more nodes, most of them are usually
+/// unsettled nodes without a session, which would only drop the blob.
 const MAX_ATTACHED_COPIES: usize = 3;
 
-/// Most bytes of blobs that wait for the look-up of their subscribers. Further blobs are announced without their body.
+/// Maximum total size of the attached blobs that are waiting for the look-up of their subscribers. Further blobs are
+/// announced without being attached.
 pub(super) const MAX_ATTACHING_BYTES: usize = 16 << 20;
 
 /// A holder cannot be read now: it is gone, has not answered, or has not confirmed all purges.
@@ -79,7 +80,8 @@ impl Nodes {
         self.attaching.clone().try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 
-    /// Returns false if the node is of an older release, or its link has too little room left for other frames.
+    /// Sends an announcement with its blob attached. Returns false if the node runs an older release, or if the blob
+    /// would leave too little room in the link's queue for other frames.
     fn send_attached(&self, to: &NodeRun, mut waiting: MailWaiting, attached: &Attached) -> bool {
         let cluster = &self.context.cluster;
         let takes_it = cluster.view.borrow().members.get(&to.node).is_some_and(|member| member.info.has_live_mail);
@@ -137,11 +139,11 @@ impl Nodes {
         Ok(pulled.page.blobs.into_iter().next())
     }
 
-    /// Like [`Nodes::holder`], for one that has confirmed all purges. Until then it may store blobs that were purged
-    /// while it was away.
+    /// Like [`Nodes::holder`], but returns `None` until the holder has confirmed all purges. Until then it may still
+    /// have blobs that were purged while it was down.
     ///
-    /// This is asked before each pull, and again before any blob of a federated cluster is sent to the client, whichever
-    /// way the blob has come.
+    /// This is checked before each pull. It is checked again before a blob from a federated cluster is sent to the
+    /// client, however that blob arrived.
     pub fn readable_holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
         self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from))
     }
@@ -173,14 +175,16 @@ impl Nodes {
         }
     }
 
-    /// Decodes a page that has just arrived, and whose request was `sent` at that time.
+    /// Decodes a page that has just arrived. `sent` is the time of its request, which bounds the offset of the holder's
+    /// clock.
     pub(super) fn decode_page(&self, page: PullPage, from: &Remote, sent: Millis) -> Pulled {
         let PullPage { blobs, more, now_ms, moved_to, orders_receipts } = page;
         let clock_lead = (now_ms > 0).then(|| ClockOffset::between(sent, Millis(now_ms), time::now()).most());
         self.context.metrics.mailbox.pulled.inc_by(blobs.len() as u64);
         let mut blobs: Vec<_> = blobs.into_iter().filter_map(convert::blob_from).collect();
         if matches!(from, Remote::Cluster(_)) {
-            // The bytes are slices of a large message, all of which one blob for a slow client would keep in memory.
+            // Copy the blobs out of the large gRPC message. Otherwise a single blob that waits for a slow client would
+            // keep the whole message in memory.
             for blob in &mut blobs {
                 (blob.header, blob.body) = (Bytes::copy_from_slice(&blob.header), Bytes::copy_from_slice(&blob.body));
             }

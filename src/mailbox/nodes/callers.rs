@@ -1,5 +1,9 @@
-//! Sends small blobs to callers before they ask, which saves a round trip between clusters: a new blob with its
-//! announcement, and the front of a mailbox with the list of its holders. A caller pulls whatever is left out.
+//! Sends small blobs to federated clusters before they ask for them, which saves a long round trip.
+//!
+//! A *caller* is a node of a federated cluster that is connected to this node, and has subscribed to mailboxes here. It
+//! gets a new blob along with the blob's announcement, and the first page of a mailbox along with the list of the
+//! mailbox's holders. These blobs are subject to [flow control](super::windows), and the caller pulls whatever is left
+//! out.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,23 +22,25 @@ use crate::mailbox::ClusterName;
 use crate::mailbox::session::MAX_ATTACHED;
 use crate::store::{MAX_MESSAGES, PageLimit};
 
-/// Most bytes of blobs in one frame: a body of 64 KiB and its metadata. More would hold up the frames behind it.
+/// Maximum bytes of blobs in one frame: enough for a body of 64 KiB and its metadata. A larger frame would delay the
+/// frames behind it.
 pub(super) const MAX_FRAME_BLOB_BYTES: usize = 65 << 10;
 
-/// Most pages in the answer to one caller.
+/// Maximum number of first pages in one reply. If more would be needed, the reply has none.
 const MAX_FIRST_PAGES: usize = 16;
 
-/// Most mailboxes that are read at a time for the blobs of their announcements.
+/// Maximum number of mailboxes that are being read at once to attach blobs to announcements.
 const MAX_READS: usize = 64;
 
-/// A store that needs longer for a page saves the caller no time.
+/// Timeout for reading a page. After this long, the caller would have been faster pulling the page itself.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The mailboxes that are being read, each with the announcements that wait for the next read.
 pub type Reads = Mutex<HashMap<(StoreId, MailboxKey), Vec<MailWaiting>>>;
 
 impl Nodes {
-    /// Notifies the callers that subscribed to a mailbox which store has blobs of it.
+    /// Tells the callers that have subscribed to a mailbox that the store `holder` has blobs for it. Attaches the new
+    /// blob if possible, reading it from the store if necessary.
     pub fn notify_callers(
         self: &Arc<Self>,
         holder: &StoreId,
@@ -46,7 +52,8 @@ impl Nodes {
             return;
         }
         let waiting = waiting();
-        // A database does not say which blob precedes a new one, so its blobs do not come attached.
+        // PostgreSQL does not report which blob precedes a new one, so its announcements have no blob attached. Reading
+        // the blob here is still faster than a pull from the other cluster.
         let is_worth_a_read = waiting.attached.is_none()
             && !waiting.late
             && waiting.place.as_ref().is_some_and(|place| place.rank == 0)
@@ -65,12 +72,13 @@ impl Nodes {
         }
     }
 
-    /// Decides whether blobs of this size go to a caller on its link, and counts them if so.
+    /// Returns whether blobs of this total size may be sent on a caller's link now. If so, charges them to the caller's
+    /// flow control window.
     fn admit_to_link(&self, caller: Caller, bytes: usize) -> bool {
         bytes <= MAX_FRAME_BLOB_BYTES && self.windows.take(caller, bytes)
     }
 
-    /// Has an announcement sent once its blob is read. Returns false if too many wait for that.
+    /// Queues an announcement to be sent once its blob has been read. Returns false if the queue is full.
     fn queue_read(self: &Arc<Self>, holder: &StoreId, mailbox: MailboxKey, waiting: &MailWaiting) -> bool {
         let key = (holder.clone(), mailbox);
         let mut reads = self.reads.lock();
@@ -86,19 +94,21 @@ impl Nodes {
         true
     }
 
-    /// One task serves a mailbox, so its announcements keep their order and share their reads.
+    /// Reads the blobs for a mailbox's queued announcements and sends them, until the queue is empty. Each mailbox has
+    /// only one such task, so its announcements stay in order and share reads.
     async fn read_and_announce(self: Arc<Self>, key: (StoreId, MailboxKey)) {
         let (holder, mailbox) = (&key.0, key.1);
         while let Some(queue) = self.take_queue(&key) {
-            let front = self.read_front(holder, mailbox, MAX_ATTACHED).await;
+            let front = self.read_first_page(holder, mailbox, MAX_ATTACHED).await;
             for mut waiting in queue {
-                waiting.attached = front.as_ref().and_then(|front| find(front, &waiting)).map(Box::new);
+                waiting.attached = front.as_ref().and_then(|front| blob_to_attach(front, &waiting)).map(Box::new);
                 self.send_to_callers(holder, mailbox, &waiting);
             }
         }
     }
 
-    /// Takes the announcements that wait for a read. If there are none, the next one starts a new task.
+    /// Takes a mailbox's queued announcements. If there are none, removes the queue, so that the next announcement
+    /// starts a new task.
     fn take_queue(&self, key: &(StoreId, MailboxKey)) -> Option<Vec<MailWaiting>> {
         let mut reads = self.reads.lock();
         let queue = reads.remove(key).filter(|queue| !queue.is_empty())?;
@@ -106,7 +116,7 @@ impl Nodes {
         Some(queue)
     }
 
-    /// Adds the first blobs of each holder to the answer for a caller.
+    /// Adds the first page of each holder and mailbox to a reply for a caller, as far as flow control allows.
     pub async fn add_first_pages(&self, caller: Caller, held: &mut MailHeld) {
         let mut wanted = Vec::<(usize, StoreId, MailboxKey)>::new();
         for (index, holder) in held.holders.iter().enumerate() {
@@ -116,9 +126,9 @@ impl Nodes {
         if (1..=MAX_FIRST_PAGES).contains(&wanted.len()) && self.windows.has_room(caller) {
             let limit = PageLimit { blobs: MAX_MESSAGES, bytes: MAX_FRAME_BLOB_BYTES / wanted.len() };
             let pages =
-                join_all(wanted.iter().map(|(_, store, mailbox)| self.read_front(store, *mailbox, limit))).await;
+                join_all(wanted.iter().map(|(_, store, mailbox)| self.read_first_page(store, *mailbox, limit))).await;
             for ((index, _, mailbox), page) in wanted.into_iter().zip(pages) {
-                let page = page.and_then(|page| trim(page, limit.bytes));
+                let page = page.and_then(|page| truncate_page(page, limit.bytes));
                 if page.as_ref().is_some_and(|page| self.admit_to_link(caller, blob_bytes(page))) {
                     held.holders[index].pages.push(MailFirstPage { mailbox: convert::mailbox(&mailbox), page });
                 }
@@ -127,14 +137,16 @@ impl Nodes {
         held.confirm = self.windows.to_confirm(caller);
     }
 
-    /// Returns `None` if the store is slow, runs an older release, or is moving blobs that a reader has to follow.
-    async fn read_front(&self, store: &StoreId, mailbox: MailboxKey, limit: PageLimit) -> Option<PullPage> {
+    /// Reads the first page of a mailbox. Returns `None` if the store fails or is slow, runs an older release, or is
+    /// being evacuated, in which case the caller must follow the moved blobs itself.
+    async fn read_first_page(&self, store: &StoreId, mailbox: MailboxKey, limit: PageLimit) -> Option<PullPage> {
         let read = self.serve_page(Some(store), convert::page_request(mailbox, None, limit));
         let page = tokio::time::timeout(READ_TIMEOUT, read).await.ok()?.ok()?;
         (page.orders_receipts && page.moved_to.is_empty()).then_some(page)
     }
 
-    /// As a caller, tells a cluster that its blobs have arrived, if it has asked for that.
+    /// The caller's side of flow control: echoes the byte count that a federated cluster has asked it to confirm. Zero
+    /// means that no confirmation was requested.
     pub fn confirm_blobs(&self, cluster: &ClusterName, confirmed: u64) {
         if confirmed > 0 {
             let confirmation = Body::MailInterest(MailInterest { confirmed, ..MailInterest::default() });
@@ -144,8 +156,8 @@ impl Nodes {
     }
 }
 
-/// Returns the blob of an announcement from the first page of its mailbox.
-fn find(front: &PullPage, waiting: &MailWaiting) -> Option<MailAttached> {
+/// Finds an announced blob in the first page of its mailbox, and returns it with the stamp of its predecessor.
+fn blob_to_attach(front: &PullPage, waiting: &MailWaiting) -> Option<MailAttached> {
     let index = front.blobs.iter().position(|blob| blob.place == waiting.place)?;
     let follows = match front.blobs[..index].last() {
         Some(previous) => convert::position_from(previous.place.as_ref()?)?.id.stamp().get(),
@@ -155,8 +167,8 @@ fn find(front: &PullPage, waiting: &MailWaiting) -> Option<MailAttached> {
     Some(MailAttached { header: blob.header.clone(), body: blob.body.clone(), follows })
 }
 
-/// Cuts a page down to `most` bytes; `None` if its first blob is larger.
-fn trim(mut page: PullPage, most: usize) -> Option<PullPage> {
+/// Truncates a page to at most `most` bytes. Returns `None` if even its first blob is larger.
+fn truncate_page(mut page: PullPage, most: usize) -> Option<PullPage> {
     let mut bytes = blob_bytes(&page);
     while bytes > most {
         bytes -= page.blobs.pop()?.encoded_len();

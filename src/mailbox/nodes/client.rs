@@ -13,10 +13,10 @@ use crate::domain::mailbox::{MailboxKey, MessageKey};
 use crate::mailbox::session::{Holder, Location, PendingAck, Receipts, Session};
 use crate::mailbox::{ClusterName, author};
 
-/// Time-out for another node of this cluster. Its blobs are delivered later.
+/// Timeout for another node of this cluster. Its blobs are delivered later.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time-out for a federated cluster.
+/// Timeout for a federated cluster.
 pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl Nodes {
@@ -25,8 +25,8 @@ impl Nodes {
         self.send_about(to, &self.context.cluster.store, body)
     }
 
-    /// Sends a frame about a store of this cluster. Only callers are told which one: to all others, a frame is about that
-    /// of its sender.
+    /// Sends a frame about a store of this cluster. Only callers are told which one: to all others, a frame is about
+    /// that of its sender.
     pub fn send_about(&self, to: &Remote, store: &StoreId, body: Body) -> Result<(), LinkRefused> {
         let federation = || self.context.federation().ok_or(LinkRefused::Gone);
         match to {

@@ -1,6 +1,8 @@
-//! Reads the clocks of other nodes and clusters, so that a time can be converted before it is sent there.
+//! Measures the offset between this node's clock and that of another node or cluster, so that a timestamp can be
+//! converted to the receiver's clock before it is sent.
 //!
-//! A frame may wait for seconds in a connection that is cut, so only a whole round trip bounds the difference.
+//! A frame can be delayed for seconds on a broken connection, so a timestamp in a single frame proves nothing. As in
+//! NTP, the offset is bounded by a round trip: the other clock was read at some time between the request and the reply.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -14,14 +16,14 @@ use crate::domain::clock::Millis;
 use crate::domain::ids::StoreId;
 use crate::runtime::time;
 
-/// A clock is read again, up to this many times in all, while the difference is less certain than [`PRECISE_MILLIS`].
-const READINGS: usize = 3;
+/// A clock is read up to this many times, until a reading's uncertainty is at most [`PRECISE_MILLIS`].
+const MAX_READINGS: usize = 3;
 const PRECISE_MILLIS: i64 = 20;
 
-/// Time for which a reading is reused, so that many purges in a row share one.
-const REUSE: Duration = Duration::from_secs(1);
+/// How long a reading is cached, so that a series of purges needs only one.
+const READING_TTL: Duration = Duration::from_secs(1);
 
-/// The least and the most by which another clock is ahead of this node's, in milliseconds.
+/// Lower and upper bounds on how far another clock is ahead of this node's clock, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClockOffset {
     least: i64,
@@ -29,7 +31,8 @@ pub struct ClockOffset {
 }
 
 impl ClockOffset {
-    /// The other clock read `theirs` at some moment between `sent` and `received`.
+    /// Computes the bounds from a round trip. The other clock showed `theirs` at some moment between `sent` and
+    /// `received`.
     pub fn between(sent: Millis, theirs: Millis, received: Millis) -> Self {
         // The order is reversed if this node's clock was set back meanwhile.
         let (first, last) = (sent.min(received), sent.max(received));
@@ -37,23 +40,23 @@ impl ClockOffset {
         Self { least: theirs.ahead_of(last).saturating_sub(1), most: theirs.ahead_of(first).saturating_add(1) }
     }
 
-    /// The difference to add to a time that must not become too late. Clocks that cannot be told apart count as equal,
-    /// so that no time changes in a cluster whose clocks are right.
+    /// Returns the offset to add to a timestamp that must not end up too late. It is zero if the clocks may be equal,
+    /// so that timestamps never change in a cluster with synchronized clocks.
     pub fn low(self) -> i64 {
         if self.may_be(0) { 0 } else { self.least }
     }
 
-    /// The same for a time that must not become too early.
+    /// Like [`ClockOffset::low`], for a timestamp that must not end up too early.
     pub fn high(self) -> i64 {
         if self.may_be(0) { 0 } else { self.most }
     }
 
-    /// The upper bound itself.
+    /// Returns the upper bound, even if the clocks may be equal.
     pub fn most(self) -> i64 {
         self.most
     }
 
-    /// Whether both may be readings of one difference.
+    /// Whether the two ranges overlap, so that both may be measurements of the same offset.
     pub fn agrees_with(self, other: Self) -> bool {
         self.least <= other.most && other.least <= self.most
     }
@@ -67,16 +70,16 @@ impl ClockOffset {
     }
 }
 
-/// The answer of another node to a question for its time.
+/// One measurement of another node's clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Reading {
     pub time: Millis,
     pub offset: ClockOffset,
     /// Whether the node runs a release that ignores the author of a purge, and repeats purges without a conversion.
-    pub is_older: bool,
+    pub is_older_release: bool,
 }
 
-/// A node or a cluster, and for a federated cluster perhaps one of its stores.
+/// Identifies a clock: a node or a federated cluster, and optionally one store within that cluster.
 type Asked = (Remote, Option<StoreId>);
 
 /// The latest reading of each clock.
@@ -84,29 +87,32 @@ type Asked = (Remote, Option<StoreId>);
 pub struct Readings(Mutex<HashMap<Asked, (Instant, Reading)>>);
 
 impl Nodes {
-    /// Reads the clock of a node or a federated cluster. `store`: the store of that cluster that is meant.
+    /// Reads the clock of a node or a federated cluster, or returns a cached reading. `store` selects one store within
+    /// a federated cluster.
     pub async fn clock(&self, of: &Remote, store: Option<&StoreId>) -> Result<Reading, AskError> {
         let asked = (of.clone(), store.cloned());
-        let recent = self.readings.0.lock().get(&asked).filter(|(at, _)| at.elapsed() < REUSE).copied();
+        let recent = self.readings.0.lock().get(&asked).filter(|(at, _)| at.elapsed() < READING_TTL).copied();
         if let Some((_, reading)) = recent {
             return Ok(reading);
         }
-        // On the wire this is a purge that has a time and names no mailbox, because nodes of all releases answer that.
+        // The request is a `MailPurge` with a time but no mailbox, because nodes of all releases answer that with their
+        // time.
         let read = || self.read_time(of, store, MailPurge { until_ms: time::now().0, ..MailPurge::default() });
         let mut best = read().await?;
-        for _ in 1..READINGS {
+        for _ in 1..MAX_READINGS {
             if best.offset.uncertainty() <= PRECISE_MILLIS {
                 break;
             }
             best = std::cmp::min_by_key(best, read().await?, |reading| reading.offset.uncertainty());
         }
         let mut readings = self.readings.0.lock();
-        readings.retain(|_, (at, _)| at.elapsed() < REUSE);
+        readings.retain(|_, (at, _)| at.elapsed() < READING_TTL);
         readings.insert(asked, (Instant::now(), best));
         Ok(best)
     }
 
-    /// Reads the time up to which a node has dated blobs. It is ahead of that node's clock if this was set back.
+    /// Asks a node for its *cutoff*, a time that is no earlier than the timestamp of any blob it has stored so far. The
+    /// cutoff is the node's current time, or later if its clock was set back.
     pub async fn cutoff(&self, of: &Remote) -> Result<Reading, AskError> {
         self.read_time(of, None, MailPurge::default()).await
     }
@@ -117,7 +123,11 @@ impl Nodes {
             return Err(AskError::Failed("it says something else".to_owned()));
         };
         let theirs = Millis(done.count);
-        Ok(Reading { time: theirs, offset: ClockOffset::between(sent, theirs, time::now()), is_older: !done.yes })
+        Ok(Reading {
+            time: theirs,
+            offset: ClockOffset::between(sent, theirs, time::now()),
+            is_older_release: !done.yes,
+        })
     }
 }
 

@@ -1,14 +1,16 @@
-//! Makes sure that a federated cluster gives a session's mailbox to no other key, before the session gets its blobs.
+//! Asks a federated cluster for its *consent* before a session receives blobs from it. A cluster consents if it does
+//! not bind the session's mailbox to another key.
 //!
-//! A handshake goes by the key bindings of this cluster alone. The other one may have a binding that is still on its
-//! way, or one that is [in conflict](crate::cluster::copies).
+//! The handshake checks only this cluster's key bindings. The other cluster may have a binding that has not been copied
+//! here yet, or one that is [in conflict](crate::cluster::copies) with ours. Its blobs would then be meant for another
+//! key.
 
 use super::Nodes;
 use crate::mailbox::session::{Holder, Location, MailboxKind, Session};
 use crate::mailbox::{ClusterName, author};
 
 impl Nodes {
-    /// Whether a session may get the blobs of a holder. Only a distant one has a say in that.
+    /// Whether a session may receive a holder's blobs. This is always true for holders in this cluster.
     pub async fn has_consent_of(&self, session: &Session, kind: MailboxKind, holder: Holder) -> bool {
         let location = session.delivery.lock().location(holder);
         match location {
@@ -17,10 +19,12 @@ impl Nodes {
         }
     }
 
-    /// Asks a cluster, unless it has consented before. A refusal is not remembered, because its binding may yet yield.
+    /// Asks a federated cluster for its consent, and caches a positive answer in the session. A refusal is not cached,
+    /// because the other cluster's binding may still be replaced by ours.
     pub(super) async fn has_consent(&self, session: &Session, kind: MailboxKind, cluster: &ClusterName) -> bool {
         let Some(reader) = session.mailbox(kind).and_then(|_| author::of(session, kind)) else { return true };
-        // Whether a client without a proof may read at all has been agreed with clusters of older releases.
+        // A cluster of an older release needs no second request for a client without a proof, because it was already
+        // asked when the session's access was decided.
         if session.who.key.is_none()
             && self.context.federation().and_then(|client| client.takes_copies(cluster)) == Some(false)
         {

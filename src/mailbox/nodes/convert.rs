@@ -76,7 +76,8 @@ pub fn attached(Attached { blob, follows }: Attached) -> MailAttached {
     MailAttached { header: blob.header, body: blob.body, follows: follows.get() }
 }
 
-/// The bytes are slices of a whole batch, which a slow recipient would keep in memory. So short blobs are copied.
+/// Decodes an attached blob. Its bytes are slices of a whole batch of frames, so a short blob is copied out, or a slow
+/// recipient would keep the whole batch in memory.
 pub fn attached_from(MailAttached { header, body, follows }: MailAttached, place: &MailPlace) -> Option<Attached> {
     const SHORT_BYTES: usize = 128 << 10;
     let body = if body.len() < SHORT_BYTES { Bytes::copy_from_slice(&body) } else { body };

@@ -1,4 +1,6 @@
-//! Finds the stores that hold blobs of a mailbox, and tells whether all stores could be asked.
+//! Finds the *holders* of a mailbox, the stores that have blobs for it, in this cluster and in federated clusters.
+//!
+//! It also tracks whether any store is unreachable, so that a client can be told that its backlog may be incomplete.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,27 +24,27 @@ use crate::runtime::time;
 const MAX_HOLDERS: usize = 256;
 
 impl Nodes {
-    /// Sets the nodes, live or not, on whose disks blobs may be.
+    /// Sets the *expected* nodes: all nodes whose disks may have blobs, whether they are live or not.
     pub fn expect(&self, nodes: BTreeSet<NodeId>) {
         *self.expected.lock() = nodes;
     }
 
-    /// Returns those of them that are not live.
+    /// Returns the expected nodes that are not live.
     pub fn absent(&self) -> Vec<NodeId> {
         let view = self.context.cluster.nodes();
         self.expected.lock().iter().filter(|node| !view.members.contains_key(*node)).cloned().collect()
     }
 
-    /// Whether all of those nodes are live, and one of each database. The index forgets a node that is not, so nobody
-    /// knows whose blobs it has.
+    /// Whether all expected nodes are live, and every shared database has a live node. The index drops the entries of a
+    /// node that is down, so while this is false, any mailbox may have blobs that cannot be found.
     pub fn sees_all_stores(&self) -> bool {
         let view = self.context.cluster.nodes();
         self.expected.lock().iter().all(|node| view.members.contains_key(node))
             && self.store.absent_databases().is_empty()
     }
 
-    /// Finds out which other stores of this cluster have blobs for a new session, so that these are delivered in one
-    /// order with those of this node's store. Nodes that do not answer in time report their blobs later.
+    /// Finds the other stores of this cluster that have blobs for a new session, so that their blobs can be merged in
+    /// order with those of this node's store. Nodes that do not answer in time announce their blobs later.
     pub async fn find_holders(self: &Arc<Self>, session: &Arc<Session>) {
         let (for_blobs, for_device) =
             tokio::join!(self.look_up_and_report(session), self.listed_for(session.device.as_slice()));
@@ -51,14 +53,15 @@ impl Nodes {
         }
     }
 
-    /// Finds out the same in all federated clusters, which send their first blobs along. Returns true if every store of
-    /// every cluster was asked.
+    /// Finds a new session's holders in all federated clusters, whose replies may include the first blobs. Returns true
+    /// if every store of every cluster was asked.
     pub async fn find_federated_holders(&self, session: &Session) -> bool {
         let may_read = session.may_read(MailboxKind::Blobs).await
             && (session.device.is_none() || session.may_read(MailboxKind::Devices).await);
         let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
         let asked = clusters.into_iter().map(|cluster| async move {
-            // The delivery needs the consent, which would cost it another round trip if it asked only then.
+            // Ask for the cluster's consent in parallel. The delivery needs it, and asking only then would cost another
+            // round trip.
             let consent = async |kind| may_read && self.has_consent(session, kind, &cluster).await;
             let (_, _, is_complete) = tokio::join!(
                 consent(MailboxKind::Blobs),
@@ -73,7 +76,8 @@ impl Nodes {
         !join_all(asked).await.contains(&false)
     }
 
-    /// Returns whether all stores of the cluster are live; `None` if even the holders among the live ones are not known.
+    /// Asks one federated cluster for a session's holders, and adds them to the session. Returns whether all of that
+    /// cluster's stores were reachable, or `None` if the request failed or its reply could not be used in full.
     async fn find_holders_in(&self, cluster: &ClusterName, session: &Session, may_read: bool) -> Option<bool> {
         let remote = Remote::Cluster(cluster.clone());
         let with_pages = may_read && self.pending.has_confirmed_purges(&remote);
@@ -101,11 +105,12 @@ impl Nodes {
         are_all.then_some(held.complete)
     }
 
-    /// Answers that question of a federated cluster.
+    /// Answers a federated cluster's request for the holders of these mailboxes in this cluster.
     pub async fn holders_in_cluster(&self, mailboxes: &[MailboxKey]) -> MailHeld {
         let saw_all = self.sees_all_stores();
         let mut stores = self.ask_other_stores(mailboxes, &self.listed_for(mailboxes).await).await;
-        // This comes second, because other nodes of this store announce their blobs only from now on.
+        // Read this node's store last. Other nodes that share it announce new blobs only once they have confirmed the
+        // subscription, which the call above waits for.
         let here = self.store.with_blobs(mailboxes).await;
         stores.push((self.context.cluster.store.clone(), convert::mailboxes(here.as_deref().unwrap_or(mailboxes))));
         let holders = stores.into_iter().filter(|(_, held)| !held.is_empty());
@@ -118,13 +123,14 @@ impl Nodes {
         }
     }
 
-    /// Returns the nodes that are listed for blobs of these mailboxes.
+    /// Returns the nodes that the index lists as having blobs for these mailboxes.
     async fn listed_for(&self, mailboxes: &[MailboxKey]) -> Vec<NodeRun> {
         let index = &self.context.cluster.index;
         join_all(mailboxes.iter().map(|mailbox| index.nodes_with(Topic::Blobs, (*mailbox).into()))).await.concat()
     }
 
-    /// Returns other stores of this cluster, each with those of the mailboxes that it may have blobs of.
+    /// Asks the stores of the `listed` nodes which of the mailboxes they have blobs for. Returns each store with its
+    /// encoded list of mailboxes.
     async fn ask_other_stores(&self, mailboxes: &[MailboxKey], listed: &[NodeRun]) -> Vec<(StoreId, Bytes)> {
         let all = convert::mailboxes(mailboxes);
         let question = Body::MailHolds(MailHolds { mailboxes: all.clone(), with_pages: false });
@@ -134,7 +140,7 @@ impl Nodes {
         let replies = self.context.cluster.ask_stores_of(listed, &question, NODE_TIMEOUT).await;
         let held = replies.into_iter().map(|(store, reply)| match reply {
             Ok(reply::Body::MailHeld(held)) => (store, held.mailboxes),
-            // The store may have blobs: reading from it will show.
+            // Without an answer, assume that the store has blobs for all the mailboxes.
             _ => (store, all.clone()),
         });
         held.collect()

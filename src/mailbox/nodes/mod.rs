@@ -2,9 +2,9 @@
 //! may connect to any node.
 //!
 //! A node with a session of a mailbox lists its subscription in the [index](crate::cluster::index), and then asks the
-//! nodes that are listed for blobs of it. A node that stores a blob lists that, and then notifies the subscribers. So no
-//! blob is missed: one of the two finds the other. Over each new link a node has all its mailboxes looked up, because a
-//! notification may be lost.
+//! nodes that are listed for blobs of it. A node that stores a blob lists that, and then notifies the subscribers. So
+//! no blob is missed: one of the two finds the other. Over each new link a node has all its mailboxes looked up,
+//! because a notification may be lost.
 //!
 //! Nodes of older releases have no index. Subscriptions are sent to each of them, and theirs are kept here.
 //!
@@ -71,11 +71,11 @@ pub struct Nodes {
     callers: Subscriptions<Caller>,
     /// Whether subscriptions of callers have ended that may still be listed in the index.
     has_void_listings: AtomicBool,
-    /// The nodes on whose disks blobs may be.
+    /// All nodes whose disks may have blobs, whether they are live or not.
     expected: Mutex<BTreeSet<NodeId>>,
     /// Permits for the bytes of attached blobs that wait for a look-up.
     attaching: Arc<Semaphore>,
-    /// How often the view has changed.
+    /// The number of view changes so far.
     views: AtomicU64,
     lookups: Lookups,
     readings: Readings,

@@ -1,7 +1,8 @@
-//! Fits the size of pages to the line to each federated cluster.
+//! Adapts the size of the pages that are pulled from each federated cluster to the measured bandwidth.
 //!
-//! The line is idle for a round trip between two pages of a mailbox, which calls for large ones. But no blob of a page is
-//! delivered before all of it has arrived, so a narrow or busy line needs small ones.
+//! The connection is idle for one round trip between two pages of a mailbox, which favours large pages. But no blob is
+//! delivered until its whole page has arrived, so a slow or busy connection needs small pages. The size is therefore
+//! chosen so that a page takes about [`PAGE_TIME`].
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -10,18 +11,19 @@ use parking_lot::Mutex;
 
 use crate::mailbox::ClusterName;
 
-/// The time that a page should take: several round trips between any two places.
+/// The target time for transferring one page. It is several times the longest round trip on Earth.
 pub const PAGE_TIME: Duration = Duration::from_secs(2);
 
-/// The size of a page within a cluster.
+/// The smallest page size, which is also the size that is used within a cluster.
 pub const MIN_PAGE_BYTES: usize = 128 << 10;
 
 /// No federated cluster sends larger pages.
 const MAX_PAGE_BYTES: usize = 8 << 20;
 
-/// The size for a line that has not been measured.
+/// The page size for a cluster whose bandwidth has not been measured yet.
 const FIRST_PAGE_BYTES: usize = MAX_PAGE_BYTES / 2;
 
+/// The current page size for each federated cluster, in bytes.
 #[derive(Debug, Default)]
 pub struct PageSizes(Mutex<HashMap<ClusterName, usize>>);
 
@@ -30,12 +32,13 @@ impl PageSizes {
         self.0.lock().get(cluster).copied().unwrap_or(FIRST_PAGE_BYTES)
     }
 
-    /// Records how long a page has taken. One that has failed has no bytes.
+    /// Updates a cluster's page size after a page of `bytes` took `time`. Pass zero bytes for a request that failed.
     pub fn record(&self, cluster: &ClusterName, bytes: usize, time: Duration) {
         let fitting = (bytes as f64 * PAGE_TIME.div_duration_f64(time)) as usize;
         let mut sizes = self.0.lock();
         let size = sizes.entry(cluster.clone()).or_insert(FIRST_PAGE_BYTES);
-        // A quick page has spent much of its time on the round trip, so it shows only what the line carries at least.
+        // A fast page has spent much of its time on the round trip, so it gives only a lower bound on the bandwidth,
+        // and must not shrink the size.
         let least = if time < PAGE_TIME { *size } else { MIN_PAGE_BYTES };
         *size = fitting.clamp(least, MAX_PAGE_BYTES);
     }

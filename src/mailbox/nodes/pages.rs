@@ -1,4 +1,7 @@
-//! Reads pages of this cluster's stores for other nodes and for federated clusters.
+//! Serves requests for pages of a mailbox, which come from other nodes and from federated clusters.
+//!
+//! A request for another store of this cluster is forwarded to a node of that store. Each page also says where an
+//! evacuation has recently moved blobs of the mailbox, so that the reader can follow them.
 
 use std::time::Duration;
 
@@ -18,13 +21,15 @@ use crate::store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreEr
 /// Maximum number of blobs that one request reads by position.
 const MAX_POSITIONS: usize = 64;
 
-/// Time-out for another node of this store to tell its moves: half of what the reader's node waits for the page.
+/// Timeout for asking another node of the same database about its moves. It is half of the reader's timeout for the
+/// whole page.
 const SIBLING_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Nodes {
-    /// Reads a page of any store of this cluster, or of this node's (`None`).
+    /// Reads a page from the given store of this cluster, or from this node's store if `store` is `None`.
     pub async fn serve_page(&self, store: Option<&StoreId>, mut request: PullRequest) -> Result<PullPage, String> {
-        // Large pages shrink when memory is short. If they waited, two nodes could be waiting for each other.
+        // When memory is short, shrink a large page instead of waiting for memory. Two nodes that both waited could
+        // deadlock.
         if request.bytes as usize > MIN_PAGE_BYTES {
             let room = (self.context.budget.spare(Direction::Outgoing) / 8).max(MIN_PAGE_BYTES);
             request.bytes = room.min(request.bytes as usize) as u32;
@@ -59,14 +64,17 @@ impl Nodes {
         })
     }
 
-    /// Returns where blobs of a mailbox have lately moved from this node's store. Call this after its page was read.
+    /// Returns the stores to which blobs of a mailbox have recently moved from this node's store. Call this after
+    /// reading the page.
     ///
-    /// Once all nodes of a database drain, any of them may be evacuating it, and only that one knows.
+    /// When all nodes of a shared database are draining, any one of them may be evacuating it, and only that node knows
+    /// the moves. So the other draining nodes are asked too.
     pub async fn moves_of(&self, mailbox: MailboxKey) -> Vec<MailMove> {
         let cluster = &self.context.cluster;
         let mut moves = self.store.moves.recent(&mailbox);
         if self.context.is_draining() && cluster.is_one_database_of_several_stores() {
-            // A request for a position that does not exist reads nothing, and is not passed on.
+            // Ask for a position that does not exist. The reply then has the node's moves but no blobs, and the node
+            // does not ask the others in turn.
             let at = vec![MailPlace::default()];
             let request = PullRequest { mailbox: convert::mailbox(&mailbox), at, ..PullRequest::default() };
             let view = cluster.nodes();

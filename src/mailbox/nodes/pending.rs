@@ -40,8 +40,8 @@ impl Pending {
         self.resync.restart(to);
     }
 
-    /// Returns the flag that is set once a remote has confirmed all purges from before its latest link. The next link has
-    /// a flag of its own.
+    /// Returns the flag that is set once a remote has confirmed all purges from before its latest link. The next link
+    /// has a flag of its own.
     pub fn purge_confirmation(&self, to: &Remote) -> Arc<AtomicBool> {
         self.purge_confirmations.lock().get(to).cloned().unwrap_or_default()
     }

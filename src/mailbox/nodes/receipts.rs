@@ -1,7 +1,8 @@
 //! Tells the senders of blobs what became of them, on whichever node they are connected.
 //!
-//! Usually a sender is connected only to the node that stores its blobs. That node then needs no look-up for a receipt:
-//! it has looked for other subscribers when the session began, and each later one has found it and reported itself.
+//! Usually a sender is connected only to the node that stores its blobs, and that node can then send receipts without a
+//! look-up in the index. The node looks for the sender's other sessions once, when the session begins. Any node that
+//! opens a session later finds this node in the index, and reports the new session to it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -35,7 +36,8 @@ impl Nodes {
         }
     }
 
-    /// Like [`Nodes::tell_subscribers`], without a look-up if a session here knows that there are none.
+    /// Like [`Nodes::tell_subscribers`], but skips the look-up if a local session knows that no other node has a
+    /// session of the mailbox.
     fn tell_other_sessions(
         self: &Arc<Self>,
         mailbox: MailboxKey,
@@ -43,7 +45,7 @@ impl Nodes {
     ) {
         let session = self.sessions.of(&mailbox).into_iter().next().filter(|_| self.all_report_sessions());
         let Some(session) = session else { return self.tell_subscribers(mailbox, tell) };
-        if session.elsewhere.is_nobody(self.views.load(Ordering::SeqCst)) {
+        if session.elsewhere.is_known_empty(self.views.load(Ordering::SeqCst)) {
             return tell(self, Vec::new());
         }
         let record = self.begin_look_up(&session);
@@ -53,8 +55,8 @@ impl Nodes {
         });
     }
 
-    /// Returns the nodes that are listed for blobs of a new session. The same look-up finds the other subscribers of
-    /// its mailbox, to which the session is reported.
+    /// Returns the nodes that the index lists as having blobs for a new session. The same look-up finds the other nodes
+    /// with sessions of the mailbox, and the new session is reported to them.
     pub(super) async fn look_up_and_report(self: &Arc<Self>, session: &Arc<Session>) -> Vec<NodeRun> {
         let (this, mailbox) = (self.clone(), session.blobs);
         let record = self.begin_look_up(session);
@@ -66,19 +68,21 @@ impl Nodes {
         self.context.cluster.index.nodes_with_and_tell(topics, mailbox.into(), report).await
     }
 
-    /// Returns the function that records the result of a look-up of subscribers which begins now.
+    /// Call this just before looking up the other nodes with sessions of a mailbox. Returns a callback that caches the
+    /// result in the session if there are none.
     fn begin_look_up(&self, session: &Session) -> impl FnOnce(&[NodeRun]) + use<> {
         // The function runs under the lock of the index. It must not own the session, whose drop may take that lock.
         let elsewhere = session.elsewhere.clone();
         let version = elsewhere.version(self.views.load(Ordering::SeqCst));
         move |runs| {
             if runs.is_empty() {
-                elsewhere.found_nobody(version);
+                elsewhere.found_none(version);
             }
         }
     }
 
-    /// Tells other subscribers of a mailbox that this node is one too. A lost report is repeated by the next resync.
+    /// Tells other nodes with sessions of a mailbox that this node has one too. If the report is lost, the next resync
+    /// repeats it.
     pub(super) fn report_session(&self, to: Vec<NodeRun>, mailbox: &MailboxKey) {
         if self.all_report_sessions() {
             let report = MailInterest { once: true, asks: true, ..MailInterest::default() };
@@ -86,7 +90,8 @@ impl Nodes {
         }
     }
 
-    /// Beside a node of an older release, which reports no sessions, every receipt takes a look-up.
+    /// Whether all other nodes report their new sessions. Older releases do not, so while one is in the cluster, every
+    /// receipt needs a look-up.
     fn all_report_sessions(&self) -> bool {
         self.context.cluster.view.borrow().others().all(|member| member.info.has_live_mail)
     }

@@ -33,10 +33,11 @@ impl Nodes {
         self.announce_to_federation(mailbox, interest);
     }
 
-    /// Has a federated cluster report its blobs of a mailbox, because a new session's question for them has failed.
+    /// Asks a federated cluster to announce its blobs for a mailbox. This is the fallback when a new session's request
+    /// for the holders there has failed.
     pub(super) fn request_report(&self, cluster: &ClusterName, mailbox: &MailboxKey) {
         let to = Remote::Cluster(cluster.clone());
-        // Without a link, the resync of the next one does this.
+        // If the link is down, the resync after it reconnects has the same effect.
         if self.is_live(&to) {
             self.sessions.locked(mailbox, |has_sessions| {
                 self.announce_to(has_sessions.then_some(to).into_iter(), mailbox, MailInterest::default());
@@ -103,8 +104,8 @@ impl Nodes {
         }
     }
 
-    /// Waits until the unsettled nodes with shared stores have all frames that were sent so far. A blob that one of them
-    /// stores is then announced, or found by the next read. A node with a store for itself needs no such wait: the
+    /// Waits until the unsettled nodes with shared stores have all frames that were sent so far. A blob that one of
+    /// them stores is then announced, or found by the next read. A node with a store for itself needs no such wait: the
     /// question for its blobs follows the subscription on the same link.
     pub(super) async fn confirm_subscriptions(&self) {
         let view = self.context.cluster.nodes();

@@ -1,7 +1,8 @@
-//! Flow control for the blobs that travel on the link to a caller.
+//! Flow control for the blobs that are sent unrequested on the link to a *caller*, a node of a federated cluster.
 //!
-//! Replies and receipts wait behind these blobs, and most of that queue is in the network, where no node sees it. So the
-//! caller confirms what has arrived, and has to pull its blobs while too much is unconfirmed.
+//! Replies and receipts queue behind these blobs, and most of that queue is in network buffers where neither node can
+//! see it. So the caller confirms the bytes that it has received. While the *window* of unconfirmed bytes is full,
+//! announcements carry no blobs, and the caller pulls them over a separate connection.
 
 use std::collections::HashMap;
 
@@ -9,17 +10,17 @@ use parking_lot::Mutex;
 
 use crate::cluster::federation_api::Caller;
 
-/// Most bytes that a caller has not confirmed. A line of 10 Mbit/s needs 0.4 seconds for them.
+/// The window is full at this many unconfirmed bytes. They take 0.4 seconds at 10 Mbit/s.
 const WINDOW_BYTES: u64 = 512 << 10;
 
-/// With fewer unconfirmed bytes than this, a confirmation is not worth its frame.
+/// A confirmation is requested only once this many bytes are unconfirmed, to save frames.
 const CONFIRM_BYTES: u64 = WINDOW_BYTES / 4;
 
-/// The windows of the callers that take blobs on their link.
+/// The window of each caller that accepts blobs on its link.
 #[derive(Debug, Default)]
 pub struct Windows(Mutex<HashMap<Caller, Window>>);
 
-/// Both numbers count bytes since the link began, so each confirmation makes up for lost ones.
+/// Both counts are cumulative since the link was opened, so a later confirmation makes up for a lost one.
 #[derive(Debug, Default)]
 struct Window {
     sent: u64,
@@ -39,7 +40,8 @@ impl Windows {
         self.0.lock().get(&caller).is_some_and(Window::has_room)
     }
 
-    /// Counts bytes that are about to be sent, unless the window is full.
+    /// Charges bytes that are about to be sent to a caller's window. Returns false if the window is full or was never
+    /// opened.
     #[must_use]
     pub fn take(&self, caller: Caller, bytes: usize) -> bool {
         let mut windows = self.0.lock();
@@ -48,7 +50,7 @@ impl Windows {
         true
     }
 
-    /// Returns the number that the next frame asks the caller to confirm, or zero.
+    /// Returns the byte count that the next frame should ask the caller to confirm, or zero if no confirmation is due.
     pub fn to_confirm(&self, caller: Caller) -> u64 {
         let windows = self.0.lock();
         let due = windows.get(&caller).filter(|window| window.sent - window.confirmed >= CONFIRM_BYTES);

@@ -1,5 +1,8 @@
-//! Erases a user. An erasure travels as a purge, so it reaches every store of every region, and those that are away
-//! get it when they are back. Each store then removes its own copies of the user's records.
+//! Erases all data that the relay holds about a user, at an operator's request.
+//!
+//! An erasure is a purge with the flag `erases`. Like any purge, it reaches every store of every federated cluster, and
+//! a store that is down gets it on its return. Besides deleting the blobs, each store then removes its own copies of
+//! the user's records, such as push subscriptions, devices, recovery proofs and profiles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use crate::domain::principal::{Kind, Principal};
 use crate::mailbox::proof;
 use crate::store::StoreError;
 
-/// How many purges, or removals of records, run at once.
+/// The number of purges, or of record writes, that run concurrently.
 const PARALLEL: usize = 16;
 
 /// The result of an erasure.
@@ -28,12 +31,13 @@ pub struct Erased {
     pub names: u64,
     /// The number of deleted blobs and messages between devices.
     pub blobs: u64,
-    /// The live nodes, and the federated clusters, that have not confirmed it.
+    /// The live nodes and the federated clusters that have not confirmed the erasure.
     pub unconfirmed: BTreeSet<String>,
 }
 
 impl Purges {
-    /// Erases what is held under a name. If that is a public `key`, this includes the names that are bound to it.
+    /// Erases the data under a name. If the name is a public key, pass it as `key` too, which also erases the data
+    /// under all other names that are bound to that key.
     pub async fn erase(self: &Arc<Self>, name: &str, key: Option<[u8; 32]>) -> Result<Erased, PurgeError> {
         let is_own =
             |principal: &Principal, bound: &[u8]| name_of(principal) == name || key.is_some_and(|key| key == bound);
@@ -42,7 +46,8 @@ impl Purges {
         let mut subjects = vec![Subject::Mailbox(MailboxKey::blobs(name)), Subject::Devices(name)];
         for principal in bound.iter().filter(|principal| name_of(principal) != name) {
             let other = name_of(principal);
-            // Anybody can take the id of another user as a token or as the name of a vault, before or after that user.
+            // Skip a name that is another user's client id. Anybody can claim such an id as a routing token or vault
+            // id, and erasing the claimant must not erase that other user.
             if claims.key_here(&Principal::mailbox_client(other)).await?.is_none() {
                 subjects.push(if principal.kind == Kind::Mailbox {
                     Subject::Mailbox(MailboxKey::blobs(other))
@@ -57,7 +62,9 @@ impl Purges {
             .extend(self.nodes.other_stores().into_iter().map(|(_, run)| (run.node.to_string(), Remote::Node(run))));
         let mut erased = Erased { names: bound.len() as u64, ..Erased::default() };
         for some in subjects.chunks(PARALLEL) {
-            for confirmed in try_join_all(some.iter().map(|subject| self.purge_as(*subject, None, true))).await? {
+            for confirmed in
+                try_join_all(some.iter().map(|subject| self.purge_everywhere(*subject, None, true))).await?
+            {
                 erased.blobs += confirmed.deleted;
                 let missing = expected.iter().filter(|(_, remote)| !confirmed.remotes.contains(remote));
                 erased.unconfirmed.extend(missing.map(|(name, _)| name.clone()));
@@ -66,12 +73,13 @@ impl Purges {
         Ok(erased)
     }
 
-    /// Removes this store's records of a mailbox or a name, unless the user has written them after `until`.
+    /// Removes this store's records for a mailbox or a client, except those that the user has written after `until`.
     pub(super) async fn erase_records(&self, subject: Subject<'_>, until: Millis) -> Result<(), StoreError> {
         let cluster = &self.context.cluster;
         let records = &cluster.records;
         let mut blanks = Vec::new();
-        // A newer version without contents keeps another store's copy from coming back.
+        // Overwrite each record with a newer, empty version. If the record were deleted, replication would restore it
+        // from another store.
         let mut blank = |record: Option<SharedRecord>, value: Bytes| {
             let old = record.filter(|record| record.value != value && Epoch(record.version).time() <= until);
             blanks.extend(old.map(|record| SharedRecord {

@@ -1,14 +1,18 @@
-//! Purges mailboxes in all stores: at once in those with a live node, and in the others when they are back.
+//! Purges a mailbox in every store: at once in stores with a live node, and in the others when they return.
 //!
-//! A purge deletes the blobs that were stored until its time. Each store has that time by its own clock, which has also
-//! dated its blobs, so times of two clocks are never compared.
+//! A purge deletes the blobs that were stored up to a certain time. Clocks differ, so the sender converts that time to
+//! each receiver's clock, which is also the clock that timestamped the receiver's blobs. Each store keeps a record of
+//! the purge, and resends its records over every new link, which is how a store that was down catches up.
+//!
+//! A purge's *epoch* is a number that identifies it. A purge is *void* at a store where its [author] would have no
+//! access.
 //!
 //! | file | content |
 //! |---|---|
 //! | `records` | the durable records of purges |
-//! | `erase` | purges that remove the records of a user too |
-//! | `send` | sends and repeats purges to other nodes and clusters |
-//! | `steps` | corrects times after the clock of this node was set |
+//! | `erase` | purges that also remove a user's records |
+//! | `send` | sends new and repeated purges to other nodes and clusters |
+//! | `steps` | corrects the times of purges after this node's clock has jumped |
 
 mod erase;
 mod records;
@@ -38,22 +42,23 @@ use crate::store::{Record, Records, StoreError};
 pub use erase::Erased;
 pub use records::Subject;
 use records::{MAX_KEPT, PREFIX, PurgeRecords, covers};
-use steps::{Clocks, Steps};
+use steps::{ClockSteps, Clocks};
 
-/// Time for which a purge counts as recent: longer than its client waits for the answer.
+/// How long a purge counts as recent. This is longer than its client waits for the answer.
 const RECENT: Duration = Duration::from_secs(4);
 
 /// Maximum number of recent purges that are remembered: some 300 KiB. Beyond it, a client may be told too few deleted
 /// blobs.
 const MAX_RECENT: usize = 1 << 12;
 
-/// Maximum number of contested purges: some 400 KiB. Beyond it all are forgotten, and come again on the next link.
+/// Maximum number of purges in [`Purges::contested`], which then take about 400 KiB. When the limit is reached, all are
+/// dropped. Other nodes resend them over their next link.
 const MAX_CONTESTED: usize = 1 << 10;
 
-/// Interval at which the node looks whether its clock was set.
+/// How often the node checks whether its wall clock has jumped.
 const CLOCK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Why a purge must be repeated. Some of the blobs may be deleted.
+/// Why a purge has failed and must be retried. Some of the blobs may already have been deleted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PurgeError {
     /// The store of this node has failed.
@@ -71,7 +76,8 @@ pub enum PurgeError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Purged {
     pub deleted: u64,
-    /// Whether no other store needs the purge from there, or a record has it for those that do.
+    /// Whether the sender can rely on the purge reaching all stores behind this receiver: either they have all applied
+    /// it, or the receiver has recorded it for them.
     pub is_safe: bool,
 }
 
@@ -79,19 +85,19 @@ impl Purged {
     const NOTHING: Self = Self { deleted: 0, is_safe: true };
 }
 
-/// Purges of this node, and records of them for nodes that are down.
+/// Applies purges to this node's store, records them, and sends them to other nodes and clusters.
 pub struct Purges {
     context: Arc<Context>,
     store: Arc<LocalStore>,
     records: PurgeRecords,
     nodes: Arc<Nodes>,
-    steps: Mutex<Steps>,
+    steps: Mutex<ClockSteps>,
     /// Mailboxes that were purged here recently.
     recent: Mutex<HashMap<MailboxKey, Instant>>,
-    /// When a purge last found no room among those.
+    /// The last time that a purge could not be added to `recent`, because the map was full.
     overflowed: Mutex<Option<Instant>>,
-    /// Purges of a key whose token this store binds to another. After a partition, the binding that wins may arrive
-    /// later than its purge.
+    /// Purges that are void here because this store binds their routing token to another key. They are kept because,
+    /// after a partition, the author's binding may still arrive and win.
     contested: Mutex<HashMap<Principal, MailPurge>>,
 }
 
@@ -107,30 +113,33 @@ impl Purges {
             store: store.clone(),
             records: PurgeRecords::new(context, records),
             nodes: nodes.clone(),
-            steps: Mutex::new(Steps::new(Clocks::read())),
+            steps: Mutex::new(ClockSteps::new(Clocks::read())),
             recent: Mutex::default(),
             overflowed: Mutex::default(),
             contested: Mutex::default(),
         })
     }
 
-    /// Purges mailboxes in all stores. Returns the number of deleted blobs on the nodes that answered in time; the
-    /// others are owed the purge durably.
+    /// Purges mailboxes in all stores. Returns the number of blobs deleted by the stores that answered in time. The
+    /// purge is durably recorded for the other stores, which get it later.
     pub async fn purge(self: &Arc<Self>, subject: Subject<'_>, author: Option<MailAuthor>) -> Result<u64, PurgeError> {
         if author::is_void(&self.context, author.as_ref()).await? {
             return Ok(0);
         }
-        Ok(self.purge_as(subject, author, false).await?.deleted)
+        Ok(self.purge_everywhere(subject, author, false).await?.deleted)
     }
 
-    async fn purge_as(
+    /// Creates a purge, applies it here, and sends it to all other stores and federated clusters. With `erases`, the
+    /// purge also removes the user's records. Fails if a store has not confirmed the purge and it cannot be recorded.
+    async fn purge_everywhere(
         self: &Arc<Self>,
         subject: Subject<'_>,
         author: Option<MailAuthor>,
         erases: bool,
     ) -> Result<Confirmations, PurgeError> {
         let now = time::now();
-        // As on other nodes, blobs that come from now on stay. Their senders are told that they are stored.
+        // Fix the cutoff now, as the other nodes will. Blobs that arrive later must survive, because their senders are
+        // told `Stored`.
         let your_until_ms = self.cutoff().await?.0;
         let epoch = next_epoch(&self.records.of(subject).await?, now);
         let purge = MailPurge { until_ms: now.0, epoch, author, erases, ..subject.purge() };
@@ -139,30 +148,31 @@ impl Purges {
         if !here.is_safe {
             let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
             let is_everywhere = clusters.into_iter().all(|name| elsewhere.remotes.contains(&Remote::Cluster(name)));
-            if !is_everywhere || !self.are_all_stores(&elsewhere).await? {
+            if !is_everywhere || !self.all_stores_confirmed(&elsewhere).await? {
                 return Err(PurgeError::NotKept);
             }
         }
         Ok(Confirmations { deleted: here.deleted.saturating_add(elsewhere.deleted), ..elsewhere })
     }
 
-    /// Answers a purge that names no mailbox. It asks for the [cutoff](Self::cutoff) or, if it has a time itself, for
-    /// the clock.
+    /// Answers a `MailPurge` without a mailbox, which is a request for a time. It asks for this node's clock if it has
+    /// a time itself, and for the [cutoff](Self::cutoff) otherwise.
     pub async fn time_for(&self, query: &MailPurge) -> Result<Millis, StoreError> {
         if query.until_ms > 0 { Ok(time::now()) } else { self.cutoff().await }
     }
 
-    /// Applies and records a purge in this node's store, unless it is void here. A repeated purge deletes nothing if it,
-    /// or a later one of the same mailboxes, was applied already.
+    /// Applies a purge to this node's store and records it, unless it is void here. A repeated purge deletes nothing if
+    /// the same purge, or a later one of the same mailboxes, has already been applied.
     pub async fn apply(&self, purge: &MailPurge) -> Result<Purged, StoreError> {
         let Some(subject) = Subject::of(purge) else { return Ok(Purged::NOTHING) };
-        // No purge is from the future, though an older release with a clock that is ahead says so.
+        // Cap the time at the present. An older release sends the time unconverted, so it lies in the future if that
+        // node's clock is ahead.
         let purge = MailPurge { until_ms: purge.until_ms.min(self.observe_clock().now.0), ..purge.clone() };
         if !self.admit(&purge).await? {
             return Ok(Purged::NOTHING);
         }
         let is_covered = self.latest(subject, |known| covers(known, &purge)).await?;
-        let until = self.steps.lock().as_dated(Millis(purge.until_ms));
+        let until = self.steps.lock().undo_forward_steps(Millis(purge.until_ms));
         let mut deleted = 0;
         if is_covered.is_none() || purge.your_until_ms > 0 {
             deleted += self.delete(subject, until.max(Millis(purge.your_until_ms))).await?;
@@ -175,14 +185,15 @@ impl Purges {
         }
         let is_safe = self.records.add(subject, &purge).await?;
         if is_safe && is_covered.is_none() {
-            // A blob that was moved here before the purge was recorded, and so was not recognized as purged, is deleted
-            // now.
+            // Delete once more. A blob that was moved here between the first deletion and the record was not recognized
+            // as purged.
             deleted += self.delete(subject, until).await?;
         }
         Ok(Purged { deleted, is_safe })
     }
 
-    /// Whether a purge may be applied here. A void one is kept in memory if its key may still win the token.
+    /// Returns whether a purge may be applied here. A void purge is kept in [`Purges::contested`] if its author's key
+    /// may still win the routing token.
     async fn admit(&self, purge: &MailPurge) -> Result<bool, StoreError> {
         let is_void = || author::is_void(&self.context, purge.author.as_ref());
         if !is_void().await? {
@@ -196,11 +207,11 @@ impl Purges {
             }
             contested.insert(Principal::mailbox_token(&author.name), purge.clone());
         }
-        // The binding may have changed before the purge was kept.
+        // Check again, because the binding may have changed just before the purge was added.
         Ok(!is_void().await?)
     }
 
-    /// Applies a contested purge again, because its name has another key now.
+    /// Retries the contested purge of a name, if there is one, because the name is now bound to another key.
     pub fn owner_changed(self: &Arc<Self>, name: &Principal) {
         let Some(purge) = self.contested.lock().remove(name) else { return };
         let this = self.clone();
@@ -211,16 +222,17 @@ impl Purges {
         });
     }
 
-    /// Returns the time up to which this node has dated blobs. A purge up to it spares the blobs that come from now on.
+    /// Returns this store's *cutoff*: a time that covers the timestamps of all blobs stored so far. A purge up to the
+    /// cutoff spares the blobs that arrive later.
     async fn cutoff(&self) -> Result<Millis, StoreError> {
         let now = time::now();
-        // Blobs are dated ahead of the clock if that was set back.
+        // Timestamps never decrease, so they are ahead of the clock if the clock was set back.
         let is_ahead = self.store.blobs.last_time().await? > now;
         if is_ahead { self.store.blobs.close_time().await } else { Ok(now) }
     }
 
-    /// Applies the purges in a record of another store, whose times are by this node's clock. False if the record is of
-    /// another kind.
+    /// Applies the purges in a record that is imported from another store. Their times must already be converted to
+    /// this node's clock. Returns false if the record is not a purge record.
     pub async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
         if !key.starts_with(PREFIX) {
             return Ok(false);
@@ -244,6 +256,7 @@ impl Purges {
         Ok(deleted)
     }
 
+    /// Adds a mailbox to the recently purged ones.
     fn remember(&self, mailbox: MailboxKey) {
         let mut recent = self.recent.lock();
         let now = Instant::now();
@@ -266,8 +279,8 @@ impl Purges {
         self.is_recent(mailbox) || self.overflowed.lock().is_some_and(|since| since.elapsed() < RECENT)
     }
 
-    /// Returns the latest purge of these mailboxes that `matters` and is not void. It reads one record, and keys only
-    /// for a purge that matters.
+    /// Returns the latest recorded purge of these mailboxes that satisfies `matters` and is not void. This reads one
+    /// record, and reads key bindings only for purges that satisfy `matters`.
     pub async fn latest(
         &self,
         subject: Subject<'_>,
@@ -281,26 +294,26 @@ impl Purges {
         Ok(None)
     }
 
-    /// Returns the time up to which a mailbox was purged, as far as this node knows. `client`: the owner of the device,
-    /// for a device mailbox.
+    /// Returns the time up to which a mailbox has been purged, as far as this node knows. For a device's mailbox,
+    /// `client` is the id of the client that the device belongs to.
     pub async fn purged_until(&self, mailbox: &MailboxKey, client: Option<&str>) -> Result<Millis, StoreError> {
         let subject = client.map_or(Subject::Mailbox(*mailbox), Subject::Devices);
         Ok(Millis(self.latest(subject, |_| true).await?.map_or(0, |purge| purge.until_ms)))
     }
 
-    /// Returns the author of the last purge of a mailbox, also if that is void.
+    /// Returns the author of the latest purge of a mailbox, even if that purge is void.
     pub async fn last_author(&self, mailbox: MailboxKey) -> Result<Option<MailAuthor>, StoreError> {
         Ok(self.records.of(Subject::Mailbox(mailbox)).await?.into_iter().next().and_then(|purge| purge.author))
     }
 
-    /// Corrects the number of records, which expire.
+    /// Recounts the purge records. This is needed regularly, because records expire without updating the count.
     pub async fn count(&self) {
         if let Err(error) = self.records.count().await {
             self.context.loop_failed(SWEEP, "purges", &error);
         }
     }
 
-    /// Looks for steps of the clock, for ever.
+    /// Checks regularly whether the wall clock has jumped, until the node stops.
     pub async fn watch_clock(&self) {
         loop {
             time::next_tick(CLOCK_INTERVAL).await;
@@ -316,8 +329,8 @@ impl Purges {
     }
 }
 
-/// Returns the epoch of a new purge. It exceeds those that are known, because older releases order purges by it. The
-/// random part keeps two nodes that know the same ones from choosing the same.
+/// Returns the epoch for a new purge. It exceeds all `known` epochs, because older releases order purges by epoch. A
+/// random increment keeps two nodes that know the same purges from choosing the same epoch.
 fn next_epoch(known: &[MailPurge], now: Millis) -> u64 {
     let last = known.iter().map(|purge| purge.epoch).fold(now.0 << 16, u64::max);
     last.saturating_add(1 + u64::from(rand::random::<u16>() >> 1))

@@ -1,7 +1,9 @@
-//! The records of the purges that this node's store has applied, with their times by its own clock.
+//! Durably records the purges that this node's store has applied, so that they can be resent to stores that missed
+//! them. All recorded times are by this store's clock.
 //!
-//! A mailbox has one record with the latest purge of each [author](crate::mailbox::author), so that a purge which turns
-//! out to be void has not replaced that of the owner. The latest of all is the value as older releases read it.
+//! Each mailbox has one record, which holds the latest purge of each [author](crate::mailbox::author). Keeping only the
+//! latest purge overall would not do: a stranger's purge could replace the rightful owner's, and later turn out to be
+//! void. The record's value begins with the latest purge, which is the only one that older releases read.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -20,8 +22,8 @@ use crate::mailbox::nodes::convert;
 use crate::runtime::time;
 use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
-/// Number of records that are read, and repeated to another node or cluster, at a time: a quarter of the requests that
-/// a cluster answers at once for each caller.
+/// The number of records that are read, and resent to another node or cluster, at a time. It is a quarter of the
+/// concurrent requests that a federated cluster allows each caller.
 const PAGE: usize = 64;
 
 /// Maximum number of records: some 40 MiB. Beyond it, a purge fails unless all stores confirm it.
@@ -38,7 +40,7 @@ pub enum Subject<'a> {
 }
 
 impl<'a> Subject<'a> {
-    /// `None` if the purge names no mailbox.
+    /// Returns the mailboxes that a purge applies to, or `None` if it specifies none.
     pub fn of(purge: &'a MailPurge) -> Option<Self> {
         match purge.devices_of.as_str() {
             "" => convert::mailbox_from(&purge.mailbox).map(Self::Mailbox),
@@ -46,7 +48,7 @@ impl<'a> Subject<'a> {
         }
     }
 
-    /// A purge of these mailboxes, without a time.
+    /// Returns a purge of these mailboxes with all other fields empty.
     pub(super) fn purge(self) -> MailPurge {
         match self {
             Self::Mailbox(mailbox) => MailPurge { mailbox: convert::mailbox(&mailbox), ..MailPurge::default() },
@@ -62,7 +64,8 @@ impl<'a> Subject<'a> {
     }
 }
 
-/// The part of a record that follows its latest purge.
+/// The earlier purges in a record. They are appended to the encoded latest purge, under a field number that `MailPurge`
+/// reserves, so that older releases skip them.
 #[derive(Clone, PartialEq, Message)]
 struct Earlier {
     #[prost(message, repeated, tag = "15")]
@@ -72,6 +75,7 @@ struct Earlier {
 pub struct PurgeRecords {
     context: Arc<Context>,
     records: Arc<dyn Records>,
+    /// The approximate number of records, which [`PurgeRecords::count`] corrects.
     pub(super) kept: AtomicUsize,
 }
 
@@ -86,7 +90,8 @@ impl PurgeRecords {
         Ok(record.map(|record| decode(&record.value)).unwrap_or_default())
     }
 
-    /// Returns the purges of the next records, and moves the cursor past them; `None` after the last.
+    /// Reads the next page of records, and advances the cursor `after`. Returns the purges of each record, or `None` at
+    /// the end.
     pub async fn next_page(&self, after: &mut Option<Bytes>) -> Result<Option<Vec<Vec<MailPurge>>>, StoreError> {
         let page = self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await?;
         let Some((last, _)) = page.last() else { return Ok(None) };
@@ -94,7 +99,8 @@ impl PurgeRecords {
         Ok(Some(page.iter().map(|(_, record)| decode(&record.value)).collect()))
     }
 
-    /// Records a purge, unless a later one of its author is recorded. False if too many are kept.
+    /// Records a purge, unless the same or a later purge by its author is already recorded. Returns false if that needs
+    /// a new record and there are already [`MAX_KEPT`].
     pub async fn add(&self, subject: Subject<'_>, purge: &MailPurge) -> Result<bool, StoreError> {
         let key = subject.key();
         loop {
@@ -108,7 +114,7 @@ impl PurgeRecords {
                 return Ok(false);
             }
             purges.retain(|known| known.author != purge.author);
-            // A purge without an author is never void, so it is the last one to make room.
+            // A purge without an author is never void, so it is the last to be evicted.
             purges.sort_by_key(|known| known.author.is_some());
             purges.truncate(MAX_PURGE_AUTHORS - 1);
             purges.insert(0, MailPurge { your_until_ms: 0, pass_on: false, ..purge.clone() });
@@ -119,7 +125,7 @@ impl PurgeRecords {
         }
     }
 
-    /// Corrects the number of records, which expire.
+    /// Recounts the records. This is needed regularly, because records expire without updating the count.
     pub async fn count(&self) -> Result<(), StoreError> {
         let (mut count, mut after) = (0, None);
         while let Some(page) = self.next_page(&mut after).await? {
@@ -130,19 +136,21 @@ impl PurgeRecords {
     }
 
     fn encode(&self, mut purges: Vec<MailPurge>) -> Record {
-        // Nodes that share a store have different origins, so none could tell from it that its clock was set.
+        // Save the clock's origin, so that `decode` can detect that the clock was set back. A shared store saves none,
+        // because each of its nodes has a different origin.
         let origin = if self.context.cluster.is_store_shared() { 0 } else { Clocks::read().origin.0 };
         purges.iter_mut().for_each(|purge| purge.clock_origin_ms = origin);
         purges.sort_by_key(|purge| Reverse(purge.until_ms));
         let mut purges = purges.into_iter();
         let latest = purges.next().unwrap_or_default();
         let value = [latest.encode_to_vec(), Earlier { purges: purges.collect() }.encode_to_vec()].concat();
-        // All blobs that they would delete have expired by then.
+        // The record may expire once all blobs that its purges could delete have expired.
         Record::until(value, Millis(latest.until_ms).plus(self.context.config.ttl))
     }
 }
 
-/// Returns the purges in the value of a record, the latest first, with their times by the present clock.
+/// Decodes the purges in a record's value, the latest first. Their times are corrected if the clock has been set back
+/// since they were recorded.
 pub fn decode(value: &Bytes) -> Vec<MailPurge> {
     let earlier = Earlier::decode(value.clone()).unwrap_or_default().purges;
     let purges = MailPurge::decode(value.clone()).into_iter().chain(earlier).take(MAX_PURGE_AUTHORS);
@@ -154,8 +162,10 @@ pub fn decode(value: &Bytes) -> Vec<MailPurge> {
     purges.filter(|purge| Subject::of(purge).is_some()).map(correct).collect()
 }
 
-/// Whether a recorded purge makes another one needless. Both times are by this node's clock; epochs come from any, and
-/// so only identify a purge. A time in the future is from a clock that was wrong, and says nothing about the order.
+/// Whether the recorded purge `known` makes `other` redundant, because it is the same purge or a later one.
+///
+/// Purges are ordered by their times, which are both by this node's clock. Epochs come from any node's clock, so they
+/// only identify a purge. A recorded time in the future stems from a wrong clock, and does not count as later.
 pub fn covers(known: &MailPurge, other: &MailPurge) -> bool {
     known.epoch == other.epoch || (other.until_ms..=time::now().0).contains(&known.until_ms)
 }

@@ -1,4 +1,8 @@
-//! Sends purges to other nodes and federated clusters, each with its time converted to the receiver's clock.
+//! Sends purges to other nodes and federated clusters, and converts each purge's time to the receiver's clock.
+//!
+//! For a *new* purge, whose client is still waiting, the receiver is first asked for its *cutoff*, the time that covers
+//! all blobs it has stored so far. The purge then deletes up to the cutoff, however much the clocks differ. Once the
+//! client has its answer, newer blobs must survive. A purge that is *repeated* after that has only its converted time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,15 +28,16 @@ use crate::store::StoreError;
 /// Timeout for the answers of other nodes, after which the client gets its answer without them.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Time in which a receiver must tell up to which time it has dated blobs, and in which a federated cluster then asks
-/// its own stores. Both end before the client has its answer: blobs that are stored after that must stay.
+/// Time limit for learning a receiver's cutoff, and then for a federated cluster to learn the cutoffs of its own
+/// stores. Both must happen before the client gets its answer, or a cutoff could cover blobs that were stored after the
+/// purge.
 const CUTOFF_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Retry delays, from first to longest, for a node that did not answer.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
+/// Initial and maximum backoff for resending a purge to a receiver that did not answer.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(30));
 
-/// Number of nodes that are asked to pass on a purge which this node could not bring to all others.
-const RELAYS: usize = 2;
+/// If this node cannot reach all other nodes, it asks this many of the reachable ones to forward the purge.
+const FORWARDERS: usize = 2;
 
 /// The receivers that have confirmed a purge, and the number of blobs that they have deleted.
 #[derive(Debug, Default)]
@@ -58,11 +63,12 @@ impl Purges {
                 self.purge_at(others, &MailPurge { your_until_ms: 0, ..purge }, age).await
             }
         };
-        let is_safe = here.is_safe || self.are_all_stores(&elsewhere).await?;
+        let is_safe = here.is_safe || self.all_stores_confirmed(&elsewhere).await?;
         Ok(Purged { deleted: here.deleted + elsewhere.deleted, is_safe })
     }
 
-    /// Sends a purge whose client has waited for `age`, and returns the answers that come in time.
+    /// Sends a new purge to the given receivers, and returns the confirmations that arrive within [`PURGE_TIMEOUT`].
+    /// `age` is how long the client has already been waiting.
     pub(super) async fn purge_at(self: &Arc<Self>, to: Vec<Remote>, purge: &MailPurge, age: Duration) -> Confirmations {
         let deadline = Instant::now() + CUTOFF_TIMEOUT.saturating_sub(age);
         let asked = to.iter().map(|remote| {
@@ -78,27 +84,27 @@ impl Purges {
         let confirmations = Confirmations::of(&to, join_all(asked).await);
         let is_node = |remote: &&Remote| matches!(remote, Remote::Node(_));
         if to.iter().filter(is_node).any(|node| !confirmations.remotes.contains(node)) {
-            let relays = confirmations.remotes.iter().filter(is_node).take(RELAYS).cloned().collect();
-            self.send_in_background(relays, MailPurge { pass_on: true, ..purge.clone() });
+            let forwarders = confirmations.remotes.iter().filter(is_node).take(FORWARDERS).cloned().collect();
+            self.send_in_background(forwarders, MailPurge { pass_on: true, ..purge.clone() });
         }
         confirmations
     }
 
-    /// Sends a purge to the other stores for a node that has not reached all of them.
+    /// Forwards a purge to all other stores, on behalf of a node that could not reach them all.
     pub fn pass_on(self: &Arc<Self>, purge: MailPurge) {
         self.send_in_background(self.other_stores(), MailPurge { pass_on: false, your_until_ms: 0, ..purge });
     }
 
     fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
         let this = self.clone();
-        // One attempt is enough, because the node that has made the purge still owes it to these stores.
+        // One attempt is enough, because the node that created the purge keeps retrying these stores itself.
         self.context.until_stopped(async move {
             join_all(to.iter().map(|remote| this.send(remote, None, &purge))).await;
         });
     }
 
-    /// Sends a purge that a federated cluster has repeated. These come by the thousand, so a node that fails gets all
-    /// records anew instead of a task for each.
+    /// Forwards a purge that a federated cluster has repeated, with one attempt for each receiver. Repeated purges come
+    /// by the thousand, so a receiver that fails gets a full resync instead of one retry task for each purge.
     async fn repeat_at(&self, to: Vec<Remote>, purge: &MailPurge) -> Confirmations {
         let asked = to.iter().map(|remote| async move {
             let answer = tokio::time::timeout(PURGE_TIMEOUT, self.send(remote, None, purge)).await;
@@ -111,9 +117,10 @@ impl Purges {
         Confirmations::of(&to, join_all(asked).await)
     }
 
-    /// Sends a purge until the receiver confirms it. A receiver that is gone gets the purge when it is back.
+    /// Sends a new purge, and retries until the receiver confirms it. The receiver's cutoff is used only if it is
+    /// learnt before `deadline`. Returns `None` once the receiver is gone; it then gets the purge over its next link.
     async fn retry_at(&self, remote: &Remote, purge: &MailPurge, deadline: Instant) -> Option<Purged> {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let mut cutoff = None;
         while self.nodes.is_live(remote) {
             if cutoff.is_none() && Instant::now() < deadline {
@@ -135,8 +142,8 @@ impl Purges {
         None
     }
 
-    /// Repeats all purges that this node has applied to a node or cluster whose link is new, unless that has the same
-    /// store.
+    /// Resends all recorded purges to a node or cluster whose link is new. Does nothing for a node that shares this
+    /// node's store.
     pub async fn repeat(&self, to: &Remote) -> Result<(), LinkRefused> {
         if self.nodes.is_sibling(to) {
             return Ok(());
@@ -148,11 +155,12 @@ impl Purges {
                 Ok(None) => return Ok(()),
                 Err(error) => {
                     self.context.store_failed("purges", &error);
-                    // The rest is still owed. Only damage does not pass, and must not end all exchange with the receiver.
+                    // Return an error so that the resync is retried. Damage is the exception: it is permanent, and
+                    // endless retries would block all other exchange with the receiver.
                     return if error.is_damage() { Ok(()) } else { Err(LinkRefused::Full) };
                 }
             };
-            // The purges of the page share this reading.
+            // Read the receiver's clock once, so that the purges of this page all find the reading cached.
             confirmed(self.nodes.clock(to, None).await)?;
             let asked = page.iter().map(|purges| async move {
                 for purge in purges {
@@ -164,12 +172,13 @@ impl Purges {
         }
     }
 
-    /// Sends a purge whose client has its answer, unless it is void. `store`: the only store of a federated cluster
-    /// that gets it.
+    /// Makes one attempt to send a repeated purge, unless it is void. If `store` is given, only that store of a
+    /// federated cluster gets the purge.
     pub async fn send(&self, to: &Remote, store: Option<&StoreId>, purge: &MailPurge) -> Result<Purged, AskError> {
-        let Some((mut sent, clock)) = self.prepare(to, store, purge).await? else { return Ok(Purged::NOTHING) };
-        // An older cluster as a whole would take a purge with this field for a new one, and delete later blobs.
-        if clock.is_older && (matches!(to, Remote::Node(_)) || store.is_some()) {
+        let Some((mut sent, clock)) = self.for_receiver(to, store, purge).await? else { return Ok(Purged::NOTHING) };
+        // An older release gets the converted time in `your_until_ms`. This must not be done for a whole older cluster,
+        // which would treat the purge as new and delete later blobs too.
+        if clock.is_older_release && (matches!(to, Remote::Node(_)) || store.is_some()) {
             sent.your_until_ms = Millis(purge.until_ms).shifted(clock.offset.low()).0.min(clock.time.0);
         }
         self.ask(to, store, sent).await
@@ -179,13 +188,16 @@ impl Purges {
     pub async fn records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
         let mut values = Vec::new();
         for purge in records::decode(value) {
-            values.extend(self.prepare(to, None, &purge).await?.map(|(purge, _)| Bytes::from(purge.encode_to_vec())));
+            values.extend(
+                self.for_receiver(to, None, &purge).await?.map(|(purge, _)| Bytes::from(purge.encode_to_vec())),
+            );
         }
         Ok(values)
     }
 
-    /// Returns a purge as a receiver gets it, and that receiver's clock; `None` if the purge is void.
-    async fn prepare(
+    /// Converts a purge to a receiver's clock, and returns it with the reading of that clock. Returns `None` if the
+    /// purge is void and must not be sent.
+    async fn for_receiver(
         &self,
         to: &Remote,
         store: Option<&StoreId>,
@@ -197,7 +209,7 @@ impl Purges {
         }
         let clock = self.nodes.clock(to, store).await?;
         // An older release does not check the author, so this node does it with the keys that the receiver knows.
-        if let Some(author) = purge.author.as_ref().filter(|_| clock.is_older)
+        if let Some(author) = purge.author.as_ref().filter(|_| clock.is_older_release)
             && author::is_void_by(author, |name| self.key_at(to, name)).await?
         {
             return Ok(None);
@@ -205,6 +217,7 @@ impl Purges {
         Ok(Some((converted(purge, clock), clock)))
     }
 
+    /// Asks a node or a federated cluster for the key to which it binds a name.
     async fn key_at(&self, remote: &Remote, name: Principal) -> Result<Option<Bytes>, AskError> {
         if let Remote::Cluster(cluster) = remote {
             return Ok(self.context.cluster.federation.owners_at(cluster, &[name]).await?.pop().flatten());
@@ -226,8 +239,9 @@ impl Purges {
         self.nodes.other_stores().into_iter().map(|(_, run)| Remote::Node(run)).collect()
     }
 
-    /// Whether these are all stores of this cluster that may have blobs: the live ones, and those seen lately.
-    pub(super) async fn are_all_stores(&self, confirmations: &Confirmations) -> Result<bool, StoreError> {
+    /// Whether every other store of this cluster that may have blobs has confirmed the purge. This includes stores that
+    /// were seen recently but have no live node.
+    pub(super) async fn all_stores_confirmed(&self, confirmations: &Confirmations) -> Result<bool, StoreError> {
         let store_of = |remote: &Remote| match remote {
             Remote::Node(run) => self.nodes.store_of(&run.node),
             Remote::Cluster(_) | Remote::Caller(_) => None,
@@ -248,13 +262,14 @@ impl Confirmations {
     }
 }
 
-/// Converts the time of a purge to the receiver's clock. It errs on the early side, so it does not creep forward when it
-/// passes through several nodes.
+/// Converts a purge's time to the receiver's clock. The conversion errs on the early side, so that the time does not
+/// creep forward as the purge passes through several nodes.
 fn converted(purge: &MailPurge, clock: Reading) -> MailPurge {
     let until = Millis(purge.until_ms);
-    // An older release repeats this time to others as it is. And a time in the future shows that the clock of this node
-    // has been set back, and may be the wrong one.
-    let may_advance = !clock.is_older && until <= time::now();
+    // In two cases the time may only move backwards. An older release forwards the time to other nodes without
+    // converting it. And a time in the future means that this node's clock was set back, so this node's clock may be
+    // the wrong one.
+    let may_advance = !clock.is_older_release && until <= time::now();
     let shift = if may_advance { clock.offset.low() } else { clock.offset.low().min(0) };
     MailPurge { until_ms: until.shifted(shift).0, ..purge.clone() }
 }

@@ -1,20 +1,23 @@
-//! Notices when the wall clock of this node is set, by comparing it with the monotonic clock.
+//! Detects *steps* (jumps) of this node's wall clock by comparing it with the monotonic clock, so that a purge does not
+//! delete blobs that were stored after it.
 //!
-//! Two corrections follow from that, and both can only spare blobs. The opposite ones are not made: a machine that was
-//! suspended looks like one whose clock was set forward.
+//! After a step back, the times of recorded purges are moved back too. After a step forward, the time of a purge from
+//! before the step is converted to the old clock, which timestamped the blobs of that period. Both corrections can only
+//! make a purge delete less. The opposite corrections would be unsafe, because a machine that was suspended looks just
+//! like one whose clock was set forward.
 
 use std::collections::VecDeque;
 
 use crate::domain::clock::Millis;
 use crate::runtime::time;
 
-/// Smaller changes are not steps: the two clocks are not read at the same instant.
+/// A smaller difference does not count as a step, because the two clocks are not read at exactly the same instant.
 const MIN_STEP_MILLIS: i64 = 250;
 
 /// Maximum number of steps that are remembered.
 const MAX_STEPS: usize = 16;
 
-/// A reading of both clocks.
+/// A simultaneous reading of the wall clock and the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub struct Clocks {
     pub now: Millis,
@@ -33,26 +36,29 @@ impl Clocks {
         }
     }
 
-    /// Corrects a time that was read when the clock had another origin, if the clock was set back since. A later run
-    /// of the process has a later origin, which changes nothing.
+    /// Corrects a `time` that was recorded when the clock's origin was `origin`: if the clock has been set back since,
+    /// the time is moved back by the same amount. A restart of the process gives a later origin, and so causes no
+    /// correction.
     pub fn correct(self, time: Millis, origin: Millis) -> Millis {
         let step = self.origin.ahead_of(origin);
         if step <= -MIN_STEP_MILLIS { time.shifted(step) } else { time }
     }
 }
 
-/// The times at which the clock was found to be set forward, and by how many milliseconds.
+/// The recent forward steps of the wall clock.
 #[derive(Debug)]
-pub struct Steps {
+pub struct ClockSteps {
     origin: Millis,
+    /// When each step was detected, and its size in milliseconds, the latest first.
     forward: VecDeque<(Millis, i64)>,
 }
 
-impl Steps {
+impl ClockSteps {
     pub fn new(clocks: Clocks) -> Self {
         Self { origin: clocks.origin, forward: VecDeque::new() }
     }
 
+    /// Records a step if the wall clock has jumped forward since the last reading.
     pub fn observe(&mut self, clocks: Clocks) {
         let step = clocks.origin.ahead_of(std::mem::replace(&mut self.origin, clocks.origin));
         if step >= MIN_STEP_MILLIS {
@@ -61,8 +67,9 @@ impl Steps {
         }
     }
 
-    /// Returns the time that a blob has which was stored at `time` by the present clock.
-    pub fn as_dated(&self, time: Millis) -> Millis {
+    /// Converts a past `time` by the present clock to what the clock showed at that moment, and thus to the timestamp
+    /// of a blob that was stored then.
+    pub fn undo_forward_steps(&self, time: Millis) -> Millis {
         self.forward.iter().fold(time, |time, (at, step)| if time < *at { time.shifted(-step) } else { time })
     }
 }
@@ -77,11 +84,11 @@ mod tests {
 
     #[test]
     fn a_purge_from_before_the_clock_was_set_forward_spares_the_blobs_that_came_after_it() {
-        let mut steps = Steps::new(clocks(100_000, 0));
+        let mut steps = ClockSteps::new(clocks(100_000, 0));
         steps.observe(clocks(100_001, 4000));
-        assert_eq!(steps.as_dated(Millis(103_000)), Millis(103_000));
+        assert_eq!(steps.undo_forward_steps(Millis(103_000)), Millis(103_000));
         steps.observe(clocks(120_001, 5000));
-        assert_eq!([123_000, 126_000].map(|time| steps.as_dated(Millis(time)).0), [103_000, 126_000]);
+        assert_eq!([123_000, 126_000].map(|time| steps.undo_forward_steps(Millis(time)).0), [103_000, 126_000]);
     }
 
     #[test]

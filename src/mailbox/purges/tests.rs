@@ -1,3 +1,5 @@
+//! Tests of how a single node orders, applies and records purges.
+
 use std::sync::atomic::Ordering;
 
 use async_trait::async_trait;
@@ -27,7 +29,7 @@ impl Hooks for SlowLookup {
     }
 }
 
-/// The purges of a node whose first look-up of a record returns only once `work` has ended.
+/// Creates the [`Purges`] of a node whose first read of a record returns only after `work` has run, to simulate a race.
 fn purges(blobs: &Arc<dyn Mailboxes>, work: impl FnOnce(Arc<Purges>) -> BoxFuture<'static, ()>) -> Arc<Purges> {
     let memory = || MemoryRecords::new(1 << 20);
     let slow = Arc::new((memory(), SlowLookup::default()));
@@ -79,7 +81,7 @@ async fn a_blob_stored_during_a_purge_is_kept() {
     assert_eq!(blobs.usage().await.map(|left| left.blobs), Ok(1));
 }
 
-/// A node that is alone. The blobs and purges of its mailbox `m` are dated in seconds from an hour ago.
+/// A node without a cluster. Tests give the times of blobs and purges in its mailbox `m` as seconds since an hour ago.
 struct Node {
     parts: Parts,
     records: Arc<dyn Records>,
@@ -125,7 +127,7 @@ fn subject() -> Subject<'static> {
     Subject::Mailbox(MailboxKey::blobs("m"))
 }
 
-/// A client under the name `m`, with the proof of this key or without one.
+/// Returns the author for a client under the name `m`, which has proven the given key, or none.
 fn by(key: Option<u8>) -> Option<MailAuthor> {
     let key = key.map(|byte| vec![byte; 32]).unwrap_or_default().into();
     Some(MailAuthor { name: "m".to_owned(), key, of_devices: false })

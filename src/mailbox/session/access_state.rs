@@ -25,7 +25,7 @@ enum Access {
     Unknown,
 }
 
-/// Is set once a federated cluster has said that it gives the mailbox to no other key.
+/// A flag that is set once a federated cluster has confirmed that it does not bind the mailbox to another key.
 type Consent = Arc<OnceCell<()>>;
 
 #[derive(Default)]
@@ -136,7 +136,8 @@ impl Session {
         }
     }
 
-    /// Whether another key owns the name. Without access and without this, the owner is not known yet.
+    /// Whether access has been refused for good, usually because another key owns the name. If access is neither
+    /// granted nor denied, it has not been decided yet.
     pub fn is_denied(&self, kind: MailboxKind) -> bool {
         *self.access.lock().to(kind) == Access::Denied
     }

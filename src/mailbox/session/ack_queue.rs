@@ -1,4 +1,4 @@
-//! The acknowledgments of a session that wait for their turn to be sent to a distant holder.
+//! The queue in which a session's acknowledgments wait to be sent, in batches, to a holder in a federated cluster.
 
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
@@ -6,12 +6,14 @@ use tokio::sync::{Semaphore, oneshot};
 use super::PendingAck;
 use crate::cluster::proto::Done;
 
-/// Most unanswered requests with acknowledgments.
+/// Maximum number of requests in flight to one holder.
 const TURNS: usize = 64;
 
-/// Each entry belongs to an acknowledgment in progress, so the limits on those bound the queue.
+/// The acknowledgments for one holder. The queue needs no limit of its own, because the number of acknowledgments in
+/// progress is already limited.
 #[derive(Debug)]
 pub struct AckQueue {
+    /// A request holds one of these permits while it is in flight.
     pub turns: Semaphore,
     waiting: Mutex<Vec<QueuedAck>>,
 }
@@ -19,7 +21,8 @@ pub struct AckQueue {
 #[derive(Debug)]
 pub struct QueuedAck {
     pub ack: PendingAck,
-    /// Gets `None` if the holder does not answer, and is dropped if the answer does not cover this acknowledgment.
+    /// Receives the holder's result, or `None` if the holder does not answer. It is dropped if the holder's reply has
+    /// no result for this acknowledgment.
     pub result: oneshot::Sender<Option<Done>>,
 }
 
@@ -36,7 +39,8 @@ impl AckQueue {
         receiver
     }
 
-    /// Takes an acknowledgment and later ones that differ only in their message. Takes none if it is already on its way.
+    /// Removes a batch of up to `most` entries: `ack`, and later ones for the same mailbox and with the same receipts.
+    /// Returns an empty batch if `ack` has already left in another batch.
     pub fn take_with(&self, ack: PendingAck, most: usize) -> Vec<QueuedAck> {
         let mut waiting = self.waiting.lock();
         let Some(first) = waiting.iter().position(|queued| queued.ack == ack) else { return Vec::new() };

@@ -1,25 +1,28 @@
-//! New blobs that have come attached to their announcement, and wait for the delivery task of a session.
+//! Buffers the blobs that arrived *attached* to their announcement until the session's delivery task sends them.
 //!
-//! An attached blob only saves a read. Whenever one is dropped, its holder is read instead.
+//! Attaching a blob is only an optimization that saves a read. An attached blob can be dropped at any time, as long as
+//! its holder is then read instead.
 
 use super::Holder;
 use crate::domain::mailbox::{BlobPosition, Stamp};
 use crate::store::{PageLimit, StoredBlob, Tail};
 
-/// A recipient for whom this much waits has not caught up, and reads further blobs page by page. No larger blob is
-/// attached, because it would hold up the other frames of a link.
+/// The limits for attached blobs. A recipient with this much waiting has not caught up, and reads further blobs in
+/// pages. A single blob over the byte limit is never attached, because it would delay the other frames on a link.
 pub const MAX_ATTACHED: PageLimit = PageLimit { blobs: 64, bytes: 512 << 10 };
 
-/// A blob that has just been stored.
+/// A newly stored blob that is sent along with its announcement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attached {
     pub blob: StoredBlob,
-    /// No blob before it, in its mailbox and store, has a later stamp than this.
+    /// An upper bound on the stamps of all earlier blobs in the same mailbox and store. If a session's cursor has
+    /// reached this stamp, the session can deliver the blob without skipping any other.
     pub follows: Stamp,
 }
 
 impl Attached {
-    /// Returns `None` if the blob, or what the mailbox held before it, exceeds [`MAX_ATTACHED`].
+    /// Prepares a blob for being attached. `tail` describes the mailbox before the blob was stored. Returns `None` if
+    /// the blob or the mailbox's earlier contents exceed [`MAX_ATTACHED`].
     pub fn behind(tail: Tail, blob: StoredBlob) -> Option<Self> {
         let has_caught_up =
             tail.usage.blobs < MAX_ATTACHED.blobs as u64 && tail.usage.bytes < MAX_ATTACHED.bytes as u64;
@@ -36,7 +39,7 @@ impl AttachedBlobs {
         self.0.iter().map(|(_, waiting)| waiting.blob.body.len()).sum()
     }
 
-    /// Adds a blob. Returns false if too much waits already.
+    /// Adds a blob. Returns false if the buffer is full.
     #[must_use]
     pub fn push(&mut self, holder: Holder, attached: &Attached) -> bool {
         let has_room = self.0.len() < MAX_ATTACHED.blobs && self.bytes() < MAX_ATTACHED.bytes;
@@ -46,8 +49,8 @@ impl AttachedBlobs {
         has_room
     }
 
-    /// Returns the blobs that lie after the cursors of their holders, in order, and whether they follow these cursors
-    /// without a gap.
+    /// Returns, in order, the blobs that come after their holders' cursors. The flag is true if no other blob can lie
+    /// between the cursors and these blobs.
     pub fn after(mut self, cursor_of: impl Fn(Holder) -> Option<BlobPosition>) -> (Vec<(Holder, StoredBlob)>, bool) {
         // Each connection announces its own blobs, so those of two senders may arrive in either order.
         self.0.sort_by_key(|(_, attached)| attached.blob.position);
@@ -77,7 +80,7 @@ mod tests {
         Attached { blob, follows: Stamp::new(follows).unwrap() }
     }
 
-    /// Takes blobs, each given as the stamp that it follows and its own, after a cursor at stamp 2.
+    /// Buffers blobs, each given as its `follows` and its own stamp, and takes those after a cursor at stamp 2.
     fn after_cursor(arrivals: &[(u64, u64)]) -> (Vec<u64>, bool) {
         let mut waiting = AttachedBlobs::default();
         assert!(arrivals.iter().all(|(follows, stamp)| waiting.push(Holder::Here, &attached(*follows, *stamp, 0))));

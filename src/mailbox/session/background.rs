@@ -1,8 +1,10 @@
-//! Tracks the requests of a connection that go on outside its pipeline, so that a later request can wait for them.
+//! Tracks the requests of a connection that continue in the background, outside its pipeline, so that a later request
+//! can wait for them. Acknowledgments that must reach a federated cluster run this way.
 
 use tokio::sync::watch;
 
-/// The requests that have left the pipeline since one last waited for them.
+/// The background requests that have started since the last [`Background::barrier`]. Each holds a receiver of the
+/// channel, so the channel is closed when all have ended.
 #[derive(Default)]
 pub struct Background(Option<watch::Sender<()>>);
 
@@ -16,7 +18,8 @@ impl Background {
         self.0.as_ref().is_none_or(watch::Sender::is_closed)
     }
 
-    /// Returns a future that waits for the requests so far, and not for later ones; `None` if all have ended.
+    /// Returns a future that waits for the requests started so far, but not for later ones. Returns `None` if all have
+    /// ended.
     pub fn barrier(&mut self) -> Option<impl Future<Output = ()> + Send + use<>> {
         let running = self.0.take().filter(|running| !running.is_closed())?;
         Some(async move { running.closed().await })

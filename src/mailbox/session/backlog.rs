@@ -1,4 +1,5 @@
-//! Tracks what a session's `CaughtUp` will say of its backlog: the blobs that were waiting when it began.
+//! Tracks a session's progress through its *backlog*, the blobs that were waiting when the session began. This decides
+//! when the client is sent `CaughtUp`, and whether that message reports missing blobs.
 
 use crate::wire::vauchi::extensions::Reason;
 
@@ -15,29 +16,29 @@ enum Phase {
     /// Not all holders are known yet.
     #[default]
     Searching,
-    /// The next pass of the delivery reads all holders.
-    Found,
-    /// That pass is running.
+    /// All holders are known, so the next delivery pass will cover the whole backlog.
+    SearchEnded,
+    /// The pass that covers the whole backlog is running.
     Reading,
     Reported,
 }
 
 impl Backlog {
     /// Records that the search for holders is over.
-    pub fn found(&mut self) {
+    pub fn end_search(&mut self) {
         if self.phase == Phase::Searching {
-            self.phase = Phase::Found;
+            self.phase = Phase::SearchEnded;
         }
     }
 
     pub fn begin_pass(&mut self) {
-        if self.phase == Phase::Found {
+        if self.phase == Phase::SearchEnded {
             self.phase = Phase::Reading;
         }
     }
 
-    /// Ends a pass. Returns true, once, if the report is due: a pass that began during the search may have left out a
-    /// holder.
+    /// Ends a delivery pass. Returns true, only once, if `CaughtUp` should be sent now. A pass that began during the
+    /// search does not count, because it may have missed a holder.
     pub fn end_pass(&mut self) -> bool {
         let is_due = self.phase == Phase::Reading;
         if is_due {
@@ -46,8 +47,8 @@ impl Backlog {
         is_due
     }
 
-    /// Records that blobs may be missing. Of several reasons the client hears `Unavailable`, which says that more may
-    /// come.
+    /// Records that blobs may be missing. `Unavailable` takes precedence over other reasons, because it tells the
+    /// client that more blobs may still arrive.
     pub fn add_gap(&mut self, reason: Reason) {
         if self.gap != Some(Reason::Unavailable) {
             self.gap = Some(reason);
@@ -67,7 +68,7 @@ mod tests {
     fn the_report_follows_the_first_pass_that_began_after_the_search() {
         let mut backlog = Backlog::default();
         backlog.begin_pass();
-        backlog.found();
+        backlog.end_search();
         assert!(!backlog.end_pass());
         for is_due in [true, false] {
             backlog.begin_pass();

@@ -1,4 +1,8 @@
-//! Keeps the blobs of a [`Chain`] from overtaking one that is refused, so that a client can have many in flight.
+//! Lets a client send many blobs without waiting for answers, and still be sure that they are stored in order.
+//!
+//! Without this, a blob could overtake an earlier one that was refused and has to be sent again. So a client can link
+//! its blobs for one mailbox into a [`Chain`], in which each blob is stored only if its predecessor was. One refusal
+//! *breaks* the chain, and all further blobs are refused until the client starts a new chain.
 
 use std::collections::VecDeque;
 
@@ -7,22 +11,23 @@ use futures::channel::oneshot::{Canceled, Receiver, Sender, channel};
 use crate::domain::mailbox::MailboxKey;
 use crate::wire::vauchi::payload::Chain;
 
-/// Broken chains that a connection remembers. A client with no more unanswered blobs than this hears of a refusal before
-/// its chain is forgotten.
+/// Maximum number of broken chains that a connection remembers. A client with at most this many unanswered blobs learns
+/// of a refusal before the broken chain is forgotten.
 const MAX_BROKEN: usize = 256;
 
-/// The chains of one connection. It takes no memory once all their blobs are stored.
+/// The chains of one connection. No memory is allocated while no chain is in progress or broken.
 #[derive(Default)]
 pub struct Chains(Option<Box<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The last blob of each chain, while it is in the pipeline.
+    /// For each chain whose last blob is still in the pipeline, the channel that signals when that blob is stored.
     pending: Vec<(MailboxKey, Receiver<()>)>,
     broken: VecDeque<MailboxKey>,
 }
 
-/// A blob in a chain. Dropping it breaks the chain, so no kind of refusal can be overlooked.
+/// A blob's membership in a chain. Dropping it without calling [`Chained::stored`] breaks the chain, so no code path
+/// that refuses a blob can forget to do so.
 pub struct Chained {
     is_broken: bool,
     previous: Option<Receiver<()>>,
@@ -30,7 +35,7 @@ pub struct Chained {
 }
 
 impl Chains {
-    /// Makes a blob the last of its mailbox's chain.
+    /// Appends a blob to its mailbox's chain, or starts a new chain with it.
     pub fn append(&mut self, mailbox: MailboxKey, place: Chain) -> Chained {
         self.settle();
         let State { pending, broken } = &mut **self.0.get_or_insert_default();
@@ -60,7 +65,7 @@ impl Chains {
 }
 
 impl Chained {
-    /// Waits for the blob before this one, and returns whether that is stored.
+    /// Waits for the result of the previous blob in the chain, and returns whether that blob was stored.
     pub async fn is_intact(&mut self) -> bool {
         match self.previous.take() {
             Some(previous) => previous.await.is_ok(),
@@ -68,8 +73,9 @@ impl Chained {
         }
     }
 
+    /// Records that the blob is stored, which lets the next blob in the chain proceed.
     pub fn stored(self) {
-        // Nobody listens if the client has started a new chain.
+        // The receiver is gone if the client has started a new chain.
         self.stored.send(()).unwrap_or_default();
     }
 }

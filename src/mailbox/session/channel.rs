@@ -28,8 +28,9 @@ pub struct Channel {
     pub outbox: Outbox,
     /// The extensions that the client has asked for in its handshake.
     pub extensions: Extensions,
-    /// Whether `HandshakeAck` offers Web Push, and the key that it names for it.
+    /// Whether `HandshakeAck` offers Web Push.
     pub offers_push: bool,
+    /// The VAPID key that `HandshakeAck` gives to the client, if the node knows one.
     pub push_key: Option<Arc<VapidKey>>,
     noise: Option<Arc<Mutex<Transport>>>,
 }
@@ -53,17 +54,20 @@ impl Channel {
         if self.is_sealed() { limit.min(MAX_FRAME_BYTES) } else { limit }
     }
 
-    /// Returns the memory that contents of this size need on their way to the client.
+    /// Returns the memory to charge for delivering contents of this size. Without the extension `raw`, they are encoded
+    /// as a JSON array, which takes up to four characters per byte.
     pub fn weight(&self, bytes: usize) -> usize {
         if self.extensions.raw || bytes <= SMALL_BYTES { bytes } else { 4 * bytes }
     }
 
-    /// Encodes the delivery of a blob of `bytes` in the form that the client reads; `None` if that frame cannot be sent.
+    /// Encodes the delivery of a blob of `bytes` in the form that the client reads; `None` if that frame cannot be
+    /// sent.
     pub fn delivery(&self, message_id: &str, payload: RelayPayload<'_>, bytes: usize) -> Option<Bytes> {
         let message = Message { message_id, now: time::now(), payload };
         let frame = match self.extensions.raw {
             true => message.encode_raw(),
-            // A byte takes up to four characters. An array that is too long is measured, and never written.
+            // A byte takes up to four characters in JSON. Compute the length first, so that a frame that is too long is
+            // never allocated.
             false if bytes > self.limit() / 4 && message.frame_len() > self.limit() => return None,
             false => message.encode(),
         };

@@ -37,7 +37,8 @@ pub struct DeliveryState {
     /// Whether new blobs may have arrived since the task last looked.
     woken: bool,
     here: Cursors,
-    /// This node's store is retried like another holder if it is a database that has stalled.
+    /// The backoff state of this node's own store, which is retried like any other holder if it is a database that has
+    /// stalled.
     retry_here: Retry,
     others: Vec<RemoteHolder>,
     /// Blobs that arrived and may sort before the cursor: messages to the device with a lower version than one already
@@ -72,7 +73,8 @@ struct RemoteHolder {
     /// Acknowledgments and delivery marks that it has not confirmed. They are sent before the next page is read from
     /// it.
     pending: PendingAcks,
-    /// The most by which its clock was ahead at the last page, in milliseconds; `None` if it does not tell its time.
+    /// An upper bound on how far its clock was ahead of this node's at the last page, in milliseconds. `None` if the
+    /// holder has not reported its time.
     clock_lead: Option<i64>,
     /// The epochs of the last purges that it has confirmed for this session, the latest first, by [`MailboxKind`].
     purges: [Vec<u64>; 2],
@@ -126,8 +128,9 @@ impl DeliveryState {
         self.attached.bytes()
     }
 
-    /// Takes the attached blobs that no page has had. Also returns whether they are next: nothing lies between them and
-    /// the cursors, and no holder has to be read or sent acknowledgments first.
+    /// Takes the attached blobs that have not already been delivered from a page. The flag is true if they can be
+    /// delivered at once: no blob lies between them and the cursors, and no holder must first be read or sent
+    /// acknowledgments.
     pub fn take_attached(&mut self) -> (Vec<(Holder, StoredBlob)>, bool) {
         let kind = MailboxKind::Blobs;
         let (batch, is_gapless) = std::mem::take(&mut self.attached).after(|holder| self.cursor(kind, holder));
@@ -135,15 +138,17 @@ impl DeliveryState {
         (batch, is_gapless && !self.here[kind as usize].has_more && !self.others.iter().any(is_due))
     }
 
-    /// Records that a lone blob is about to be sent. Returns its acknowledgment if its mark should wait for that.
+    /// Records that a single attached blob is about to be sent. If its delivery mark should wait for the client's
+    /// acknowledgment, returns the handle to wait on.
     pub fn expect_ack(&mut self, message: MessageKey) -> Option<ExpectedAck> {
         self.mark_delay.begin(message, Instant::now()).filter(|_| !self.woken)
     }
 
-    /// Returns the holder that has just reported blobs.
+    /// Returns the holder for a store that has just announced blobs. Adds the holder if it is new, and ends its
+    /// backoff.
     fn heard_from(&mut self, location: Option<&Location>) -> Holder {
         let Some(location) = location else {
-            self.retry_here.is_paused = false;
+            self.retry_here.is_backing_off = false;
             return Holder::Here;
         };
         let at = self.others.iter().position(|other| other.location == *location).unwrap_or_else(|| {
@@ -159,11 +164,12 @@ impl DeliveryState {
             self.others.len() - 1
         });
         // The node has just reported blobs, so it needs no retry delay.
-        self.others[at].retry.is_paused = false;
+        self.others[at].retry.is_backing_off = false;
         Holder::other(at)
     }
 
-    /// Like [`DeliveryState::add_holder`], for a store that another one has named. Its retry delay goes on.
+    /// Like [`DeliveryState::add_holder`], for a store to which another holder says it has moved blobs. This is no sign
+    /// that the store is reachable, so any backoff continues.
     pub fn add_target(&mut self, location: Option<&Location>, kind: MailboxKind) -> Holder {
         let known = self.others.iter().position(|other| Some(&other.location) == location);
         known.map_or_else(|| self.add_holder(location, kind), Holder::other)
@@ -186,7 +192,8 @@ impl DeliveryState {
     /// Takes the arrivals that sort before their holder's cursor, in order; later pages contain the others.
     /// Arrivals at a node that waits for its retry are kept until then.
     pub fn take_out_of_order(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
-        let is_due = |(of, holder, _): &(MailboxKind, Holder, BlobPosition)| *of == kind && !self.is_paused(*holder);
+        let is_due =
+            |(of, holder, _): &(MailboxKind, Holder, BlobPosition)| *of == kind && !self.is_backing_off(*holder);
         let (mut due, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_due);
         self.out_of_order = left;
         due.sort_by_key(|(.., position)| *position);
@@ -194,11 +201,11 @@ impl DeliveryState {
         due.filter(|(holder, position)| self.cursor(kind, *holder).is_some_and(|cursor| *position <= cursor)).collect()
     }
 
-    /// Takes the arrivals that their holder's cursor has passed, in order, and keeps the others: a page that was read
-    /// before they came does not contain them.
+    /// Takes, in order, the out-of-order arrivals that their holder's cursor has already passed. The others are kept,
+    /// because a page that was read before they arrived may still move the cursor past them.
     pub fn take_passed(&mut self, kind: MailboxKind) -> Vec<(Holder, BlobPosition)> {
         let is_passed = |(of, holder, position): &(MailboxKind, Holder, BlobPosition)| {
-            *of == kind && !self.is_paused(*holder) && self.cursor(kind, *holder) >= Some(*position)
+            *of == kind && !self.is_backing_off(*holder) && self.cursor(kind, *holder) >= Some(*position)
         };
         let (mut passed, left): (Vec<_>, Vec<_>) = self.out_of_order.iter().copied().partition(is_passed);
         self.out_of_order = left;
@@ -211,15 +218,16 @@ impl DeliveryState {
         self.take_if(kind, |cursor| cursor.has_more)
     }
 
-    /// Takes those of them to which blobs have moved.
+    /// Like [`DeliveryState::take_holders`], but takes only the holders to which blobs have moved.
     pub fn take_targets(&mut self, kind: MailboxKind) -> Holders {
         self.take_if(kind, |cursor| cursor.is_target)
     }
 
     fn take_if(&mut self, kind: MailboxKind, is_due: impl Fn(&Cursor) -> bool) -> Holders {
-        let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.retry.is_paused);
+        let others = self.others.iter_mut().enumerate().filter(|(_, other)| !other.retry.is_backing_off);
         let others = others.map(|(at, other)| (Holder::other(at), &mut other.cursors));
-        let ready = (!self.retry_here.is_paused).then_some((Holder::Here, &mut self.here)).into_iter().chain(others);
+        let ready =
+            (!self.retry_here.is_backing_off).then_some((Holder::Here, &mut self.here)).into_iter().chain(others);
         let due = ready.map(|(holder, of)| (holder, &mut of[kind as usize])).filter(|(_, cursor)| is_due(cursor));
         let take = |(holder, cursor): (Holder, &mut Cursor)| {
             (cursor.has_more, cursor.is_target) = (false, false);
@@ -234,8 +242,8 @@ impl DeliveryState {
         }
     }
 
-    /// Whether a blob that another holder has dated at `time` may be older than a purge, with its time here and its
-    /// epoch, and that holder may have missed the purge.
+    /// Whether a blob that another holder has timestamped `time` may predate a purge that the holder has not confirmed.
+    /// The purge is given by its time on this node's clock and its epoch.
     pub fn may_be_purged(
         &self,
         kind: MailboxKind,
@@ -249,7 +257,8 @@ impl DeliveryState {
 
     pub fn purge_applied(&mut self, kind: MailboxKind, holder: Holder, epoch: u64) {
         if let Some(other) = self.other_mut(holder) {
-            // With room for fewer than a mailbox may have, its purges would be sent in turn for ever.
+            // Remember as many purges as a mailbox can have. With fewer, they would evict each other and be resent for
+            // ever.
             let confirmed = &mut other.purges[kind as usize];
             confirmed.insert(0, epoch);
             confirmed.truncate(MAX_PURGE_AUTHORS);
@@ -258,7 +267,7 @@ impl DeliveryState {
 
     /// Records that a read from a holder was interrupted, so it may still have blobs.
     pub fn interrupted(&mut self, kind: MailboxKind, holder: Holder) {
-        // A page from before this moment may lack them.
+        // Drop any cached first page, because it may lack the new blobs.
         self.take_first_page(kind, holder);
         if let Some(cursor) = self.cursor_mut(kind, holder) {
             cursor.has_more = true;

@@ -9,8 +9,8 @@ use crate::domain::ids::StoreId;
 use crate::mailbox::ClusterName;
 use crate::store::Page;
 
-/// A store with blobs of a session's mailboxes. It takes four bytes, far less than a [`Location`]. The store of this node
-/// sorts first.
+/// A store with blobs of a session's mailboxes. It takes four bytes, far less than a [`Location`]. The store of this
+/// node sorts first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Holder {
     /// The store of this node, whichever node has put the blobs there.
@@ -41,15 +41,17 @@ impl Holder {
     }
 }
 
-/// A page, and what its holder has said with it.
+/// A page from a holder, with the metadata that came with it.
 #[derive(Debug, Default)]
 pub struct Pulled {
     pub page: Page,
     /// The stores to which the holder has moved blobs that the page may lack.
     pub moved_to: Vec<MailMove>,
-    /// The most by which its clock is ahead, in milliseconds; `None` if it does not tell its time.
+    /// An upper bound on how far the holder's clock is ahead of this node's, in milliseconds. `None` if the holder has
+    /// not reported its time.
     pub clock_lead: Option<i64>,
-    /// Whether it keeps receipts in order when an acknowledgment follows a delivery mark at once.
+    /// Whether the holder keeps receipts in order by itself, so that an acknowledgment need not wait for the reply to a
+    /// delivery mark.
     pub orders_receipts: bool,
 }
 

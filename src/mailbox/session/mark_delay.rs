@@ -1,7 +1,11 @@
-//! Lets the delivery mark of a lone blob wait for its acknowledgment, which sends the receipt `Delivered` too. That
-//! saves one of the three syncs in a blob's life, and a frame between nodes.
+//! Delays the delivery mark of a single blob, in the hope that the client's acknowledgment makes it unnecessary.
 //!
-//! Waiting pays only if the acknowledgment comes soon, so a mark waits only after several in a row did.
+//! A *delivery mark* tells a blob's holder to record the delivery and send the receipt `Delivered`. An acknowledgment
+//! sends that receipt too, so skipping the mark saves one of the three disk syncs in a blob's life, and a frame between
+//! nodes. This applies only to a *lone* blob, one that is delivered in a batch by itself.
+//!
+//! The delay pays off only if the acknowledgment comes quickly, so marks are delayed only after the client has
+//! acknowledged several lone blobs in a row promptly.
 
 use std::time::Duration;
 
@@ -10,22 +14,22 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::domain::mailbox::MessageKey;
 
-/// The longest time for which a mark waits, and with it the sender's receipt.
+/// Maximum time by which a mark, and thus the sender's receipt, is delayed.
 const MAX_DELAY: Duration = Duration::from_millis(50);
 
-/// The number of lone blobs in a row that the client must have acknowledged in that time, before the next mark waits.
+/// Marks are delayed once the client has acknowledged this many lone blobs in a row within [`MAX_DELAY`].
 const PROMPT_STREAK: u8 = 4;
 
-/// Knows how promptly the client of a session acknowledges lone blobs.
+/// Tracks how promptly a session's client acknowledges lone blobs.
 #[derive(Debug, Default)]
 pub struct MarkDelay {
-    /// The last lone blob until it is acknowledged, and when the wait of its mark ends, or would end.
+    /// The last lone blob, while it is unacknowledged, and the deadline for its acknowledgment to count as prompt.
     open: Option<(MessageKey, Instant)>,
     streak: u8,
     waiting: Option<oneshot::Sender<()>>,
 }
 
-/// The acknowledgment for which a mark waits.
+/// A handle with which a delayed mark waits for the acknowledgment of its blob.
 pub struct ExpectedAck {
     deadline: Instant,
     arrival: oneshot::Receiver<()>,

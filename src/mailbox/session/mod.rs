@@ -62,7 +62,7 @@ pub struct Identity {
     /// Public key whose possession the client proved. Its `client_id` is the hex of this key.
     pub key: Option<PublicKey>,
     pub address: IpAddr,
-    /// The subject of the token that has admitted it, if it was asked for one.
+    /// The subject of the client's admission token, if the relay requires one.
     pub subject: Option<Subject>,
     /// Whether the client opted out of receipts: senders do not learn that it received their blobs.
     pub suppress_presence: bool,
@@ -70,11 +70,11 @@ pub struct Identity {
     pub accept_hints: bool,
     /// Whether the client wants no deliveries.
     pub send_only: bool,
-    /// Blobs that the client still has from an earlier connection.
+    /// Blobs that the client still has from an earlier connection, and that are therefore not sent again.
     pub held: Box<[BlobId]>,
     /// Whether large blobs are delivered in parts.
     pub wants_parts: bool,
-    /// A blob of which the client still has this many bytes.
+    /// A blob that the client has partly received on an earlier connection, and the offset at which to resume it.
     pub resume: Option<(BlobId, u64)>,
 }
 
@@ -157,9 +157,9 @@ pub struct Session {
     pub queries: ConnectionLimiter,
     /// Lists this node for the client's id, if the session has a routing token and no proof.
     pub listing: OnceLock<Listing>,
-    /// Whether other nodes have sessions of its mailbox for blobs.
+    /// Caches whether other nodes have sessions of the same mailbox.
     pub elsewhere: Arc<Elsewhere>,
-    /// Locked before `access`.
+    /// The blobs that have not been answered yet. Lock this before `access`.
     unanswered: Mutex<Unanswered>,
     access: Mutex<AccessState>,
     decided: Notify,
@@ -232,7 +232,7 @@ impl Session {
         }
     }
 
-    /// Records activity on the connection, for the idle time-out.
+    /// Records activity on the connection, for the idle timeout.
     pub fn touch(&self) {
         self.active.store(time::monotonic().0, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Who a client is, as far as rates and quotas are concerned.
+//! Identifies a client for the purposes of rate limits and quotas, using only facts that the client cannot make up.
 
 use crate::domain::mailbox::SenderKey;
 use crate::security::address::AddressKey;
@@ -6,26 +6,28 @@ use crate::security::ed25519::PublicKey;
 use crate::security::limiter::DigestKey;
 use crate::security::subject::Subject;
 
-/// What the relay knows for certain about a client.
+/// The verified facts about a client.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Origin {
-    /// Its address.
+    /// The client's IP address.
     pub address: AddressKey,
-    /// The key that it has proven.
+    /// The key that the client has proven, if any.
     pub key: Option<PublicKey>,
-    /// The subject of its token.
+    /// The subject of the client's admission token, if any.
     pub subject: Option<Subject>,
 }
 
 impl Origin {
-    /// Returns the sender for which its blobs count. All keys and addresses of one subject are a single sender.
+    /// Returns the sender to which the client's blobs are charged: its token's subject, or else its proven key, or else
+    /// its address.
     pub(in crate::mailbox) fn sender(&self) -> SenderKey {
         let known = self.subject.as_ref().map(Subject::key).or_else(|| self.key_digest());
         SenderKey(known.unwrap_or_else(|| DigestKey::of_address(self.address)).0)
     }
 
-    /// Returns the key of its rate. Anybody may give any name, so without a proven key, a name counts within its sender.
+    /// Returns the key for the client's rate limit: its proven key, or else `name` combined with its sender. Anybody
+    /// can give any name, so a name alone would let a stranger use up another client's limit.
     pub(in crate::mailbox) fn bucket(&self, name: &str) -> DigestKey {
         self.key_digest().unwrap_or_else(|| DigestKey::of(&[b"name", &self.sender().0, name.as_bytes()]))
     }

@@ -3,8 +3,8 @@
 use super::{MailboxKind, Receipts};
 use crate::domain::mailbox::MessageKey;
 
-/// Maximum number of pending acknowledgments for each node. It covers a full mailbox of the default size, because the
-/// blobs of further ones take up their senders' shares until the client reconnects.
+/// Maximum number of pending acknowledgments for each node. It covers a full mailbox of the default size. Further
+/// acknowledgments are dropped, and their blobs count against their senders' quotas until the client reconnects.
 const MAX_ACKS: usize = 1024;
 
 /// Maximum number of pending delivery marks for each node.
@@ -40,7 +40,7 @@ impl PendingAcks {
         self.marks.extend(messages.iter().take(room));
     }
 
-    /// Drops the mark of a message that is being acknowledged, which marks it too.
+    /// Drops the pending mark of a message that is being acknowledged, because an acknowledgment implies the mark.
     pub fn remove_mark(&mut self, message: MessageKey) {
         self.marks.retain(|marked| *marked != message);
     }

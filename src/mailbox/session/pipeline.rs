@@ -34,7 +34,7 @@ const WINDOW_BYTES: usize = 4 << 20;
 /// The blob that a request has stored, if any.
 pub type Stored = Option<Announcement>;
 
-/// The news of a blob for its recipient.
+/// The information that is needed to notify the recipient of a newly stored blob.
 #[derive(Debug)]
 pub struct Announcement {
     pub mailbox: MailboxKey,
@@ -176,7 +176,7 @@ impl Pipeline {
         Turn { number: order.ended.load(Ordering::Relaxed) + self.jobs, order }
     }
 
-    /// The length of the frames of all unfinished requests.
+    /// Returns the total size of the frames of all unfinished requests.
     pub fn bytes(&self) -> usize {
         self.bytes
     }

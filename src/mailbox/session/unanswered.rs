@@ -1,7 +1,7 @@
-//! Keeps the receipts of a blob behind the answer `Stored`.
+//! Holds back a blob's receipts until its sender has been answered `Stored`.
 //!
-//! A blob is announced only after its sender has been answered. But a recipient that is reading its mailbox anyway can
-//! find the blob earlier, and a `Stored` after `Delivered` would look like a step back to the sender.
+//! A blob is announced only after that answer. But a recipient that is already reading its mailbox can find the blob
+//! sooner. The sender would then get `Delivered` before `Stored`, and the message's status would seem to go backwards.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,7 +10,8 @@ use bytes::Bytes;
 
 use super::Session;
 
-/// A blob has two receipts. Further ones belong to other blobs with the same message id.
+/// Maximum number of receipts that are held back for a blob, which has only two. Any more belong to other blobs with
+/// the same message id.
 const MAX_RECEIPTS: usize = 2;
 
 /// The blobs of a session that await their answer, oldest first. The window of the pipeline bounds their number.
@@ -23,7 +24,8 @@ struct Blob {
 }
 
 impl Unanswered {
-    /// Takes a receipt, and returns the one that may be sent now, if any.
+    /// Holds back a receipt if its blob is unanswered. Returns the receipt to send now: this one if the blob is
+    /// answered, or the oldest held one if [`MAX_RECEIPTS`] is exceeded.
     fn pass(&mut self, message_id: &str, receipt: Bytes) -> Option<Bytes> {
         let Some(blob) = self.0.iter_mut().find(|blob| *blob.message_id == *message_id) else { return Some(receipt) };
         blob.receipts.push(receipt);
@@ -56,7 +58,8 @@ impl Session {
         }
     }
 
-    /// Sends a receipt, but not before the answer to its message. False if a receipt is dropped.
+    /// Sends a receipt, or holds it back until its blob has been answered. Returns false if a receipt had to be
+    /// dropped.
     pub fn send_receipt_after_answer(&self, message_id: &str, receipt: Bytes) -> bool {
         let mut unanswered = self.unanswered.lock();
         unanswered.pass(message_id, receipt).is_none_or(|receipt| self.send_receipt(receipt))

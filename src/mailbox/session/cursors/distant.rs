@@ -1,4 +1,7 @@
-//! The state that a session keeps for a holder in a federated cluster, so that it need not wait for round trips.
+//! The extra state that a session keeps for a *distant* holder, one in a federated cluster.
+//!
+//! Round trips to such a holder are slow, so the session avoids waiting for them. It keeps the first pages that arrive
+//! along with the list of holders, and queues delivery marks and acknowledgments to be sent in batches.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -8,30 +11,35 @@ use crate::domain::mailbox::MessageKey;
 use crate::mailbox::session::{AckQueue, Holder, Location, MailboxKind, Pulled};
 use crate::store::MAX_PAGE_BLOBS;
 
-/// A first page that has waited for longer is read again, because another device may have acknowledged its blobs.
+/// How long a first page may be used. An older one is read again, because another device may have acknowledged its
+/// blobs.
 const FIRST_PAGE_LIFE: Duration = Duration::from_secs(2);
 
-/// Most delivery marks that wait for a holder. Each round trip brings one page, and takes all marks along.
+/// Maximum number of delivery marks that are queued for a holder. A few pages' worth is enough, because each round trip
+/// fetches one page and sends all queued marks.
 const MAX_MARKS: usize = 4 * MAX_PAGE_BLOBS;
 
 #[derive(Debug, Default)]
 pub struct Distant {
-    /// The pages that have come with the list of holders, and when, by [`MailboxKind`].
+    /// For each [`MailboxKind`], the first page that came with the list of holders, and when it arrived.
     first_pages: [Option<(Instant, Pulled)>; 2],
+    /// Whether the holder keeps receipts in order by itself, so that marks may be sent in the background.
     orders_receipts: bool,
-    /// The delivery marks that wait for the answer to earlier ones; `None` while no task sends any.
+    /// The delivery marks that wait until the holder has answered the previous batch. `None` while no task is sending
+    /// marks.
     marks: Option<Vec<MessageKey>>,
     acks: Arc<AckQueue>,
 }
 
-/// What has become of delivery marks that were to be sent in the background.
+/// The result of queueing delivery marks to be sent in the background.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QueuedMarks {
-    /// The caller must start the task that sends them.
+    /// The marks are queued, and the caller must start the task that sends them.
     First,
-    /// The running task sends them.
+    /// The marks are queued, and a running task will send them.
     Behind,
-    /// The caller must send them and wait: the holder is near, runs an older release, or has too many waiting.
+    /// The marks are not queued, so the caller must send them itself. The holder is in this cluster, runs an older
+    /// release, or has a full queue.
     Refused,
 }
 
@@ -41,20 +49,21 @@ impl DeliveryState {
         holder.index().and_then(|at| self.others.get(at)).is_some_and(|other| other.distant.is_some())
     }
 
-    /// Whether a message was delivered lately, and all its known copies are in this cluster.
+    /// Whether a message was delivered recently, and all its known copies are in this cluster.
     pub fn is_near(&self, kind: MailboxKind, message: MessageKey) -> bool {
         let mut holders = self.sent.holders_of(kind, message).peekable();
         holders.peek().is_some() && !holders.any(|holder| self.is_distant(holder))
     }
 
-    /// Like [`DeliveryState::add_holder`] for each of `kinds`, and keeps the holder's first pages.
+    /// Registers a distant holder for each of the mailboxes in `kinds`, and keeps the first pages that came with it.
     pub fn add_distant(
         &mut self,
         location: &Location,
         kinds: impl Iterator<Item = MailboxKind>,
         pages: impl Iterator<Item = (MailboxKind, Pulled)>,
     ) {
-        // An announcement that has overtaken the pages may be of a blob that they lack.
+        // Keep the pages only if the holder is new to the session. Otherwise an announcement has overtaken them, and
+        // they may lack the announced blob.
         let is_new = self.others.iter().all(|other| other.location != *location);
         let holder = self.heard_from(Some(location));
         kinds.for_each(|kind| self.interrupted(kind, holder));
@@ -66,13 +75,14 @@ impl DeliveryState {
         }
     }
 
-    /// Takes the page that has come with the list of holders, if it is still as good as a new one.
+    /// Takes the first page that came with the list of holders, unless it is too old or the holder has been read since.
     pub fn take_first_page(&mut self, kind: MailboxKind, holder: Holder) -> Option<Pulled> {
         let (since, page) = self.distant_mut(holder)?.first_pages[kind as usize].take()?;
         (since.elapsed() < FIRST_PAGE_LIFE && self.cursor(kind, holder).is_none()).then_some(page)
     }
 
-    /// Records what a page says about its holder.
+    /// Saves the information about its holder that a page carries: the clock offset, and whether the holder orders
+    /// receipts.
     pub fn learn_from(&mut self, holder: Holder, page: &Pulled) {
         self.set_clock_lead(holder, page.clock_lead);
         self.set_orders_receipts(holder, page.orders_receipts);
@@ -98,7 +108,8 @@ impl DeliveryState {
         }
     }
 
-    /// Takes the marks that wait. If there are none, the task that sends them must end.
+    /// Takes the queued marks. If this returns `None`, the sending task must end, because the next marks will start a
+    /// new one.
     pub fn take_queued_marks(&mut self, holder: Holder) -> Option<Vec<MessageKey>> {
         let marks = &mut self.distant_mut(holder)?.marks;
         let waiting = marks.take().filter(|waiting| !waiting.is_empty())?;
@@ -106,7 +117,7 @@ impl DeliveryState {
         Some(waiting)
     }
 
-    /// Returns the queue of acknowledgments for a holder; `None` if that is in this cluster.
+    /// Returns the queue of acknowledgments for a holder, or `None` if the holder is in this cluster.
     pub fn ack_queue(&mut self, holder: Holder) -> Option<Arc<AckQueue>> {
         Some(self.distant_mut(holder)?.acks.clone())
     }

@@ -1,33 +1,34 @@
-//! The holders that have failed, and wait for their retry.
+//! Tracks which of a session's holders have failed and are in backoff. A delivery skips these holders, so that one
+//! store that is down does not delay the blobs of the others.
 
 use super::{DeliveryState, Holder};
 
-/// The failures of one holder.
+/// The backoff state of one holder.
 #[derive(Debug, Default)]
 pub(super) struct Retry {
+    /// The number of consecutive failures.
     failures: u32,
-    /// Whether the holder failed and waits for its retry.
-    pub(super) is_paused: bool,
-    /// Number of the latest retry delay.
-    pause: u64,
+    pub(super) is_backing_off: bool,
+    /// Identifies the latest backoff, so that the timer of an earlier backoff cannot end it.
+    backoff_id: u64,
 }
 
 impl DeliveryState {
-    /// Records a failure of a holder, which is skipped until [`DeliveryState::end_pause`] or until it answers. Returns
-    /// its number of consecutive failures and the number of the retry delay that begins.
+    /// Records a failure of a holder, and starts a backoff that lasts until [`DeliveryState::end_backoff`] or until the
+    /// holder answers. Returns the number of consecutive failures and the id of the backoff.
     pub fn failed(&mut self, holder: Holder) -> Option<(u32, u64)> {
         let retry = self.retry_mut(holder)?;
-        retry.is_paused = true;
+        retry.is_backing_off = true;
         retry.failures = retry.failures.saturating_add(1);
-        retry.pause += 1;
-        Some((retry.failures, retry.pause))
+        retry.backoff_id += 1;
+        Some((retry.failures, retry.backoff_id))
     }
 
-    /// Whether a holder failed and waits for its retry.
-    pub fn is_paused(&self, holder: Holder) -> bool {
+    /// Whether a holder has failed, and must not be read until its backoff ends.
+    pub fn is_backing_off(&self, holder: Holder) -> bool {
         match holder.index() {
-            None => self.retry_here.is_paused,
-            Some(at) => self.others.get(at).is_some_and(|other| other.retry.is_paused),
+            None => self.retry_here.is_backing_off,
+            Some(at) => self.others.get(at).is_some_and(|other| other.retry.is_backing_off),
         }
     }
 
@@ -36,16 +37,17 @@ impl DeliveryState {
         self.retry_here.failures > 0 || self.others.iter().any(|other| other.retry.failures > 0)
     }
 
-    /// Ends the retry delay with this number. Returns true, and the holder may be retried, unless a later delay has
-    /// begun.
-    pub fn end_pause(&mut self, holder: Holder, pause: u64) -> bool {
-        let retry = self.retry_mut(holder).filter(|retry| retry.pause == pause);
-        retry.map(|retry| retry.is_paused = false).is_some()
+    /// Ends the backoff with this id, so that the holder is retried. Returns false, and does nothing, if a later
+    /// backoff has begun.
+    pub fn end_backoff(&mut self, holder: Holder, backoff_id: u64) -> bool {
+        let retry = self.retry_mut(holder).filter(|retry| retry.backoff_id == backoff_id);
+        retry.map(|retry| retry.is_backing_off = false).is_some()
     }
 
+    /// Records that a holder has answered, which resets its backoff.
     pub fn answered(&mut self, holder: Holder) {
         if let Some(retry) = self.retry_mut(holder) {
-            (retry.failures, retry.is_paused) = (0, false);
+            (retry.failures, retry.is_backing_off) = (0, false);
         }
     }
 

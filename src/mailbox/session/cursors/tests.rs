@@ -1,3 +1,5 @@
+//! Tests of how a session's cursors handle blobs that arrive out of order, and holders that fail.
+
 use super::*;
 use crate::domain::mailbox::Stamp;
 
@@ -38,9 +40,9 @@ fn out_of_order_blobs_of_a_failed_node_wait_for_its_retry() {
     state.add_out_of_order(kind, holder, position(3));
     state.add_out_of_order(kind, Holder::Here, position(3));
     state.advance(kind, Holder::Here, position(5));
-    let (_, pause) = state.failed(holder).unwrap();
+    let (_, backoff_id) = state.failed(holder).unwrap();
     assert_eq!(state.take_out_of_order(kind), [(Holder::Here, position(3))]);
-    assert!(state.end_pause(holder, pause));
+    assert!(state.end_backoff(holder, backoff_id));
     assert_eq!(state.take_out_of_order(kind), [(holder, position(3))]);
 }
 
@@ -50,13 +52,13 @@ fn each_failure_of_a_node_starts_a_new_retry_delay() {
     let location = Location::Store("a".parse().unwrap());
     let holder = state.add_holder(Some(&location), MailboxKind::Blobs);
     assert_eq!([state.failed(holder), state.failed(holder)], [Some((1, 1)), Some((2, 2))]);
-    assert!(!state.end_pause(holder, 1) && state.is_paused(holder));
-    assert!(state.end_pause(holder, 2) && !state.is_paused(holder));
+    assert!(!state.end_backoff(holder, 1) && state.is_backing_off(holder));
+    assert!(state.end_backoff(holder, 2) && !state.is_backing_off(holder));
     // The node fails, answers, and fails again before the retry delay is over.
     assert_eq!(state.failed(holder), Some((3, 3)));
     state.answered(holder);
-    assert!(!state.is_paused(holder) && state.failed(holder) == Some((1, 4)));
-    assert!(!state.end_pause(holder, 3) && state.is_paused(holder) && state.end_pause(holder, 4));
+    assert!(!state.is_backing_off(holder) && state.failed(holder) == Some((1, 4)));
+    assert!(!state.end_backoff(holder, 3) && state.is_backing_off(holder) && state.end_backoff(holder, 4));
 }
 
 #[test]
