@@ -3,7 +3,7 @@
 //! A `client_id` is the hex of a public key. Once a client proves that key on any node, the id is *claimed*: only
 //! clients with that proof may read, acknowledge and purge its mailbox, and write to its devices. A routing token in a
 //! handshake with a proof belongs to the proven key. Without the proof, a client under a claimed name may only send.
-//! With `RELAY_REQUIRE_PROOF` that holds under any name.
+//! With `RELAY_REQUIRE_PROOF`, a client without a proof may only send even if its name is unclaimed.
 //!
 //! Ids and tokens are claimed separately, and an id takes precedence: otherwise anyone could claim another client's id
 //! as a token, and own that client's mailbox before it does.
@@ -34,10 +34,10 @@ use crate::wire::vauchi::proof::{Proof as Signed, TIME_SKEW_SECS};
 /// between the nodes' clocks.
 const NONCE_MEMORY: Duration = Duration::from_secs(TIME_SKEW_SECS + 60);
 
-/// Time-out and pause for the first check of who owns a name. The time-out gives a new node the time to meet its
-/// cluster, also on a busy machine. After it, the session may only send, until a later check succeeds.
+/// Timeout and retry delay for the first check of which key owns a name. The timeout is long enough for a new node to
+/// join its cluster, even on a busy machine. After the timeout, the session may only send until a later check succeeds.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+const OWNER_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Retry delays of later checks for one session, from first to longest. Each asks once.
 const RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
@@ -235,8 +235,9 @@ impl AccessControl {
     /// Returns whether a key owns a name, in this cluster or a federated one; `None` if that is unknown after
     /// `timeout`. It asks at least once.
     async fn is_claimed(&self, principal: &Principal, timeout: Duration) -> Option<bool> {
-        // A cluster that is silent counts as one without a key. Its link may recover without a break, so it is treated as
-        // new: none of its blobs is read before it has been asked about all sessions.
+        // If a federated cluster does not answer, assume that it has no key for the name. Its link may recover without
+        // reconnecting, so force a resync: the cluster is then asked about all sessions before any of its blobs is
+        // read.
         let ask_later = |cluster: &ClusterName| self.nodes.pending.link_up(Remote::Cluster(cluster.clone()));
         let begun = Instant::now();
         loop {
@@ -252,7 +253,7 @@ impl AccessControl {
             if begun.elapsed() >= timeout {
                 return None;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(OWNER_RETRY_DELAY).await;
         }
     }
 
@@ -269,7 +270,7 @@ impl AccessControl {
                     Ok(owners) => owners,
                     Err(AskError::Refused(refused)) => return Err(refused),
                     Err(AskError::Busy | AskError::TimedOut | AskError::Broken) => return Err(LinkRefused::Full),
-                    // A cluster that refuses the question counts as one that owns no names.
+                    // If the cluster refuses the request, assume that it has no key bindings for these names.
                     Err(AskError::Failed(_)) => return Ok(()),
                 };
                 for (name, owner) in names.iter().zip(owners) {

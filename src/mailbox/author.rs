@@ -1,8 +1,9 @@
-//! The author of a purge or an acknowledgment: the client that has made it, if its access rests on what its node knew.
+//! Keeps a client that got a name by mistake from deleting the blobs of the name's rightful owner.
 //!
-//! During a partition a node may give a name to a client while another key binds it elsewhere. So the author travels
-//! with the deletion, and each store compares it with the keys that it knows. A deletion is *void* at a store at which
-//! its author would have no access.
+//! During a partition, a node may give a client access to a name that is bound to another key elsewhere. So a purge or
+//! an acknowledgment carries its *author*: the name under which the client had access, and the key that the client has
+//! proven, if any. Each store compares the author with its own key bindings. If the author would have no access at a
+//! store, the deletion is *void* there, and the store ignores it.
 
 use bytes::Bytes;
 
@@ -12,8 +13,8 @@ use crate::cluster::proto::MailAuthor;
 use crate::domain::principal::Principal;
 use crate::store::StoreError;
 
-/// Returns the author of a session's deletions in one of its mailboxes. `None` under a proven id, which no other key
-/// can own.
+/// Returns the author to record when a session deletes blobs in one of its mailboxes. Returns `None` if the mailbox is
+/// named by a client id that the session has proven: no other key can own that id, so the deletion is never void.
 pub fn of(session: &Session, kind: MailboxKind) -> Option<MailAuthor> {
     let who = &session.who;
     let of_devices = kind == MailboxKind::Devices;
@@ -25,23 +26,25 @@ pub fn of(session: &Session, kind: MailboxKind) -> Option<MailAuthor> {
     Some(MailAuthor { name: name.clone(), key, of_devices })
 }
 
-/// The names whose keys decide whether an author has access.
+/// Returns the two key bindings that decide whether an author has access: its name as a client id, and as a routing
+/// token.
 pub fn names(author: &MailAuthor) -> [Principal; 2] {
     [Principal::mailbox_client(&author.name), Principal::mailbox_token(&author.name)]
 }
 
-/// Whether the store of this node binds the name of an author to another key.
+/// Whether this node's store binds the author's name to another key. A deletion without an author is never void.
 pub async fn is_void(context: &Context, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
     let Some(author) = author else { return Ok(false) };
     is_void_by(author, |name| async move { context.cluster.claims.key_here(&name).await }).await
 }
 
-/// The same for any store. `key_of` returns the key to which that store binds a name.
+/// Like [`is_void`], for any store. `key_of` returns the key to which that store binds a name.
 pub async fn is_void_by<E, F: Future<Output = Result<Option<Bytes>, E>>>(
     author: &MailAuthor,
     key_of: impl Fn(Principal) -> F,
 ) -> Result<bool, E> {
-    // An id takes precedence over a token, and the client that has proven the id is not named as an author.
+    // A client id takes precedence over a routing token. A client that has proven the id is never recorded as an
+    // author, so if the id is bound at all, it is bound to somebody else.
     if key_of(Principal::mailbox_client(&author.name)).await?.is_some() {
         return Ok(true);
     }
@@ -58,7 +61,7 @@ mod tests {
     use super::*;
     use crate::mailbox::session::tests::session;
 
-    /// Whether a store that has only this binding spares the mailbox of a session.
+    /// Whether a session's deletions are void at a store whose only key binding is that of `bound` to `key`.
     async fn spares(session: &Session, kind: MailboxKind, bound: Principal, key: u8) -> bool {
         let Some(author) = of(session, kind) else { return false };
         let key_of = |name| ready(Ok::<_, ()>((name == bound).then(|| vec![key; 32].into())));

@@ -24,12 +24,13 @@ use crate::security::noise::MAX_FRAME_BYTES;
 use crate::store::{MAX_BODY_BYTES, Moment, StoreError};
 use crate::wire::vauchi::extensions;
 
-/// The part of a frame that is set aside for the JSON before raw contents. Ids of 64 digits and a UUID need less.
+/// The bytes of a frame that are reserved for the JSON in front of raw contents. This is enough for ids of 64 digits
+/// and a UUID.
 const ENVELOPE_BYTES: usize = 512;
 
 /// Settings and handles that every part sees.
 pub struct Context {
-    /// The settings at the start. Those that can be reloaded are read from `terms`.
+    /// The settings as they were when the node started. Read reloadable settings from `terms` instead.
     pub config: MailboxConfig,
     pub limits: Limits,
     pub terms: ArcSwap<Terms>,
@@ -46,7 +47,7 @@ pub struct Context {
     log: Mutex<LogLimiter>,
 }
 
-/// The rates and quotas in effect.
+/// The rate limits and quotas in effect. They are replaced when the settings are reloaded.
 #[derive(Debug, Clone, Copy)]
 pub struct Terms {
     pub quota: Quota,
@@ -103,7 +104,8 @@ impl Context {
         Moment { now, horizon: Millis(now.0.saturating_sub(ttl)) }
     }
 
-    /// Returns the limits of a connection with or without Noise, as its client is told them.
+    /// Returns the limits to report to a client in `HandshakeAck`. A connection with `noise` has a smaller maximum
+    /// frame.
     pub fn client_limits(&self, noise: bool) -> extensions::Limits {
         let Terms { quota, rate, .. } = **self.terms.load();
         let configured = self.limits.max_message_size;
@@ -147,8 +149,8 @@ impl Context {
         self.supervisor.spawn_quiet_until_stopped(work);
     }
 
-    /// Changes the metric of stored blobs. Other nodes change a shared store too, so its metric is the store's own count,
-    /// which the load report reads.
+    /// Changes the metric of stored blobs. Other nodes change a shared store too, so its metric is the store's own
+    /// count, which the load report reads.
     pub fn count_blobs(&self, added: u64, removed: u64) {
         if !self.cluster.is_store_shared() {
             self.metrics.mailbox.blobs.inc_by(added.cast_signed() - removed.cast_signed());
@@ -162,7 +164,7 @@ impl Context {
         }
     }
 
-    /// Returns the refusal for a client whose record was not stored, and logs a failure of the store.
+    /// Converts the error from storing a client's record into a refusal. Logs the error unless the disk is merely full.
     pub fn record_refused(&self, work: &'static str, error: &StoreError) -> BlobRefusal {
         if *error == StoreError::DiskFull {
             return BlobRefusal::DiskFull;
@@ -215,7 +217,7 @@ pub mod tests {
         Context::new(&Config::from_pairs([]).unwrap(), Budget::unlimited(), cluster, metrics, supervisor)
     }
 
-    /// Binds a name in the store of a node that is alone, also if a younger binding is there.
+    /// Binds a name to a key in the store of a lone node, replacing any younger binding.
     pub async fn bind(context: &Context, name: &Principal, key: u8, bound_at: u64) {
         let binding = Binding { key: vec![key; 32].into(), bound_at: Epoch(bound_at) };
         context.cluster.claims.take_over(name, binding).await.unwrap();

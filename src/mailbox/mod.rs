@@ -16,10 +16,10 @@
 //! | `delivery/` | reads blobs from the nodes that store them, and sends them to recipients |
 //! | `acks/` | deletes acknowledged messages, and recognizes copies of them by tombstones |
 //! | `purges/` | purges mailboxes on all nodes |
-//! | `senders/` | shares the store among senders, lists the heaviest, and deletes the blobs of one |
+//! | `senders/` | shares the store among senders, lists the heaviest senders, and deletes a sender's blobs |
 //! | `nodes/` | exchange with other nodes: subscriptions, notifications, pages, receipts, requests |
 //! | `local_store/` | this node's store, with its metrics and device records |
-//! | `author` | who has made a purge or an acknowledgment, and at which stores that is void |
+//! | `author` | lets a store ignore the deletions of a client that had no right to the mailbox |
 //! | `session/` | state of one connection: access, requests in progress, delivery cursors |
 //! | `context` | settings, clock, metrics, tasks and cluster, which all parts share |
 //! | `proof` | the stored form of a recovery proof |
@@ -63,5 +63,6 @@ pub const MAX_NAME_BYTES: usize = 256;
 /// size are refused one by one.
 pub const OVERSIZE_FACTOR: usize = 8;
 
-/// Most purges that are kept of one mailbox: without an author, without a proof, and by two keys that claim one token.
+/// Maximum number of purges that are recorded for one mailbox, each by a different [author]. Four cover a purge without
+/// an author, one by a client without a proof, and those of two keys that claim the same routing token.
 const MAX_PURGE_AUTHORS: usize = 4;

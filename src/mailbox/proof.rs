@@ -1,18 +1,19 @@
-//! The value of the record that holds a recovery proof.
+//! Encodes and decodes the value of the replicated record that holds a recovery proof.
 
 use bytes::Bytes;
 
 use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 
-/// A stored proof and its owner.
+/// The decoded record of a recovery proof.
 pub struct StoredProof {
+    /// The proven key of the client that stored the proof, if it had one. Only that key may replace or purge the proof.
     pub owner: Option<PublicKey>,
     /// `None` after a purge.
     pub proof: Option<Bytes>,
     pub version: u64,
 }
 
-/// Format: one byte of flags (1: has a proof, 2: has an owner), the owner's key, the proof.
+/// Encodes a record's value: one byte of flags (1: has a proof, 2: has an owner), then the owner's key, then the proof.
 pub fn encode(owner: Option<&PublicKey>, proof: Option<&[u8]>) -> Bytes {
     let flags = u8::from(proof.is_some()) | u8::from(owner.is_some()) << 1;
     let owner = owner.map_or(&[][..], |key| &key.0);

@@ -29,7 +29,7 @@ refusals! {
         /// No node could say who owns a name.
         Unavailable = "unavailable";
         Blocked = "blocked";
-        /// The connections of the address run short, and the client holds more than are left.
+        /// The address is near its connection limit, and this client already has more connections than are left.
         FairShare = "fair_share", "RELAY_ADDRESS_MAX_CONNECTIONS";
     }
 }
@@ -87,18 +87,19 @@ refusals! {
             "RELAY_MAX_BLOBS_PER_USER", "RELAY_MAX_STORAGE_PER_USER", "RELAY_MAX_MESSAGES_PER_DEVICE";
         SenderShare = "sender_share", "RELAY_MAX_SENDER_SHARE";
         StoreFull = "store_full", "RELAY_MAX_STORAGE_BYTES";
-        /// The store runs short, and the sender holds more than is left.
+        /// The store is nearly full, and this sender already uses more space than is left.
         FairShare = "fair_share", "RELAY_FAIR_SHARING", "RELAY_MAX_STORAGE_BYTES";
         SubjectQuota = "subject_quota", "RELAY_SUBJECT_MAX_STORAGE_BYTES";
         DiskFull = "disk_full";
         StoreFailed = "store";
-        /// No node could say who owns the session's name.
+        /// No node could say which key owns the session's name.
         AccessUnknown = "access_unknown";
-        /// A store has not confirmed a purge, and too many are kept already.
+        /// A store has not confirmed a purge, and the purge cannot be recorded for later because there are too many
+        /// records.
         PurgeNotKept = "purges_kept";
-        /// A blob has come by HTTP, which has no Noise.
+        /// A blob was posted by HTTP, but the relay accepts only connections that use Noise.
         NoiseRequired = "not_sealed", "RELAY_REQUIRE_NOISE_ENCRYPTION";
-        /// A blob has come by HTTP while the node drains.
+        /// A blob was posted by HTTP while the node is draining.
         Draining = "draining";
         /// The URL of a subscription is not `https`, or has a private address.
         PushEndpoint = "push_endpoint", "RELAY_WEB_PUSH_ALLOWED_NETWORKS";

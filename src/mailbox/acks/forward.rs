@@ -19,7 +19,7 @@ use crate::mailbox::nodes::{ack, ack_result, convert};
 use crate::mailbox::session::Receipts;
 use crate::store::{ForwardingEntry, MAX_MESSAGES, StoreError};
 
-/// Time-out for a request to a federated cluster.
+/// Timeout for a request to a federated cluster.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Maximum number of concurrent requests to one destination, one for each mailbox.
@@ -138,7 +138,7 @@ impl Acks {
         author: Option<&MailAuthor>,
     ) -> Result<(), AskError> {
         let failed = |error: StoreError| AskError::Failed(error.to_string());
-        // The other store keeps its blob for the owner of the name.
+        // The author had no right to the mailbox, so the other store must keep the blob for the key that owns the name.
         if self.is_void(author).await.map_err(failed)? {
             return Ok(());
         }

@@ -39,7 +39,8 @@ pub struct Acks {
     unresponsive: Unresponsive,
     before_pause: NodesBeforePause,
     quota: TombstoneQuota,
-    /// Delivery marks share the lock of their mailbox until their receipts are sent. Its key's first byte chooses it.
+    /// Locks that keep the receipts `Delivered` and `ReceivedByRecipient` in order, striped by the first byte of the
+    /// mailbox's key. A delivery mark holds a read lock until its receipts are sent.
     marking: [RwLock<()>; 256],
 }
 
@@ -56,7 +57,8 @@ impl Acks {
         Arc::new(Self { context, store, nodes, purges, unresponsive, before_pause, quota, marking })
     }
 
-    /// Whether the acknowledgments of an author must not be applied in this node's store.
+    /// Whether this node's store must ignore an author's acknowledgments, because it binds the author's name to another
+    /// key.
     pub async fn is_void(&self, author: Option<&MailAuthor>) -> Result<bool, StoreError> {
         author::is_void(&self.context, author).await
     }
@@ -86,7 +88,8 @@ impl Acks {
                 }
                 if receipts == Receipts::Received {
                     if delivered {
-                        // The mark may have been written with this acknowledgment, and its task may not have run since.
+                        // The delivery mark may have been committed in the same write as this acknowledgment, and may
+                        // not have sent `Delivered` yet. Wait until it has.
                         drop(self.marking[usize::from(mailbox.0[0])].write().await);
                     }
                     self.nodes.send_receipts(&receipt, Status::ReceivedByRecipient);

@@ -1,8 +1,9 @@
-//! Keeps a pause of this process from hiding acknowledgments.
+//! Prevents acknowledgments from being overlooked after this process was paused, for example by a suspended VM.
 //!
-//! After two seconds of silence the other nodes take this one for dead, and close their links. When it runs again, it
-//! serves the clients that have waited at once, while its view lacks nodes for a moment. So nodes that it saw before
-//! the pause count as silent, not as gone, until they have answered.
+//! After two seconds of silence, the other nodes declare this node dead and close their links to it. When the process
+//! resumes, it serves waiting clients at once, while its view still lacks those nodes. It could then deliver a message
+//! that was acknowledged elsewhere. So the nodes that were in the view before the pause are treated as unresponsive,
+//! not as gone, until they have answered a ping.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,15 +21,16 @@ use crate::cluster::view::{Member, View};
 use crate::domain::ids::NodeRun;
 use crate::runtime::time;
 
-/// Time-out for one attempt to reach a node after a pause. The node can reply only once it sees this one again.
+/// Timeout for one ping after a pause. The other node can reply only once this node is back in its view.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The nodes that this one saw before the latest pause of its process.
+/// The nodes that were in the view before the latest pause of this process.
 pub struct NodesBeforePause {
     view: Mutex<Arc<View>>,
-    /// Number of pauses after which these nodes were waited for.
+    /// The number of pauses that have been handled, by waiting for these nodes.
     waited: AtomicU64,
-    /// Look-ups have a list of their own, so that they still retry a node that was not back in time.
+    /// The nodes that did not answer the pings. Look-ups keep a separate list, so that they still retry a node that was
+    /// not back in time.
     pub unresponsive: Unresponsive,
 }
 
@@ -41,8 +43,8 @@ impl NodesBeforePause {
 }
 
 impl Acks {
-    /// Asks other nodes. If that was not `answered`, and a pause of this process may be the reason, asks once more when
-    /// the nodes are back.
+    /// Runs `ask`, a request to other nodes. If its result is not `answered` and this process has been paused, waits
+    /// for the nodes to return and runs it once more.
     pub async fn retry_after_pause<T, F: Future<Output = T>>(
         &self,
         ask: impl Fn() -> F,
@@ -53,9 +55,8 @@ impl Acks {
         if answered(&answer) || self.update_nodes().await == waited { answer } else { ask().await }
     }
 
-    /// Remembers the nodes in the view. After a pause, it first waits until those from before have answered, for as
-    /// long as [`RETRY`] allows, or until this node stops. Returns the number of pauses after which they were waited
-    /// for.
+    /// Saves the current view. After a pause, it first waits until the nodes of the saved view have answered a ping,
+    /// for as long as [`RETRY`] allows or until this node stops. Returns the number of pauses that have been handled.
     pub(super) async fn update_nodes(&self) -> u64 {
         let (cluster, NodesBeforePause { view, waited, unresponsive }) = (&self.context.cluster, &self.before_pause);
         // This is read before the lock is taken, so that all tasks that wait for the lock share the next round.
@@ -90,7 +91,7 @@ impl Acks {
     }
 }
 
-/// Returns a request that nodes of all releases answer at once: the question for the blobs of no mailbox.
+/// Returns an empty `MailHolds`, which serves as a ping because nodes of all releases answer it at once.
 fn ping() -> Body {
     Body::MailHolds(MailHolds::default())
 }

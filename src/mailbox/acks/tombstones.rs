@@ -1,5 +1,5 @@
-//! Looks up in all stores whether messages are acknowledged or purged, and where copies of the others are stored. Writes
-//! tombstones for copies on nodes that cannot be reached.
+//! Looks up in all stores whether messages are acknowledged or purged, and where copies of the others are stored.
+//! Writes tombstones for copies on nodes that cannot be reached.
 
 use std::collections::HashSet;
 use std::time::{Duration, Instant};
@@ -26,12 +26,12 @@ const KIND: &str = "mail-done";
 
 /// Retry policy for look-ups. It outlasts the removal of a killed node from the view, and the time that a restarted
 /// node needs for its links on a busy machine.
-pub(super) const RETRY: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(10), pause: PAUSE };
+pub(super) const RETRY: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(10), pause: RETRY_DELAY };
 
-/// Time-out and pause for the replication of a tombstone to its owners. The time-out outlasts the removal of a killed
-/// node from the view, also on a busy machine.
+/// Timeout and retry delay for replicating a tombstone to its owner nodes. The timeout outlasts the removal of a killed
+/// node from the view, even on a busy machine.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Acknowledged messages, and copies of the others.
 #[derive(Debug, Default)]
@@ -80,7 +80,8 @@ impl Acks {
                 match self.nodes.ask(&Remote::Node(run.clone()), Body::MailKnown(known)).await {
                     Ok(reply::Body::MailDone(done)) => Some(done),
                     Err(error) if Stalled::is_cause_of(&error) => Some(MailDone::default()),
-                    // A node without a working link delays the client no longer than one that is gone.
+                    // Treat a silent node as knowing nothing, so that it delays the client no longer than a dead node
+                    // would.
                     _ => self.context.cluster.links.is_silent(&run).then(MailDone::default),
                 }
             }
@@ -121,21 +122,23 @@ impl Acks {
         let shared = &self.context.cluster.records;
         let states = self.store.blobs.message_states(mailbox, messages.clone(), self.context.moment()).await?;
         let has_replicated = shared.count_tagged_here(KIND, &hex::encode(mailbox.0)).await? > 0;
-        self.judge(mailbox, messages, states, has_replicated).await
+        self.classify(mailbox, messages, states, has_replicated).await
     }
 
-    /// Like [`Acks::look_up_here`], with only such reads as a database answers for many mailboxes in one statement.
+    /// Like [`Acks::look_up_here`], but uses only reads by key, which PostgreSQL can batch for many mailboxes into one
+    /// statement.
     pub async fn look_up_each(
         &self,
         mailbox: MailboxKey,
         messages: Vec<MessageKey>,
     ) -> Result<KnownMessages, StoreError> {
         let states = self.store.blobs.message_states(mailbox, messages.clone(), self.context.moment()).await?;
-        self.judge(mailbox, messages, states, true).await
+        self.classify(mailbox, messages, states, true).await
     }
 
-    /// Combines the states of messages with their replicated tombstones, if the mailbox may have any.
-    async fn judge(
+    /// Sorts messages into acknowledged ones and live copies, from their states in the store and their replicated
+    /// tombstones. The tombstones are read only if the mailbox may have any (`has_replicated`).
+    async fn classify(
         &self,
         mailbox: MailboxKey,
         messages: Vec<MessageKey>,
@@ -152,7 +155,8 @@ impl Acks {
             match state {
                 MessageState::Live(position) if !has_tombstone => found.copies.push((None, position)),
                 MessageState::Absent | MessageState::Forwarded if !has_tombstone => {}
-                // The blob may have moved to another store, which keeps it for the owner of the name.
+                // A void deletion does not count as an acknowledgment. The blob may have moved to another store, which
+                // still keeps it for the key that owns the name.
                 MessageState::Tombstone if self.is_void(self.author_of(mailbox, message).await?.as_ref()).await? => {}
                 MessageState::Absent | MessageState::Forwarded | MessageState::Live(_) | MessageState::Tombstone => {
                     found.acknowledged.insert(message);
@@ -170,7 +174,8 @@ impl Acks {
         }
     }
 
-    /// Records who has acknowledged a blob that was moved: the store's own entry has no room for that.
+    /// Saves the author of the acknowledgment of a blob that has moved to another store. The author goes into a
+    /// separate record, because the store's forwarding entry has no field for it.
     pub(super) async fn keep_author(
         &self,
         mailbox: MailboxKey,
@@ -183,8 +188,8 @@ impl Acks {
         Ok(())
     }
 
-    /// Returns the author of a message's deletion in this node's store. Without a record of its own, the message may
-    /// have been deleted by the last purge. If that is wrong, a copy is at worst delivered again.
+    /// Returns the author of a message's deletion from this node's store. If the message has no tombstone record, this
+    /// assumes that the latest purge deleted it. A wrong guess at worst causes a copy to be delivered again.
     pub(super) async fn author_of(
         &self,
         mailbox: MailboxKey,
@@ -202,7 +207,8 @@ impl Acks {
             id: record_id(mailbox, message),
             tag: hex::encode(mailbox.0),
             value: author.map(Message::encode_to_vec).unwrap_or_default().into(),
-            // A tombstone replaces one that is void at more stores.
+            // The higher version wins, so rank tombstones by how rarely they are void: no author, then an author with a
+            // proven key, then one without.
             version: author.map_or(3, |author| if author.key.is_empty() { 1 } else { 2 }),
             // The copies have expired by then.
             expires_ms: time::now().plus(self.context.config.ttl).0,
@@ -224,7 +230,7 @@ impl Acks {
         let begun = Instant::now();
         let store = || self.context.cluster.records.store_without(&record, holders);
         while !self.retry_after_pause(store, |_| false).await? && begun.elapsed() < WRITE_TIMEOUT {
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }

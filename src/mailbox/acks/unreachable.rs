@@ -35,8 +35,8 @@ impl Acks {
         }
     }
 
-    /// Takes over the record of a store that this node has seen before it had its present one. False if the record is of
-    /// another kind.
+    /// Takes over the record of a store that this node has seen before it had its present one. False if the record is
+    /// of another kind.
     pub async fn move_in(&self, key: &Bytes, record: &Record) -> Result<bool, StoreError> {
         let Some(store) = store_in(key) else { return Ok(false) };
         // A node that has moved in before this one no longer has a store with its id.

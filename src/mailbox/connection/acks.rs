@@ -28,10 +28,11 @@ const CLOCK_TOLERANCE: Duration = Duration::from_secs(60);
 /// Polling interval while a session waits for a permit to query all nodes.
 const PERMIT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Most acknowledgments of all clients that are in the background. Further ones stay in their connection's pipeline.
+/// Maximum number of acknowledgments, of all clients together, that run in the background. Further ones run in their
+/// connection's pipeline, where they delay later answers.
 const MAX_BACKGROUND: usize = 8192;
 
-/// The keys under which those are counted.
+/// The groups by which background acknowledgments are counted and limited.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AckShare {
     Session(u64),
@@ -82,7 +83,8 @@ impl Connections {
         });
     }
 
-    /// Lets an acknowledgment go on in the background if it may have to reach a federated cluster, and there is room.
+    /// Returns a permit to run an acknowledgment in the background, so that later answers need not wait for a federated
+    /// cluster. Returns `None` if all copies of the message are in this cluster, or if a limit is reached.
     fn background_permit(&self, session: &Session, kind: MailboxKind, id: BlobId) -> Option<Permit<AckShare>> {
         if !self.context.cluster.federation.is_federated() || session.delivery.lock().is_near(kind, id.message()) {
             return None;

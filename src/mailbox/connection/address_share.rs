@@ -37,8 +37,8 @@ pub fn is_recount_due(quota: &Quota, charge: u64) -> bool {
 /// generation grows is dropped with the older one.
 pub struct AddressShare {
     generations: Mutex<Generations>,
-    /// The time after which blobs expire. No generation grows for longer, because the older one then counts only blobs
-    /// that are gone.
+    /// The lifetime of blobs. The generations are rotated at least this often, because by then all blobs that the older
+    /// generation counts have expired.
     ttl: Duration,
 }
 

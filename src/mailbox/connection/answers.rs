@@ -1,5 +1,7 @@
-//! Answers and refusals. A client with the extension `answers` hears of every refusal, with its reason. Any other gets
-//! a bare `Failed` or nothing, as Vauchi's protocol demands.
+//! Sends the answers to a client's requests, and counts and reports refusals.
+//!
+//! A client with the extension `answers` is told of every refusal, with a reason. Other clients get a bare `Failed` or
+//! no answer at all, as Vauchi's protocol demands.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -14,19 +16,20 @@ use crate::wire::vauchi::incoming::Salvaged;
 use crate::wire::vauchi::outgoing::RelayPayload;
 use crate::wire::vauchi::payload::Status;
 
-/// Refusals per minute, and in one burst, that one connection is told the reason of. Most of them use up no other
-/// limit, so a flooder would get them for free.
+/// Maximum number of explained refusals per minute on one connection, and also the size of a burst. Most refused
+/// requests count against no other rate limit, so without this one a client could send them without bound.
 const MAX_REFUSALS: NonZeroU32 = NonZeroU32::new(600).unwrap();
 
-/// The close code after more refusals than that.
+/// The WebSocket close code for a connection that exceeds [`MAX_REFUSALS`].
 const TOO_MANY_REFUSALS: u16 = 4429;
 
-/// Bounds the refusals of one connection. Most connections never have one, so the limiter is made at the first.
+/// Rate-limits the refusals of one connection. Most connections never have a refusal, so the limiter is allocated only
+/// when the first one occurs.
 #[derive(Default)]
 pub struct RefusalBudget(Option<Box<ConnectionLimiter>>);
 
 impl RefusalBudget {
-    /// Takes one refusal from the budget, and closes the connection if that is used up.
+    /// Counts one refusal, and closes the connection if it has exceeded the limit.
     pub fn charge(&mut self, session: &Session) {
         if !self.0.get_or_insert_with(|| Box::new(ConnectionLimiter::new(MAX_REFUSALS))).check() {
             session.channel.outbox.close(TOO_MANY_REFUSALS, "too_many_refusals");
@@ -45,17 +48,17 @@ impl Request<'_> {
         self.answer(Outcome::answer(pong));
     }
 
-    /// Drops the request. Only a client that has asked for answers is told.
+    /// Discards the request. The client is told of the failure only if it has the extension `answers`.
     pub(super) fn drop_with(self, failure: Failure) {
         if self.session.wants_answers() {
-            let outcome = explained(self.id, failure);
+            let outcome = refusal_with_reason(self.id, failure);
             self.answer(outcome);
         }
     }
 }
 
 impl Connections {
-    /// Counts and drops a request to which Vauchi's protocol has no answer.
+    /// Counts and discards a request for which Vauchi's protocol has no failure answer.
     pub(super) fn ignore(&self, request: Request<'_>, why: FrameRefusal) {
         let metrics = &self.context.metrics;
         metrics.refuse(&metrics.mailbox.ignored, &why, None);
@@ -63,7 +66,8 @@ impl Connections {
         request.drop_with(Reason::from(why).into());
     }
 
-    /// Like [`Self::ignore`], for a frame that was not decoded. The answer names it if its id can be found.
+    /// Like [`Self::ignore`], for a frame that could not be decoded. The refusal carries the frame's message id, if the
+    /// id can be salvaged.
     pub(super) fn ignore_frame(
         &self,
         session: &Arc<Session>,
@@ -72,7 +76,7 @@ impl Connections {
         why: FrameRefusal,
     ) {
         let id = if session.wants_answers() { Salvaged::from_frame(frame).message_id } else { "".into() };
-        self.ignore(Request { session, pipeline, id: id_to_repeat(&id), bytes: 0 }, why);
+        self.ignore(Request { session, pipeline, id: id_to_echo(&id), bytes: 0 }, why);
     }
 
     /// Answers `Failed`, in order with the other answers of the session.
@@ -85,12 +89,12 @@ impl Connections {
     pub(super) fn failed(&self, session: &Session, id: &str, why: BlobRefusal) -> Outcome {
         let failure = self.count_failure(why);
         match session.wants_answers() {
-            true => explained(id, failure),
+            true => refusal_with_reason(id, failure),
             false => Outcome::answer(acknowledgment(id, Status::Failed)),
         }
     }
 
-    /// Counts a request that has failed, and returns what its client may be told.
+    /// Counts a failed request in the metrics, and returns the reason to give to its client.
     pub(super) fn count_failure(&self, why: BlobRefusal) -> Failure {
         let metrics = &self.context.metrics;
         metrics.refuse(&metrics.mailbox.failed, &why, None);
@@ -112,13 +116,14 @@ impl Connections {
     }
 }
 
-/// Returns the id by which a refusal names a message: its own, unless that is too long to be sent back.
-pub fn id_to_repeat(id: &str) -> &str {
+/// Returns the message id to echo in a refusal, or an empty string if the client's id is too long.
+pub fn id_to_echo(id: &str) -> &str {
     if id.len() <= MAX_NAME_BYTES { id } else { "" }
 }
 
-fn explained(message_id: &str, failure: Failure) -> Outcome {
+fn refusal_with_reason(message_id: &str, failure: Failure) -> Outcome {
     let answer = frame(RelayPayload::Refusal { message_id, failure, server_time: None });
-    // The blobs behind a refused one were on their way already, and have used up the rate.
+    // `OutOfOrder` does not count against the refusal limit. The client had sent the rest of the chain before it could
+    // learn of the first refusal, and those blobs have already counted against its message rate.
     Outcome { is_charged: failure.reason != Reason::OutOfOrder, ..Outcome::answer(answer) }
 }

@@ -1,4 +1,7 @@
-//! Stores the blobs and account revocations that clients send.
+//! Stores the blobs and account revocations that clients send, and announces them to their recipients.
+//!
+//! A connection may have many blobs in progress at once. Each has a [`Turn`], which makes sure that the blobs are
+//! stored in the order in which they arrived.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -24,8 +27,8 @@ use crate::wire::vauchi::handshake::is_id;
 use crate::wire::vauchi::incoming::Incoming as Message;
 use crate::wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
 
-/// Maximum frame of an account revocation that is stored, in bytes. Shipped clients send 400. Its encoding as a blob
-/// may be four times as long.
+/// Maximum size of the frame of an account revocation, in bytes. Shipped clients send 400. The stored blob may be four
+/// times as long as the frame, because the message is encoded again.
 const MAX_REVOCATION_BYTES: usize = 16 << 10;
 
 /// A blob on its way from a session into the store.
@@ -56,6 +59,7 @@ impl Upload {
 }
 
 impl Connections {
+    /// Handles an `EncryptedUpdate`, the message with which a client sends one blob.
     pub(super) fn update(
         self: &Arc<Self>,
         request: Request<'_>,
@@ -92,6 +96,8 @@ impl Connections {
         self.store(request, upload);
     }
 
+    /// Adds an upload to the connection's pipeline. The blob's receipts are held back until its sender has been
+    /// answered.
     fn store(self: &Arc<Self>, request: Request<'_>, upload: Upload) {
         let (this, session) = (self.clone(), request.session.clone());
         session.hold_receipts(upload.id.clone());
@@ -99,7 +105,8 @@ impl Connections {
         request.run(false, async move { this.store_in_turn(&session, upload, turn).await });
     }
 
-    /// Stores a blob whose receipts the session holds back, unless its chain is broken.
+    /// Stores a blob and returns the answer for its sender. A chained blob is refused if its predecessor was not
+    /// stored. The caller must have called [`Session::hold_receipts`] for the blob.
     pub(super) async fn store_in_turn(&self, session: &Session, mut upload: Upload, turn: Turn) -> Outcome {
         let put = if let Some(chained) = &mut upload.chained
             && !turn.prepare(chained.is_intact()).await
@@ -122,7 +129,8 @@ impl Connections {
         }
     }
 
-    /// Wakes the recipients of a blob, on every node, and their device if they stay silent.
+    /// Tells the recipient's sessions on all nodes about a stored blob, and schedules a Web Push in case none of them
+    /// acknowledges the blob.
     pub(super) fn announce(&self, stored: Stored) {
         if let Some(Announcement { mailbox, position, attached, lifetime, wakes }) = stored {
             match attached {
@@ -135,7 +143,7 @@ impl Connections {
         }
     }
 
-    /// Stores a blob of this client, and returns what the caller must announce.
+    /// Stores a blob within all quotas, and updates the metrics. The caller must pass the result to [`Self::announce`].
     pub(super) async fn put(
         &self,
         origin: Origin,
@@ -153,13 +161,14 @@ impl Connections {
             turn.prepare(sweep).await;
         }
         let mut share = self.senders.share(blob.from, origin, charge(body.len()), begun, &turn).await;
-        // The store has the last word, because a repeat is answered `Stored` although there is no room.
+        // The put is tried even if the sender has no room left, because a repeat of a stored message must still be
+        // answered `Stored`.
         let (put, tail) = self.put_in_turn(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;
         share.is_stored = matches!(put, Ok(Put::Stored(_)));
         if let Some(timer) = timer {
             span::store(timer, &body, &put);
         }
-        if let Some(outcome) = outcome_for_node(&put) {
+        if let Some(outcome) = health_outcome(&put) {
             self.context.metrics.work.record(Work::Blobs, &outcome);
         }
         let metrics = &self.context.metrics.mailbox;
@@ -167,7 +176,8 @@ impl Connections {
         match put {
             Ok(Put::Stored(blob)) => {
                 self.context.count_blobs(1, 0);
-                // Each blob leaves a tombstone, so a busy node cannot wait for the interval.
+                // Every acknowledged blob leaves a tombstone. A busy node would reach the limit on tombstones before
+                // the next regular sweep, so request one early.
                 if (metrics.stored.inc() + 1).is_multiple_of(MAX_TOMBSTONES / 16) {
                     self.store.sweeps.request();
                 }
@@ -175,7 +185,8 @@ impl Connections {
                 let attached = tail.and_then(|tail| Attached::behind(tail, StoredBlob { position, header, body }));
                 Ok(Some(Announcement { mailbox, position, attached, lifetime, wakes }))
             }
-            // The first put may have succeeded although its answer was lost, and then nobody has announced the blob.
+            // Announce a duplicate too. The first put may have succeeded although the store's reply was lost, in which
+            // case the blob was never announced.
             Ok(Put::Duplicate(blob)) => {
                 metrics.duplicates.inc();
                 let position = BlobPosition { rank, id: blob };
@@ -206,7 +217,8 @@ impl Connections {
         }
     }
 
-    /// Stores a blob in its turn, unless this address has used up its share of the mailbox. Durable on return.
+    /// Writes a blob to the store, in order with the connection's other blobs. If `from` is given, the blob counts
+    /// against that address's share of the mailbox. A stored blob is durable on return.
     pub(super) async fn put_in_turn(
         &self,
         from: Option<AddressKey>,
@@ -243,11 +255,11 @@ impl Connections {
     }
 }
 
-/// What a put says about the health of the node: nothing if a client can bring that result about by itself.
-pub(super) fn outcome_for_node(put: &Result<Put, StoreError>) -> Option<Result<(), &dyn Display>> {
+/// Returns how the result of a put counts towards the node's health. Returns `None` for results that a client can cause
+/// by itself, such as a full mailbox.
+pub(super) fn health_outcome(put: &Result<Put, StoreError>) -> Option<Result<(), &dyn Display>> {
     match put {
         Ok(Put::Stored(_)) => Some(Ok(())),
-
         Ok(Put::Refused(QuotaExceeded::Disk)) => Some(Err(&"the disk is full")),
         Ok(Put::Duplicate(_) | Put::Tombstone | Put::Refused(_)) => None,
         Err(StoreError::BlobTooLarge { .. }) => None,

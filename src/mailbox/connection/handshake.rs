@@ -1,6 +1,6 @@
 //! The handshake of a connection: says who connects, and with what proof. A Noise handshake may come before it.
 
-use super::answers::id_to_repeat;
+use super::answers::id_to_echo;
 use super::{Connections, MailboxProtocol};
 use crate::mailbox::refusal::HandshakeRefusal;
 use crate::mailbox::session::{Channel, Identity, frame};
@@ -13,7 +13,8 @@ use crate::wire::vauchi::incoming::{Incoming as Message, Salvaged};
 use crate::wire::vauchi::outgoing::RelayPayload;
 use crate::wire::vauchi::payload::ClientPayload;
 
-/// How much of a refused first frame is searched for its id and its features. A handshake has about 700 bytes.
+/// The number of bytes of a refused first frame that are searched for its message id and extensions. A handshake has
+/// about 700 bytes.
 const SALVAGED_BYTES: usize = 4096;
 
 impl MailboxProtocol {
@@ -54,7 +55,7 @@ impl MailboxProtocol {
         Ok(Step::Continue)
     }
 
-    /// The timeout of the handshake goes on until the response has come.
+    /// Sends a random challenge for the client to sign. The handshake timeout keeps running until the response arrives.
     fn send_challenge(&mut self) -> Step {
         let challenge = self.challenge.insert(Box::new(rand::random()));
         self.channel.send(frame(RelayPayload::Challenge(challenge.as_slice())));
@@ -90,7 +91,7 @@ impl MailboxProtocol {
         let shared = self.shared.clone();
         let channel = self.channel.clone();
         let session = self.session.clone();
-        let id = id_to_repeat(&message.message_id).to_owned();
+        let id = id_to_echo(&message.message_id).to_owned();
         Ok(Step::Wait(Box::pin(async move {
             if let Some(push) = &shared.push {
                 push.await_key().await;
@@ -104,12 +105,13 @@ impl MailboxProtocol {
         })))
     }
 
-    /// Ends the connection. The client is told why if its first frame, valid or not, asks for answers.
+    /// Rejects the handshake and ends the connection. The client is told the reason if its first frame asks for the
+    /// extension `answers`, even if that frame is otherwise invalid.
     pub(super) fn reject(&mut self, frame: &[u8], why: HandshakeRefusal) -> Step {
         self.greeted = true;
         let Salvaged { message_id, features } = Salvaged::from_frame(frame.get(..SALVAGED_BYTES).unwrap_or(frame));
         self.channel.extensions = features;
-        self.shared.reject(&self.channel, id_to_repeat(&message_id), why);
+        self.shared.reject(&self.channel, id_to_echo(&message_id), why);
         Step::Continue
     }
 }

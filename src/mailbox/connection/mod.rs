@@ -1,4 +1,5 @@
-//! Handles the connections of clients: reads their messages, and passes each to the file for its kind.
+//! Handles the connections of clients: decodes each message, checks the rate limits, and dispatches the message to the
+//! submodule for its type.
 
 mod acks;
 mod address_share;
@@ -70,7 +71,7 @@ pub struct MailboxProtocol {
     session: Arc<OnceLock<Arc<Session>>>,
     pipeline: Pipeline,
     refusals: RefusalBudget,
-    /// Counts the connection among those that its client has at its address.
+    /// Counts this connection against the client's fair share of the connections from its IP address.
     permit: Option<ClientPermit>,
 }
 
@@ -94,7 +95,7 @@ pub struct Connections {
     pub refused_bytes: AtomicU64,
     /// Counts the acknowledgments that are in the background.
     background_acks: Quota<AckShare>,
-    /// Each post holds this for reading while its blob is stored.
+    /// Each HTTP post holds a read lock while its blob is stored, so that a drain can wait for all posts.
     posts: RwLock<()>,
 }
 
@@ -135,7 +136,8 @@ impl Protocol for MailboxProtocol {
             Ok(frame) => self.shared.handle(session, &mut self.pipeline, &frame),
             Err(why) => self.shared.ignore_frame(session, &mut self.pipeline, &[], why),
         }
-        // Many small requests of one connection add up.
+        // Stop reading while the node's memory budget is exhausted and this connection's requests, however small each
+        // is, add up to a large amount.
         let must_yield =
             self.pipeline.bytes() > SMALL_BYTES && self.shared.context.budget.spare(Direction::Incoming) == 0;
         if self.pipeline.has_room() && !must_yield {
@@ -226,7 +228,8 @@ struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Appends a blob to its chain, if it has one. This must precede every check that may refuse the blob.
+    /// Appends a blob to its mailbox's chain, if the client has chained it. Call this before any check that may refuse
+    /// the blob, so that a refusal breaks the chain.
     fn chain(&mut self, recipient_id: &str, place: Option<Chain>) -> Option<Chained> {
         place.map(|place| self.pipeline.chains.append(MailboxKey::blobs(recipient_id), place))
     }
@@ -274,7 +277,8 @@ impl Connections {
         })
     }
 
-    /// Handles a frame: adds a request to the connection's pipeline, whose outcome is for [`Self::answer`].
+    /// Decodes a frame and adds its request to the connection's pipeline. The pipeline later yields the request's
+    /// outcome, which goes to [`Self::answer`].
     fn handle(self: &Arc<Self>, session: &Arc<Session>, pipeline: &mut Pipeline, frame: &[u8]) {
         session.touch();
         self.context.metrics.mailbox.received.inc();

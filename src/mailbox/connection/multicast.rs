@@ -1,4 +1,7 @@
-//! Expands a multicast into ordinary blobs. Each is a request of its own, with its own answer, quota and receipts.
+//! Expands a multicast, a single frame that addresses a group, into one ordinary blob for each recipient.
+//!
+//! Each of these *copies* is a separate request, with its own answer, quota and receipts. All copies together may be
+//! 128 times as large as the frame, so the contents of a copy are assembled only shortly before it is stored.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -14,13 +17,14 @@ use crate::runtime::budget::Direction;
 use crate::wire::vauchi::multicast::MAX_RECIPIENTS;
 use crate::wire::vauchi::payload::{EncryptedUpdate, MulticastUpdate};
 
-/// A copy is made only when those before it that are still in progress have no more than this many bytes.
+/// A copy is assembled only when the earlier copies that are still in progress add up to at most this many bytes.
 const EXPANSION_BYTES: usize = 256 << 10;
 
-/// The memory that a copy takes while it waits, rounded up.
+/// The memory that a copy occupies before it is assembled, rounded up.
 const WAITING_BYTES: usize = 2048;
 
 impl Connections {
+    /// Checks a multicast and its rate limits, and adds one request for each recipient to the connection's pipeline.
     pub(super) fn multicast(self: &Arc<Self>, mut request: Request<'_>, update: &MulticastUpdate<'_>) {
         self.context.metrics.mailbox.multicasts.inc();
         let MulticastUpdate { recipients, sender_id, ttl_secs, wake, .. } = update;
@@ -41,7 +45,8 @@ impl Connections {
         };
         let Request { session, pipeline, bytes, .. } = request;
         for (number, ((to, chained), prefix)) in (1..).zip(recipients.iter().zip(chains).zip(prefixes)) {
-            // The frame stays in memory until its last copy is made.
+            // The frame stays in memory until the last copy is assembled, so its size is charged to the last copy that
+            // is certain to pass the rate limit.
             let bytes = WAITING_BYTES + if number == permits { bytes } else { 0 };
             let request = Request { session, pipeline, id: &to.message_id, bytes };
             if number > permits
@@ -63,6 +68,8 @@ impl Connections {
         }
     }
 
+    /// Adds a request that waits for its turn, joins the recipient's `prefix` to the shared body, and stores the
+    /// result.
     fn store_copy(self: &Arc<Self>, request: Request<'_>, prefix: Bytes, mut upload: Upload) {
         let (this, session) = (self.clone(), request.session.clone());
         session.hold_receipts(upload.id.clone());
@@ -73,7 +80,8 @@ impl Connections {
             // The store makes a second copy of the contents.
             let _charge = session.channel.outbox.account().charge(Direction::Incoming, 2 * bytes);
             upload.blob.body = [prefix, upload.blob.body].concat().into();
-            // Each copy has used up a rate, and a group with many full mailboxes must not lose its connection.
+            // A refused copy does not count against the refusal limit. It has already counted against the message rate,
+            // and a sender must not be disconnected because many members of its group have full mailboxes.
             Outcome { is_charged: false, ..Box::pin(this.store_in_turn(&session, upload, turn)).await }
         });
     }

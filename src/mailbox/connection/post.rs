@@ -1,4 +1,7 @@
-//! Blobs that arrive by HTTP. Their sender has no session, and counts as a client that has proven no key.
+//! Stores blobs that are posted by HTTP instead of being sent over a WebSocket.
+//!
+//! The sender has no session, so it gets no receipts. Rate limits and quotas treat it like a client that has proven no
+//! key.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -19,7 +22,8 @@ use crate::store::{MessageState, NewBlob};
 use crate::wire::vauchi::extensions::{Failure, Reason};
 use crate::wire::vauchi::handshake::is_id;
 
-/// How long a post looks for an earlier copy. If the store is slower, the recipient may get a duplicate.
+/// Timeout for looking up an earlier copy of a posted message. If the store is slower, the recipient may get a
+/// duplicate.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A blob that was posted to a mailbox.
@@ -27,13 +31,13 @@ const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Post {
     /// The address of the sender.
     pub address: IpAddr,
-    /// The subject of its token, if it was asked for one.
+    /// The subject of the sender's admission token, if the relay requires one.
     pub subject: Option<Subject>,
-    /// The name that the sender gives itself, which may be empty. Nobody checks it.
+    /// The name that the sender gives for itself. It may be empty, and is not verified.
     pub sender_id: String,
     /// The name of the mailbox.
     pub recipient_id: String,
-    /// The id by which a repeat is recognized. Without one, every post is a new message.
+    /// The id by which a retry is recognized as a duplicate. Without an id, every post is a new message.
     pub message_id: Option<String>,
     /// The contents.
     pub body: Bytes,
@@ -46,14 +50,15 @@ pub struct Post {
 impl Connections {
     /// Stores a blob, and returns the id of its message once it is durable.
     pub async fn post(self: &Arc<Self>, post: Post) -> Result<String, Failure> {
-        // The request is dropped when its client hangs up, but a put must be finished and its blob announced.
+        // The HTTP server drops this future if the client disconnects. A put that has begun must still finish and be
+        // announced, so it runs in a separate task.
         let (answer, answered) = oneshot::channel();
         let this = self.clone();
         self.context.supervisor.spawn_quiet(async move { drop(answer.send(this.store_post(post).await)) });
         answered.await.unwrap_or_else(|_| Err(Reason::Unavailable.into()))
     }
 
-    /// Waits for the posts that are being stored. No further one begins during a drain.
+    /// Waits until the posts in progress are stored. Call this during a drain, when new posts are refused.
     pub async fn finish_posts(&self) {
         drop(self.posts.write().await);
     }
@@ -70,8 +75,9 @@ impl Connections {
         let origin = Origin { address: AddressKey::from(address), key: None, subject };
         self.rates.check_message(origin.bucket(&sender_id), origin.address, origin.subject.as_ref())?;
         let (mailbox, mut message) = (MailboxKey::blobs(&recipient_id), MessageKey::of(&sender_id, &recipient_id, &id));
-        // A post's key includes its subject, unless the subject's message already waits under the plain key. Releases up
-        // to 0.2.1 store it there, and so does a WebSocket.
+        // Include the subject in the message key, so that two users' message ids cannot collide. The exception is a
+        // message that the same subject has already stored under the plain key, as WebSocket clients and releases up to
+        // 0.2.1 do: a retry must be recognized as a duplicate of that message.
         if is_repeatable && origin.subject.is_some() && self.sender_of(mailbox, message).await != Some(origin.sender())
         {
             message = message.of_user(origin.sender());
@@ -86,7 +92,7 @@ impl Connections {
             body,
             lifetime,
         };
-        // No earlier request comes before this one.
+        // A post has no earlier requests to wait for, so it takes the first turn of an empty pipeline.
         let turn = Pipeline::default().next_turn();
         let stored = self.put(origin, blob, wakes, self.context.quota(), begun, turn).await;
         self.announce(stored.map_err(|why| self.count_failure(why))?);

@@ -1,6 +1,8 @@
-//! Purge requests of clients. A client whose name another key owns deletes nothing: it gets counts of zero, or a refusal
-//! if it has asked for answers. A purge that is neither done nor durably owed to every store is answered `Failed`, so
-//! that the client repeats it.
+//! Handles clients' requests to purge their mailboxes.
+//!
+//! If another key owns the client's name, nothing is deleted: the client gets counts of zero, or a refusal if it has
+//! the extension `answers`. A purge succeeds once every store has applied it, or once it is durably recorded for the
+//! stores that have not. Otherwise the answer is `Failed`, so that the client retries.
 
 use std::sync::Arc;
 
@@ -80,8 +82,8 @@ mod tests {
     use crate::mailbox::session::tests::session;
     use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 
-    /// The answer to a purge of both mailboxes, at a node with so many bytes for records. `decide` sets the access to
-    /// one of them, and that to the other is granted.
+    /// Purges both of a session's mailboxes at a node with `room` bytes for records, and returns the answer. `decide`
+    /// sets the access to the mailbox `kind`; access to the other mailbox is granted.
     async fn answer(room: usize, kind: MailboxKind, decide: fn(&Session, MailboxKind) -> bool) -> Value {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(room));
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());

@@ -1,4 +1,4 @@
-//! Subscribes a mailbox to Web Push, and ends its subscription.
+//! Handles a client's requests to subscribe its mailbox to Web Push, and to unsubscribe.
 
 use std::sync::Arc;
 
@@ -8,17 +8,19 @@ use crate::mailbox::session::{Channel, MailboxKind};
 use crate::wire::vauchi::payload::PushSubscribe;
 
 impl Connections {
-    /// Returns the channel of a new session, with what its `HandshakeAck` is to say about Web Push.
+    /// Adds to a new session's channel what its `HandshakeAck` needs to offer Web Push: whether it is on, and the VAPID
+    /// key.
     pub(super) fn offering_push(&self, mut channel: Channel) -> Channel {
         channel.offers_push = self.push.is_some();
         channel.push_key = self.push.as_ref().and_then(|push| push.key());
         channel
     }
 
-    /// Handles `PushSubscribe`, or with `None`, `PushUnsubscribe`.
+    /// Handles `PushSubscribe`, or `PushUnsubscribe` if `wanted` is `None`.
     pub(super) fn set_subscription(self: &Arc<Self>, request: Request<'_>, wanted: Option<&PushSubscribe<'_>>) {
         let Some(push) = self.push.clone() else { return self.ignore(request, FrameRefusal::Unexpected) };
-        // Anybody may read a mailbox that no key owns, but a subscription would outlast that.
+        // Require a proven key. Anybody may read a mailbox that no key owns, but a stranger's subscription would remain
+        // after the rightful owner had claimed the mailbox.
         if request.session.who.key.is_none() {
             return self.refuse(request, BlobRefusal::Unproven);
         }

@@ -42,16 +42,18 @@ impl Rates {
         self.addresses.set_rate(config.limits.address_rate.max(config.mailbox.rate));
     }
 
-    /// Takes the permits that a payload needs.
+    /// Charges a message to the rate limits that apply to its type.
     pub fn check(&self, session: &Session, payload: &ClientPayload<'_>) -> Result<(), Failure> {
         let Session { bucket, recovery_bucket, address, .. } = *session;
         let subject = session.who.subject.as_ref();
         match payload {
-            // Acknowledgments free storage. Those that query all nodes or leave a tombstone have limits of their own.
+            // Acknowledgments are exempt because they free storage. Separate limits apply to those that query all nodes
+            // or leave a tombstone.
             ClientPayload::Acknowledgment(_) | ClientPayload::DeviceSyncAck(_) => Ok(()),
-            // A client must stay connected while it waits for its rate. The limit of its connection bounds its pings.
+            // Pings are exempt so that a rate-limited client can keep its connection alive. The connection's frame
+            // limit still applies.
             ClientPayload::Ping(_) if session.wants_answers() => Ok(()),
-            // Its handler takes the permits, once it has checked the recipients.
+            // A multicast is charged by its handler, after the recipients have been checked.
             ClientPayload::MulticastUpdate(_) => Ok(()),
             ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_) => {
                 self.check_message(bucket, address, subject)?;
@@ -61,7 +63,8 @@ impl Rates {
         }
     }
 
-    /// Takes a permit from the limit of a client, and one from that of its token's subject, or else of its address.
+    /// Charges one message to the client's rate limit, and to that of its token's subject or, without a token, its
+    /// address.
     pub fn check_message(
         &self,
         client: DigestKey,
@@ -72,14 +75,15 @@ impl Rates {
         self.check_sender(address, subject, NonZeroU32::MIN).map(drop)
     }
 
-    /// Takes one permit from the client, and one for each copy from its subject or address. It takes all or none, because
-    /// the refused copies would have to be uploaded again. Returns their number, which is lower only if the rate is.
+    /// Charges a multicast: one message to the client, and one for each copy to its subject or address. The copies are
+    /// charged all together or not at all, because refused copies would have to be uploaded again. Returns the number
+    /// of copies charged, which is less than `copies` only if the whole rate limit is smaller than that.
     pub fn check_multicast(&self, session: &Session, copies: NonZeroU32) -> Result<NonZeroU32, Failure> {
         self.messages.check(session.bucket).map_err(|wait| self.refuse(RateRefusal::Client, session.address, wait))?;
         self.check_sender(session.address, session.who.subject.as_ref(), copies)
     }
 
-    /// Takes the permit for a copy beyond those of [`Self::check_multicast`].
+    /// Charges one of the copies that [`Self::check_multicast`] could not charge.
     pub fn check_copy(&self, session: &Session) -> Result<(), Failure> {
         self.check_sender(session.address, session.who.subject.as_ref(), NonZeroU32::MIN).map(drop)
     }

@@ -1,3 +1,5 @@
+//! Tests of how a connection's requests are ordered, refused and answered, on stores in memory.
+
 use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +14,7 @@ use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::yield_now;
 
-use super::blobs::outcome_for_node;
+use super::blobs::health_outcome;
 use super::*;
 use crate::domain::clock::Millis;
 use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey, charge};
@@ -83,8 +85,8 @@ async fn a_blob_that_no_store_would_take_is_no_failure_of_the_node() {
     let (blobs, records) = memory();
     let huge = NewBlob { body: vec![0; MAX_BODY_BYTES + 1].into(), ..blob(MailboxKey::blobs("r"), "huge") };
     let put = blobs.put(huge, Quota::UNLIMITED, context(records).moment()).await;
-    assert!(put.is_err() && outcome_for_node(&put).is_none());
-    assert!(matches!(outcome_for_node(&Err(StoreError::Stopped)), Some(Err(_))));
+    assert!(put.is_err() && health_outcome(&put).is_none());
+    assert!(matches!(health_outcome(&Err(StoreError::Stopped)), Some(Err(_))));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use crate::cluster::proto::{MailPurge, frame::Body, reply};
 use crate::domain::clock::{Millis, is_doubtful};
 use crate::runtime::time;
 
-/// Time-out for the answers of other nodes, also on a busy machine. Nodes that do not answer are left out.
+/// Timeout for the answers of other nodes, also on a busy machine. Nodes that do not answer are left out.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 impl LocalStore {
@@ -25,8 +25,8 @@ impl LocalStore {
     }
 }
 
-/// Returns the request for a node's clock. On the wire it is a purge that has a time and names no mailbox, because nodes
-/// of all releases answer that.
+/// Returns the request for a node's clock. It is a `MailPurge` with a time but no mailbox, because nodes of all
+/// releases answer that with their time.
 fn clock_query() -> Body {
     Body::MailPurge(MailPurge { until_ms: time::now().0, ..MailPurge::default() })
 }

@@ -34,7 +34,7 @@ pub struct LargestMailboxes {
     pub ended: Option<Millis>,
     /// Whether a scan is running.
     pub under_way: bool,
-    /// Why the latest scan has failed, if it has. The other fields are then those of an earlier one.
+    /// The error of the latest scan, if it failed. The other fields then describe an earlier scan.
     pub error: Option<String>,
 }
 
@@ -65,7 +65,7 @@ impl LargestScan {
             self.context.run(TASK, async move { this.scan().await });
         }
         let mut watch = self.last.subscribe();
-        // After the time-out the previous result is returned.
+        // After the timeout the previous result is returned.
         drop(tokio::time::timeout(timeout, watch.wait_for(|last| !last.under_way)).await);
         self.last.borrow().clone()
     }

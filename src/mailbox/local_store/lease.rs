@@ -1,8 +1,8 @@
 //! Leases on work that only one of the nodes of a store may do at a time.
 //!
 //! A lease is a record that its holder changes every few seconds. Another node takes it over once it has seen no change
-//! for a [`TERM`] by its own monotonic clock, so the clocks of nodes need not agree. A node that shares its store with no
-//! other always has the lease, and writes nothing.
+//! for a [`TERM`] by its own monotonic clock, so the clocks of nodes need not agree. A node that shares its store with
+//! no other always has the lease, and writes nothing.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,7 +1,8 @@
 //! Lists this node in the index for the mailboxes of which its own store has blobs or tombstones.
 //!
-//! A mailbox is inserted after each write that gives it a blob. It leaves the index when a visit finds it empty, or with
-//! the next reading of the store, so acknowledgments cost nothing here. A node that has never seen another lists nothing.
+//! A mailbox is inserted after each write that gives it a blob. It leaves the index when a visit finds it empty, or
+//! with the next reading of the store, so acknowledgments cost nothing here. A node that has never seen another lists
+//! nothing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

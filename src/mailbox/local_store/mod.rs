@@ -38,7 +38,7 @@ pub use other_stores::store_in;
 use out_of_order::OutOfOrderBlobs;
 pub use sweep::{FIRST_SWEEP, SWEEP};
 
-/// A scan pauses for this many times as long as it has worked, to leave the disk to other work.
+/// After each step, a scan sleeps for this many times as long as the step took, to leave the disk to other work.
 const PAUSE_FACTOR: u32 = 4;
 
 /// The blobs and device records that this node stores.
@@ -49,17 +49,19 @@ pub struct LocalStore {
     pub moves: Moves,
     /// The sweeps of expired blobs.
     pub sweeps: Rounds,
-    /// Is locked for writing during a step of the sweep for which new blobs have to wait.
+    /// The sweep holds the write lock while it has fallen behind, which makes new blobs wait.
     sweep_priority: tokio::sync::RwLock<()>,
     context: Arc<Context>,
     records: Arc<dyn Records>,
     out_of_order: OutOfOrderBlobs,
     sweep_lease: Arc<Lease>,
     listing: Listing,
-    /// The other databases that may have blobs, and a lock that keeps an earlier reading from replacing a later one.
+    /// The cluster's other shared databases that may have blobs.
     databases: Mutex<BTreeSet<StoreId>>,
+    /// Serializes reloads of `databases`, so that an older result cannot overwrite a newer one.
     reading_databases: tokio::sync::Mutex<()>,
-    /// The size of a page is known only once it is in memory, so the budget needs a bound on the reads in progress.
+    /// Limits concurrent page reads. A page can be charged to the memory budget only once it has been read, so this
+    /// bounds the memory that is not charged yet.
     page_reads: Semaphore,
 }
 
@@ -72,7 +74,8 @@ impl LocalStore {
         let out_of_order = OutOfOrderBlobs::default();
         let listing = Listing::default();
         let blobs_in_budget = context.budget.limit() / context.limits.max_message_size.max(1 << 20);
-        // Reads of a database mostly wait for the network. Those of a disk make several copies, and need a thread each.
+        // Reads from PostgreSQL mostly wait for the network, so many may run at once. A read from disk copies its data
+        // several times and occupies a thread.
         let reads = if context.cluster.is_store_shared() { blobs_in_budget / 2 } else { blobs_in_budget / 16 };
         let page_reads = Semaphore::new(reads.max(2));
         Arc::new(Self {

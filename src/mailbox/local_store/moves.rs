@@ -1,7 +1,8 @@
-//! The stores to which an evacuation of this one moves the blobs of each mailbox.
+//! Remembers the stores to which an evacuation has moved this store's blobs.
 //!
-//! A reader of this store must also read those, or it would go on behind the blobs that have left. Mailboxes are divided
-//! into 256 groups that move together, so the memory does not grow with their number.
+//! A session that reads a mailbox here must be told to read those stores too, or it would deliver later blobs before
+//! the moved ones. To keep the memory constant, mailboxes are divided into 256 *groups*. All mailboxes of a group move
+//! to the same store, and moves are recorded per group.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -12,10 +13,11 @@ use crate::cluster::proto::MailMove;
 use crate::domain::ids::StoreId;
 use crate::domain::mailbox::MailboxKey;
 
-/// Time for which readers are told of a move. By then the other store has announced the blobs itself.
-const MEMORY: Duration = Duration::from_secs(30);
+/// How long readers are told about a move. After this time, the other store has announced the blobs itself.
+const REPORT_TIME: Duration = Duration::from_secs(30);
 
-/// Maximum number of stores that are remembered for a group. It gets a further one only if a store refuses blobs.
+/// Maximum number of stores that are remembered for a group. A group moves to a further store only if one refuses its
+/// blobs.
 pub const MAX_MOVES: usize = 4;
 
 /// The moves of each group, the latest first.
@@ -35,7 +37,8 @@ impl Moves {
         mailbox.0[0]
     }
 
-    /// Notes that a store has taken blobs of a mailbox. Call this before they are deleted here.
+    /// Records that the store `to` has accepted blobs of a mailbox, with `shift_millis` added to their timestamps. Call
+    /// this before the blobs are deleted here.
     pub fn add(&self, mailbox: &MailboxKey, to: &StoreId, shift_millis: i64, now: Instant) {
         let mut groups = self.0.lock();
         let moves = groups.entry(Self::group(mailbox)).or_default();
@@ -49,11 +52,12 @@ impl Moves {
         Some(self.0.lock().get(&Self::group(mailbox))?.first()?.to.clone())
     }
 
-    /// Returns the recent moves of a mailbox's group, the latest first. Call this after its page was read.
+    /// Returns the recent moves of a mailbox's group, the latest first. Call this after reading a page, so that the
+    /// result covers every blob that the page lacks.
     pub fn recent(&self, mailbox: &MailboxKey) -> Vec<MailMove> {
         let groups = self.0.lock();
         let moves = groups.get(&Self::group(mailbox)).into_iter().flatten();
-        let recent = moves.filter(|known| known.at.elapsed() < MEMORY);
+        let recent = moves.filter(|known| known.at.elapsed() < REPORT_TIME);
         recent.map(|known| MailMove { store: known.to.to_string(), shift_ms: known.shift_millis }).collect()
     }
 }

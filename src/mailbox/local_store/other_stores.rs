@@ -1,7 +1,11 @@
-//! The other stores of this cluster that may have blobs.
+//! Remembers the other stores of this cluster that may have blobs, including stores that have no live node right now.
 //!
-//! The ledger of losses follows the nodes with a store of their own. A database is not tied to any node, so the other
-//! stores remember it here, until its last node says that it is empty.
+//! Purges and acknowledgments must be kept for such a store, and a client's backlog may be incomplete without it. Each
+//! store that has been seen gets a record, which lasts until that store's blobs would have expired.
+//!
+//! A missing node with a store of its own is reported by the ledger of losses (`node/problems/`). A shared database is
+//! not tied to any node, so missing databases are detected here instead. A database is expected until its last node
+//! reports that it has been evacuated.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +19,8 @@ use crate::store::{Record, RecordKind, StoreError};
 
 const PREFIX: &[u8] = RecordKind::SeenStore.prefix().as_bytes();
 
-/// The values of the record of a database. That of any other store is empty, and older releases read none.
+/// The values of a shared database's record, before and after its evacuation. The records of other stores have an empty
+/// value. Older releases ignore the value.
 const DATABASE: &[u8] = b"database";
 const EVACUATED: &[u8] = b"evacuated";
 
@@ -35,38 +40,38 @@ impl LocalStore {
         Ok(wanted.filter_map(|(key, _)| store_in(key)).filter(|store| *store != self.context.cluster.store).collect())
     }
 
-    /// Records which other stores are in the cluster now, for as long as blobs live that they may have.
+    /// Writes or renews the record of each other store that has a live node.
     pub async fn record_other_stores(&self) -> Result<(), StoreError> {
         let view = self.context.cluster.nodes();
         let others: Vec<_> = view.other_stores().collect();
         for node in others {
             let is_database = node.info.shared_store.is_some();
-            let record = Record::until(if is_database { DATABASE } else { b"" }, self.end_of_blobs());
+            let record = Record::until(if is_database { DATABASE } else { b"" }, self.record_expiry());
             if is_database && node.info.draining {
-                // Its evacuation may have ended.
+                // Do not overwrite an existing record, which may already say that the database is evacuated.
                 self.records.put_new(key_of(&node.store), record, time::now()).await?;
             } else {
                 self.records.put(key_of(&node.store), record, time::now()).await?;
             }
         }
-        self.read_databases().await
+        self.reload_databases().await
     }
 
-    /// Takes over the record of a store from another one.
+    /// Imports the record about `store` from a store that is being evacuated.
     pub async fn add_other_store(&self, store: &StoreId, record: Record) -> Result<(), StoreError> {
         self.records.put(key_of(store), record, time::now()).await?;
-        self.read_databases().await
+        self.reload_databases().await
     }
 
-    /// Records that a store will not come back, so that it is no longer missed.
+    /// Deletes the record of a store that will not come back, so that nothing waits for it any longer.
     pub async fn forget_store(&self, store: &StoreId) -> Result<(), StoreError> {
         self.records.delete(key_of(store), time::now()).await?;
-        self.read_databases().await
+        self.reload_databases().await
     }
 
-    /// Returns the record which tells the other stores that this database has no blobs left.
+    /// Returns the key and the record that tell the other stores that this node's database has no blobs left.
     pub fn evacuated_record(&self) -> (Bytes, Record) {
-        (key_of(&self.context.cluster.store), Record::until(EVACUATED, self.end_of_blobs()))
+        (key_of(&self.context.cluster.store), Record::until(EVACUATED, self.record_expiry()))
     }
 
     /// Returns the databases that may have blobs, and have no live node.
@@ -75,20 +80,22 @@ impl LocalStore {
         self.databases.lock().iter().filter(|store| view.node_of(store).is_none()).cloned().collect()
     }
 
-    async fn read_databases(&self) -> Result<(), StoreError> {
+    /// Refreshes the in-memory set of other databases from the records.
+    async fn reload_databases(&self) -> Result<(), StoreError> {
         let _reading = self.reading_databases.lock().await;
         let databases = self.seen_stores(|value| value == DATABASE).await?;
         *self.databases.lock() = databases;
         Ok(())
     }
 
-    /// The two intervals bridge the time until the next sweep renews a record, with a margin.
-    fn end_of_blobs(&self) -> Millis {
+    /// Returns the expiry for a record that is written now. The other store may accept blobs until the next sweep
+    /// renews the record, so the blobs' lifetime is extended by one cleanup interval, and by a second one as a margin.
+    fn record_expiry(&self) -> Millis {
         time::now().plus(self.context.config.ttl + 2 * self.context.config.cleanup_interval)
     }
 }
 
-/// Returns the store that a record of a seen store is about; `None` for the key of another kind of record.
+/// Returns the store id in the key of such a record, or `None` if the key belongs to another kind of record.
 pub fn store_in(key: &[u8]) -> Option<StoreId> {
     std::str::from_utf8(key.strip_prefix(PREFIX)?).ok()?.parse().ok()
 }

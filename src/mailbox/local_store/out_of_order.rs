@@ -48,7 +48,8 @@ impl OutOfOrderBlobs {
         }
     }
 
-    /// Returns the arrivals of a mailbox in the order of delivery. A repeated offer may have brought the first one last.
+    /// Returns the positions of a mailbox's out-of-order blobs, sorted for delivery. They need sorting because a
+    /// retried offer can make an earlier blob arrive last.
     pub fn of(&self, mailbox: &MailboxKey, now: Instant) -> Vec<BlobPosition> {
         let mut state = self.state.lock();
         state.drop_old(now);

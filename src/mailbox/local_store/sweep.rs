@@ -1,4 +1,8 @@
-//! Deletes expired blobs and tombstones: at the cleanup interval, and whenever their room is needed.
+//! Deletes expired blobs and tombstones. A *sweep* runs at the cleanup interval, and whenever their space is needed.
+//!
+//! A sweep works in steps and normally leaves half of the time to other work. If new blobs arrive faster than it
+//! deletes old ones, it applies backpressure to them, so that expired blobs cannot pile up. No sweep runs while the
+//! node's clock may be wrong, because it could delete blobs that have not expired.
 
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
@@ -18,17 +22,19 @@ pub const SWEEP: &str = "mailbox sweep";
 /// synchronized, and a sweep would delete blobs that have not expired.
 pub const FIRST_SWEEP: Duration = Duration::from_secs(300);
 
-/// The shortest time between two sweeps. Each asks all nodes for their clocks.
+/// Minimum time between two sweeps, because each sweep asks all nodes for their clocks.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a blob waits for a sweep at most.
-const TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum time that a new blob waits for a sweep.
+const MAX_BLOB_WAIT: Duration = Duration::from_millis(500);
 
 impl LocalStore {
-    /// Sweeps for ever. `last_stored` is the time of the newest blob from before the start, if that could be read.
+    /// Runs sweeps until the node stops. `last_stored` is the timestamp of the newest blob from before this start, if
+    /// it could be read.
     pub async fn keep_swept(&self, last_stored: Option<Millis>) {
         let config = &self.context.config;
-        // The clock cannot be far ahead if it is close to that of the last run, or matters to no earlier blob.
+        // An early sweep is safe if the clock is close to the last blob's timestamp, or if the store has never had a
+        // blob.
         let is_clock_set =
             last_stored.is_some_and(|last| last == Millis(0) || time::now().since(last) <= MAX_CLOCK_LEAD);
         let (started, first) = (Instant::now(), config.cleanup_interval.min(FIRST_SWEEP));
@@ -45,21 +51,22 @@ impl LocalStore {
         }
     }
 
-    /// Has expired blobs deleted because their room is needed, and waits a moment for that.
+    /// Requests a sweep because space is needed, and waits up to [`MAX_BLOB_WAIT`] for it.
     pub async fn make_room(&self) {
-        self.sweeps.refresh(MIN_INTERVAL, TIMEOUT).await;
+        self.sweeps.refresh(MIN_INTERVAL, MAX_BLOB_WAIT).await;
     }
 
-    /// Returns what a new blob must wait for if blobs have been arriving faster than the running sweep deletes them.
+    /// If blobs are arriving faster than the running sweep deletes them, returns a future that a new blob must await
+    /// before it is stored.
     pub fn backpressure(&self) -> Option<impl Future<Output = ()>> {
         self.sweep_priority
             .try_read()
             .is_err()
-            .then(|| tokio::time::timeout(TIMEOUT, self.sweep_priority.read()).map(drop))
+            .then(|| tokio::time::timeout(MAX_BLOB_WAIT, self.sweep_priority.read()).map(drop))
     }
 
-    /// Deletes all expired blobs and tombstones, step by step, unless the clock of this node is in doubt, or another node
-    /// of the store is at it.
+    /// Deletes all expired blobs and tombstones, step by step. Does nothing if this node's clock disagrees with the
+    /// other nodes' clocks, or if another node is sweeping the same store.
     pub async fn sweep(&self) {
         let is_doubtful = self.is_clock_doubtful().await;
         self.blobs.set_clock_check((!is_doubtful).then(|| self.context.moment().now));
@@ -78,7 +85,8 @@ impl LocalStore {
         };
         let metrics = &self.context.metrics.mailbox;
         let mut step = self.blobs.sweep_step();
-        // The sweep owes five deletions for every four blobs that are stored meanwhile, so that it comes to an end.
+        // To make sure that it ends, the sweep must delete five entries for every four blobs that are stored meanwhile.
+        // `arrears` counts the deletions by which it is behind.
         let mut arrears = 0_usize;
         let mut priority = None;
         loop {

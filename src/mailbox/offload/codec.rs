@@ -77,7 +77,8 @@ pub fn decode(moving: MailMoving, most_hops: u8, from: Origin, at: Moment, last:
 /// Returns the id, or one of the current time, after `last`, if its time is ahead. `None` past the year 10889.
 pub fn not_ahead(id: BlobId, now: Millis, last: &mut Stamp) -> Option<BlobId> {
     if id.time() <= now {
-        // A later blob of the batch may get the time of this one, and must still sort behind it.
+        // Update `last` here too: a later blob of the batch may be given the same millisecond, and must still sort
+        // after this blob.
         *last = id.stamp().max(*last);
         return Some(id);
     }

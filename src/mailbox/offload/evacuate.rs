@@ -1,8 +1,8 @@
 //! Evacuates a node: moves all blobs of its store to the other stores of its cluster, and those that these refuse to
 //! federated clusters. A store that another node keeps in service is left as it is.
 //!
-//! The blobs of one mailbox go to one store, oldest first, which keeps their order. Their ids are converted to the clock
-//! of that store, by which it applies purges.
+//! All blobs of a mailbox go to the same store, oldest first, which preserves their order. The timestamps in their ids
+//! are converted to that store's clock, because the store compares them with the times of purges.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -79,7 +79,8 @@ impl Offload {
         drop(permit);
         // This node cannot wait until a refusal is forgotten.
         self.targets.lock().forget_refusals();
-        // Messages between devices go last: a cluster of an older release refuses them, and then takes nothing for a while.
+        // Messages between devices go last: a cluster of an older release refuses them, and then takes nothing for a
+        // while.
         for scope in [Scope::Blobs].into_iter().chain(is_last.then_some(Scope::Everything)) {
             let before = self.store.blobs.usage().await?.blobs;
             if before > 0 {
@@ -107,8 +108,8 @@ impl Offload {
         Ok(Offered::by(entries.filter(|entry| !reachable.contains(&entry.target) && !self.in_flight.has(entry))))
     }
 
-    /// Transfers each blob to the target of its mailbox, and to the following ones while it is refused. Removes the
-    /// targets that accept no more.
+    /// Transfers each blob to its mailbox's target, and tries the other targets in turn if the blob is refused. Removes
+    /// from `targets` those that accept no more blobs.
     async fn distribute(
         &self,
         blobs: Vec<TransferBlob>,
@@ -140,25 +141,28 @@ impl Offload {
         Ok(())
     }
 
-    /// Returns the index of the target that has the earlier blobs of a mailbox. The groups of mailboxes that have not
-    /// moved yet spread over all targets.
+    /// Returns the index of the target to try first for a mailbox: the one that received the earlier blobs of its
+    /// group. Groups that have not moved yet are spread evenly over all targets.
     fn first_target(&self, mailbox: &MailboxKey, targets: &[Target]) -> usize {
         let last = self.store.moves.last(mailbox);
         let known = targets.iter().position(|target| Some(&target.store) == last.as_ref());
         known.unwrap_or_else(|| usize::from(Moves::group(mailbox)) % targets.len().max(1))
     }
 
-    /// Returns the milliseconds that are added to the ids of a target's blobs; `None` if it does not tell its time. They
-    /// err on the late side, so that no blob comes to lie before a purge that it has followed.
+    /// Returns the milliseconds to add to blobs' timestamps to convert them to a target's clock, or `None` if that
+    /// clock cannot be read. The result errs on the late side, so that a blob stored after a purge never appears to
+    /// predate the purge.
     async fn shift_for(&self, target: &Target) -> Option<i64> {
         let read = self.nodes.clock(&Remote::Node(target.run.clone()), None).await.ok()?.offset;
         let mut clocks = self.clocks.lock();
-        // Readings differ by a few milliseconds, which would change the order of two batches.
+        // Keep the first reading while later ones agree with it. Readings differ by a few milliseconds, which could
+        // reorder the blobs of two batches.
         let offset = clocks.entry(target.store.clone()).or_insert(read);
         if !offset.agrees_with(read) {
             *offset = read;
         }
-        // Beyond this a clock is not set at all, and blobs that were dated by it would expire once it is.
+        // A larger offset means that one of the clocks is not set at all. Blobs converted to such a clock could expire
+        // as soon as it is corrected.
         let is_set = Duration::from_millis(offset.high().unsigned_abs()) <= MAX_CLOCK_LEAD;
         Some(if is_set { offset.high() } else { 0 })
     }
@@ -197,7 +201,8 @@ impl Offload {
             match (answer.map(MailMoved::outcome), there.filter(|there| there.message() == id.message())) {
                 (Some(MailMoveOutcome::Taken), Some(_)) => {
                     self.store.moves.add(&mailbox, &target.store, shift, Instant::now());
-                    // The forwarding entry keeps the id by this node's clock, which purges compare it with.
+                    // The forwarding entry keeps the unconverted id, because purges here are compared with this node's
+                    // clock.
                     moved.push(ForwardedBlob { mailbox, id, remote_id: id });
                 }
                 (Some(MailMoveOutcome::Done), _) => drop(self.store.acknowledge(mailbox, id.message()).await?),

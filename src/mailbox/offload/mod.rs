@@ -120,7 +120,7 @@ pub struct Offload {
     targets: Mutex<Targets>,
     unmovable: Mutex<Unmovable>,
     in_flight: Arc<InFlight>,
-    /// The clock of each store of this cluster to which blobs were evacuated.
+    /// The clock offset of each store of this cluster to which blobs were evacuated.
     clocks: Mutex<HashMap<StoreId, ClockOffset>>,
     /// Permit of the one task that may move blobs.
     permit: Arc<Semaphore>,

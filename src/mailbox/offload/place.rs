@@ -1,7 +1,8 @@
-//! Passes the blobs that a federated cluster offers on to the stores of this cluster that have room.
+//! Distributes the blobs that a federated cluster offers among the stores of this cluster.
 //!
-//! A cluster reports the room of all its stores, but an offer reaches whichever node answers. That node keeps blobs
-//! while it stays below its threshold. Beyond that they would only push its own blobs out.
+//! A cluster advertises the free space of all its stores together, but an offer arrives at a single node. That node
+//! keeps blobs only while its store stays below the offload threshold, since further blobs would just force it to
+//! offload its own. It passes the rest on to the emptiest other stores.
 
 use std::time::Duration;
 
@@ -15,20 +16,21 @@ use crate::domain::mailbox::charge;
 use crate::mailbox::nodes::NODE_TIMEOUT;
 use crate::store::StoreError;
 
-/// Timeout for another node to store blobs. It ends before the cluster that has offered them gives up.
+/// Timeout for another node to store blobs. It is shorter than the offering cluster's timeout for the whole offer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A store that accepts blobs of other clusters.
 struct Candidate {
-    /// The node that is asked for it; `None` for this one.
+    /// The node through which the store is reached, or `None` for this node.
     node: Option<NodeRun>,
     room: MailRoom,
-    /// The indices of the blobs that it gets next.
+    /// The indices of the blobs that are assigned to the store in the current round.
     share: Vec<usize>,
 }
 
 impl Offload {
-    /// Like [`Offload::receive`] for an offer of a federated cluster, with the room of this whole cluster.
+    /// Stores the blobs of a federated cluster's offer, and returns the outcome for each. Unlike [`Offload::receive`],
+    /// it uses all stores of this cluster.
     pub async fn place(&self, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
         let cluster = &self.context.cluster;
         let is_own = blobs.iter().any(|blob| blob.shared_store == cluster.store.as_str());
@@ -37,7 +39,8 @@ impl Offload {
         }
         let mut answers: Vec<Option<MailMoved>> = vec![None; blobs.len()];
         let mut candidates = self.candidates().await;
-        // A store may refuse despite its room, for example because its disk is full. Each further round lacks one such.
+        // A store may refuse blobs although it reported room, for example because its disk is full. Such a store is
+        // left out of the following rounds, so the loop ends.
         while assign(&mut candidates, &blobs, &answers) {
             let stored = candidates.iter().map(|to| self.store_at(to.node.as_ref(), pick(&blobs, &to.share)));
             let stored = join_all(stored).await;
@@ -49,13 +52,15 @@ impl Offload {
             }
             candidates.retain(|candidate| candidate.share.iter().all(|index| answers[*index].is_some()));
         }
-        // The rest is refused here, except for the messages that this cluster has already.
+        // No store has room for the remaining blobs. This node's store still gets them, because it must confirm
+        // messages that this cluster already has. It refuses the others.
         let rest: Vec<_> = (0..blobs.len()).filter(|index| answers[*index].is_none()).collect();
         let mut rest = self.store_at(None, pick(&blobs, &rest)).await.into_iter();
         answers.into_iter().map_while(|answer| answer.or_else(|| rest.next())).collect()
     }
 
-    /// Stores the blobs of an evacuated node, or those that another node passes on. They go no further.
+    /// Stores blobs from another node of this cluster, which is being evacuated or is passing on an offer. The blobs
+    /// are not passed on again.
     pub async fn receive_from_node(&self, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
         let from = if blobs.iter().any(|blob| blob.offered) { Origin::Cluster } else { Origin::Node };
         self.receive(blobs, from).await
@@ -70,7 +75,7 @@ impl Offload {
         Ok(Some(MailRoom { used: here.used, max: here.max, threshold, limit }))
     }
 
-    /// Returns the stores that accept blobs: that of this node, and then the others from the emptiest on.
+    /// Returns the stores that accept offered blobs: first this node's store, then the others, emptiest first.
     async fn candidates(&self) -> Vec<Candidate> {
         let question = Body::MailCopies(MailCopies::default());
         let (here, others) = tokio::join!(self.room(), self.context.cluster.ask_stores(&question, NODE_TIMEOUT));
@@ -84,7 +89,7 @@ impl Offload {
         all.into_iter().map(|(node, room)| Candidate { node, room, share: Vec::new() }).collect()
     }
 
-    /// Has another node, or this one (`None`), store blobs. Returns an outcome for each.
+    /// Stores blobs at another node, or at this node if `node` is `None`. Returns an outcome for each blob.
     async fn store_at(&self, node: Option<&NodeRun>, blobs: Vec<MailMoving>) -> Vec<MailMoved> {
         if blobs.is_empty() {
             return Vec::new();
@@ -95,7 +100,8 @@ impl Offload {
             Ok(answers) if answers.len() == blobs.len() => answers,
             answer => {
                 tracing::debug!(node = %node.node, error = ?answer.err(), "could not pass offered blobs on to a node");
-                // The node may have stored them. With this outcome they are offered again, and to this cluster only.
+                // The node may have stored the blobs anyway. `Failed` makes the offering cluster retry with this
+                // cluster, instead of creating second copies in another one.
                 let failed = MailMoved { outcome: MailMoveOutcome::Failed.into(), ..MailMoved::default() };
                 let ids = blobs.into_iter().map(|blob| blob.place.unwrap_or_default().id);
                 ids.map(|id| MailMoved { id, ..failed.clone() }).collect()
@@ -104,8 +110,8 @@ impl Offload {
     }
 }
 
-/// Gives each blob without an answer to the first store that stays below its threshold, or else to the emptiest that
-/// takes it. Returns false if no store has got any.
+/// Assigns each blob that has no answer yet to the first store that would stay below its offload threshold, or else to
+/// the emptiest store that would stay within its limit. Returns false if no blob could be assigned.
 fn assign(candidates: &mut [Candidate], blobs: &[MailMoving], answers: &[Option<MailMoved>]) -> bool {
     candidates.iter_mut().for_each(|candidate| candidate.share.clear());
     for (index, blob) in blobs.iter().enumerate().filter(|(index, _)| answers[*index].is_none()) {
@@ -119,7 +125,7 @@ fn assign(candidates: &mut [Candidate], blobs: &[MailMoving], answers: &[Option<
     candidates.iter().any(|candidate| !candidate.share.is_empty())
 }
 
-/// Returns the used part of a store as a fixed-point number.
+/// Returns the used fraction of a store as a fixed-point number.
 fn fill_level(room: &MailRoom) -> u128 {
     (u128::from(room.used) << 64) / u128::from(room.max.max(1))
 }

@@ -158,8 +158,9 @@ impl Offload {
         Ok(taken.await)
     }
 
-    /// Whether a blob of `bytes` would only make this store move one of its own away, although the store that offers it
-    /// is hardly fuller. A `source` without a maximum needs the blob gone in any case, or runs an older release.
+    /// Whether accepting a blob of `bytes` would only force this store to offload one of its own, although the offering
+    /// store is hardly fuller. Always false if `source` reports no maximum, which means that it must get rid of the
+    /// blob regardless, or runs an older release.
     fn would_swap(&self, source: StorageCapacity, here: StorageCapacity, bytes: u64) -> bool {
         source.max > 0
             && self.threshold().is_some_and(|threshold| here.would_exceed(threshold, bytes))

@@ -57,7 +57,7 @@ impl Offload {
                 Ok(targets) => targets.into_iter().for_each(|target| resync.request(target)),
                 Err(error) => self.context.loop_failed(task.name(), task.name(), &error),
             }
-            // The time-out is the next interval.
+            // The timeout is the next interval.
             tokio::time::timeout(interval, woken.notified()).await.unwrap_or_default();
         }
     }

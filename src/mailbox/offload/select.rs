@@ -167,7 +167,8 @@ impl Offload {
             let hops = if selection.scope == Scope::Unmoved { 0 } else { u8::MAX };
             let oldest = self.store.blobs.oldest(selection.after, hops, BATCH, self.context.moment()).await?;
             (selection.after, selection.is_done) = (oldest.next, oldest.next.is_none());
-            // In another cluster, the blobs of a mailbox in conflict would go to another key.
+            // If clusters bind a mailbox to different keys, its blobs must stay here. Another cluster would deliver
+            // them to the wrong key.
             let is_in_conflict =
                 |blob: &TransferBlob| self.context.cluster.copies.is_mailbox_in_conflict(&blob.mailbox);
             let blobs = oldest

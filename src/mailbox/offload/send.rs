@@ -37,7 +37,7 @@ impl Offload {
     /// this call, because the target may store blobs whose answer is lost. The caller marks the offer as [in
     /// flight](super::in_flight::InFlight) meanwhile. After an error of the store, the journal entry is kept.
     ///
-    /// `here` is the storage use before the first blob leaves, if the blobs should only go to an emptier store.
+    /// If the blobs should go only to an emptier store, `here` is this node's storage use before the first blob leaves.
     pub(super) async fn offer(
         &self,
         entry: JournalEntry,
@@ -90,8 +90,9 @@ impl Offload {
                 }
                 Some(answer) => {
                     let there = self.handle_answer(&target, blob, answer, &mut sent).await?;
-                    // A target whose clock is behind dates the blob earlier. With that time in its forwarding entry, an
-                    // earlier purge that reaches this store late would delete it.
+                    // A target whose clock is behind gives the blob an earlier timestamp. Do not record that in the
+                    // forwarding entry, or a purge from before the blob was stored could delete it if the purge arrives
+                    // here late.
                     let remote_id = there.map(|there| there.max(item.1));
                     moved.extend(remote_id.map(|remote_id| ForwardedBlob { mailbox: item.0, id: item.1, remote_id }));
                 }

@@ -1,8 +1,13 @@
-//! Shares the store among its senders, by their quotas and by the rule of [`fair_share`].
+//! Keeps one sender from filling the store, by enforcing the quota for each token subject and the rule of
+//! [`fair_share`].
+//!
+//! The store keeps no totals by sender, because they would cost another write for each blob. The totals are estimated
+//! in memory instead, and are corrected by a *census*, a scan of the store's counts for each mailbox and sender. A
+//! census runs regularly, and before a sender is refused.
 //!
 //! | file | content |
 //! |---|---|
-//! | `table` | what each sender holds and sends |
+//! | `table` | estimates how much each sender has stored and recently sent |
 //! | `purge` | deletes the blobs of one sender |
 
 mod purge;
@@ -24,19 +29,22 @@ use table::{BySender, Table, keep_heaviest};
 
 pub use table::SenderInfo;
 
-/// How long a blob or an operator waits for a census. A store that takes longer is judged by the one before.
+/// How long a new blob, or an operator's request, waits for a census. If the census takes longer, the previous one is
+/// used.
 const CENSUS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// After a census, the next waits this many times as long as it took.
+/// The next census starts no sooner than this many times the duration of the last one, which bounds the load on the
+/// store.
 const PAUSE_FACTOR: u32 = 4;
 
 /// A census runs at least this often, so that senders are forgotten once their blobs have gone.
 const CENSUS_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// In a shared store, a sender is counted anew whenever it has stored one of this many parts of its limit here.
-const PARTS: u64 = 32;
+/// In a shared store, this node does not see the blobs that other nodes store. So a new census is taken whenever a
+/// sender has stored its limit divided by this number through this node.
+const RECOUNT_DIVISOR: u64 = 32;
 
-/// The senders of this node's store.
+/// Tracks and limits the senders of the blobs in this node's store.
 pub struct Senders {
     context: Arc<Context>,
     store: Arc<LocalStore>,
@@ -44,9 +52,11 @@ pub struct Senders {
     censuses: Rounds,
 }
 
-/// How far one blob may fill the store. It counts for its sender until this is dropped, and stays if it `is_stored`.
+/// The storage limit for one blob that is about to be stored. The blob counts towards its sender's total from now on.
+/// Dropping this value undoes that, unless `is_stored` has been set.
 pub struct Share<'a> {
-    /// The most that the store may hold with this blob; zero if the sender's own quota is used up.
+    /// The blob is refused if the store would then hold more than this many bytes. Zero if the sender's own quota is
+    /// used up.
     pub ceiling: u64,
     pub is_stored: bool,
     senders: &'a Senders,
@@ -55,7 +65,7 @@ pub struct Share<'a> {
 }
 
 impl Share<'_> {
-    /// Whether a lighter sender could have stored the blob in a store of this `limit`.
+    /// Whether the blob would fit into a store of `limit` bytes, so that only fair sharing has refused it.
     pub fn would_fit(&self, limit: u64) -> bool {
         self.ceiling < limit && self.senders.table.lock().used + self.charge <= limit
     }
@@ -77,11 +87,12 @@ impl Senders {
         })
     }
 
-    /// Returns the share for a new blob. It waits only if the blob may have to be refused.
+    /// Returns the storage limit for a new blob of `charge` bytes. If the estimates suggest that the blob will be
+    /// refused, this first waits for a sweep and a census. Otherwise it returns at once.
     pub async fn share(&self, sender: SenderKey, origin: Origin, charge: u64, now: Instant, turn: &Turn) -> Share<'_> {
         let fits = |table: &Table| {
             let ceiling = self.ceiling(table, sender, &origin, charge);
-            table.used + table.pending + charge <= ceiling && !self.may_hold_more(table, sender, &origin, charge)
+            table.used + table.pending + charge <= ceiling && !self.needs_census(table, sender, &origin, charge)
         };
         if !fits(&self.table.lock()) {
             let refresh = async {
@@ -99,6 +110,7 @@ impl Senders {
         Share { ceiling, is_stored: false, senders: self, sender, charge }
     }
 
+    /// Computes [`Share::ceiling`]. The more a sender already holds, the more of the store it must leave free.
     fn ceiling(&self, table: &Table, sender: SenderKey, origin: &Origin, charge: u64) -> u64 {
         let terms = self.context.terms.load();
         let (limit, held) = (terms.quota.total_bytes, table.held_by(sender));
@@ -109,7 +121,8 @@ impl Senders {
             return limit;
         }
         let room = table.disk.map_or(limit, |disk| disk.min(limit));
-        // Keys are free, so their address counts too. It may go further than one key, because it has neighbours.
+        // An attacker can create any number of keys, so the total of the sender's address counts too. That total is
+        // capped at half of what can count against one key, because innocent clients may share the address.
         let of_address = if origin.subject.is_some() { 0 } else { table.held_at(origin.address).min(room / 20) };
         match held.max(of_address) {
             0 => limit,
@@ -117,8 +130,9 @@ impl Senders {
         }
     }
 
-    /// Whether it matters that the table lacks blobs: those from before the start, or those stored by other nodes.
-    fn may_hold_more(&self, table: &Table, sender: SenderKey, origin: &Origin, charge: u64) -> bool {
+    /// Whether a census is needed because a limit applies and the table may underestimate the sender. The table lacks
+    /// blobs from before the start until the first census, and blobs that other nodes have added to a shared store.
+    fn needs_census(&self, table: &Table, sender: SenderKey, origin: &Origin, charge: u64) -> bool {
         let terms = self.context.terms.load();
         let room = table.disk.unwrap_or(u64::MAX).min(terms.quota.total_bytes);
         let tenth = (terms.is_fair && table.used + charge > fair_share::ceiling(room, room)).then_some(room / 10);
@@ -127,10 +141,10 @@ impl Senders {
             return false;
         };
         self.censuses.last().is_none()
-            || (self.context.cluster.is_store_shared() && table.uncounted(sender) + charge > limit / PARTS)
+            || (self.context.cluster.is_store_shared() && table.uncounted(sender) + charge > limit / RECOUNT_DIVISOR)
     }
 
-    /// Asks the store how much it holds.
+    /// Reads the store's total usage, and updates the table with it.
     pub async fn usage(&self) -> Result<Usage, StoreError> {
         let usage = self.store.blobs.usage().await?;
         let disk = self.store.blobs.spare_bytes().map(|spare| usage.bytes + spare);
@@ -139,13 +153,13 @@ impl Senders {
         Ok(usage)
     }
 
-    /// Returns the heaviest senders, and the census that has counted them.
+    /// Takes a census, and returns the senders that store or send the most, along with the status of the latest census.
     pub async fn heaviest(&self, most: usize) -> (Vec<SenderInfo>, Option<Round>) {
         self.censuses.refresh(Duration::ZERO, CENSUS_TIMEOUT).await;
         (self.table.lock().heaviest(most), self.censuses.last())
     }
 
-    /// Takes each census that is asked for. It never returns.
+    /// Runs a census on request, and at least every [`CENSUS_INTERVAL`]. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.censuses.next(CENSUS_INTERVAL).await;

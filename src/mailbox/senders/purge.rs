@@ -1,5 +1,6 @@
-//! Deletes the blobs of one sender from this node's store. Each leaves a tombstone, so that a retry does not store it
-//! again, and nobody gets a receipt.
+//! Deletes all blobs of one sender from this node's store, so that an operator can clean up after a spammer.
+//!
+//! Each blob leaves a tombstone, so that the sender cannot store it again by retrying. No receipts are sent.
 
 use std::time::{Duration, Instant};
 
@@ -9,14 +10,15 @@ use super::Senders;
 use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
 use crate::store::{StoreError, UsageCursor};
 
-/// The time after which a step reports what it has deleted.
+/// A step returns after about this long, so that its caller can report progress.
 const STEP_TIME: Duration = Duration::from_millis(500);
 
-/// The mailboxes that are worked on at once, so that they share synced writes.
+/// The number of mailboxes that are purged concurrently, so that their deletions share disk syncs.
 const PARALLEL: usize = 32;
 
 impl Senders {
-    /// Does one step. Returns what it has deleted, or with `dry_run` would have, and where the next step begins.
+    /// Deletes the sender's blobs from the next page of mailboxes, starting at the cursor `from`. Returns the amount
+    /// deleted, and the cursor for the next step or `None` at the end. With `dry_run`, it only counts the blobs.
     pub async fn purge_step(
         &self,
         sender: SenderKey,
@@ -40,6 +42,7 @@ impl Senders {
         Ok((deleted, page.next))
     }
 
+    /// Deletes the sender's blobs from one mailbox. Stops early if the deadline has passed and some progress was made.
     async fn purge_in(&self, mailbox: MailboxKey, sender: SenderKey, deadline: Instant) -> Result<Usage, StoreError> {
         let (context, blobs) = (&self.context, &self.store.blobs);
         let (mut deleted, mut after) = (Usage::default(), None);

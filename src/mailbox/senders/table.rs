@@ -1,7 +1,8 @@
-//! What each sender holds in the store, and has sent lately.
+//! Estimates, in memory, how many bytes each sender has in the store and how much it has sent recently.
 //!
-//! The store has no totals by sender. So a sender's bytes are those of the last *census*, plus all that it has stored
-//! through this node since. That is too much once blobs have been fetched, and so a census comes before a refusal.
+//! A sender's estimate is its total at the last *census* (a scan of the store), plus everything that it has stored
+//! through this node since then. Deletions are not subtracted, so the estimate grows too high as blobs are
+//! acknowledged. A new census is therefore taken before a sender is refused.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -13,34 +14,38 @@ use crate::domain::mailbox::{SenderKey, Usage};
 use crate::mailbox::session::Origin;
 use crate::security::address::AddressKey;
 
-/// Most senders whose origin and traffic are remembered: about 3 MB. The lighter half makes room for new ones.
+/// Maximum number of senders whose origin and traffic are tracked, which take about 3 MB. When the limit is reached,
+/// the lighter half is evicted.
 const MAX_ACTIVE: usize = 14_000;
 
-/// Traffic counts for the period in which it came, and for the next.
+/// Traffic is counted in periods of this length. Reports add up the current period and the previous one.
 const PERIOD: Duration = Duration::from_secs(300);
 
 pub type BySender<T> = HashMap<SenderKey, T, RandomState>;
 
 #[derive(Default)]
 pub struct Table {
-    /// The bytes in the store when it was last asked, and those stored since.
+    /// The store's total bytes when they were last read, plus the bytes stored since then.
     pub used: u64,
     /// The bytes of the puts in progress.
     pub pending: u64,
-    /// The bytes of blobs that the disk can hold in all.
+    /// The capacity of the disk for blobs, used and free together, if the store has a disk.
     pub disk: Option<u64>,
+    /// The result of the last census.
     counted: BySender<Usage>,
+    /// The senders that have recently sent blobs to this node.
     active: BySender<Activity>,
-    /// The bytes of the senders that were last seen at each address.
+    /// For each address, the estimated bytes of the senders that were last seen there.
     addresses: KeyCounts<AddressKey>,
     period_begun: Option<Instant>,
 }
 
 struct Activity {
     origin: Origin,
-    /// The blobs offered in this period, and in the one before.
+    /// The blobs that the sender has sent, whether stored or refused: in the current period, and in the previous one.
     sent: [Usage; 2],
-    /// The bytes stored since the newest census began, and those before it that no finished one has counted.
+    /// The stored bytes that no finished census includes: those stored since the latest census began, and those stored
+    /// earlier, which are cleared when that census finishes.
     added: [u64; 2],
     pending: u64,
 }
@@ -49,13 +54,13 @@ struct Activity {
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct SenderInfo {
-    /// The digest under which its blobs are stored.
+    /// The digest that identifies the sender in the store.
     pub key: SenderKey,
-    /// Where its last blob came from, if this node remembers.
+    /// The address, key and subject with which the sender last sent a blob, if this node remembers them.
     pub origin: Option<Origin>,
-    /// What it held at the last census.
+    /// The blobs that the sender had in the store at the last census.
     pub stored: Usage,
-    /// What it has offered to this node in the last five to ten minutes.
+    /// The blobs that the sender has sent to this node in the last five to ten minutes, including refused ones.
     pub sent: Usage,
 }
 
@@ -66,10 +71,12 @@ impl Activity {
 }
 
 impl Table {
+    /// Returns the estimated bytes that a sender has in the store.
     pub fn held_by(&self, sender: SenderKey) -> u64 {
         self.counted.get(&sender).map_or(0, |usage| usage.bytes) + self.uncounted(sender)
     }
 
+    /// Returns the bytes that a sender has stored, or is storing, through this node since the last census.
     pub fn uncounted(&self, sender: SenderKey) -> u64 {
         self.active.get(&sender).map_or(0, Activity::uncounted)
     }
@@ -78,7 +85,7 @@ impl Table {
         self.addresses.get(&address) as u64
     }
 
-    /// Counts a blob that is about to be stored or refused.
+    /// Counts a blob whose put is about to begin. Call [`Table::end`] when the put has finished.
     pub fn begin(&mut self, sender: SenderKey, origin: Origin, charge: u64, now: Instant) {
         self.advance(now);
         if self.active.len() >= MAX_ACTIVE && !self.active.contains_key(&sender) {
@@ -101,6 +108,7 @@ impl Table {
         self.pending += charge;
     }
 
+    /// Records the result of a put. A blob that was not stored no longer counts towards its sender's total.
     pub fn end(&mut self, sender: SenderKey, charge: u64, is_stored: bool) {
         let stored = if is_stored { charge } else { 0 };
         self.pending -= charge;
@@ -116,7 +124,7 @@ impl Table {
         self.active.values_mut().for_each(|activity| activity.added = [0, activity.added[0] + activity.added[1]]);
     }
 
-    /// Takes the result of a census, and forgets the senders that hold nothing and have gone quiet.
+    /// Replaces the totals with the result of a census, and forgets senders that have no blobs and no recent traffic.
     pub fn end_census(&mut self, counted: BySender<Usage>, now: Instant) {
         self.advance(now);
         self.active.retain(|sender, activity| {
@@ -127,7 +135,7 @@ impl Table {
         self.sum_addresses();
     }
 
-    /// Returns the `most` senders that hold most, and as many of those that send most.
+    /// Returns the `most` senders with the most stored bytes, and the `most` senders with the most recent traffic.
     pub fn heaviest(&self, most: usize) -> Vec<SenderInfo> {
         let mut senders = self.counted.clone();
         let mut sending: BySender<_> =
@@ -154,6 +162,7 @@ impl Table {
         }
     }
 
+    /// Starts a new traffic period if the current one has ended.
     fn advance(&mut self, now: Instant) {
         let age = now.saturating_duration_since(*self.period_begun.get_or_insert(now));
         if age >= PERIOD {

@@ -1,8 +1,11 @@
-//! Gathers the questions that every database of a cluster is asked about every reader, so that they share statements.
+//! Batches other nodes' queries to this node's PostgreSQL database, so that many queries share one SQL statement.
 //!
-//! Their number does not fall when a database is added, and a statement costs the server many times as much as one more
-//! row in it. So they are answered in rounds. A question waits only if a round has just begun, and a reader that goes
-//! through a long backlog waits only for a few of its pages.
+//! In a cluster with several stores, every database is asked about every new session, so adding a database does not
+//! reduce the number of queries that each one gets. A statement costs the server far more than an extra row in a
+//! statement does. Queries are therefore collected and run together in *rounds*, with a minimum interval between them.
+//!
+//! A query waits only if the previous round began within that interval. A session that reads a long backlog waits only
+//! for its first few queries in each second.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,17 +21,18 @@ use crate::domain::mailbox::MailboxKey;
 use crate::runtime::supervisor::Supervisor;
 use crate::store::StoreError;
 
-/// The least time between two rounds, for each statement that a round takes.
+/// Minimum time between two rounds, for each SQL statement that a round needs.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// So many questions about one mailbox wait within [`MEMORY`]. Further ones are answered at once.
+/// Maximum number of queries about one mailbox that wait for a round in each [`COUNT_PERIOD`]. Further queries run at
+/// once.
 const MAX_WAITS: u8 = 3;
-const MEMORY: Duration = Duration::from_secs(1);
+const COUNT_PERIOD: Duration = Duration::from_secs(1);
 
-/// Most mailboxes whose questions are counted.
+/// Maximum number of mailboxes whose queries are counted. When it is reached, all counts are reset.
 const MAX_RECENT: usize = 1 << 13;
 
-/// The rounds for one kind of question. The server's permits bound the questions in them.
+/// Batches one kind of query. The size of a round is bounded by the server's limit on concurrent requests.
 pub struct Gathering {
     state: Arc<Mutex<State>>,
     interval: Duration,
@@ -43,9 +47,10 @@ struct State {
 }
 
 impl State {
-    fn has_waited_enough(&mut self, mailbox: MailboxKey, now: Instant) -> bool {
+    /// Counts a query about a mailbox, and returns true if the mailbox has exceeded [`MAX_WAITS`].
+    fn may_skip_round(&mut self, mailbox: MailboxKey, now: Instant) -> bool {
         if now >= self.forget_at || self.recent.len() >= MAX_RECENT {
-            (self.recent, self.forget_at) = (HashMap::new(), now + MEMORY);
+            (self.recent, self.forget_at) = (HashMap::new(), now + COUNT_PERIOD);
         }
         let questions = self.recent.entry(mailbox).or_default();
         *questions = questions.saturating_add(1);
@@ -54,20 +59,20 @@ impl State {
 }
 
 impl Gathering {
-    /// For questions that take so many `statements`.
+    /// Creates the batcher for a kind of query that needs this many SQL `statements`.
     pub fn new(supervisor: &Supervisor, statements: u32) -> Self {
         let now = Instant::now();
         let state = State { waiting: Vec::new(), next_round: now, recent: HashMap::new(), forget_at: now };
         Self { state: Arc::new(Mutex::new(state)), interval: INTERVAL * statements, supervisor: supervisor.clone() }
     }
 
-    /// Runs a read about a mailbox in the next round.
+    /// Runs a read of a mailbox in the next round, or at once if the mailbox has waited for several rounds recently.
     pub async fn run<T: Send + 'static>(
         &self,
         mailbox: MailboxKey,
         read: BoxFuture<'static, Result<T, StoreError>>,
     ) -> Result<T, StoreError> {
-        if self.state.lock().has_waited_enough(mailbox, Instant::now()) {
+        if self.state.lock().may_skip_round(mailbox, Instant::now()) {
             return read.await;
         }
         let (sender, answer) = oneshot::channel();
@@ -76,6 +81,7 @@ impl Gathering {
         answer.await.unwrap_or(Err(StoreError::Stopped))
     }
 
+    /// Adds a read to the next round. The first read of a round spawns the task that runs the round.
     fn add(&self, read: BoxFuture<'static, ()>) {
         let (is_first, due) = {
             let mut state = self.state.lock();
@@ -95,7 +101,8 @@ impl Gathering {
                 state.next_round = Instant::now() + interval;
                 std::mem::take(&mut state.waiting)
             };
-            // One task begins them all, so that they are in the store's queue before it takes a batch.
+            // Start all reads from one task, so that they are all in the store's queue before the store takes its next
+            // batch.
             join_all(round).await;
         });
     }
@@ -117,8 +124,8 @@ mod tests {
     fn a_reader_with_many_questions_waits_only_for_the_first_of_each_second() {
         let (gathering, now) = (Gathering::new(&Supervisor::new(), 1), Instant::now());
         let mut state = gathering.state.lock();
-        let mut is_exempt = |name, at| state.has_waited_enough(MailboxKey::blobs(name), at);
+        let mut is_exempt = |name, at| state.may_skip_round(MailboxKey::blobs(name), at);
         assert_eq!(["a", "a", "a", "b", "a"].map(|name| is_exempt(name, now)), [false, false, false, false, true]);
-        assert!(!is_exempt("a", now + MEMORY));
+        assert!(!is_exempt("a", now + COUNT_PERIOD));
     }
 }

@@ -39,7 +39,7 @@ const MAX_REQUESTS: usize = 4096;
 /// Maximum number of mailboxes in one query: a session has two.
 const MAX_MAILBOXES: usize = 16;
 
-/// A question about more messages is worth statements of its own.
+/// A query about more messages than this is large enough to run at once, without being [batched](gathering).
 const MAX_GATHERED_MESSAGES: usize = 32;
 
 pub struct Server {
@@ -52,8 +52,9 @@ pub struct Server {
     access: Arc<AccessControl>,
     offload: Arc<Offload>,
     permits: Arc<Semaphore>,
-    /// The questions whether a mailbox has blobs here, and whether its messages are acknowledged.
+    /// Batches the queries for whether a mailbox has blobs in this store.
     holds: Gathering,
+    /// Batches the queries for whether messages have been acknowledged.
     known: Gathering,
 }
 
@@ -149,7 +150,7 @@ impl Server {
         self.spawn_with(reply, |reply| async move { reply(work.await.unwrap_or_else(failed)) });
     }
 
-    /// The same for a task that replies by itself.
+    /// Like [`Server::spawn`], for a task that sends the reply itself.
     fn spawn_with<R: FnOnce(reply::Body), F: Future<Output = ()> + Send + 'static>(
         &self,
         reply: R,
@@ -164,7 +165,8 @@ impl Server {
         }
     }
 
-    /// Answers another node. Its readers do not wait for a database that has stalled.
+    /// Answers a request from another node. If this node's database has stalled, the reply says so at once, so that the
+    /// other node's clients are not kept waiting.
     async fn answer_node(&self, requester: &Remote, question: Body, reply: impl FnOnce(reply::Body)) {
         let cluster = &self.context.cluster;
         let is_ping = matches!(&question, Body::MailHolds(holds) if holds.mailboxes.is_empty());
@@ -228,7 +230,8 @@ impl Server {
         if further.is_empty() {
             return Ok(ack_reply(acknowledge(first).await?));
         }
-        // A failure must not cancel the others between their deletion and their receipts.
+        // Use `join_all`, not `try_join_all`: one failure must not cancel the other acknowledgments after they have
+        // deleted their blobs but before they have sent their receipts.
         let results = join_all(std::iter::once(first).chain(further).map(acknowledge)).await;
         let results = results.into_iter().map(|result| result.map(Done::from)).collect::<Result<_, _>>()?;
         Ok(reply::Body::MailAcked(MailAcked { results }))

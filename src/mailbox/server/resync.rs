@@ -53,7 +53,8 @@ impl Server {
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
         let is_confirmed = self.nodes.pending.purge_confirmation(to);
-        // The blobs of a cluster are read once it has confirmed the purges, so the strangers in its mailboxes go first.
+        // A cluster's blobs become readable once it has confirmed the purges. Before that, revoke the access of
+        // sessions whose names the cluster binds to another key.
         if let Remote::Cluster(cluster) = to {
             self.access.check_owners_at(cluster).await?;
         }
