@@ -31,8 +31,8 @@ pub(super) trait Backend: Send + Sync {
         T: Send + 'static,
         F: FnOnce(&mut Stage<'_>) -> Result<Outcome<T>, StoreError> + Send + 'static;
 
-    /// Like [`Backend::commit`], for a change that holds nobody up. On a busy store it may wait a few milliseconds, to
-    /// share the sync of the next change.
+    /// Like [`Backend::commit`], for a change that is not urgent. On a busy store, it may wait a few milliseconds to
+    /// share a disk sync with the next urgent change.
     fn commit_soon<T, F>(&self, size: Size, change: F) -> impl Future<Output = Result<T, StoreError>> + Send
     where
         T: Send + 'static,
@@ -58,6 +58,6 @@ pub(super) trait Backend: Send + Sync {
     /// The progress of sweeps.
     fn sweep_state(&self) -> &SweepState;
 
-    /// Where the mailboxes of the last puts end.
+    /// Returns the cache of the newest stamp in each recently written mailbox.
     fn tails(&self) -> &Tails;
 }

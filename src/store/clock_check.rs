@@ -37,8 +37,8 @@ impl ClockCheck {
     }
 }
 
-/// Whether a blob lives so briefly that it may be deleted although the clock is in doubt. A comparison would not protect
-/// it anyway, because clocks count as agreeing within [`MAX_CLOCK_LEAD`].
+/// Whether a blob's lifetime is so short that it may be deleted even while the clock is in doubt. The clock check could
+/// not protect such a blob anyway, because it tolerates differences of up to [`MAX_CLOCK_LEAD`].
 pub(super) fn is_short_lived(stored: Millis, expires: Millis) -> bool {
     stored < expires && expires.since(stored) <= MAX_CLOCK_LEAD
 }

@@ -9,10 +9,12 @@ pub const NODE_ID: &str = "node_id";
 /// The node id of the last start, whatever gave it.
 pub const LAST_NODE_ID: &str = "last_node_id";
 
-/// The ledger of the stores in the cluster. It is in no backup, because an old one would list nodes that have left.
+/// The ledger of the stores in the cluster. Backups leave it out, because an old ledger would list nodes that have
+/// left.
 pub const KNOWN_STORES: &str = "known_stores";
 
-/// The store in PostgreSQL that the node has used, and which copy of it. Nodes of a database make no backups.
+/// Identifies the PostgreSQL store that the node last used, and which copy of that store. Backups leave it out, because
+/// nodes with PostgreSQL make none.
 pub const LAST_DATABASE: &str = "last_database";
 
 /// The id by which federated clusters know the node.
@@ -27,7 +29,7 @@ pub const USED_NOISE_KEYS: &str = "used_noise_keys";
 /// The libp2p key.
 pub const P2P_KEY: &str = "p2p_keypair";
 
-/// A copy of the libp2p key that a setting has given.
+/// A copy of the libp2p key that the operator has supplied through a setting.
 pub const GIVEN_P2P_KEY: &str = "given_p2p_keypair";
 
 /// The files beside the store that a backup has, and that a restore replaces.

@@ -70,7 +70,7 @@ pub enum StoreError {
         /// Its limit.
         max_bytes: usize,
     },
-    /// A record of a client does not fit above the reserve of the disk.
+    /// A client's record was refused, because it would use the disk space that is kept in reserve.
     #[error("less than RELAY_DISK_RESERVE_BYTES is free on the disk")]
     DiskFull,
     /// Another process (or another part of this one) has the directory open.

@@ -1,7 +1,8 @@
 //! The kinds of [`Records`](super::Records), by the prefixes of their keys.
 //!
-//! Whoever keeps records takes their prefix from here. An evacuation matches on all kinds, so a new one does not compile
-//! before it has a rule there, and records without a kind keep an evacuation from completing.
+//! Every module that keeps records takes its key prefix from here. An evacuation matches on all kinds, so a new kind
+//! does not compile until the evacuation has a rule for it. Records of an unknown kind keep an evacuation from
+//! completing.
 
 macro_rules! record_kinds {
     ($($(#[$doc:meta])* $kind:ident = $prefix:literal,)*) => {

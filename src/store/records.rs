@@ -152,14 +152,14 @@ pub trait Records: Send + Sync {
     /// Not atomic as a whole: after an error, some of them may be deleted.
     async fn sweep(&self, now: Millis, limit: usize) -> Result<usize, StoreError>;
 
-    /// Whether a client's record of this size fits above the disk's reserve; if so, it counts as written. One that
-    /// `is_essential` for connecting may also take from a small part of the reserve.
+    /// Whether the disk has room above its reserve for a client's record of this size. If so, the bytes are counted as
+    /// used. A record that `is_essential` for a client to connect may also use a small part of the reserve.
     fn admits(&self, _bytes: usize, _is_essential: bool) -> bool {
         true
     }
 
-    /// Returns once the server of the store has stopped answering, with the time of its last answer. Calls still wait for
-    /// it for some seconds. A store without a server never returns.
+    /// Waits until the store's database server has stopped answering, and returns the time of its last answer. Other
+    /// calls keep waiting for some seconds before they time out. For a store without a server, this never returns.
     async fn stalled(&self) -> Millis {
         std::future::pending().await
     }

@@ -44,7 +44,7 @@ pub(super) struct FileList(pub BTreeMap<String, Content>);
 pub(super) struct Lists {
     /// A copy that is intact.
     pub list: Option<FileList>,
-    /// What is wrong with the copies.
+    /// A description of each problem with the copies.
     pub damage: Vec<String>,
     /// Whether nothing is wrong but that the copy at the top is missing.
     pub lacks_only_top: bool,

@@ -26,7 +26,7 @@ const MAX_PER_SECOND: usize = 100;
 /// The result of a restore.
 #[derive(Debug)]
 pub struct Restored {
-    /// What the backup holds.
+    /// The result of verifying the backup.
     pub verified: Verified,
     /// The directory with the former store, ids and keys, if there were any.
     pub replaced: Option<PathBuf>,

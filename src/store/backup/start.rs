@@ -10,7 +10,7 @@ use super::{BackupError, RESTORING, Report, at, is_backup, stores_in, sync_direc
 use crate::store::data_dir::STORE;
 use crate::store::rocks::{self, MANIFEST, SYNC_MARK};
 
-/// What [`accept_copy`] has found.
+/// The result of [`accept_copy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FirstStart {
     /// The directory has no list of files.
@@ -52,7 +52,8 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
         not_whole(data_dir, rocks::signs_of_bad_copy(&store))?;
     }
     if found == FirstStart::Whole {
-        // A mark of the store that was here before would show the backup as damaged. Usually there is none.
+        // A sync mark left over from the previous store would make the restored backup look truncated. Usually the file
+        // does not exist, so the error is ignored.
         fs::remove_file(store.join(SYNC_MARK)).unwrap_or_default();
     }
     if found != FirstStart::NoList {
@@ -68,7 +69,7 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
 }
 
 fn compare(data_dir: &Path, report: Option<&mut Report<'_>>) -> Result<FirstStart, BackupError> {
-    // Whoever writes the first file says best why the directory cannot be used.
+    // Do not report an unreadable directory here. The code that writes the first file gives a better error message.
     if data_dir.read_dir().is_err() {
         return Ok(FirstStart::NoList);
     }

@@ -17,7 +17,7 @@ use crate::store::{StoreError, Verification};
 /// The result of verifying a backup.
 #[derive(Debug)]
 pub struct Verified {
-    /// What the store holds, and the problems of files and entries.
+    /// The store's contents, and any problems with its files and entries.
     pub found: Verification,
     /// The list with which the files were compared.
     pub(super) list: Option<FileList>,

@@ -30,7 +30,7 @@ use crate::store::stage::{Scan, Stage};
 /// Blobs swept or purged in one change, so that it does not delay the changes of others for long.
 pub const SWEEP_STEP: usize = 32;
 
-/// Blobs in one change of a sweep that is behind.
+/// Maximum number of blobs that a long sweep deletes in one change.
 pub const MAX_SWEEP_STEP: usize = 1024;
 
 /// Messages that a purge reads at a time, and that a put into a full mailbox reads in all to find expired blobs.

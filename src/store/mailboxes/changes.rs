@@ -94,7 +94,7 @@ pub(super) struct InsertRefused {
     pub(super) may_reclaim: bool,
 }
 
-/// Writes a blob whose message has no entry, if there is room. Returns what its mailbox held before.
+/// Writes a blob whose message has no entry yet, if the quotas allow it. Returns the mailbox's usage before the blob.
 pub(super) fn insert(
     stage: &mut Stage<'_>,
     blob: &EncodedBlob,
@@ -127,7 +127,8 @@ pub(super) fn insert(
         stage.put(Family::BlobsByExpiry, &blob_expiry_key(expires, blob.mailbox, position), &[]);
     }
     let before = counts.mailbox_usage();
-    // A blob with an expiry of its own counts as ancient, so that a full mailbox is searched for it.
+    // Count a blob with an individual expiry as stored at time zero. The mailbox then always seems to have old blobs,
+    // so it is searched for expired ones when it is full.
     counts.add(stage, charge, if expires.is_some() { Millis(0) } else { position.id.time() });
     set_totals(stage, &totals);
     Ok(Ok(before))

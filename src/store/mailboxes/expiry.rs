@@ -1,4 +1,7 @@
-//! The changes that delete what has expired. Each takes a list that was read earlier, and so checks every entry again.
+//! The changes that delete expired blobs and tombstones from a key-value store.
+//!
+//! The caller finds the expired entries in a separate read, so an entry may have changed by the time it is deleted.
+//! Each function therefore checks every entry again.
 
 use super::changes::{Replacement, delete_blob, delete_message, live, message};
 use super::counts::set_oldest;
@@ -29,8 +32,8 @@ pub(super) fn delete_expired(
     Ok(Outcome::Commit(deleted))
 }
 
-/// Deletes blobs that have reached an expiry time of their own, if they are still there and expire at the listed time;
-/// returns how many.
+/// Deletes blobs that have an individual expiry time, such as a lifetime set by the sender. Skips blobs that are gone
+/// or whose expiry has changed. Returns the number deleted.
 pub(super) fn delete_expired_early(
     stage: &mut Stage<'_>,
     expired: &[(Millis, MailboxKey, BlobPosition)],

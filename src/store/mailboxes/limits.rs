@@ -65,8 +65,9 @@ pub(in crate::store) fn is_clock_behind(last: Millis, at: Moment) -> bool {
     at.horizon > Millis(0) && last.since(at.now) > expiry_tolerance(at.lifetime())
 }
 
-/// Returns the expiry of a new blob, unless it expires by age. If the clock was set back, ids are ahead of it, and by
-/// its age the blob would live too long.
+/// Returns the individual expiry time of a new blob, or `None` if it simply expires by age. A blob needs one if its
+/// sender asked for a shorter lifetime. It also needs one if the clock was set back, because its timestamp is then in
+/// the future and it would live too long.
 pub(in crate::store) fn own_expiry(blob: &NewBlob, is_clock_behind: bool, at: Moment) -> Option<Millis> {
     let shorter = blob.lifetime.filter(|lifetime| *lifetime < at.lifetime());
     shorter.or(is_clock_behind.then(|| at.lifetime())).map(|lifetime| at.now.plus(lifetime))

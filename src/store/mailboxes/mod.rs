@@ -4,12 +4,12 @@
 //! | file | holds |
 //! |---|---|
 //! | `layout` | encoding of keys and values |
-//! | `changes`, `expiry` | the changes of puts, acknowledgments and purges; those of sweeps |
+//! | `changes`, `expiry` | the writes for puts, acknowledgments and purges; the writes for sweeps |
 //! | `counts` | blobs and bytes in all, by mailbox and by sender |
-//! | `tails` | where mailboxes have ended before their last put |
+//! | `tails` | caches the newest stamp of each recently written mailbox |
 //! | `reads` | pages, counts, and the lists that purges and sweeps delete |
 //! | `reclaim` | deletes the expired blobs of a full mailbox |
-//! | `senders` | what each sender has stored |
+//! | `senders` | reads how much each sender has stored |
 //! | `damage` | reads past damaged blobs |
 //! | `entries` | encoding of the entry of a message: live, tombstone or forwarding entry |
 //! | `moves` | blobs that move from one store to another |
@@ -350,7 +350,7 @@ pub trait Mailboxes: Send + Sync {
         after: Option<MessageKey>,
     ) -> Result<SentPage, StoreError>;
 
-    /// The bytes that the disk has free above its reserve, if the store knows its disk.
+    /// Returns the free disk space above the reserve, or `None` if the store has no local disk.
     fn spare_bytes(&self) -> Option<u64> {
         None
     }
@@ -372,9 +372,9 @@ pub trait Mailboxes: Send + Sync {
         SWEEP_STEP
     }
 
-    /// Records when the callers' clock agreed with others; `None`: it is in doubt. While it is, or if it has jumped
-    /// ahead since then, only short-lived blobs are deleted to make room for a new one, and no expired record of the
-    /// same store. Without a call, the clock counts as right.
+    /// Records when the callers' clock last agreed with other nodes' clocks; `None` means that it disagrees. While it
+    /// disagrees, or if it has jumped ahead since, a put makes room by deleting only short-lived blobs, and the store's
+    /// expired records are kept too. Until the first call, the clock is trusted.
     fn set_clock_check(&self, agreed: Option<Millis>);
 
     /// Returns the oldest blobs after a cursor, with all their data, that were moved at most `hops` times, without

@@ -180,7 +180,7 @@ pub(super) struct Part {
     pub(super) forwarded: Vec<MessageKey>,
     /// The time of the oldest blob that was stored later.
     pub(super) oldest_other: Option<Millis>,
-    /// The later blobs that have an expiry of their own.
+    /// The blobs that were stored later and have an individual expiry time.
     pub(super) expiring: Vec<(Millis, MailboxKey, BlobPosition)>,
     /// Where the next part begins; `None` after the last.
     pub(super) next: Option<MessageKey>,

@@ -1,4 +1,5 @@
-//! Makes room in a full mailbox by deleting its expired blobs.
+//! Makes room in a full mailbox by deleting its expired blobs at once, so that a sender is not refused merely because
+//! the next sweep has not run yet.
 
 use super::calls::{MAX_SCANNED, SWEEP_STEP, deletion_size};
 use super::{Moment, expiry, reads};
@@ -8,8 +9,8 @@ use crate::store::StoreError;
 use crate::store::backend::Backend;
 use crate::store::clock_check::is_short_lived;
 
-/// Deletes expired blobs among the first [`MAX_SCANNED`] messages of a mailbox. If the clock may be ahead, it deletes
-/// only short-lived ones.
+/// Deletes the expired blobs among the first [`MAX_SCANNED`] messages of a mailbox. If the node's clock may be ahead,
+/// this deletes only [short-lived](is_short_lived) blobs.
 pub(super) async fn reclaim<B: Backend>(backend: &B, mailbox: MailboxKey, at: Moment) -> Result<(), StoreError> {
     let is_doubtful = backend.sweep_state().clock_check.may_be_ahead(at.now);
     let horizon = if is_doubtful { Millis(0) } else { at.horizon };

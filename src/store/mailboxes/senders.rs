@@ -1,4 +1,5 @@
-//! Reads what each sender has stored.
+//! Reads how much each sender has stored, and which blobs. Fair sharing and the operator's commands for senders use
+//! this. Both reads are paginated, so that no call scans the whole store.
 
 use bytes::Bytes;
 
@@ -9,26 +10,28 @@ use crate::domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
 use crate::store::StoreError;
 use crate::store::stage::{Family, Scan, prefix_end};
 
-/// How much the senders of some mailboxes have stored in them.
+/// One page of the usage counts, which are kept for each sender in each mailbox.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct SenderPage {
-    /// The counts of this part; there may be none.
+    /// The counts in this page. It may be empty even if more pages follow.
     pub counts: Vec<(MailboxKey, SenderKey, Usage)>,
-    /// Where the next part begins; `None` after the last.
+    /// The cursor for the next page, or `None` after the last page.
     pub next: Option<UsageCursor>,
 }
 
-/// Some of the blobs of one sender in one mailbox.
+/// One page of the blobs that one sender has in one mailbox.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct SentPage {
-    /// The message and the charge of each; there may be none.
+    /// The message key of each blob, and the bytes that it counts for in quotas. The list may be empty even if more
+    /// pages follow.
     pub blobs: Vec<(MessageKey, u64)>,
-    /// The message after which the next part begins; `None` after the last.
+    /// The message after which the next page begins, or `None` after the last page.
     pub next: Option<MessageKey>,
 }
 
+/// Reads up to [`MAX_USAGE_ENTRIES`] counts, starting at the cursor `from`.
 pub(super) fn page(database: &dyn Scan, from: Option<UsageCursor>) -> Result<SenderPage, StoreError> {
     let mut page = SenderPage::default();
     database.scan(Family::Usage, &from.map(|cursor| cursor.0).unwrap_or_default(), None, &mut |key, value| {
@@ -47,6 +50,7 @@ pub(super) fn page(database: &dyn Scan, from: Option<UsageCursor>) -> Result<Sen
     Ok(page)
 }
 
+/// Scans up to [`MAX_MESSAGES`] messages of a mailbox, and returns the blobs among them that came from `sender`.
 pub(super) fn sent_by(
     database: &dyn Scan,
     mailbox: MailboxKey,

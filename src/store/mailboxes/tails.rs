@@ -1,4 +1,8 @@
-//! Remembers where mailboxes end, so that a put can say what comes before its blob without reading the mailbox.
+//! Caches the stamp of the newest blob in recently written mailboxes, so that a put can report the *tail* of its
+//! mailbox, meaning what came before the new blob, without a read.
+//!
+//! With the tail, a recipient's node can tell that it has missed no blob, and deliver the new one directly. The cache
+//! is a fixed array, and a collision only makes a tail unknown.
 
 use std::sync::Arc;
 
@@ -6,23 +10,25 @@ use parking_lot::Mutex;
 
 use crate::domain::mailbox::{MailboxKey, Stamp, Usage};
 
-/// The number of slots, which mailboxes share. A slot matters only while its mailbox's last blob is on its way.
+/// The number of cache slots. Collisions rarely matter, because an entry is needed only until the mailbox's last blob
+/// is acknowledged.
 const SLOTS: usize = 4096;
 
-/// What a mailbox held when a blob was put behind it.
+/// The state of a mailbox just before a new blob was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub struct Tail {
-    /// None of those blobs has a later stamp. It is zero if there were none.
+    /// An upper bound on the stamps of the earlier blobs. It is zero if the mailbox was empty.
     pub stamp: Stamp,
-    /// Their number and their bytes.
+    /// The number and total size of the earlier blobs.
     pub usage: Usage,
 }
 
 /// The mailbox and the stamp of the last put in a slot.
 type Slot = Option<(MailboxKey, Stamp)>;
 
-/// The last puts of a store. Only changes use it, so it has their order. Clones share it.
+/// The cache of one store, which clones share. It is updated only while changes are staged, so it sees puts in the
+/// store's order.
 #[derive(Debug, Clone)]
 pub struct Tails(Arc<Mutex<Vec<Slot>>>);
 
@@ -33,8 +39,8 @@ impl Default for Tails {
 }
 
 impl Tails {
-    /// Records a put into a mailbox that had this usage, and returns its former tail if that is known. A put whose
-    /// write fails does no harm here, because its stamp is still later than those that are stored.
+    /// Records a put with this `stamp` into a mailbox whose `usage` before it is given. Returns the mailbox's previous
+    /// tail, if known. If the write later fails, the cached stamp is still a valid upper bound.
     pub(super) fn append(&self, mailbox: MailboxKey, usage: Usage, stamp: Stamp) -> Option<Tail> {
         let last = self.0.lock()[slot_of(mailbox)].replace((mailbox, stamp));
         if usage.blobs == 0 {
@@ -43,7 +49,8 @@ impl Tails {
         last.filter(|(of, _)| *of == mailbox).map(|(_, stamp)| Tail { stamp, usage })
     }
 
-    /// Forgets the tail of a mailbox, because it gets a blob with the stamp of another store.
+    /// Forgets the tail of a mailbox. Call this when a blob is imported, because its stamp comes from another store and
+    /// may be later than the cached one.
     pub(super) fn forget(&self, mailbox: MailboxKey) {
         self.0.lock()[slot_of(mailbox)] = None;
     }

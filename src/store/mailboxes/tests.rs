@@ -1,3 +1,5 @@
+//! A test backend that delays the calls to a store in memory, so that tests can provoke races.
+
 use futures::future::BoxFuture;
 
 use crate::store::backend::{Backend, Outcome, Size, SweepState, Tails};

@@ -1,7 +1,9 @@
-//! Rewrites the store's files, so that none of them has the contents of a deleted blob or record.
+//! Compacts the whole store, so that no file still contains the data of a deleted blob or record.
 //!
-//! A flush ends the write-ahead logs. Compacting all levels removes deleted entries from the sorted files. The live blobs
-//! are then moved out of the old blob files, in steps that fit on the disk and do not hold up other compactions for long.
+//! RocksDB normally leaves deleted data in its files for an indefinite time. Here, a flush first makes the write-ahead
+//! logs obsolete, and a compaction of all levels removes deleted entries from the SST files. The live blobs are then
+//! moved out of the old blob files. That happens in steps, which fit into the free disk space and do not block other
+//! compactions for long.
 
 use std::collections::BTreeMap;
 
@@ -14,22 +16,23 @@ use super::wal_list::numbered_files;
 use crate::store::StoreError;
 use crate::store::stage::Family;
 
-/// Most bytes of blob files that one step rewrites.
+/// Maximum bytes of blob files that one step rewrites.
 const STEP_BYTES: u64 = 1 << 30;
 
 const GARBAGE_BYTES: &str = "rocksdb.live-blob-file-garbage-size";
 const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
 
-/// How many steps in a row may seem to free no file. A read or a backup keeps old files for a while.
+/// The compaction fails after this many consecutive steps that did not remove the oldest blob file. A few are
+/// tolerated, because a read or a backup keeps old files alive for a while.
 const MAX_IDLE_STEPS: usize = 3;
 
 impl Database {
-    /// Removes all that was deleted before the call.
+    /// Removes from the files all data that was deleted before the call. Fails if the disk has too little free space.
     pub(super) fn compact_fully(&self) -> Result<(), StoreError> {
         let mut moved = self.moved_part.lock();
         self.set_moved(&mut moved, 0.0)?;
         let sum = |property| Family::ALL.iter().map(|family| self.number_of(*family, property)).sum::<Result<u64, _>>();
-        if sum(BUFFERED_BYTES)? + sum(SORTED_BYTES)? > self.room()? {
+        if sum(BUFFERED_BYTES)? + sum(SORTED_BYTES)? > self.usable_bytes()? {
             return Err(no_room());
         }
         self.flush()?;
@@ -40,7 +43,7 @@ impl Database {
         while self.number_of(Family::Blobs, GARBAGE_BYTES)? > 0 {
             let files = self.blob_files()?;
             let Some((oldest, _)) = files.range(..=last_old).next() else { break };
-            let room = self.room()?.min(STEP_BYTES);
+            let room = self.usable_bytes()?.min(STEP_BYTES);
             let fitting = files
                 .range(..=last_old)
                 .scan(room, |room, (_, bytes)| room.checked_sub(*bytes).map(|left| *room = left))
@@ -71,12 +74,14 @@ impl Database {
         Ok(())
     }
 
+    /// Returns the size of each blob file, by file number.
     fn blob_files(&self) -> Result<BTreeMap<u64, u64>, StoreError> {
         numbered_files(self.rocks().path(), BLOB_FILE).map_err(failed)
     }
 
-    /// Half of the free space stays for the writes of clients.
-    fn room(&self) -> Result<u64, StoreError> {
+    /// Returns the disk space that the compaction may use: half of the free space, which leaves the rest for clients'
+    /// writes.
+    fn usable_bytes(&self) -> Result<u64, StoreError> {
         Ok(free_bytes(self.rocks().path()).map_err(failed)? / 2)
     }
 }

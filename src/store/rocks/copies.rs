@@ -1,5 +1,5 @@
-//! Recognises bad copies of a store by RocksDB's own files. This is for copies without a list of their files: backups of
-//! earlier releases, and whatever operators copy themselves.
+//! Recognises bad copies of a store by RocksDB's own files. This is for copies without a list of their files: backups
+//! of earlier releases, and whatever operators copy themselves.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -65,8 +65,8 @@ fn later_manifest(store: &Path, current: u64) -> Option<u64> {
     numbers(MANIFEST).filter(|number| (current + 1..options).contains(number)).max()
 }
 
-/// Returns a sorted file that the manifest of a checkpoint does not know. A checkpoint has no such file, whereas a crash
-/// may leave one in a store that was open.
+/// Returns a sorted file that the manifest of a checkpoint does not know. A checkpoint has no such file, whereas a
+/// crash may leave one in a store that was open.
 fn unknown_table(store: &Path) -> Option<u64> {
     if OF_OPENED_STORES.iter().any(|name| store.join(name).exists()) {
         return None;

@@ -19,7 +19,7 @@ pub(super) struct Database {
     rocks: Rocks,
     /// The part of the blob files whose live blobs a compaction moves.
     pub(super) moved_part: Mutex<f64>,
-    /// RocksDB's message about the first damaged part of a file that a read or a compaction has met.
+    /// The first corruption error that a read or a compaction has returned.
     pub(super) damage: OnceLock<String>,
 }
 
@@ -78,7 +78,7 @@ impl Database {
         flushed.map_err(|error| StoreError::Write { detail: error.to_string() })
     }
 
-    /// Returns RocksDB's message, and keeps it if it is about damage.
+    /// Returns the text of a RocksDB error, and saves it in `damage` if it is the first that reports corruption.
     fn describe(&self, error: &rocksdb::Error) -> String {
         let detail = error.to_string();
         if is_damage(&detail) {

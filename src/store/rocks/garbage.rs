@@ -32,7 +32,7 @@ impl Database {
         let files = numbered_files(self.rocks().path(), BLOB_FILE);
         let files = files.map_err(|error| StoreError::Read { detail: error.to_string() })?;
         let moved = part_to_move(free / 2, &files.into_values().collect::<Vec<_>>());
-        // A full compaction has the lock, and chooses the part itself.
+        // If the lock is taken, a full compaction is running, which sets this option itself.
         self.moved_part.try_lock().map_or(Ok(()), |mut current| self.set_moved(&mut current, moved))
     }
 

@@ -7,7 +7,7 @@
 //! | `database` | the open RocksDB: reads, and synced writes of many changes |
 //! | `engine` | the database as the committing threads use it: reopened after a failed write |
 //! | `wal_list` | lists the write-ahead logs that must exist, to notice a deleted one |
-//! | `sync_mark` | records how much is synced, to notice a file that has lost its end |
+//! | `sync_mark` | records how much is synced, to detect a truncated file |
 //! | `commit` | group commit: collects changes, writes them with one sync, answers all callers |
 //! | `reserve` | disk space that new blobs leave free |
 //! | `garbage` | frees the disk space of deleted blobs |
@@ -134,14 +134,15 @@ impl RocksStore {
         drop(tokio::task::spawn_blocking(move || engine.check_logs()).await);
     }
 
-    /// What had happened to the store before it was opened.
+    /// Returns whether the store was newly created, or last used by an earlier release.
     #[must_use]
     pub fn opening(&self) -> Opening {
         self.engine.opening
     }
 
-    /// Describes damaged files by which the store has lost changes: those that were cut before it was opened, and those
-    /// that a read has met. This lasts until [`RocksStore::forget_damage`], also over a restart.
+    /// Describes any damage through which the store has lost changes: files that were truncated before it was opened,
+    /// or corruption that a read has found. The description survives restarts until [`RocksStore::forget_damage`] is
+    /// called.
     #[must_use]
     pub fn damage(&self) -> Option<String> {
         self.engine.damage()
@@ -152,8 +153,8 @@ impl RocksStore {
         self.engine.forget_damage();
     }
 
-    /// Records how much is synced, so that the next opening notices if some of it has gone. Writes do so ten times a
-    /// second; this call is for the last writes before a pause.
+    /// Updates the sync mark, so that the next start can detect a truncated file. Writes update it at most ten times a
+    /// second, so call this regularly to cover the last writes before the store goes idle.
     pub async fn mark_synced(&self) {
         if !self.engine.is_mark_behind() {
             return;
@@ -168,7 +169,8 @@ impl RocksStore {
     /// keeps RocksDB from rewriting more blobs than the disk has room for.
     pub async fn make_room(&self) {
         let engine = self.engine.clone();
-        // Heavy senders are refused the last tenth of the disk.
+        // Fair sharing refuses heavy senders once nine tenths of the space are used, so start to free space slightly
+        // before that.
         let stored = self.usage().await.map_or(0, |usage| usage.bytes);
         let is_short = self.above_reserve().is_some_and(|spare| spare < stored / 8);
         let is_refusing = self.reserve.take_refusal() || is_short;
@@ -176,7 +178,7 @@ impl RocksStore {
         drop(tokio::task::spawn_blocking(move || engine.make_room(is_refusing)).await);
     }
 
-    /// Rewrites the files until none has anything that was deleted before the call.
+    /// Rewrites the store's files, so that none still contains data that was deleted before the call.
     ///
     /// # Errors
     /// When the disk has too little room, or fails.
@@ -185,7 +187,7 @@ impl RocksStore {
         tokio::task::spawn_blocking(move || engine.compact()).await.map_err(|_| StoreError::Stopped)?
     }
 
-    /// When the store was created or restored, if its files tell.
+    /// Returns when the store was created or restored, if that can be told from its files.
     #[must_use]
     pub fn created(&self) -> Option<std::time::SystemTime> {
         self.path().join("IDENTITY").metadata().and_then(|file| file.modified()).ok()

@@ -35,15 +35,16 @@ pub const CURRENT: &str = "CURRENT";
 /// Prefixes of files that an interrupted first start may leave without `CURRENT`, or that the file system creates.
 const IGNORED_PREFIXES: [&str; 6] = ["LOCK", "LOG", "IDENTITY", "MANIFEST-", "OPTIONS-", "lost+found"];
 
-/// Opens a store that is whole.
+/// Like [`open_as`], for a store without truncated files.
 #[cfg(test)]
 pub(super) fn open(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
     open_as(path, own, false)
 }
 
-/// Opens the store in `path`; creates it if the directory is missing or empty. `is_cut`: this format has written the
-/// store, and a file of it has lost its end since.
-pub(super) fn open_as(path: &Path, own: &RocksOptions, is_cut: bool) -> Result<Database, StoreError> {
+/// Opens the store in `path`, or creates it if the directory is missing or empty. `is_truncated` means that the sync
+/// mark has revealed a truncated file. The store is then known to have the current format, even if its format marker is
+/// lost.
+pub(super) fn open_as(path: &Path, own: &RocksOptions, is_truncated: bool) -> Result<Database, StoreError> {
     let absent = wal_list::absent(path);
     // First checks, read-only, that no changes are lost. If the store cannot be read, opening it below reports why.
     if !absent.is_empty()
@@ -59,8 +60,8 @@ pub(super) fn open_as(path: &Path, own: &RocksOptions, is_cut: bool) -> Result<D
         Some(format) => return Err(wrong_format(path, String::from_utf8_lossy(&format).into_owned())),
         // No marker: a first start, or one that was interrupted before it stored anything.
         None if database.is_empty()? => {}
-        // The marker is among the changes that are lost.
-        None if is_cut => {}
+        // The format marker was in the truncated part.
+        None if is_truncated => {}
         None => return Err(wrong_format(path, "unknown".to_owned())),
     }
     database.set_format(current.as_bytes()).map_err(|error| translate_error(path, &error))?;

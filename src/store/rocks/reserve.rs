@@ -25,7 +25,7 @@ pub(super) struct Reserve {
     bytes: u64,
     last: Mutex<FreeSpace>,
     has_refused: AtomicBool,
-    /// The bytes of the reserve that were lent since there last was room above it.
+    /// The bytes requested through [`Self::lend`] since there was last free space above the reserve.
     lent: AtomicU64,
 }
 
@@ -78,7 +78,8 @@ impl Reserve {
         fits
     }
 
-    /// Whether this many bytes fit into a sixteenth of the reserve. New users need that to fetch what fills the disk.
+    /// Lets a small, essential write use the reserve, and returns false once a sixteenth of the reserve is used up. A
+    /// new user must store a key binding before it can fetch, and thereby delete, the blobs that fill the disk.
     pub(super) fn lend(&self, bytes: usize) -> bool {
         self.lent.fetch_add(bytes as u64, Ordering::Relaxed) < self.bytes / 16
     }

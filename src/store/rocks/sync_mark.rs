@@ -1,11 +1,12 @@
-//! A mark of how much the store has synced, in a file beside RocksDB's, to detect files that have lost their end.
+//! Detects that a write-ahead log or the manifest was truncated while the store was closed.
 //!
-//! RocksDB takes a short write-ahead log or manifest for a write that a crash has interrupted, and opens without the
-//! rest. The mark has only what was synced before it was written, so a store that has less has lost changes that were
-//! acknowledged. The mark itself is not synced: an older one only detects less.
+//! RocksDB assumes that a crash interrupted the last write to such a file, and silently opens without the missing
+//! changes. So the store keeps a *sync mark*, a small file that records how much had been synced. If the store has less
+//! than its mark says, it has lost changes that were confirmed to clients. The mark itself is normally not synced,
+//! because an outdated mark merely detects less and never raises a false alarm.
 //!
-//! Earlier releases ignore the file. They raise the sequence number, and delete the logs that they no longer need, so
-//! the mark stays true while they use the store.
+//! Earlier releases ignore the file. They only increase the sequence number and delete logs that are no longer needed,
+//! so the mark stays valid while they use the store.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -23,50 +24,54 @@ use super::options::RocksOptions;
 use super::wal_list::{self, LOG, numbered_files};
 use crate::store::StoreError;
 
-/// The file of the mark. Its first line is JSON; the rest is left over from longer marks.
+/// The name of the mark's file. Its first line is JSON. Anything after that line is left over from an earlier, longer
+/// mark.
 pub const SYNC_MARK: &str = "SYNC_MARK";
 
-/// Shortest time between two marks while changes are written. A mark takes a few system calls of the committing thread.
+/// Minimum time between two updates of the mark during writes. Each update costs the committing thread a few system
+/// calls.
 const INTERVAL: Duration = Duration::from_millis(100);
 
-/// What has happened to a store before it was opened.
+/// The history of a store, as far as it can be told when the store is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Opening {
-    /// There was no store.
+    /// The store did not exist, and was created.
     Created,
-    /// Nothing shows that another program has used it.
+    /// The store existed, and there is no sign that an earlier release has used it since the mark was written.
     Continued,
-    /// A release that keeps no mark has used it since this one did.
+    /// An earlier release, which keeps no mark, has used the store since the mark was written.
     UsedByEarlierRelease,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Mark {
-    /// RocksDB's number of the last change.
+    /// RocksDB's sequence number of the last change.
     sequence: u64,
-    /// The number and the length of the manifest.
+    /// The file number of the manifest, and its length in bytes.
     manifest: (u64, u64),
-    /// The oldest log that the manifest needs.
+    /// The number of the oldest write-ahead log that RocksDB still needs.
     oldest_log: u64,
     /// The synced lengths of the logs, by their numbers.
     logs: BTreeMap<u64, u64>,
-    /// Opening the store removes the signs of damage, so the mark keeps their description until it was reported.
+    /// A description of damage that has not been reported yet. It is saved here because opening the store removes the
+    /// evidence.
     damage: Option<String>,
 }
 
 /// The mark of an open store.
 pub(super) struct SyncMark {
     store: PathBuf,
-    /// The mark in the file, unless writing it has failed.
+    /// The last mark that was read or successfully written.
     written: Mark,
     written_at: Instant,
     damage: Option<String>,
 }
 
 impl SyncMark {
-    /// Opens the store, and compares it with its mark.
+    /// Opens the store, and compares its files with the mark. Any loss is available from [`SyncMark::damage`]
+    /// afterwards.
     pub(super) fn open(store: &Path, options: &RocksOptions) -> Result<(Database, Self, Opening), StoreError> {
         let found = read(store);
         let opening = match (&found, current_manifest(store)) {
@@ -75,25 +80,25 @@ impl SyncMark {
             _ => Opening::Continued,
         };
         let written = found.unwrap_or_default();
-        let cut = cut_file(store, &written, options);
-        let database = open::open_as(store, options, cut.is_some())?;
+        let truncated = truncated_file(store, &written, options);
+        let database = open::open_as(store, options, truncated.is_some())?;
         let is_behind = database.rocks().latest_sequence_number() < written.sequence;
         let behind = is_behind.then(|| "the newest changes are missing in the write-ahead logs".to_owned());
-        let damage = cut.or(behind).or_else(|| written.damage.clone());
+        let damage = truncated.or(behind).or_else(|| written.damage.clone());
         Ok((database, Self { store: store.to_owned(), written, written_at: Instant::now(), damage }, opening))
     }
 
-    /// Whether a write should renew the mark.
+    /// Whether enough time has passed for the next write to update the mark.
     pub(super) fn is_due(&self) -> bool {
         self.written_at.elapsed() >= INTERVAL
     }
 
-    /// Whether the file lacks changes or damage.
+    /// Whether the store has changed, or damage was found or reported, since the mark was written.
     pub(super) fn is_behind(&self, database: &Database) -> bool {
         database.rocks().latest_sequence_number() != self.written.sequence || self.damage != self.written.damage
     }
 
-    /// Writes the mark if it has changed. `logs` has their synced lengths.
+    /// Writes the mark if it has changed. `logs` gives the synced length of each write-ahead log.
     pub(super) fn renew(&mut self, database: &Database, logs: &BTreeMap<u64, u64>) {
         let sequence = database.rocks().latest_sequence_number();
         let oldest_log = database.oldest_wal();
@@ -118,8 +123,9 @@ impl SyncMark {
     }
 }
 
-/// Describes a file of a closed store that is shorter than it was, if changes are lost with its end.
-fn cut_file(store: &Path, mark: &Mark, options: &RocksOptions) -> Option<String> {
+/// Looks for a write-ahead log or manifest of a closed store that is shorter than the mark says. Returns a description
+/// if the missing part held changes that the store still needs.
+fn truncated_file(store: &Path, mark: &Mark, options: &RocksOptions) -> Option<String> {
     let found = numbered_files(store, LOG).ok()?;
     let bytes_of = |log: &u64| found.get(log).copied().unwrap_or_default();
     let short_logs: Vec<_> = mark.logs.iter().filter(|(log, synced)| bytes_of(log) < **synced).collect();
@@ -141,13 +147,14 @@ fn manifest_bytes(store: &Path, number: u64) -> Option<u64> {
     fs::metadata(store.join(format!("{MANIFEST}{number:06}"))).ok().map(|file| file.len())
 }
 
-/// Returns `None` for a damaged mark too: a power failure may leave one.
+/// Reads the mark. Returns `None` if the file is missing or unreadable, which a power failure can cause.
 fn read(store: &Path) -> Option<Mark> {
     let bytes = fs::read(store.join(SYNC_MARK)).ok()?;
     serde_json::from_slice(bytes.split(|byte| *byte == b'\n').next()?).ok()
 }
 
-/// Overwrites the file in place, which needs no room on the disk. Replacing it would make ext4 write it out each time.
+/// Overwrites the file in place, which works even on a full disk. Replacing the file by a rename would make ext4 flush
+/// it every time.
 fn write(store: &Path, mark: &Mark, must_sync: bool) -> io::Result<()> {
     let line = serde_json::to_string(mark)? + "\n";
     let file = OpenOptions::new().write(true).create(true).truncate(false).open(store.join(SYNC_MARK))?;

@@ -16,8 +16,8 @@ use crate::domain::clock::Millis;
 /// Counts in one generation before it becomes the older one: some 6 MiB.
 const GENERATION_COUNTS: usize = 32 << 10;
 
-/// The age at which a generation of counts becomes the older one, however small it is. Otherwise a quiet node would grow
-/// for days, by the counts of mailboxes that nobody uses any more.
+/// A generation of counts is rotated at this age even if it is not full. Otherwise the cache of a quiet node would keep
+/// growing for days, with the counts of mailboxes that are no longer used.
 const GENERATION_TIME: Duration = Duration::from_secs(120);
 
 /// A key. Those of mailbox entries that are looked up have at most 48 bytes, and need no allocation.

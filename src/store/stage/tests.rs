@@ -1,3 +1,5 @@
+//! Tests of how staged changes see each other, are rolled back, and are cached.
+
 use super::*;
 
 struct Stored(&'static str);

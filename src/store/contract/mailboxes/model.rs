@@ -42,8 +42,8 @@ impl Model {
 
     pub(super) fn put(&mut self, new: NewBlob, quota: Quota, at: Moment) -> Put {
         let mut put = self.put_once(&new, quota, at);
-        // A shared store first tries whether the blobs that have expired by age make enough room. It then deletes
-        // by expiry, in all mailboxes.
+        // PostgreSQL first deletes only the blobs that have expired by age, and retries. If that is not enough, it
+        // deletes by individual expiry time, which also affects other mailboxes.
         for only_by_age in [self.is_shared, false] {
             if matches!(put, Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender)) {
                 let own = self.blobs.values().filter(|blob| blob.new.mailbox == new.mailbox && !only_by_age);

@@ -35,7 +35,8 @@ struct Shared {
     /// `Some` while a group is being written: the helper stages new changes, this many at a time.
     wake_threshold: Option<usize>,
     linger: Linger,
-    /// Whether the committing thread waits for the queue to become due, and wakes up by itself otherwise.
+    /// Whether the committing thread is [lingering](super::linger). It then needs to be woken only if the queue becomes
+    /// due, because it has a timer.
     is_lingering: bool,
     /// Groups that the helper has to answer.
     unanswered: VecDeque<WrittenGroup>,
@@ -46,7 +47,8 @@ struct Shared {
 }
 
 impl Shared {
-    /// The time until which the queue may wait for another change, unless it has to be written now.
+    /// Returns the time until which the queued changes may wait for an urgent one, or `None` if they must be written
+    /// now.
     fn lingers_until(&self) -> Option<Instant> {
         let may_wait = !self.closed && !self.ended && !self.queue.is_due();
         self.linger.deadline().filter(|deadline| may_wait && Instant::now() < *deadline)
@@ -187,7 +189,8 @@ impl GroupCommit {
         }
     }
 
-    /// Waits while the changes in the queue, if there are any, may wait for the next one.
+    /// Blocks until an urgent change arrives, the queue becomes due for another reason, or the time for lingering is
+    /// over.
     fn linger(&self) {
         let mut shared = self.shared.lock();
         shared.is_lingering = true;

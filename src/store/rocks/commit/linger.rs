@@ -1,21 +1,21 @@
-//! Lets changes that hold nobody up, such as the deletion of an acknowledged blob, wait for the sync of the next one that
-//! does. A sync costs more than all other work for a small change.
+//! Decides how long a change that is not urgent, such as the deletion of an acknowledged blob, may *linger*: wait to
+//! share a disk sync with the next urgent change. For a small change, the sync costs more than all other work.
 //!
-//! Waiting pays only if that change comes soon. So nothing waits until several have come in quick succession, and a
-//! quiet store has neither the delay nor a timer.
+//! Lingering pays off only if an urgent change comes soon. So changes linger only while the store is *busy*, which
+//! means that several urgent changes have come in quick succession. A quiet store adds no delay and sets no timer.
 
 use std::time::{Duration, Instant};
 
-/// The longest time for which a change waits.
+/// Maximum time for which a change lingers.
 const MAX_DELAY: Duration = Duration::from_millis(10);
 
-/// The number of changes in a row that must each have come within that time of the one before.
+/// The store counts as busy after this many urgent changes in a row, each within [`MAX_DELAY`] of the previous one.
 pub(super) const BUSY_STREAK: u8 = 4;
 
-/// Follows the changes that may not wait.
+/// Tracks the arrival times of urgent changes.
 pub(super) struct Linger {
     max_delay: Duration,
-    /// When the next one is late.
+    /// The time by which the next urgent change must arrive to continue the streak.
     deadline: Option<Instant>,
     streak: u8,
 }
@@ -31,12 +31,14 @@ impl Linger {
         Self { max_delay, deadline: None, streak: 0 }
     }
 
+    /// Records the arrival of an urgent change.
     pub(super) fn change_arrived(&mut self, now: Instant) {
         let is_in_time = self.deadline.replace(now + self.max_delay).is_some_and(|deadline| now < deadline);
         self.streak = if is_in_time { self.streak.saturating_add(1) } else { 0 };
     }
 
-    /// The time until which the next one is expected, if the store is busy. It may have passed.
+    /// Returns the time until which changes may linger, which may be in the past. Returns `None` if the store is not
+    /// busy.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.deadline.filter(|_| self.streak >= BUSY_STREAK)
     }

@@ -1,8 +1,8 @@
 //! Group commit: waiting changes are collected, written with one sync, and answered together.
 //!
 //! A sync costs the disk a few hundred µs however much data it writes, so the more callers wait, the more share one
-//! sync. A group is written as soon as the previous one is, with the changes that have arrived by then. Only changes that
-//! hold nobody up [wait for others to join](linger), and only on a busy store.
+//! sync. A group is written as soon as the previous one is, with the changes that have arrived by then. Only changes
+//! that are not urgent [wait for others to join](linger), and only on a busy store.
 //!
 //! Changes are staged one after the other, each on top of all before it, so callers need no locks and a condition can
 //! never hold for two of them. While one thread writes a group, another stages the next on top of it. A change is

@@ -15,7 +15,7 @@ const CHANGE_BYTES: usize = 2048;
 /// Overhead of a write in the queue, besides its key and value.
 const WRITE_OVERHEAD_BYTES: usize = 128;
 
-/// So many changes are worth a sync of their own, even if all of them may wait.
+/// A queue of this many changes is written at once, even if none of them is urgent.
 pub(super) const MAX_LINGERING: usize = 8;
 
 impl Size {

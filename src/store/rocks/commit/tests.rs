@@ -1,3 +1,5 @@
+//! Tests of group commit on a simulated disk: how changes share writes, wait for each other, and fail together.
+
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc as std_mpsc;
 use std::time::Duration;
@@ -299,7 +301,7 @@ async fn busy(disk: &Arc<Disk>, max_delay: Duration) -> Committer {
     committer
 }
 
-/// No test lasts so long, so no wait ends by itself.
+/// A delay that outlasts any test, so that lingering never ends by timeout.
 const HOUR: Duration = Duration::from_secs(3600);
 
 #[tokio::test]

@@ -1,4 +1,8 @@
-//! Notices that files of the open store were deleted, cut or damaged, and saves what can be saved.
+//! Detects that files of the open store were deleted, truncated or corrupted.
+//!
+//! The changes in a lost write-ahead log are still in memory, so they are saved by a flush. Other damage cannot be
+//! repaired, and is recorded in the [sync mark](crate::store::rocks::sync_mark) until it has been reported to the
+//! operator.
 
 use std::sync::atomic::Ordering;
 
@@ -7,28 +11,30 @@ use crate::store::rocks::database::Database;
 use crate::store::rocks::wal_list::{self, WalList};
 
 impl RocksEngine {
-    /// Checks whether another program has deleted write-ahead logs, and saves their changes.
+    /// Checks whether another program has deleted or truncated write-ahead logs, and if so, saves their changes. Also
+    /// updates the sync mark.
     pub(in crate::store::rocks) fn check_logs(&self) {
         if let Some(database) = self.database() {
-            self.save_logs(&database, WalList::update);
+            self.flush_if_logs_missing(&database, WalList::update);
             self.renew_mark(&database);
         }
     }
 
-    /// Records how much is synced.
+    /// Updates the sync mark with the current lengths of the files.
     pub(in crate::store::rocks) fn renew_mark(&self, database: &Database) {
         let list = self.wal_list.lock();
         self.mark.lock().renew(database, list.synced());
     }
 
-    /// Whether the mark lacks changes. One that is being written counts as complete: its disk may hang.
+    /// Whether the sync mark is out of date. Returns false while another thread is writing the mark, instead of waiting
+    /// for a disk that may hang.
     pub(in crate::store::rocks) fn is_mark_behind(&self) -> bool {
         self.database().zip(self.mark.try_lock()).is_some_and(|(database, mark)| mark.is_behind(&database))
     }
 
-    /// Describes the damage that has not been reported.
+    /// Returns a description of any damage that has not been reported to the operator yet.
     pub(in crate::store::rocks) fn damage(&self) -> Option<String> {
-        self.database().iter().for_each(|database| self.keep_damage(database));
+        self.database().iter().for_each(|database| self.record_damage(database));
         self.mark.lock().damage().map(str::to_owned)
     }
 
@@ -37,7 +43,9 @@ impl RocksEngine {
         self.mark.lock().set_damage(None);
     }
 
-    fn keep_damage(&self, database: &Database) {
+    /// Copies the first corruption error that RocksDB has returned into the sync mark. This happens only once, so that
+    /// damage is not reported again by every read that meets it.
+    fn record_damage(&self, database: &Database) {
         if let Some(damage) = database.damage.get()
             && !self.has_met_damage.swap(true, Ordering::Relaxed)
         {
@@ -45,9 +53,13 @@ impl RocksEngine {
         }
     }
 
-    /// An open store loses nothing when a log is deleted, because its changes are in write buffers too. They are
-    /// flushed at once, or they would be lost when the store is closed.
-    pub(super) fn save_logs(&self, database: &Database, missing: impl FnOnce(&mut WalList, &Database) -> Vec<u64>) {
+    /// Calls `missing` to find deleted or truncated write-ahead logs, and flushes the store if there are any. Their
+    /// changes are still in RocksDB's write buffers, but would be lost when the store is closed.
+    pub(super) fn flush_if_logs_missing(
+        &self,
+        database: &Database,
+        missing: impl FnOnce(&mut WalList, &Database) -> Vec<u64>,
+    ) {
         let mut list = self.wal_list.lock();
         let missing = missing(&mut list, database);
         if missing.is_empty() {

@@ -72,10 +72,11 @@ pub(super) struct RocksEngine {
     health: Mutex<Health>,
     /// Locked only by a thread that holds [`RocksEngine::database`], after it has loaded that.
     wal_list: Mutex<WalList>,
-    /// Locked after [`RocksEngine::wal_list`].
+    /// Lock this after [`RocksEngine::wal_list`].
     mark: Mutex<SyncMark>,
     pub(super) opening: Opening,
-    /// Whether damage that a read has met was passed to the mark. Each read of that part meets it again.
+    /// Whether a corruption error has already been copied to the sync mark. Every read of the damaged part repeats the
+    /// error, but it should be reported only once.
     has_met_damage: AtomicBool,
     /// When compaction may make room again.
     next_compaction: Mutex<Instant>,
@@ -295,7 +296,7 @@ impl Engine for RocksEngine {
         self.health.lock().writing_since = Some(Instant::now());
         let written = self.use_database(|database| {
             database.write(changes)?;
-            self.save_logs(database, WalList::after_write);
+            self.flush_if_logs_missing(database, WalList::after_write);
             let is_due = self.mark.lock().is_due();
             if is_due {
                 self.renew_mark(database);

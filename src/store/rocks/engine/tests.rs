@@ -1,4 +1,4 @@
-//! Failed writes, and the reopening of the files that follows them.
+//! Tests of how the engine recovers from a failed write by reopening the store's files.
 
 use tempfile::TempDir;
 

@@ -1,4 +1,4 @@
-//! Files that lose their end: RocksDB opens the rest, and the store says what is missing.
+//! Tests that the store detects and reports truncated files, which RocksDB itself opens without complaint.
 
 use std::fs::{self, OpenOptions};
 use std::path::Path;
