@@ -1,4 +1,8 @@
-//! The extensions `answers` and `raw`, which a client asks for in its handshake. Vauchi's own clients know neither.
+//! Waystation's extensions to Vauchi's protocol, and the types that they add to its messages.
+//!
+//! A client asks for extensions in its handshake. With `answers`, it is told the connection's [`Limits`] and the
+//! [`Reason`] for every refusal. With `raw`, contents travel as plain bytes instead of JSON arrays. Vauchi's own
+//! clients ask for neither, and see the unchanged protocol.
 
 use std::fmt;
 use std::time::Duration;
@@ -24,7 +28,7 @@ impl Extensions {
     /// All extensions that the relay offers.
     pub const ALL: Self = Self { answers: true, raw: true };
 
-    /// Returns their names, as they stand in a list of features.
+    /// Returns the names of the enabled extensions, as they appear in a handshake's list of features.
     pub(super) fn names(self) -> impl Iterator<Item = &'static str> {
         [self.answers.then_some(ANSWERS), self.raw.then_some(RAW)].into_iter().flatten()
     }
@@ -63,18 +67,18 @@ pub struct Offers<'a> {
     pub token: bool,
     /// Whether the client can subscribe to Web Push.
     pub push: bool,
-    /// The public VAPID key for that. It is missing while the node does not know it.
+    /// The public VAPID key with which to subscribe, or `None` if the node does not know it yet.
     pub push_key: Option<&'a str>,
 }
 
 impl Offers<'_> {
-    /// Returns their names, as they stand in a list of features.
+    /// Returns the names of the offered features, as they appear in `HandshakeAck`.
     pub(super) fn names(self) -> impl Iterator<Item = &'static str> + use<> {
         [self.token.then_some("token"), self.push.then_some("push")].into_iter().flatten()
     }
 }
 
-/// Why the relay refuses, as far as that matters to a client. Metrics tell more causes apart.
+/// The reason for a refusal, as a client is told it. The metrics distinguish more causes than a client needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reason {
@@ -90,13 +94,13 @@ pub enum Reason {
     SenderShare,
     /// The frame or its contents exceed a limit.
     TooLarge,
-    /// The frame cannot be read, or a member is invalid.
+    /// The frame cannot be decoded, or one of its fields is invalid.
     Malformed,
-    /// The relay takes no such request.
+    /// The relay does not support this kind of request.
     Unsupported,
     /// The client has not proven the key that owns the name.
     NotOwner,
-    /// The client has as many devices as it may have.
+    /// The client has reached the maximum number of devices.
     TooManyDevices,
     /// The time of a proof is too far from the relay's.
     ClockSkew,
@@ -104,9 +108,9 @@ pub enum Reason {
     InvalidProof,
     /// The nonce of a proof was used before.
     NonceReused,
-    /// The relay takes only connections that use Noise.
+    /// The relay accepts only connections that use Noise.
     NoiseRequired,
-    /// The relay sends no pushes to that URL.
+    /// The relay will not send pushes to the subscription's URL.
     EndpointRefused,
     /// The operator has blocked the client.
     Blocked,
@@ -140,7 +144,7 @@ impl Reason {
     }
 }
 
-/// What a client is told of a refusal.
+/// A refusal as it is reported to a client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Failure {
     /// The reason.
@@ -150,7 +154,7 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A refusal by a rate limit, which lets the next request pass after `retry_after`.
+    /// Creates the refusal for an exceeded rate limit, which will allow the next request after `retry_after`.
     #[must_use]
     pub fn rate_limited(retry_after: Duration) -> Self {
         Self { reason: Reason::RateLimited, retry_after: Some(retry_after) }
@@ -165,7 +169,7 @@ impl Failure {
 
 impl From<Reason> for Failure {
     fn from(reason: Reason) -> Self {
-        // Nobody knows how long an outage lasts, but a failover or a new link takes about this long.
+        // The length of an outage is unknown, but a failover or a reconnect between nodes takes about a second.
         Self { reason, retry_after: (reason == Reason::Unavailable).then_some(Duration::from_secs(1)) }
     }
 }
@@ -173,15 +177,15 @@ impl From<Reason> for Failure {
 /// The limits that apply to a connection. A quota is `None` if the operator has lifted it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// The longest frame that the relay takes.
+    /// The maximum size of a frame.
     pub frame_bytes: u64,
-    /// The size of raw contents that fit into such a frame, and into the store.
+    /// The maximum size of a blob's raw contents, which fit both into a frame and into the store.
     pub blob_bytes: u64,
-    /// The rate of the client's requests.
+    /// The rate limit for the client's requests.
     pub messages_per_minute: u64,
-    /// The number of blobs that a mailbox holds.
+    /// The maximum number of blobs in a mailbox.
     pub mailbox_blobs: Option<u64>,
-    /// The bytes that a mailbox holds.
+    /// The maximum total size of the blobs in a mailbox.
     pub mailbox_bytes: Option<u64>,
     /// The number of blobs that one sender may have in a mailbox.
     pub sender_blobs: Option<u64>,

@@ -1,4 +1,9 @@
-//! The recipients of a [`MulticastUpdate`], and how its contents divide among them.
+//! Parses the recipients of a [`MulticastUpdate`], the message that sends one blob to a whole group, and splits its
+//! contents.
+//!
+//! The contents begin with one *prefix* for each recipient, all of the same length, followed by a *body* that all
+//! recipients share. Each recipient gets its own prefix and the body. A client can thus encrypt the body once, and put
+//! the body's key, encrypted for each recipient, into the prefixes.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,20 +14,21 @@ use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
 
 use super::payload::{Chain, MulticastUpdate};
 
-/// Most recipients of one frame.
+/// Maximum number of recipients in one frame.
 pub const MAX_RECIPIENTS: usize = 128;
 
-/// One copy of a multicast.
+/// One recipient of a multicast.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct Recipient<'a> {
-    /// The routing id of its mailbox.
+    /// The routing id of the recipient's mailbox.
     #[serde(borrow)]
     pub recipient_id: Cow<'a, str>,
-    /// The id by which it is answered, and by which a repeat is recognized.
+    /// The message id of this recipient's copy. Answers and receipts refer to it, and it identifies a retry as a
+    /// duplicate.
     #[serde(borrow)]
     pub message_id: Cow<'a, str>,
-    /// Its place in a chain.
+    /// Whether the copy starts or continues a chain of blobs to this recipient, if it is chained.
     pub chain: Option<Chain>,
 }
 
@@ -37,7 +43,8 @@ impl MulticastUpdate<'_> {
     }
 }
 
-/// An array of recipients. It keeps at most one more than [`MAX_RECIPIENTS`], which suffices to refuse the frame.
+/// The parsed array of recipients. To bound its memory, it keeps at most one more than [`MAX_RECIPIENTS`], which is
+/// enough to tell that the frame must be refused.
 pub(super) struct Recipients<'a>(pub(super) Vec<Recipient<'a>>);
 
 impl<'de> Deserialize<'de> for Recipients<'de> {
