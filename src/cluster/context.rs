@@ -1,4 +1,5 @@
-//! What presence, name claims and replicated records are all built on.
+//! Bundles the dependencies that presence, key bindings, replicated records and copies have in common, so that their
+//! constructors take one argument for all of them.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use super::view::View;
 use crate::observe::metrics::Metrics;
 use crate::runtime::time;
 
-/// The parts of a cluster that the others share. Each of those keeps only the ones that it uses.
+/// The shared parts of a cluster. Each constructor keeps only the fields that it needs.
 #[derive(Clone)]
 pub(super) struct Context {
     pub view: watch::Receiver<Arc<View>>,

@@ -1,5 +1,9 @@
-//! The key bindings and records that wait to be [copied](super::copies) to each federated cluster. This does no input or
-//! output.
+//! Queues the key bindings and records (*rows*) that wait to be [copied](super::copies) to each federated cluster. This
+//! module does no I/O.
+//!
+//! The queues are bounded. When a row does not fit, or may never have been queued, the queue records a *gap*, and the
+//! sender closes the gap by comparing the whole store with the other cluster. A *confirmation* is the step in which the
+//! sender raises that cluster's watermark.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -12,11 +16,11 @@ use super::federation_api::ClusterName;
 use super::proto::row::Row;
 use crate::domain::clock::{Epoch, Millis};
 
-/// Most bytes of rows that wait for one cluster, which are some 10,000 bindings. A comparison finds any others.
+/// Most bytes that are queued for one cluster, enough for about 10,000 bindings. A comparison finds any further rows.
 const MAX_BYTES: usize = 1 << 20;
 
-/// A binding that is older than this when it reaches the store was found by a comparison. Other clusters probably have
-/// it, so many of these are compared instead of being sent.
+/// A binding that is older than `OLD` when it reaches this store came from a comparison, so other clusters probably
+/// have it already. At most `MAX_OLD` such bindings are queued, and beyond that the stores are compared instead.
 const OLD: Duration = Duration::from_secs(10);
 const MAX_OLD: usize = 256;
 
@@ -24,11 +28,12 @@ const MAX_OLD: usize = 256;
 #[derive(Default)]
 pub struct CopyQueues(RwLock<HashMap<ClusterName, Arc<CopyQueue>>>);
 
-/// What one cluster has yet to be sent. It outlasts a link, so that the changes during a break go first.
+/// The rows that have yet to be sent to one cluster. The queue outlives a link, so that the changes during an outage
+/// are sent first after reconnecting.
 #[derive(Default)]
 pub struct CopyQueue {
     state: Mutex<State>,
-    /// Is notified when there is something to send, or to have confirmed.
+    /// Is notified when there are rows to send, or a confirmation is needed.
     pub has_news: Notify,
     /// Is notified when the cluster may lack rows that are not in the queue.
     pub has_gap: Notify,
@@ -48,7 +53,7 @@ struct State {
 }
 
 impl CopyQueues {
-    /// Returns the queue of a cluster, which is filled from now on.
+    /// Returns the queue of a cluster, and creates it if necessary. New rows are added to it until it is closed.
     pub fn open(&self, cluster: &ClusterName) -> Arc<CopyQueue> {
         self.0.write().entry(cluster.clone()).or_default().clone()
     }
@@ -57,7 +62,7 @@ impl CopyQueues {
         self.0.write().remove(cluster);
     }
 
-    /// Queues a row for all clusters but the one that it came from.
+    /// Queues a row for all clusters except `from`. The closure is called only if there is a queue.
     pub fn add(&self, row: impl FnOnce() -> Row, from: Option<&ClusterName>, now: Millis) {
         let queues = self.0.read();
         if queues.is_empty() {
@@ -108,7 +113,8 @@ impl CopyQueue {
         std::mem::take(&mut state.rows).into_iter().map(Arc::unwrap_or_clone).collect()
     }
 
-    /// Returns each of those rows once, and leaves it in the queue.
+    /// Returns the new rows that no earlier call has returned, but leaves them in the queue for
+    /// [`CopyQueue::take_new`].
     pub fn peek_new(&self) -> Vec<Row> {
         let mut state = self.state.lock();
         let rows = state.rows.range(state.peeked..).map(|row| Row::clone(row)).collect();
@@ -116,12 +122,12 @@ impl CopyQueue {
         rows
     }
 
-    /// Takes the bindings that can wait for the next confirmation.
+    /// Takes the [old](OLD) bindings, which are sent only as part of a confirmation.
     pub fn take_old(&self) -> Vec<Row> {
         std::mem::take(&mut self.state.lock().old_bindings).into_iter().map(Arc::unwrap_or_clone).collect()
     }
 
-    /// Returns whether the store has got bindings, or was compared, since the last call.
+    /// Returns whether the store has gained bindings, or a comparison has finished, since the last call.
     pub fn take_needs_confirmation(&self) -> bool {
         std::mem::take(&mut self.state.lock().needs_confirmation)
     }
@@ -132,13 +138,13 @@ impl CopyQueue {
         self.has_gap.notify_one();
     }
 
-    /// The number of the last gap, unless a comparison has closed it.
+    /// The sequence number of the latest gap, or `None` if a comparison has closed it.
     pub fn open_gap(&self) -> Option<u64> {
         let state = self.state.lock();
         (state.gaps > state.closed_gaps).then_some(state.gaps)
     }
 
-    /// Records the end of a comparison that began after the gap of this number.
+    /// Closes all gaps up to `number`, at the end of a comparison that began after that gap opened.
     pub fn close_gap(&self, number: u64) {
         let mut state = self.state.lock();
         (state.closed_gaps, state.needs_confirmation) = (number, true);

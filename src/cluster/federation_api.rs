@@ -89,7 +89,7 @@ pub trait FederationClient: Send + Sync {
     fn send(&self, cluster: &ClusterName, store: Option<&StoreId>, body: Body) -> Result<(), LinkRefused>;
 
     /// Sends a request to a cluster: to one store of it, or to the cluster as a whole. Fails with [`AskError`] once the
-    /// link has made no progress for `timeout`, and after 16 times as long at the latest. Pings are no progress.
+    /// link has made no progress for `timeout`, or after 16 times `timeout` in total. Pings do not count as progress.
     fn ask(
         &self,
         cluster: &ClusterName,
@@ -142,18 +142,18 @@ pub trait FederationClient: Send + Sync {
     /// The tenant whose quotas a caller uses, or `None` once the caller has disconnected.
     fn tenant(&self, caller: Caller) -> Option<Tenant>;
 
-    /// A name for the cluster behind a link, which is the same for all its addresses, for its nodes in one region, and
-    /// after restarts. The cluster states it itself. `None` until it has answered once.
+    /// The *identity* that a listed cluster states for itself. It is the same at all addresses of the cluster, for all
+    /// its nodes in one region, and after restarts. Returns `None` until the cluster has answered once.
     fn identity(&self, cluster: &ClusterName) -> Option<String>;
 
-    /// The same name for the cluster of a caller, or `None` once the caller has disconnected.
+    /// The [identity](Self::identity) of a caller's cluster, or `None` once the caller has disconnected.
     fn caller_identity(&self, caller: Caller) -> Option<String>;
 
-    /// The listed cluster of which a node has this identity.
+    /// Finds the listed cluster in which a node has stated this identity.
     fn cluster_with(&self, identity: &str) -> Option<ClusterName>;
 
-    /// Whether a cluster takes [copies](super::copies) and the ranks of vaults, which older releases do not. `None` until
-    /// it has answered once.
+    /// Whether a cluster accepts [copies](super::copies) and reports of vault sessions, which older releases do not.
+    /// Returns `None` until the cluster has answered once.
     fn takes_copies(&self, cluster: &ClusterName) -> Option<bool>;
 }
 
@@ -241,8 +241,8 @@ impl FederationApi {
         self.client.get()?.cluster_with(identity)
     }
 
-    /// Asks these clusters which key owns a name. Returns the first that names a key, and the key. Calls `is_silent` for
-    /// each cluster that has not answered.
+    /// Asks these clusters which key owns a name. Returns the first cluster that reports a key, with that key. Calls
+    /// `is_silent` for each cluster that has not answered.
     ///
     /// # Errors
     /// [`AskError::Busy`] if none names a key and one is overloaded: the name may be owned there.

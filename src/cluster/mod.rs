@@ -1,19 +1,20 @@
 //! The nodes of one cluster, the links between them, and the state that they share.
 //!
-//! A service that has something new to share picks one of these ways. The *owner nodes* of a key are chosen by its hash.
+//! A service that has something new to share picks one of the mechanisms below. The *owner nodes* of a key are chosen
+//! from the live nodes by hashing the key.
 //!
-//! | way | use it for | where it is kept | what it survives | who wins |
+//! | mechanism | use it for | where it is kept | what it survives | which value wins |
 //! |---|---|---|---|---|
-//! | gossip ([`node_info`]) | a few short facts about a node itself | in the memory of every node | nothing: a node publishes them anew when it starts | only that node writes them |
-//! | [`presence`] | finding the one node that serves a client | in the memory of two owner nodes | the loss of the owners, but not of the serving node | the better liveness, then the newer epoch |
-//! | [`index`] | finding all nodes that have something of a key, so as not to ask every node | in the memory of one owner node | the loss of the owner, because nodes list their keys again | nobody: the answer is a set, which may hold too many nodes |
+//! | gossip ([`node_info`]) | a few short facts about a node itself | in the memory of every node | nothing: a node publishes them again when it starts | only that node writes them |
+//! | [`presence`] | finding the one node that serves a client | in the memory of two owner nodes | the loss of the owner nodes, but not of the serving node | the better liveness, then the newer epoch |
+//! | [`index`] | finding all nodes that have data or sessions for a key, without asking every node | in the memory of one owner node | the loss of the owner node, because nodes list their keys again | none: the answer is a set, which may hold too many nodes |
 //! | [`claims`] | a fact whose absence must be certain, even in a partition | in every store, for ever | the loss of all stores but one | the older binding |
 //! | [`replicated_records`] | small durable values that are looked up by id or tag | in the stores of two owner nodes and of the writer | restarts, and the loss of one store | the larger version |
-//! | tables (`p2p::replicated`) | expiring entries that are listed or searched | in memory and in the store, at every node or at the owners | restarts, and the loss of a store once the entry has spread | the larger stamp |
+//! | tables (`p2p::replicated`) | expiring entries that are listed or searched | in memory and in the store, at every node or at the owner nodes | restarts, and the loss of a store once the entry has spread | the larger stamp |
 //!
 //! If the data can stay on the node that received it, as blobs do, list its key in the index and ask that node over its
-//! [link](links). If it must outlive that node, begin with a replicated record. Whatever goes to every node costs more
-//! with each node that joins.
+//! [link](links). If the data must outlive that node, begin with a replicated record. Avoid sending data to every node,
+//! because that cost grows with the cluster.
 
 pub mod claims;
 mod context;
@@ -72,11 +73,11 @@ use replicated_records::ReplicatedRecords;
 pub use settings::ClusterSettings;
 use view::{Member, View};
 
-/// How often name claims and replicated records are sent again to owner nodes that have not taken them.
+/// How often key bindings and replicated records are resent to owner nodes that have not confirmed them.
 const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Longest pause before records are sent to their new owner nodes again after the store has failed.
-const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// Upper bound of the backoff for repeating a handover after the store has failed.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Most requests of other nodes handled at once that may use the disk or ask other nodes. Further ones are answered as
 /// busy.
@@ -112,7 +113,7 @@ pub struct Cluster {
     pub federation: Arc<FederationApi>,
     /// Copies key bindings and records to federated clusters.
     pub copies: Arc<Copies>,
-    /// Tells when the store of this node has stalled.
+    /// This node's store, which is kept here only to detect that it has [stalled](stall).
     own_store: Arc<dyn Records>,
     /// Permits for requests of other nodes.
     permits: Arc<Semaphore>,
@@ -186,7 +187,7 @@ impl Cluster {
         self.claims.clear();
     }
 
-    /// What the operators of this cluster have blocked.
+    /// The blocks that the operators of this cluster have put into effect.
     #[must_use]
     pub fn blocklist(&self) -> &Arc<Blocklist> {
         &self.records.blocks.list
@@ -205,7 +206,7 @@ impl Cluster {
         self.links.ask_each(view.others(), body, timeout).collect().await
     }
 
-    /// Like [`Cluster::ask_all`], for the nodes that may have something of a key in a topic.
+    /// Like [`Cluster::ask_all`], but asks only the nodes that the index returns for `key` in `topics`.
     pub async fn ask_nodes_with(&self, topics: Topics, key: KeyHash, body: &Body, timeout: Duration) -> Vec<Answer> {
         let nodes = self.index.nodes_with(topics, key).await;
         self.links.ask_runs(nodes, body, timeout).collect().await
@@ -288,13 +289,13 @@ impl Cluster {
         }
     }
 
-    /// Sends name claims and replicated records to their new owner nodes after each change of `views`. The links to
-    /// these nodes exist by then. If the store fails, all are sent again after a pause.
+    /// Hands key bindings and replicated records over to their new owner nodes after each change of `views`. The links
+    /// to those nodes exist by then. If the store fails, the whole handover is repeated with backoff.
     async fn keep_owners(&self, mut views: watch::Receiver<Arc<View>>, replaced: &ReplacedViews) {
-        let mut backoff = Backoff::new(RESEND_INTERVAL, MAX_PAUSE);
+        let mut backoff = Backoff::new(RESEND_INTERVAL, MAX_BACKOFF);
         loop {
             let now = views.borrow_and_update().clone();
-            let pause = match self.hand_over(&replaced.take(), &now).await {
+            let delay = match self.hand_over(&replaced.take(), &now).await {
                 Ok(is_done) => {
                     backoff.reset();
                     (!is_done).then_some(RESEND_INTERVAL)
@@ -312,10 +313,10 @@ impl Cluster {
                 }
             };
             let is_due = async {
-                if pause.is_none() {
+                if delay.is_none() {
                     self.claims.has_unstored().await;
                 }
-                tokio::time::sleep(pause.unwrap_or(RESEND_INTERVAL)).await;
+                tokio::time::sleep(delay.unwrap_or(RESEND_INTERVAL)).await;
             };
             tokio::select! {
                 changed = views.changed() => if changed.is_err() { return },
@@ -324,7 +325,7 @@ impl Cluster {
         }
     }
 
-    /// Returns whether all owners have confirmed everything.
+    /// Runs one handover. Returns whether all owner nodes have confirmed all bindings and records.
     async fn hand_over(&self, before: &[Arc<View>], now: &Arc<View>) -> Result<bool, StoreError> {
         let claims = self.claims.hand_over(before, now).await;
         Ok(self.records.hand_over(before, now).await? & claims?)

@@ -35,11 +35,11 @@ pub(super) const LOAD: &str = "load";
 /// Is published by nodes whose failure detector exchanges heartbeats.
 pub(super) const HEARTBEATS: &str = "heartbeats";
 const DRAINING: &str = "draining";
-/// Says that [`DRAINING`] is set only because the node cannot write. Earlier releases know that key alone, and must agree
-/// with later ones on the owners of names.
+/// Says that [`DRAINING`] is set only because the node cannot write. Earlier releases know that key alone, and must
+/// agree with later ones on the owners of names.
 const UNWRITABLE: &str = "unwritable";
 pub(super) const PROBLEMS: &str = "problems";
-/// The services for which a node can take the clients of others; empty while it has trouble itself.
+/// The services for which a node can take over the clients of other nodes. It is empty while the node is unhealthy.
 pub(super) const OFFER: &str = "offer";
 /// Fingerprints of the settings by which a node admits clients.
 pub(super) const ADMISSION: &str = "admission";
@@ -62,12 +62,12 @@ pub struct NodeInfo {
     pub takes_rows: bool,
     /// Whether the node answers the queries of other nodes' admin ports. Older releases do not.
     pub answers_admin: bool,
-    /// Whether the node keeps all key bindings. Older releases keep those of the names that they own.
+    /// Whether the node keeps all key bindings. Older releases keep only those for which they are an owner node.
     pub has_all_bindings: bool,
-    /// Whether the node takes attached blobs, and reports its mailbox sessions to nodes that have the same mailbox
-    /// connected. Older releases do neither.
+    /// Whether the node accepts blobs that are attached to their announcement, and reports its mailbox sessions to
+    /// nodes that have a session of the same mailbox. Older releases do neither.
     pub has_live_mail: bool,
-    /// Whether the node takes the reports of other clusters about the sessions of vaults. Older releases do not.
+    /// Whether the node accepts other clusters' reports about the sessions of vaults. Older releases do not.
     pub follows_vaults: bool,
     /// Whether the node answers `ReserveMemory`. Releases up to 0.2.1 do not.
     pub reserves_memory: bool,
@@ -154,8 +154,8 @@ impl NodeInfo {
             (LEFT, flag(self.left).to_owned()),
         ];
         let extras = self.extras.iter().map(|(key, value)| (format!("{EXTRA_PREFIX}{key}"), value.clone()));
-        // Gossip sends keys in this order. So a node whose required keys have arrived is never taken for one that shares
-        // no store, or has no index.
+        // Gossip sends keys in this order. So a node whose required keys have arrived is never taken for one that
+        // shares no store, or has no index.
         let store = self.shared_store.iter().map(|store| (STORE, store.to_string()));
         let index = self.has_index.then(|| (INDEX, flag(true).to_owned()));
         let rows = self.takes_rows.then(|| (ROWS, flag(true).to_owned()));

@@ -42,10 +42,10 @@ pub use subscribers::{PUSHES, SUBSCRIPTION};
 /// The kind of the records that are recovery proofs. Their id is the hash of a key in hexadecimal.
 pub const RECOVERY_PROOF: &str = "recovery";
 
-/// The kind of the records with the push tokens of a vault, as a JSON array. Their id is that of the vault.
+/// The kind of the records that hold the push tokens of a vault, as a JSON array. Their id is the vault's id.
 pub const PUSH_TOKENS: &str = "push_tokens";
 
-/// The longest value of a record that only marks a removal.
+/// A value of at most this many bytes is a tombstone, which only marks a removal.
 const BLANK_BYTES: usize = 2;
 
 /// The kinds of records that are [copied](super::copies) to federated clusters.
@@ -73,7 +73,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// A node's replicated records. Clones share them.
 #[derive(Clone)]
 pub struct ReplicatedRecords {
-    /// The blocks of operators.
+    /// The blocks that operators have set.
     pub blocks: Arc<Blocks>,
     me: NodeRun,
     view: watch::Receiver<Arc<View>>,
@@ -114,8 +114,8 @@ impl ReplicatedRecords {
         self.store_without(&record, &[]).await.map(|_| ())
     }
 
-    /// Like [`ReplicatedRecords::store`], but ignores the stores in `gone`. Returns false if an owner did not answer
-    /// and a retry may help, which it does not at one that has long been silent.
+    /// Like [`ReplicatedRecords::store`], but ignores the stores in `gone`. Returns false if an owner node did not
+    /// answer and a retry may help. A node that has long been silent is not worth a retry.
     ///
     /// # Errors
     /// When this node's store fails.
@@ -126,7 +126,7 @@ impl ReplicatedRecords {
     /// Like [`ReplicatedRecords::store`], for a record that a federated cluster has sent.
     pub(super) async fn store_copy(&self, record: &SharedRecord, from: &ClusterName) -> Result<(), StoreError> {
         match self.store_from(Some(from), record, &[]).await {
-            // The key bindings behind it must still arrive. The next comparison brings the record again.
+            // A full disk must not hold up the key bindings that follow. The next comparison resends the record.
             Ok(_) | Err(StoreError::DiskFull) => Ok(()),
             Err(error) => Err(error),
         }
@@ -390,7 +390,8 @@ impl ReplicatedRecords {
         }
     }
 
-    /// Keeps what clients add out of the disk's reserve. They can still renew and remove what they have.
+    /// Fails with [`StoreError::DiskFull`] if a client's record would use the disk's reserve. Records that do not grow
+    /// are always allowed, so that clients can still renew and remove them.
     async fn check_room(&self, record: &SharedRecord) -> Result<(), StoreError> {
         let bytes = record.value.len();
         let is_essential = !COPIED.contains(&record.kind.as_str());

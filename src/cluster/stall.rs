@@ -1,8 +1,9 @@
-//! Keeps a database that has stopped from holding up the clients of the other stores.
+//! Keeps a database that has stopped answering from delaying the clients of the cluster's other stores.
 //!
-//! Calls wait some seconds for a database, which hides most failovers. That suits a cluster with one store, but with
-//! several, each reader would wait for each of them. Only a node of the database can tell a server that is down from one
-//! that is busy. So it answers the other nodes at once that its store has *stalled*, and they go on as if it were down.
+//! Calls to a database wait for several seconds, which hides most failovers. That suits a cluster with one store, but
+//! with several stores, every reader would wait for the one that is down. Only a node that uses the database can tell
+//! whether the server is down or merely busy. Such a node therefore replies at once that its store has *stalled*, and
+//! the asking node carries on without that store.
 
 use std::pin::pin;
 
@@ -11,7 +12,7 @@ use super::links::AskError;
 use super::proto::reply;
 use crate::domain::clock::Millis;
 
-/// The reason in the reply. Older releases take it for any other failure.
+/// The text of the `Failed` reply for a stall. Older releases treat it like any other failure.
 const REASON: &str = "its database does not answer";
 
 /// The database of this node does not answer.
@@ -22,7 +23,7 @@ pub(crate) struct Stalled {
 }
 
 impl Stalled {
-    /// Whether another node has answered that of its own.
+    /// Whether `error` is another node's reply that its database has stalled.
     pub fn is_cause_of(error: &AskError) -> bool {
         matches!(error, AskError::Failed(reason) if reason == REASON)
     }
@@ -41,7 +42,8 @@ impl Cluster {
         view.is_store_shared() && view.others().any(|node| node.store != self.store)
     }
 
-    /// Runs a read of this node's store, and drops it if the store stalls while there are others.
+    /// Runs a read of this node's store. If the cluster has other stores too, the read is dropped when this store
+    /// stalls.
     pub(crate) async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Result<T, Stalled> {
         let read = pin!(read);
         if !self.is_one_database_of_several_stores() {
@@ -54,7 +56,8 @@ impl Cluster {
         }
     }
 
-    /// The same for the request of another node that may write. Its work goes on after the reply, as after a timeout.
+    /// Like [`Cluster::unless_stalled`], for another node's request that may write. On a stall, `reply` gets the
+    /// failure at once, but `work` still runs to its end, just as it would after the other node's timeout.
     pub(crate) async fn reply_unless_stalled(
         &self,
         work: impl Future<Output = reply::Body>,

@@ -66,7 +66,7 @@ impl Cluster {
         [a.cluster, b.cluster]
     }
 
-    /// The part of a node that has given up waiting for another one of its view, and that other one.
+    /// Returns a node's `Cluster` together with another node of its view that has become silent.
     pub async fn with_silent_node() -> (Self, NodeRun) {
         let a = Node::start("a", Arc::new(memory()), &[]).await;
         let b = Node::start("b", Arc::new(memory()), &[]).await;
@@ -145,7 +145,7 @@ fn memory() -> MemoryRecords {
     MemoryRecords::new(1 << 22)
 }
 
-/// Waits for the scan of a node's first handover, and begins to count anew.
+/// Waits for the scan of a node's first handover, and then resets the count of scans.
 async fn after_first_handover(scans: &AtomicUsize) {
     until("the first handover is over", || scans.load(Ordering::Relaxed) >= 1).await;
     scans.store(0, Ordering::Relaxed);
@@ -242,7 +242,7 @@ async fn a_former_owner_with_an_older_view_gets_the_withdrawal_of_a_vault() {
     until("the former owner removes the entry", || !is_known()).await;
 }
 
-/// Counts the announcements on their way to a node's handler.
+/// Counts the announcements that pass through to a node's handler.
 struct Announcements {
     handler: Cluster,
     count: AtomicUsize,

@@ -191,8 +191,8 @@ impl View {
         self.members.values().filter(move |member| member.info.shared_store.is_none() || is_asked(member))
     }
 
-    /// The live node that this one asks for a store. Nodes prefer one that can use the store and does not drain, and
-    /// differ in their choice, which spreads the load.
+    /// The live node that this node asks about a store. A node that can write and is not draining is preferred. Among
+    /// equals, different nodes choose differently, which spreads the load.
     #[must_use]
     pub fn node_of(&self, store: &StoreId) -> Option<&Member> {
         let has_it = |member: &&Member| member.store == *store;

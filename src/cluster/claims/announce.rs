@@ -1,8 +1,8 @@
 //! Tells the services of this node, and other nodes, which key owns a name, so that the sessions of other keys end.
 //!
-//! A binding in a shared store counts at once for all its nodes, and no later claim announces it again. So it is listed
-//! as unannounced until its maker has told all nodes. If the maker dies, or does not learn that its write has succeeded,
-//! any node of the store finishes that.
+//! A binding in a shared store applies at once on all nodes of that store, and no later claim announces it again. It is
+//! therefore marked as unannounced until the node that created it has told all nodes. If that node dies, or does not
+//! learn that its write has succeeded, any other node of the store finishes the announcement.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::runtime::backoff::Backoff;
 use crate::store::StoreError;
 
 /// Retry delays, from first to longest, while the store fails.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 impl Claims {
     /// Starts the task that announces bindings which their maker could not announce.
@@ -33,7 +33,7 @@ impl Claims {
         self.inner.supervisor.spawn_until_stopped("binding announcements", async move {
             loop {
                 this.inner.missed.notified().await;
-                let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+                let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
                 while let Err(error) = this.announce_all().await {
                     this.log_store(&error);
                     tokio::time::sleep(backoff.next(rand::random())).await;
@@ -68,8 +68,10 @@ impl Claims {
         self.inner.bindings.announced(principal).await
     }
 
-    /// Ends the sessions that a merge concerns. `is_announced`: another node has sent the binding. That may be news to
-    /// this node although it is none to its store, which another node of it has written first.
+    /// Ends the sessions of other keys after a merge, here and on the nodes that would not find out otherwise.
+    ///
+    /// `is_announced` means that another node has sent the binding. On a shared store, the binding may then be new to
+    /// this node even though the store has not changed, because a sibling wrote it first.
     pub(super) async fn announce_merged(&self, principal: &Principal, merged: &Merged, is_announced: bool) {
         if merged.has_new_key() || (is_announced && self.inner.is_store_shared) {
             self.notify(principal, &merged.binding);
@@ -83,13 +85,13 @@ impl Claims {
             let older = view.others().filter(|node| !node.info.has_all_bindings);
             self.tell(older, principal, &merged.binding);
         }
-        // These would never find out, because their store has the binding now.
+        // Nodes that share this store would never find out, because their own merge would change nothing.
         if view.siblings().next().is_some() {
             self.ask_all(view.siblings(), &Body::Bound(bound(principal, &merged.binding))).await;
         }
     }
 
-    /// Stores the binding that another node announces. If another one wins, the sender gets that one.
+    /// Stores the binding that another node announces. If a different binding wins, the winner is sent back.
     pub async fn answer_bound(self, from: NodeRun, offered: Bound) -> Result<reply::Body, StoreError> {
         let Some((principal, binding)) = bound_from(offered) else {
             return Ok(reply::Body::Failed("unknown kind of principal".to_owned()));
@@ -111,8 +113,8 @@ impl Claims {
         Ok(reply::Body::Binding(binding_found(&winner)))
     }
 
-    /// Ends the sessions of `key` under a name if another key has won it. Call this after a session has opened: a binding
-    /// that arrived between its claim and then has found no session to end.
+    /// Ends the sessions of `key` under a name if another key has won the name. Call this after a session has opened,
+    /// because a binding that arrived between the claim and the opening found no session to end.
     ///
     /// # Errors
     /// When the store fails.

@@ -53,7 +53,7 @@ impl Merged {
         self.before.as_ref() != Some(&self.binding)
     }
 
-    /// Whether the name has its first key in this store, or another one than before.
+    /// Whether the merge has bound the name for the first time in this store, or has changed its key.
     #[must_use]
     pub fn has_new_key(&self) -> bool {
         self.before.as_ref().is_none_or(|before| before.key != self.binding.key)
@@ -72,7 +72,8 @@ pub struct Row {
 }
 
 impl Row {
-    /// A hash that is the same in all stores that have this binding. It is on the wire, so it never changes.
+    /// A hash that is the same in all stores that have this binding. Nodes exchange it, so the formula must never
+    /// change.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
         KeyHash::of(&[&self.key, &self.binding.bound_at.0.to_be_bytes(), &self.binding.key]).0
@@ -189,8 +190,8 @@ impl Bindings {
         }
     }
 
-    /// Returns up to `limit` bindings that follow the row `after`, and the row to go on from; `None` after the last.
-    /// Rows that cannot be decoded are left out.
+    /// Returns up to `limit` bindings that follow the row key `after`, and the cursor for the next page, which is
+    /// `None` at the end. Rows that cannot be decoded are left out.
     ///
     /// # Errors
     /// When the store fails.

@@ -1,7 +1,12 @@
-//! Chooses this node's upstream, catches up with it, and tells the index when others need not ask this node any more.
+//! Keeps this node's store of key bindings complete, by following another node and catching up with it.
 //!
-//! All nodes rank each other alike, and each follows the best one that answers it and has caught up itself. So a link
-//! that is cut, or a node without links, changes the path of bindings and does not stop them.
+//! All nodes rank each other in the same order. Each node follows the best-ranked node that answers and has itself
+//! caught up, which is called its *upstream*. A broken link or an unreachable node therefore only changes the path that
+//! bindings take. A store is *new* until it has caught up for the first time, and a new store cannot be an upstream. If
+//! all stores are new, they *bootstrap* the cluster by declaring themselves caught up.
+//!
+//! Once this node has caught up, and its own bindings have had time to spread, it tells the index that it is *settled*.
+//! Other nodes then stop asking it about every name that they do not know.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,62 +23,63 @@ use crate::observe::problems::Kind;
 use crate::runtime::backoff::Backoff;
 use crate::store::StoreError;
 
-/// Retry delays, from first to longest, while this node does not follow the best node of its view.
-const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Backoff (first and longest delay) for trying again while this node does not follow the best-ranked node.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// Time in which a binding has reached all stores. A node that has just passed one on stays unsettled for so long.
+/// Time that a binding needs to reach all stores. A node stays unsettled for this long after it has forwarded one.
 const SPREAD_TIME: Duration = Duration::from_millis(1_500);
 
-/// Time for which new nodes wait for the rest of their seeds, before more than half of them begin without.
-const FOUNDING_DELAY: Duration = Duration::from_secs(3);
+/// How long new nodes wait for all their seeds before a majority bootstraps the cluster without the rest.
+const BOOTSTRAP_DELAY: Duration = Duration::from_secs(3);
 
 /// Returns how many nodes the cluster has according to the seeds, this one included.
 pub type ClusterSize = Box<dyn Fn() -> usize + Send + Sync>;
 
-/// This node is settled for bindings in the view in which it has done both of these.
+/// Tracks the two conditions for being settled for bindings. Both must have been met in the same view.
 #[derive(Default)]
 pub struct Progress {
-    /// The view in which it has caught up with its upstream.
+    /// The view in which this node has caught up with its upstream.
     caught_up: Option<Arc<View>>,
-    /// The view in which it has handed bindings over to the nodes of older releases.
+    /// The view in which this node has handed bindings over to the nodes of older releases.
     pub handed_over: Option<Arc<View>>,
-    /// When it last had a binding that others may lack.
-    last_news: Option<Instant>,
+    /// When this node last had a binding that other nodes may lack.
+    last_new_binding: Option<Instant>,
 }
 
 /// Result of one attempt to catch up.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
-    /// This node follows the best node of the view, or there is no other store.
+    /// This node follows the best-ranked node of the view, or there is no other node to follow.
     Best,
-    /// It follows another one, because a better one does not answer or is new.
+    /// This node follows a lower-ranked node, because the better ones are new or do not answer.
     Substitute,
-    /// It follows no node. So many others have answered that they are new.
+    /// This node follows no node. `new_nodes` is the number of nodes which answered that their store is new.
     Behind { new_nodes: usize },
 }
 
 impl Claims {
-    /// Says that this node has looked for the others, and serves clients now. If its store is new and nobody has bindings
-    /// for it, `cluster_size` tells whether nodes are missing that may have some.
+    /// Records that this node has finished looking for its cluster and now serves clients. If its store is new and it
+    /// finds no upstream, `cluster_size` tells it whether nodes are still missing that may have bindings.
     pub async fn joined(&self, cluster_size: impl Fn() -> usize + Send + Sync + 'static) {
         self.inner.cluster_size.get_or_init(|| Box::new(cluster_size));
         let view = self.view();
-        // The first clients of a single store should not have to wait for the task.
+        // Bootstrap a single store at once, so that its first clients need not wait for the background task.
         if view.other_stores().next().is_none() {
-            self.found_cluster(&view, 0, Duration::ZERO).await.unwrap_or_else(|error| self.log_store(&error));
+            self.bootstrap_cluster(&view, 0, Duration::ZERO).await.unwrap_or_else(|error| self.log_store(&error));
         }
         self.inner.behind.notify_one();
     }
 
-    /// Says that the store has lost data, or is a restored backup. It counts as new until it has caught up again.
+    /// Records that the store has lost data or is a restored backup, so that it counts as new until it has caught up
+    /// again. This has no effect on a shared store.
     pub async fn distrust(&self) {
         if !self.inner.is_store_shared {
-            self.inner.standing.set_new(true).await.unwrap_or_else(|error| self.log_store(&error));
+            self.inner.catch_up_state.set_new(true).await.unwrap_or_else(|error| self.log_store(&error));
             self.fall_behind();
         }
     }
 
-    /// Whether this node follows the best node of its view, and so has stopped looking for another upstream.
+    /// Whether this node follows the best-ranked node of its view, and so has stopped looking for another upstream.
     #[must_use]
     pub fn follows_best(&self) -> bool {
         ranked(&self.view()).first().is_none_or(|best| self.inner.neighbours.lock().follows_unbroken(&best.run))
@@ -88,24 +94,28 @@ impl Claims {
             && self.inner.progress.lock().caught_up.as_ref().is_some_and(has_same_nodes)
     }
 
-    /// Has the stores compared again if `node` is the upstream, because frames between the two may be lost.
+    /// Reports that frames between this node and `node` may have been lost. If `node` is the upstream, the two stores
+    /// are compared again.
     pub(in crate::cluster) fn may_have_missed(&self, node: &NodeRun) {
         if self.inner.neighbours.lock().follows(node) {
             self.fall_behind();
         }
     }
 
-    /// Has the stores compared again. Until then this node asks all others about names, and they ask it.
+    /// Schedules another comparison with the upstream. Until then this node is unsettled: it asks all other nodes about
+    /// unknown names, and they ask it.
     pub(super) fn fall_behind(&self) {
         self.inner.neighbours.lock().set_broken();
         self.record_progress(|progress| progress.caught_up = None);
         self.inner.behind.notify_one();
     }
 
-    pub(super) fn had_news(&self) {
-        self.inner.progress.lock().last_news = Some(Instant::now());
+    /// Notes that this node has a binding that others may lack, which delays settling by [`SPREAD_TIME`].
+    pub(super) fn note_new_binding(&self) {
+        self.inner.progress.lock().last_new_binding = Some(Instant::now());
     }
 
+    /// Applies `change`, and tells the index whether this node now meets both conditions for being settled.
     pub(super) fn record_progress(&self, change: impl FnOnce(&mut Progress)) {
         let index = &self.inner.index;
         let mut progress = self.inner.progress.lock();
@@ -118,7 +128,8 @@ impl Claims {
         }
     }
 
-    /// Keeps this store equal to the others until `views` ends. The links to the nodes of each view exist by then.
+    /// Keeps this store equal to the other stores until `views` closes. The caller must open the links to the nodes of
+    /// a view before it publishes that view.
     pub(in crate::cluster) async fn keep_up(&self, views: watch::Receiver<Arc<View>>) {
         tokio::select! {
             () = self.follow_views(views) => {}
@@ -126,8 +137,10 @@ impl Claims {
         }
     }
 
+    /// Catches up after each change of the view and whenever bindings may have been lost. Retries with backoff until
+    /// this node follows the best-ranked node.
     async fn follow_views(&self, mut views: watch::Receiver<Arc<View>>) {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let mut nodes_since = (0, Instant::now());
         loop {
             let view = views.borrow_and_update().clone();
@@ -137,7 +150,7 @@ impl Claims {
             }
             let attempt = self.catch_up(&view, nodes_since.1).await.inspect_err(|error| self.log_store(error));
             if attempt.is_err() {
-                // A store that fails asks for another attempt by itself, which would leave no pause.
+                // A store error also signals `behind`, so waiting in the `select!` below would retry without a delay.
                 tokio::time::sleep(backoff.next(rand::random())).await;
                 continue;
             }
@@ -152,7 +165,7 @@ impl Claims {
                 tokio::time::sleep(backoff.next(rand::random())).await;
             };
             tokio::select! {
-                // A reason to compare again comes first, so that the node does not settle in spite of it.
+                // Check `behind` first, so that the node does not settle while another comparison is due.
                 biased;
                 () = self.inner.behind.notified() => {}
                 changed = views.changed() => if changed.is_err() { return },
@@ -161,33 +174,36 @@ impl Claims {
         }
     }
 
-    /// Records that this node has caught up in a view, once its latest news has had the time to reach all stores.
+    /// Waits until this node's latest binding has had time to reach all stores, and then records that the node has
+    /// caught up in `view`.
     async fn settle(&self, view: &Arc<View>) {
-        let last_news = self.inner.progress.lock().last_news;
-        if let Some(last_news) = last_news.filter(|_| candidates(view).next().is_some()) {
-            tokio::time::sleep_until((last_news + SPREAD_TIME).into()).await;
+        let last_new_binding = self.inner.progress.lock().last_new_binding;
+        if let Some(last_new_binding) = last_new_binding.filter(|_| candidates(view).next().is_some()) {
+            tokio::time::sleep_until((last_new_binding + SPREAD_TIME).into()).await;
         }
         self.record_progress(|progress| progress.caught_up = Some(view.clone()));
     }
 
+    /// Makes one attempt to catch up, and reports a problem if a new store finds no upstream. `stable_since` is when
+    /// the number of nodes last changed.
     async fn catch_up(&self, view: &Arc<View>, stable_since: Instant) -> Result<Attempt, StoreError> {
         self.inner.neighbours.lock().keep(|node| view.is_live(node));
         let mut attempt = self.follow_best(view).await?;
-        let was_new = self.inner.standing.is_new().await?;
+        let was_new = self.inner.catch_up_state.is_new().await?;
         match attempt {
             Attempt::Best | Attempt::Substitute if was_new => {
-                self.inner.standing.set_new(false).await?;
+                self.inner.catch_up_state.set_new(false).await?;
                 tracing::info!("this node has caught up with the key bindings of its cluster");
             }
             Attempt::Best | Attempt::Substitute => {}
             Attempt::Behind { new_nodes } => {
-                self.found_cluster(view, new_nodes, stable_since.elapsed()).await?;
-                if candidates(view).next().is_none() && !self.inner.standing.is_new().await? {
+                self.bootstrap_cluster(view, new_nodes, stable_since.elapsed()).await?;
+                if candidates(view).next().is_none() && !self.inner.catch_up_state.is_new().await? {
                     attempt = Attempt::Best;
                 }
             }
         }
-        let is_stuck = self.inner.standing.is_new().await? && self.inner.cluster_size.get().is_some();
+        let is_stuck = self.inner.catch_up_state.is_new().await? && self.inner.cluster_size.get().is_some();
         let detail = "this node is new or has lost data, and reaches no node that has the key bindings of the cluster, \
                       so vaults cannot register here and clients without a proof cannot read";
         self.inner.metrics.problems.set(Kind::BindingsUnknown, "", is_stuck.then_some(detail));
@@ -221,25 +237,27 @@ impl Claims {
         Ok(Attempt::Behind { new_nodes })
     }
 
-    /// Ends the wait of a new store if there is nobody to catch up with: all nodes are new or of an older release, which
-    /// is asked for each name. After a while more than half of the nodes suffice, so that a cluster can start although
-    /// one of its machines does not. A database that sees no other store does not wait, because its seeds are usually
-    /// nodes of its own.
-    async fn found_cluster(&self, view: &View, new_nodes: usize, waited: Duration) -> Result<(), StoreError> {
+    /// Marks a new store as caught up if no node exists from which it could catch up. That is so when all nodes are
+    /// new, share this store, or run an older release (such nodes are asked about each name anyway).
+    ///
+    /// After [`BOOTSTRAP_DELAY`] a majority of such nodes suffices, so that a cluster can start although one of its
+    /// machines is down. A node on a database that sees no other store does not wait at all, because its seeds usually
+    /// use the same database.
+    async fn bootstrap_cluster(&self, view: &View, new_nodes: usize, waited: Duration) -> Result<(), StoreError> {
         let Some(by_seeds) = self.inner.cluster_size.get().map(|size| size()) else { return Ok(()) };
         let present =
             1 + new_nodes + view.others().filter(|node| !node.info.has_all_bindings || view.shares_store(node)).count();
         let all = by_seeds.max(view.members.len());
         let is_only_database = self.inner.is_store_shared && view.other_stores().next().is_none();
-        let is_enough = is_only_database || present >= all || (2 * present > all && waited >= FOUNDING_DELAY);
-        if is_enough && self.inner.standing.is_new().await? {
-            self.inner.standing.set_new(false).await?;
+        let is_enough = is_only_database || present >= all || (2 * present > all && waited >= BOOTSTRAP_DELAY);
+        if is_enough && self.inner.catch_up_state.is_new().await? {
+            self.inner.catch_up_state.set_new(false).await?;
         }
         Ok(())
     }
 }
 
-/// The nodes that this one may follow.
+/// The nodes that can be this node's upstream: they keep all bindings, and in another store.
 fn candidates(view: &View) -> impl Iterator<Item = &Member> {
     view.others().filter(|node| node.info.has_all_bindings && !view.shares_store(node))
 }
@@ -247,7 +265,7 @@ fn candidates(view: &View) -> impl Iterator<Item = &Member> {
 /// The [`candidates`], best first.
 fn ranked(view: &View) -> Vec<&Member> {
     let mut nodes: Vec<_> = candidates(view).collect();
-    // Nodes of a database come last, because they have to be told of what another node of it has stored first.
+    // Nodes on a shared database rank last, because they must first be told of bindings that a sibling has stored.
     nodes.sort_by_key(|node| (node.info.shared_store.is_some(), node.info.declines_ownership(), node.hash));
     nodes
 }

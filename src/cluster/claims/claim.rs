@@ -1,4 +1,7 @@
-//! A claim at the client's node: it asks the name's owner nodes, and decides by itself if the first of them cannot.
+//! Handles a claim at the node to which the client is connected.
+//!
+//! This node asks both owner nodes of the name for a verdict. If the first owner node gives none, this node decides in
+//! its place, so that an unreachable node does not lock clients out. A granted binding is also stored here.
 
 use std::time::{Duration, Instant};
 
@@ -19,12 +22,12 @@ use crate::observe::work::Work;
 /// Timeout for an owner node to decide on a claim. It may have to ask all nodes itself.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// How long a claim is retried, and the pause between attempts. A new node needs this time to meet its cluster on a busy
-/// machine.
+/// How long a claim is retried, and the delay between attempts. On a busy machine, a new node needs this long to find
+/// its cluster.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Time after which a client is sent elsewhere: the disk of this node may hang.
+/// Overall timeout of a claim, in case this node's disk hangs. The client can then try another node.
 const MAX_CLAIM_TIME: Duration = Duration::from_secs(12);
 
 /// A client's proof that it has a key. Its signature has been verified.
@@ -50,28 +53,35 @@ pub enum ClaimError {
     /// No key owns the name, and this claim may not bind it.
     #[error("nobody owns that name")]
     Unbound,
-    /// No node can tell who owns the name, or a store has failed. The client may retry.
+    /// No node can tell which key owns the name, or a store has failed. The client may retry.
     #[error("the claim could not be checked; try again")]
     Unavailable,
 }
 
 impl Claims {
-    /// Claims `principal` with `proof`. With `may_bind`, a name that no key owns is bound to this one. Returns an epoch
-    /// for the session, newer than any known.
+    /// Claims `principal` with `proof`. With `may_bind`, a name that no key owns is bound to the proof's key. Returns
+    /// an epoch for the session, newer than any known.
     ///
     /// # Errors
     /// [`ClaimError`].
     pub async fn claim(&self, principal: &Principal, proof: &Proof, may_bind: bool) -> Result<Epoch, ClaimError> {
         let decided = async {
-            let decided = tokio::time::timeout(MAX_CLAIM_TIME, self.decided(principal, proof, may_bind)).await;
+            let decided =
+                tokio::time::timeout(MAX_CLAIM_TIME, self.claim_with_retries(principal, proof, may_bind)).await;
             decided.unwrap_or(Err(ClaimError::Unavailable))
         };
         self.for_client(Work::Proofs, decided).await
     }
 
-    async fn decided(&self, principal: &Principal, proof: &Proof, may_bind: bool) -> Result<Epoch, ClaimError> {
-        // An older binding may have won against the one here, and may not have arrived yet. So this node asks the owner
-        // nodes all the same, but only once, and they bind nothing.
+    /// Repeats the claim until it is granted or refused, or until [`RETRY_TIMEOUT`] has passed.
+    async fn claim_with_retries(
+        &self,
+        principal: &Principal,
+        proof: &Proof,
+        may_bind: bool,
+    ) -> Result<Epoch, ClaimError> {
+        // Even if this store binds the name to another key, an older binding may have won and not have arrived here
+        // yet. So the owner nodes are still asked in that case, but only once, and without permission to bind.
         let known = self.key_here(principal).await.inspect_err(|error| self.log_store(error));
         let is_unknown_here = known == Ok(None);
         let has_other_key = known.is_ok_and(|known| known.is_some_and(|key| key != proof.key));
@@ -91,7 +101,7 @@ impl Claims {
             match self.attempt(&view, principal, &claim).await {
                 Err(_) if has_other_key => return Err(ClaimError::KeyMismatch),
                 Err(ClaimError::Unavailable) if begun.elapsed() < RETRY_TIMEOUT => {
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 Err(ClaimError::Unbound) if !has_room => return Err(ClaimError::Unavailable),
                 Err(error) => return Err(error),
@@ -100,12 +110,13 @@ impl Claims {
                         let binding = Binding { key: proof.key.clone(), bound_at: Epoch(verdict.bound_at) };
                         self.store_third_copy(&view, principal, &binding).await;
                     }
-                    return self.granted(&view, principal, proof, &verdict).await;
+                    return self.store_granted(&view, principal, proof, &verdict).await;
                 }
             }
         }
     }
 
+    /// Asks the owner nodes once, and decides in place of the first one if no verdict settles the claim.
     async fn attempt(
         &self,
         view: &View,
@@ -117,7 +128,7 @@ impl Claims {
         if let Some(combined) = combine(&verdicts) {
             return combined;
         }
-        // The first owner may stay in the view for as long as it gossips, so the client cannot wait for it to leave.
+        // An unreachable owner node stays in the view while it gossips, so the client cannot wait for it to leave.
         if owners.first() != Some(&&self.inner.me) && verdicts.first().is_some_and(is_undecided) {
             verdicts[0] = self.decide_as_first_owner(principal, claim).await;
         }
@@ -135,8 +146,8 @@ impl Claims {
         }
     }
 
-    /// Sends a new binding to one more store if this node is one of its owners. Otherwise only two stores would have it
-    /// until it has spread, and both may be on one machine.
+    /// Sends a new binding to one more store if this node is one of the name's owner nodes. Otherwise only two stores
+    /// would have the binding until it has spread, and both may be on one machine.
     async fn store_third_copy(&self, view: &View, principal: &Principal, binding: &Binding) {
         let is_owner = |run: &NodeRun| view.owners(principal.hash()).any(|owner| owner.run == *run);
         let answers = |node: &&Member| node.info.has_all_bindings && !self.inner.links.is_silent(&node.run);
@@ -147,8 +158,8 @@ impl Claims {
         }
     }
 
-    /// Stores the binding that an owner node of `view` has confirmed.
-    async fn granted(
+    /// Stores the binding that an owner node of `view` has confirmed, and returns the epoch for the new session.
+    async fn store_granted(
         &self,
         view: &View,
         principal: &Principal,
@@ -160,7 +171,7 @@ impl Claims {
         if merged.binding.key != proof.key {
             return Err(ClaimError::KeyMismatch);
         }
-        // The handover to the new owners may have passed the name already.
+        // The owner nodes have changed during the claim, and the handover may already have scanned past this name.
         if merged.has_new_key() && !view.has_same_owners(&self.view()) {
             self.hand_over_later(principal);
         }

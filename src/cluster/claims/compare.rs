@@ -1,8 +1,8 @@
-//! Makes the bindings of two stores equal: a follower sends fingerprints of its own, page by page, and each side gets
-//! those that it lacks.
+//! Anti-entropy for key bindings: makes the stores of a follower and its upstream node equal. The follower sends the
+//! fingerprints of its bindings, page by page, and each side then receives the bindings that it lacks.
 //!
-//! This reads all bindings on both sides, and sends eight bytes for each. In exchange it relies on no record of what was
-//! sent before, which a restored backup, a damaged log or a run of an older release would make wrong without notice.
+//! A comparison reads all bindings on both sides, and sends eight bytes for each. In exchange it needs no cursor, which
+//! a restored backup, a damaged log or a rollback to an older release would silently invalidate.
 
 use std::collections::HashSet;
 
@@ -25,7 +25,8 @@ pub enum CompareError {
 }
 
 impl Claims {
-    /// Compares all bindings with those of the upstream node, which passes new ones on to this node from then on.
+    /// Compares all bindings with those of the upstream node. This also subscribes this node to the upstream's new
+    /// bindings.
     pub(super) async fn compare(&self, upstream: &NodeRun) -> Result<(), CompareError> {
         self.inner.metrics.cluster.binding_comparisons.inc();
         let mut after = Bytes::new();
@@ -37,7 +38,8 @@ impl Claims {
         }
     }
 
-    /// Compares the bindings that follow the row `after`. Returns the last row that was covered, or none at the end.
+    /// Compares one page of bindings, starting after the row key `after`. Returns the key at which the next page
+    /// starts, which is empty after the last page.
     async fn compare_page(&self, upstream: &NodeRun, after: Bytes) -> Result<Bytes, CompareError> {
         let (rows, until) = self.inner.bindings.page(Some(&after), PAGE).await?;
         let fingerprints: Vec<_> = rows.iter().map(Row::fingerprint).collect();
@@ -54,20 +56,21 @@ impl Claims {
         let bindings: Vec<_> = lacking.map(|(row, _)| bound(&row.principal, &row.binding)).collect();
         if !bindings.is_empty() {
             self.send_bindings(upstream, BindingsSpread { bindings, has_gap: false }).await?;
-            self.had_news();
+            self.note_new_binding();
         }
         Ok(until)
     }
 
-    /// Compares a page of a follower's bindings with those of this node.
+    /// Compares a page of a follower's fingerprints with this store. The reply has the bindings that the follower
+    /// lacks, and the fingerprints that this store does not know.
     pub async fn answer_compare(self, from: NodeRun, request: BindingsCompare) -> Result<reply::Body, StoreError> {
         let BindingsCompare { after, until, fingerprints } = request;
         if after.is_empty() {
-            // What is stored from now on is passed on, and what was stored before is in the pages.
+            // Register the follower before reading: later bindings are forwarded, and earlier ones are in the pages.
             self.inner.neighbours.lock().add_follower(&from);
         }
         let (rows, last) = self.inner.bindings.page(Some(&after), PAGE).await?;
-        // If this page ends before that of the follower, the next request covers the rest.
+        // If this store's page ends before the follower's page does, the next request covers the rest.
         let until = last.filter(|last| until.is_empty() || *last < until).unwrap_or(until);
         let mut unknown: HashSet<_> = fingerprints.into_iter().collect();
         let lacking = rows.iter().filter(|row| covers(&until, row) && !unknown.remove(&row.fingerprint()));
@@ -76,7 +79,7 @@ impl Claims {
     }
 }
 
-/// Whether a row lies in a range that ends with `until`. An empty end is that of the store.
+/// Whether a row's key is at most `until`. An empty `until` means that the range has no upper bound.
 fn covers(until: &Bytes, row: &Row) -> bool {
     until.is_empty() || row.key <= *until
 }

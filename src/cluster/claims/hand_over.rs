@@ -1,7 +1,7 @@
-//! Sends nodes of older releases the bindings of the names that they own.
+//! Sends nodes of older releases the bindings for which they are owner nodes.
 //!
-//! Such a node keeps no other bindings, and asks only a name's owners and the nodes that are not settled. So this node is
-//! not settled until they have confirmed all.
+//! Such a node keeps no other bindings, and looks a name up only at its owner nodes and at unsettled nodes. This node
+//! therefore stays unsettled until the older nodes have confirmed all their bindings.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,9 +18,9 @@ use crate::domain::ids::NodeRun;
 use crate::domain::principal::Principal;
 use crate::store::StoreError;
 
-/// Bindings that are sent at a time, each in a request of its own, and the pause after them.
+/// The number of bindings that are sent at a time, each in a request of its own, and the delay between such pages.
 const PAGE: usize = 500;
-const PAUSE: Duration = Duration::from_millis(20);
+const PAGE_DELAY: Duration = Duration::from_millis(20);
 
 impl Claims {
     /// The owner nodes of a name that run an older release, and have another store.
@@ -29,7 +29,7 @@ impl Claims {
         view.owners(principal.hash()).filter(|owner| is_older(&view, owner)).map(|owner| owner.run.clone()).collect()
     }
 
-    /// Has all bindings sent again if an owner of this name runs an older release, because that node may lack it.
+    /// Schedules a full handover if an owner node of this name runs an older release, because it may lack the binding.
     pub(super) fn hand_over_later(&self, principal: &Principal) {
         if !self.older_owners(principal).is_empty() {
             self.record_progress(|progress| {
@@ -45,8 +45,8 @@ impl Claims {
         self.inner.unstored.notified().await;
     }
 
-    /// Sends bindings to their new owner nodes of older releases, with pauses. A node that has not confirmed some at an
-    /// earlier call gets the rest of what it owns. Returns whether all have confirmed everything.
+    /// Sends bindings, page by page, to their new owner nodes if those run an older release. A node that failed to
+    /// confirm a page during an earlier call gets its remaining bindings. Returns whether all nodes have confirmed all.
     ///
     /// # Errors
     /// When this node's store fails. Some bindings have not been sent then.
@@ -60,7 +60,7 @@ impl Claims {
             let (rows, Some(last)) = page? else { break };
             pass.begin_page(&last);
             self.send_page(&mut pass, &rows, now).await;
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PAGE_DELAY).await;
         }
         let lagging = pass.finish();
         let mut is_done = lagging.is_empty();
@@ -82,7 +82,7 @@ impl Claims {
             }
         }
         for (owner, answer) in join_all(offers).await {
-            // An owner whose view is older than this one does not know yet that it is one, and stores nothing.
+            // A node with an older view does not know yet that it is an owner node, and stores nothing.
             if !matches!(answer, Ok(reply::Body::Binding(found)) if !found.key.is_empty()) {
                 pass.skip(owner);
             }

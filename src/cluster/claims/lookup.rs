@@ -1,8 +1,9 @@
 //! Finds out whether a key owns a name.
 //!
-//! This node's store answers for all names but those that were bound in the last second, or while it was away. So that
-//! these are safe too in a cluster that works, it asks the name's first owner node, and the nodes that are not settled.
-//! Their silence is no obstacle, unless this store has never caught up with its cluster.
+//! This node's store has every binding, except those that were created in the last second or while the node was
+//! unreachable. To cover these too, a name that the store lacks is looked up at its first owner node and at all nodes
+//! that are not settled. If they do not answer, the name counts as free, unless this store has never caught up with its
+//! cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +24,8 @@ use crate::observe::work::Work;
 use crate::runtime::time;
 use crate::store::{MAX_PAGE_RECORDS, StoreError};
 
-/// Timeout for the store when a federated cluster asks who owns a name. A database that is down keeps reads waiting for
-/// longer than that cluster does, which takes silence for a name without an owner.
+/// Timeout for reading the store when a federated cluster asks which key owns a name. A database that is down would
+/// delay the reply until that cluster has given up, and it would then treat the name as free.
 const READ_TIMEOUT: Duration = Duration::from_millis(600);
 
 /// The replies of nodes that were asked for a binding, or were sent one.
@@ -34,7 +35,7 @@ pub struct Replies {
     pub best: Option<Binding>,
     /// The nodes that have a binding of the name.
     pub with_binding: Vec<NodeRun>,
-    /// The nodes that have none, although they have caught up with their cluster.
+    /// The nodes that have no binding of the name, although they have caught up with their cluster.
     without: Vec<NodeRun>,
     /// The nodes that did not answer.
     silent: Vec<NodeRun>,
@@ -49,7 +50,7 @@ impl Claims {
         Ok(self.inner.bindings.get(principal).await?.map(|binding| binding.key))
     }
 
-    /// Returns the names in this node's store that are wanted, given their keys. It reads all bindings.
+    /// Scans all bindings in this node's store, and returns the names for which `is_wanted(name, key)` holds.
     ///
     /// # Errors
     /// When the store fails.
@@ -70,7 +71,7 @@ impl Claims {
         }
     }
 
-    /// The same with the date of the binding.
+    /// Like [`Claims::key_here`], but returns the whole binding, including its epoch.
     pub(in crate::cluster) async fn binding_here(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
         self.inner.bindings.get(principal).await
     }
@@ -78,7 +79,7 @@ impl Claims {
     /// The key that owns `principal`, as far as this node and the live nodes that answer know.
     ///
     /// # Errors
-    /// [`ClaimError::Unavailable`] if no other store has a key, and that of this node cannot be read in time.
+    /// [`ClaimError::Unavailable`] if no other store has a binding, and this node's store cannot be read in time.
     pub async fn owner_of(&self, principal: &Principal) -> Result<Option<Bytes>, ClaimError> {
         let read = tokio::time::timeout(READ_TIMEOUT, self.key_here(principal)).await.ok();
         let known = read.and_then(|read| read.inspect_err(|error| self.log_store(error)).ok());
@@ -91,11 +92,12 @@ impl Claims {
         }
     }
 
-    /// Whether a key owns `principal`. Unlike [`Claims::owner_of`], this does not guess.
+    /// Whether a key owns `principal`. Unlike [`Claims::owner_of`], this fails if it cannot be sure that the name is
+    /// free.
     ///
     /// # Errors
-    /// [`ClaimError::Unavailable`] if the store fails, or if it has never caught up with its cluster and no node answers
-    /// that has.
+    /// [`ClaimError::Unavailable`] if the store fails, or if the store has never caught up with its cluster and no
+    /// caught-up node answers.
     pub async fn is_owned(&self, principal: &Principal) -> Result<bool, ClaimError> {
         let is_owned = async {
             let known = self.key_here(principal).await.map_err(|error| self.unavailable(&error))?;
@@ -104,12 +106,13 @@ impl Claims {
         self.for_client(Work::Owners, is_owned).await
     }
 
-    /// Looks for the binding of a name that this node's store has lacked, and stores it.
+    /// Asks other nodes for a binding that this node's store lacks, and stores the binding if there is one. Returns
+    /// `None` only if the name is known to be free, and [`ClaimError::Unavailable`] if that is uncertain.
     pub(super) async fn find_elsewhere(&self, principal: &Principal) -> Result<Option<Binding>, ClaimError> {
-        let is_new = self.inner.standing.is_new().await.map_err(|error| self.unavailable(&error))?;
+        let is_new = self.inner.catch_up_state.is_new().await.map_err(|error| self.unavailable(&error))?;
         let (view, replies) = self.ask_for(principal).await;
         if let Some(found) = replies.best {
-            // A store that cannot take the binding is no reason to doubt it.
+            // The binding is valid even if this store fails to save it.
             let merged = self.learn(principal, found.clone(), None).await;
             return Ok(Some(merged.map_or(found, |merged| merged.binding)));
         }
@@ -121,14 +124,15 @@ impl Claims {
         }
         let has_all = |node: &Member| node.info.has_all_bindings;
         let is_vouched_for = !is_new || view.others().any(|node| has_all(node) && replies.without.contains(&node.run));
-        // Older releases keep a new binding at its owners only.
+        // Older releases keep a new binding only at its owner nodes, so one of them must have answered.
         let is_hidden =
             view.owners(principal.hash()).all(|owner| !has_all(owner) && replies.silent.contains(&owner.run));
         let is_certain = is_vouched_for && !is_hidden && !self.inner.pauses.misses(&view, time::monotonic());
         if is_certain { Ok(None) } else { Err(ClaimError::Unavailable) }
     }
 
-    /// Asks the other stores that may have a binding which this one lacks. Also returns the view in which it has asked.
+    /// Asks the other stores that may have a binding which this store lacks. Returns the view that was used, and the
+    /// replies.
     async fn ask_for(&self, principal: &Principal) -> (Arc<View>, Replies) {
         let query = Body::BindingQuery(proto::BindingQuery { principal: Some(convert::principal(principal)) });
         let index = &self.inner.index;
@@ -145,7 +149,7 @@ impl Claims {
             if replies.best.is_some() || replies.silent.is_empty() {
                 return (view, replies);
             }
-            // A node that this one cannot reach may have passed a binding on to any other.
+            // A node that did not answer may have forwarded a binding to any other node, so ask all of them.
             let others = view.other_stores().filter(|node| !replies.silent.contains(&node.run));
             let again = self.ask_all(others, &query).await;
             return (view, Replies { silent: [replies.silent, again.silent].concat(), ..again });
@@ -154,7 +158,7 @@ impl Claims {
         (view, replies)
     }
 
-    /// Sends a request to these nodes, to which they reply with the binding that they have.
+    /// Sends `body` to each of `nodes`, and collects the bindings with which they reply.
     pub(super) async fn ask_all(&self, nodes: impl Iterator<Item = &Member>, body: &Body) -> Replies {
         let mut answers = self.inner.links.ask_each(nodes, body, NODE_TIMEOUT);
         let mut replies = Replies::default();
@@ -172,13 +176,13 @@ impl Claims {
         replies
     }
 
-    /// Replies to another node with the binding that this one knows.
+    /// Replies to another node's query with this store's binding of the name, or with whether this store is new.
     pub async fn answer_query(self, query: proto::BindingQuery) -> Result<reply::Body, StoreError> {
         let Some(principal) = convert::principal_from(query.principal.as_ref()) else {
             return Ok(reply::Body::Failed("unknown kind of principal".to_owned()));
         };
-        // This is read first: a store that has caught up by now may have lacked the binding a moment ago.
-        let is_new = self.inner.standing.is_new().await?;
+        // Read this flag first, or a store that catches up in between would vouch for a binding's absence by mistake.
+        let is_new = self.inner.catch_up_state.is_new().await?;
         let found = self.inner.bindings.get(&principal).await?;
         Ok(reply::Body::Binding(found.as_ref().map_or(BindingFound { is_new, ..Default::default() }, binding_found)))
     }

@@ -1,25 +1,26 @@
-//! Name claims: a client that proves a key owns its name from then on, on every node and after every restart.
+//! Key bindings: a client that proves a key owns its name from then on, on every node and after every restart. A
+//! *claim* is a client's attempt to use a name, and a *binding* is the stored fact that the name belongs to a key.
 //!
-//! "No key owns this name" must be true whichever nodes can be reached, so every store keeps every binding of a name to
-//! a key. Bindings are never deleted, and of two for one name the older wins, so stores can merge them in any order.
+//! The answer "no key owns this name" must be right whichever nodes can be reached, so every store keeps every binding.
+//! Bindings are never deleted, and the older of two bindings for one name wins, so stores can merge them in any order.
 //!
-//! The first of a name's two owner nodes makes the binding. It is durable there, on the second owner and on the client's
-//! node before the client gets its reply, or on a third node if the client's is an owner. It reaches all other stores
-//! within a second. Nodes that share a store do not send each other bindings. They still tell each other of new ones,
-//! because each has its own sessions.
+//! The first of a name's two owner nodes creates the binding. Before the client gets its reply, the binding is durable
+//! on both owner nodes and on the client's node, or on a third node if the client's node is itself an owner node. It
+//! reaches all other stores within a second. Nodes that share a store do not need to copy bindings to each other, but
+//! they still announce new ones, because each node has its own sessions to end.
 //!
 //! | file | content |
 //! |---|---|
 //! | `bindings` | the bindings and nonces in this node's store |
-//! | `claim` | a claim at the client's node |
-//! | `owner` | the decision on a claim, and the making of a binding |
-//! | `lookup` | whether a key owns a name |
+//! | `claim` | handles a claim at the client's node |
+//! | `owner` | decides a claim at an owner node, and creates the binding |
+//! | `lookup` | finds out whether a key owns a name |
 //! | `announce` | ends the sessions of other keys, here and on other nodes |
-//! | `neighbours`, `spread` | the nodes to which this one passes new bindings on, and the batches that carry them |
-//! | `catch_up`, `compare` | chooses the upstream node, and makes the two stores equal |
-//! | `standing` | whether this store has ever caught up with its cluster |
-//! | `hand_over` | sends nodes of older releases the bindings of the names that they own |
-//! | `moves` | bindings from a former store, and from evacuated nodes |
+//! | `neighbours`, `spread` | the nodes to which this node forwards new bindings, and the batches that carry them |
+//! | `catch_up`, `compare` | anti-entropy: chooses an upstream node, and makes the two stores equal |
+//! | `standing` | remembers whether this store has ever caught up with its cluster |
+//! | `hand_over` | sends nodes of older releases the bindings for which they are owner nodes |
+//! | `moves` | imports bindings from a former store and from evacuated nodes |
 
 mod announce;
 pub mod bindings;
@@ -65,7 +66,7 @@ use bindings::Bindings;
 use catch_up::{ClusterSize, Progress};
 pub use claim::{ClaimError, Proof};
 use neighbours::Neighbours;
-use standing::Standing;
+use standing::CatchUpState;
 
 /// Timeout for a node to report or store one binding.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -79,7 +80,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most names that this node binds at once. Other claims are retried.
 const MAX_BINDS: usize = 4_096;
 
-/// Callback for a name that may have another key than this node knew before, with the name and its key.
+/// Callback for a name whose key may have changed. It receives the name and the key that owns the name now.
 pub type Rebound = dyn Fn(&Principal, &Bytes) + Send + Sync;
 
 /// A node's part in name claims. Clones share it.
@@ -96,7 +97,7 @@ struct Inner {
     index: Index,
     presence: Presence,
     bindings: Bindings,
-    standing: Standing,
+    catch_up_state: CatchUpState,
     clock: Mutex<HybridClock>,
     rebound: RwLock<Vec<Arc<Rebound>>>,
     neighbours: Mutex<Neighbours>,
@@ -106,21 +107,21 @@ struct Inner {
     /// Wakes the task that catches up with the upstream node.
     behind: Notify,
     progress: Mutex<Progress>,
-    /// Is set once the node has joined its cluster.
+    /// Returns the cluster's size according to the seeds. It is set once the node has joined its cluster.
     cluster_size: OnceLock<ClusterSize>,
     /// Owner nodes of older releases that have not stored the bindings that were sent to them.
     lagging: Mutex<LaggingNodes>,
-    /// Whether such a node may lack a binding that the handover has passed.
+    /// Whether an owner node of an older release may lack a binding, so that the next handover must send all bindings.
     has_unstored: AtomicBool,
-    /// Wakes the handover for that.
+    /// Wakes the handover task when `has_unstored` is set.
     unstored: Notify,
-    /// Whether other nodes may have the store of this one.
+    /// Whether other nodes may use the same store as this node.
     is_store_shared: bool,
-    /// Wakes the task that announces bindings which their maker could not announce.
+    /// Wakes the task that announces bindings whose creating node failed to announce them.
     missed: Notify,
-    /// Every client that proves a key meets an error of the store.
+    /// Rate-limits the logging of store errors, which every handshake would otherwise log.
     log: Mutex<LogLimiter>,
-    /// The last error of the store, and its time.
+    /// The latest store error and its time, to report as the cause when a claim fails.
     store_error: Mutex<Option<(Instant, StoreError)>>,
     /// Permits for binding names.
     bind_permits: Arc<Semaphore>,
@@ -142,7 +143,7 @@ impl Claims {
             index,
             presence,
             bindings: Bindings::new(records.clone()),
-            standing: Standing::new(records),
+            catch_up_state: CatchUpState::new(records),
             clock: Mutex::default(),
             rebound: RwLock::default(),
             neighbours: Mutex::default(),
@@ -182,17 +183,18 @@ impl Claims {
         clock.tick(time::now())
     }
 
-    /// Has the store count as one that has been in its cluster before.
+    /// Marks the store as caught up, as if it had been in its cluster before.
     #[cfg(test)]
     pub fn assume_caught_up(&self) {
-        self.inner.standing.assume_caught_up();
+        self.inner.catch_up_state.assume_caught_up();
     }
 
     fn view(&self) -> Arc<View> {
         self.inner.view.borrow().clone()
     }
 
-    /// Does `work` for a client, and reports how it has turned out.
+    /// Awaits `done`, an operation for which a client waits, and reports its success or failure under `work`. A refusal
+    /// that is the client's own fault counts as neither.
     async fn for_client<T>(
         &self,
         work: Work,
@@ -211,6 +213,7 @@ impl Claims {
         outcome
     }
 
+    /// Logs a store error, at most once a minute, and remembers it for [`Claims::for_client`].
     fn log_store(&self, error: &StoreError) {
         *self.inner.store_error.lock() = Some((Instant::now(), error.clone()));
         if let Some(left_out) = self.inner.log.lock().pass("store", Instant::now()) {

@@ -26,15 +26,15 @@ impl Claims {
     /// When the store fails.
     pub async fn take_over(&self, principal: &Principal, binding: Binding) -> Result<(), StoreError> {
         let merged = self.learn(principal, binding, None).await?;
-        // The sender has chosen this node because their views differ, or an owner has failed.
+        // This node is no owner node of the name, so the sender's view differs or an owner node has failed.
         if merged.has_new_key() && self.view().owners(principal.hash()).all(|owner| owner.run != self.inner.me) {
             self.hand_over_later(principal);
         }
         Ok(())
     }
 
-    /// Waits for the names that this node is binding, and binds no more until the result is dropped. Claims of new names
-    /// go to other nodes meanwhile, or are retried.
+    /// Waits for the names that this node is binding, and binds no more until the result is dropped. Claims of new
+    /// names go to other nodes meanwhile, or are retried.
     pub async fn stop_binding(&self) -> Option<OwnedSemaphorePermit> {
         let all = u32::try_from(MAX_BINDS).ok()?;
         self.inner.bind_permits.clone().acquire_many_owned(all).await.ok()

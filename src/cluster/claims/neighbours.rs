@@ -1,8 +1,8 @@
-//! The nodes to which this one passes new bindings on, and what waits for each. This does no input or output.
+//! Tracks the nodes to which this node forwards new bindings, and keeps a queue for each. This module does no I/O.
 //!
-//! A node's neighbours are its *upstream* node, and its *followers*: the nodes that have it as their upstream. Once the
-//! two ends of such an edge have compared their stores, each sends the other what is new to it. If anything may have been
-//! lost on the way, the follower compares again.
+//! A node's *neighbours* are its *upstream* node, and its *followers*: the nodes that have it as their upstream. Once
+//! two neighbours have compared their stores, each forwards to the other every binding that is new to it. A *gap* means
+//! that bindings may have been lost on the way, and makes the follower compare again.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -10,32 +10,34 @@ use std::sync::Arc;
 use crate::cluster::proto::{BindingsSpread, Bound};
 use crate::domain::ids::NodeRun;
 
-/// Most bindings that wait for one neighbour. All neighbours share their memory, some 8 MiB.
+/// Most bindings that are queued for one neighbour. The queues share their entries, so all together take about 8 MiB.
 pub const MAX_WAITING: usize = 1 << 15;
 
 #[derive(Default)]
 pub struct Neighbours {
     upstream: Option<NodeRun>,
-    /// Whether nothing was lost between this node and its upstream since their last comparison began.
+    /// True if no binding was lost between this node and its upstream since their last comparison began.
     is_unbroken: bool,
     edges: HashMap<NodeRun, Edge>,
     /// Counts the comparisons that followers have begun.
     comparisons: u64,
 }
 
+/// The state of one neighbour.
 #[derive(Default)]
 struct Edge {
     waiting: VecDeque<Arc<Bound>>,
-    /// Whether bindings for the neighbour were dropped, and it has not been told so.
+    /// Whether bindings for the neighbour were dropped, and the neighbour has not been told yet.
     has_gap: bool,
-    /// If the neighbour is a follower: the number of its last comparison.
+    /// The sequence number of the neighbour's latest comparison, or `None` if the neighbour is not a follower.
     follows_since: Option<u64>,
 }
 
-/// What is sent to a neighbour at a time.
+/// The bindings that are sent to a neighbour in one request.
 pub struct Batch {
     pub message: BindingsSpread,
-    /// Tells a reply to this batch from one that a later comparison has outdated.
+    /// The neighbour's `follows_since` when the batch was taken, to recognise a reply that a later comparison has made
+    /// stale.
     pub follows_since: Option<u64>,
 }
 
@@ -56,7 +58,7 @@ impl Neighbours {
         self.keep(|_| true);
     }
 
-    /// Records that this node and its upstream may differ.
+    /// Records that the stores of this node and its upstream may differ.
     pub fn set_broken(&mut self) {
         self.is_unbroken = false;
     }
@@ -68,7 +70,8 @@ impl Neighbours {
         edge.follows_since = Some(self.comparisons);
     }
 
-    /// Handles the reply of a node that it does not follow this one.
+    /// Removes a follower that has replied that it no longer follows this node, unless it has begun another comparison
+    /// since the batch with `follows_since` was taken.
     pub fn remove_follower(&mut self, node: &NodeRun, follows_since: Option<u64>) {
         if let Some(edge) = self.edges.get_mut(node).filter(|edge| edge.follows_since == follows_since) {
             edge.follows_since = None;
@@ -84,7 +87,8 @@ impl Neighbours {
         self.edges.retain(|node, edge| is_live(node) && is_neighbour(node, edge));
     }
 
-    /// Queues a binding for all neighbours but the one that it came from. Returns those for which nothing had waited.
+    /// Queues a binding for all neighbours except `from`. A full queue is emptied and marked as having a gap. Returns
+    /// the neighbours whose queue was empty, for which the caller must schedule a batch.
     pub fn add(&mut self, binding: Bound, from: Option<&NodeRun>) -> Vec<NodeRun> {
         let binding = Arc::new(binding);
         let mut woken = Vec::new();
@@ -103,7 +107,7 @@ impl Neighbours {
         self.edges.get(node).map_or(0, |edge| edge.waiting.len())
     }
 
-    /// Takes up to `most` bindings for a neighbour; `None` if there is nothing to tell it.
+    /// Takes a batch of up to `most` bindings for a neighbour. Returns `None` if there are no bindings and no gap.
     pub fn take(&mut self, node: &NodeRun, most: usize) -> Option<Batch> {
         let edge = self.edges.get_mut(node).filter(|edge| edge.has_gap || !edge.waiting.is_empty())?;
         let count = edge.waiting.len().min(most);
@@ -115,7 +119,7 @@ impl Neighbours {
         Some(Batch { message, follows_since: edge.follows_since })
     }
 
-    /// Records that a neighbour has not confirmed a batch. A follower is told so with the next one.
+    /// Records that a neighbour has not confirmed a batch. If it is a follower, its next batch reports the gap.
     pub fn lost(&mut self, node: &NodeRun) {
         if let Some(edge) = self.edges.get_mut(node) {
             edge.has_gap = edge.follows_since.is_some();

@@ -1,4 +1,5 @@
-//! The owner nodes' part in name claims: they decide on claims, keep nonces, and make bindings.
+//! The work of a name's two owner nodes: both check a claim against the binding and record its nonce to prevent
+//! replays, and the first one creates the binding if the name is free.
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -14,7 +15,7 @@ use crate::domain::clock::{Epoch, Millis};
 use crate::domain::principal::{Kind, Principal};
 use crate::store::StoreError;
 
-/// A claim cannot be decided now. The cause has been logged, if it is worth that.
+/// A claim cannot be decided at the moment. If a store error is the cause, it has already been logged.
 struct Undecided;
 
 impl Claims {
@@ -36,7 +37,7 @@ impl Claims {
         self.judge(principal, claim, binding).await
     }
 
-    /// Compares a claim with the binding of its name, and spends its nonce.
+    /// Checks a claim against the binding of its name, and records its nonce as used.
     async fn judge(
         &self,
         principal: &Principal,
@@ -83,10 +84,10 @@ impl Claims {
         answer.await.map_err(|_| Undecided)?.map(Some).map_err(|error| self.undecided(&error))
     }
 
-    /// Binds a name that no node knows to `key`, and tells its owners and the nodes with sessions under the name. Returns
+    /// Binds a free name to `key`, and tells the name's owner nodes and the nodes with sessions under the name. Returns
     /// the binding that wins.
     async fn bind(&self, principal: &Principal, key: Bytes) -> Result<Binding, StoreError> {
-        self.inner.standing.before_write().await?;
+        self.inner.catch_up_state.before_write().await?;
         let offered = Binding { key, bound_at: self.next_epoch(Epoch::default()) };
         let created = self.inner.bindings.create(principal, offered, self.inner.is_store_shared).await;
         // A write that has failed may be durable all the same.

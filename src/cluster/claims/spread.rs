@@ -1,7 +1,8 @@
-//! Spreads new bindings to all stores in batches: each node passes what is new to it on to its neighbours.
+//! Spreads new bindings to all stores. Each node forwards the bindings that are new to it to its
+//! [neighbours](super::neighbours), in batches.
 //!
-//! In a cluster that works, all nodes have the same upstream. So a binding takes two steps, a batch costs one request for
-//! each node however many bindings it has, and a cluster at rest sends nothing.
+//! In a healthy cluster all nodes have the same upstream, so a binding reaches every node in two hops. A batch costs
+//! one request per node however many bindings it has, and an idle cluster sends nothing.
 
 use std::time::Duration;
 
@@ -19,28 +20,30 @@ use crate::domain::principal::Principal;
 use crate::runtime::time;
 use crate::store::StoreError;
 
-/// Time for which a binding waits for others at each step, unless they fill a batch.
+/// How long a node collects bindings before it sends a batch that is not full.
 const BATCH_DELAY: Duration = Duration::from_millis(300);
 
-/// Timeout for a batch without bindings, which only asks whether a node answers.
+/// Timeout for an empty batch, which is used as a ping.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Retry delays, from first to longest, for a neighbour that has not confirmed a batch.
-const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
+/// Backoff (first and longest delay) for a neighbour that has not confirmed a batch.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
 
 /// Where a binding comes from.
 #[derive(Clone, Copy)]
 pub(super) enum Source<'a> {
-    /// This node has made it, or has asked for it.
+    /// This node has created the binding, or has looked it up.
     Here,
-    /// Another node has sent it.
+    /// Another node of this cluster has sent the binding.
     Node(&'a NodeRun),
-    /// A federated cluster has sent it. Only a binding after the epoch yields to it, and none if there is no epoch.
+    /// A federated cluster has sent the binding. The epoch is that cluster's watermark: only a local binding that is
+    /// later can lose its name to this one. Without a watermark, no local binding can.
     Cluster(&'a ClusterName, Option<Epoch>),
 }
 
 impl Claims {
-    /// Merges a binding into the store. If that is news, it ends the sessions of other keys and passes the binding on.
+    /// Merges a binding into the store. If the store changes, this ends the sessions of other keys and forwards the
+    /// binding. `from` is the node that sent the binding, if any.
     pub(super) async fn learn(
         &self,
         principal: &Principal,
@@ -50,8 +53,8 @@ impl Claims {
         self.learn_from(principal, binding, from.map_or(Source::Here, Source::Node)).await
     }
 
-    /// The same for the binding of a federated cluster, which can take a name only from a key that was bound after
-    /// `watermark`. Returns the binding that the name has now.
+    /// Like [`Claims::learn`], for a binding from a federated cluster, which can take a name only from a key that was
+    /// bound after `watermark`. Returns the binding that the name has now.
     pub(in crate::cluster) async fn learn_from_cluster(
         &self,
         principal: &Principal,
@@ -62,22 +65,26 @@ impl Claims {
         Ok(self.learn_from(principal, binding, Source::Cluster(from, watermark)).await?.binding)
     }
 
-    /// All bindings that this node has not made itself come in here.
+    /// Merges, forwards and announces a binding. Every binding that this node has not created itself passes through
+    /// here.
     async fn learn_from(
         &self,
         principal: &Principal,
         binding: Binding,
         from: Source<'_>,
     ) -> Result<Merged, StoreError> {
-        let is_spared = |own: &Binding| matches!(from, Source::Cluster(_, watermark) if watermark.is_none_or(|known| own.bound_at <= known));
+        let is_spared = |own: &Binding| match from {
+            Source::Cluster(_, watermark) => watermark.is_none_or(|known| own.bound_at <= known),
+            Source::Here | Source::Node(_) => false,
+        };
         self.inner.clock.lock().observe(time::now(), binding.bound_at);
         let merging = async {
-            self.inner.standing.before_write().await?;
+            self.inner.catch_up_state.before_write().await?;
             self.inner.bindings.merge_sparing(principal, binding, is_spared).await
         };
         let merged = merging.await.inspect_err(|error| {
             self.log_store(error);
-            // The store lacks the binding now, or has it without having passed it on.
+            // Either the write failed, or it succeeded and the binding is not forwarded. Comparisons repair both.
             self.fall_behind();
             self.inner.copy_queues.add_gap();
         })?;
@@ -91,13 +98,14 @@ impl Claims {
         Ok(merged)
     }
 
-    /// Merges the bindings that a neighbour has sent. Those of an unknown kind are from a later release, and are skipped.
+    /// Merges the bindings that a neighbour has sent. Names of an unknown kind come from a later release, and are
+    /// skipped.
     pub(super) async fn learn_all(&self, bindings: Vec<Bound>, from: &NodeRun) -> Result<(), StoreError> {
         let learn = async |(principal, binding)| self.learn(&principal, binding, Some(from)).await.map(drop);
         try_join_all(bindings.into_iter().filter_map(bound_from).map(learn)).await.map(drop)
     }
 
-    /// Queues a binding for the neighbours and the federated clusters, except the one that it came from.
+    /// Queues a binding for all neighbours and federated clusters, except for the source of the binding.
     pub(super) fn pass_on(&self, principal: &Principal, binding: &Binding, from: Source<'_>) {
         let (node, cluster) = match from {
             Source::Here => (None, None),
@@ -109,26 +117,28 @@ impl Claims {
     }
 
     fn tell_neighbours(&self, principal: &Principal, binding: &Binding, except: Option<&NodeRun>) {
-        self.had_news();
+        self.note_new_binding();
         let woken = self.inner.neighbours.lock().add(bound(principal, binding), except);
         woken.into_iter().for_each(|node| self.inner.batches.request(node));
     }
 
-    /// The other nodes of this database, if bindings may have to pass through it from one database to another. Each has
-    /// its own neighbours, and a binding is news only to the node that stores it. So that one tells the others, which
-    /// pass it on too.
+    /// Returns the other nodes on this node's database if there are at least two other stores, and no nodes otherwise.
+    ///
+    /// With three stores or more, a binding may have to travel through this database from one store to another. Each
+    /// node on the database has its own neighbours, but the binding is new only to the node that writes it. That node
+    /// therefore tells these siblings, which forward the binding too.
     pub(super) fn relaying_siblings(&self) -> Vec<NodeRun> {
         let view = self.view();
         let is_between = self.inner.is_store_shared && view.other_stores().nth(1).is_some();
         view.siblings().filter(|_| is_between).map(|node| node.run.clone()).collect()
     }
 
-    /// Sends the batches, for ever.
+    /// Sends the queued batches to the neighbours. It never returns.
     pub(super) async fn send_batches(&self) {
-        self.inner.batches.run(RETRY, |to| async move { self.send_waiting(&to).await }).await;
+        self.inner.batches.run(BACKOFF, |to| async move { self.send_waiting(&to).await }).await;
     }
 
-    /// Sends a neighbour all that waits for it. Returns false if it has not confirmed a batch.
+    /// Sends batches to a neighbour until its queue is empty. Returns false if the neighbour has not confirmed a batch.
     async fn send_waiting(&self, to: &NodeRun) -> bool {
         loop {
             if self.inner.neighbours.lock().waiting(to) < PAGE {
@@ -146,7 +156,10 @@ impl Claims {
                 Ok(taken) if taken.is_follower => {}
                 Ok(_) => neighbours.remove_follower(to, follows_since),
                 Err(error) => {
-                    tracing::debug!(node = %to.node, %error, "could not pass key bindings on; the stores will be compared");
+                    tracing::debug!(
+                        node = %to.node, %error,
+                        "could not pass key bindings on; the stores will be compared"
+                    );
                     neighbours.lost(to);
                     drop(neighbours);
                     self.may_have_missed(to);
@@ -168,13 +181,14 @@ impl Claims {
         }
     }
 
-    /// Stores the bindings that another node passes on.
+    /// Stores a batch that another node has forwarded. The reply says whether this store is new, and whether this node
+    /// still follows the sender.
     pub async fn answer_spread(self, from: NodeRun, batch: BindingsSpread) -> Result<reply::Body, StoreError> {
         if batch.has_gap {
             self.may_have_missed(&from);
         }
         self.learn_all(batch.bindings, &from).await?;
-        let is_new = self.inner.standing.is_new().await?;
+        let is_new = self.inner.catch_up_state.is_new().await?;
         let is_follower = self.inner.neighbours.lock().follows(&from);
         Ok(reply::Body::BindingsTaken(BindingsTaken { is_new, is_follower }))
     }

@@ -1,8 +1,9 @@
 //! Remembers whether this node's store has ever caught up with its cluster.
 //!
-//! A store that is new, or has lost data, lacks bindings of any age. Until it has caught up, the absence of a binding in
-//! it means nothing. A store that an older release has filled counts as caught up, because it is no worse off than it
-//! was.
+//! A store that is empty or has lost data is called *new*. It may lack bindings of any age, so until it has caught up,
+//! a missing binding does not prove that a name is free. The state is kept in a record, so that it survives restarts. A
+//! store that has bindings but no such record was filled by an older release. It counts as caught up, because it is no
+//! less complete than it was under that release.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,19 +14,20 @@ use tokio::sync::OnceCell;
 use crate::runtime::time;
 use crate::store::{Record, RecordKind, Records, StoreError};
 
-/// The values of the record.
+/// The two values that the record can have.
 const NEW: &[u8] = b"new";
 const CAUGHT_UP: &[u8] = b"caught up";
 
-pub struct Standing {
+/// Whether the store has caught up, cached in memory and saved in the store itself.
+pub struct CatchUpState {
     records: Arc<dyn Records>,
     /// Whether the store has yet to catch up. It is read from the store at the first use.
     is_new: OnceCell<AtomicBool>,
-    /// Is set once the store says that it is new.
+    /// Is set once [`CatchUpState::before_write`] has made sure that the record exists.
     marked: OnceCell<()>,
 }
 
-impl Standing {
+impl CatchUpState {
     pub fn new(records: Arc<dyn Records>) -> Self {
         Self { records, is_new: OnceCell::new(), marked: OnceCell::new() }
     }
@@ -34,8 +36,8 @@ impl Standing {
         Ok(self.flag().await?.load(Ordering::Relaxed))
     }
 
-    /// Must succeed before a binding is written. Otherwise a new store with its first bindings would look like one of an
-    /// older release after a restart.
+    /// Saves the fact that the store is new, if it is. This must succeed before a binding is written. Otherwise, after
+    /// a restart, a new store with its first bindings would be mistaken for the store of an older release.
     pub async fn before_write(&self) -> Result<(), StoreError> {
         if self.is_new().await? {
             let mark = async || self.records.put_new(key(), Record::lasting(NEW), time::now()).await.map(drop);
@@ -44,14 +46,14 @@ impl Standing {
         Ok(())
     }
 
-    /// Records whether the store has yet to catch up. If the write fails, that still holds until the node restarts: the
-    /// clients of a node whose disk is full must be able to empty it.
+    /// Records whether the store has yet to catch up. If the write fails, the value still applies until the node
+    /// restarts, because the clients of a node with a full disk must be able to connect and free space.
     pub async fn set_new(&self, is_new: bool) -> Result<(), StoreError> {
         self.flag().await?.store(is_new, Ordering::Relaxed);
         self.records.put(key(), Record::lasting(if is_new { NEW } else { CAUGHT_UP }), time::now()).await
     }
 
-    /// Sets the standing before the store is read, so that tests need no seeds.
+    /// Marks the store as caught up without reading it, so that tests need no seeds.
     #[cfg(test)]
     pub fn assume_caught_up(&self) {
         drop(self.is_new.set(AtomicBool::new(false)));
@@ -71,8 +73,8 @@ impl Standing {
     }
 }
 
-/// The record is kept among the leases, which concern one store only, too. A kind of its own would keep an older release
-/// from completing an evacuation after a rollback.
+/// The record's key. It uses the prefix of leases, which also concern only one store. With a record kind of its own, an
+/// older release could not complete an evacuation after a rollback.
 fn key() -> Bytes {
     format!("{}bindings", RecordKind::Lease.prefix()).into()
 }
@@ -89,7 +91,7 @@ mod tests {
     #[tokio::test]
     async fn a_store_stays_new_over_restarts_until_it_has_caught_up() {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
-        let restart = || Standing::new(records.clone());
+        let restart = || CatchUpState::new(records.clone());
         restart().before_write().await.unwrap();
         bind(&records).await;
         assert_eq!(restart().is_new().await, Ok(true));
@@ -101,6 +103,6 @@ mod tests {
     async fn a_store_with_bindings_of_an_older_release_is_not_new() {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
         bind(&records).await;
-        assert_eq!(Standing::new(records).is_new().await, Ok(false));
+        assert_eq!(CatchUpState::new(records).is_new().await, Ok(false));
     }
 }

@@ -1,7 +1,9 @@
-//! Finds the rows of this node's store that a federated cluster lacks, and sends them.
+//! Anti-entropy between clusters: finds the rows of this node's store that a federated cluster lacks, and sends them.
 //!
-//! As between nodes, this reads all rows and relies on no record of what was sent before. The line may be long and
-//! narrow, so several pages are under way at a time, and a page costs only a digest unless the two stores differ in it.
+//! Like the comparison between nodes, this reads all rows and needs no cursor. The connection may have high latency and
+//! little bandwidth, so several pages are in flight at a time, and each page is first compared by a single digest. Only
+//! if the digests differ does the sender list a fingerprint for each row, and then send the rows that the other cluster
+//! does not know.
 
 use std::collections::{HashSet, VecDeque};
 use std::convert::Infallible;
@@ -23,31 +25,33 @@ use crate::domain::placement::KeyHash;
 use crate::runtime::time;
 use crate::store::{Record, RecordKind, StoreError};
 
-/// Rows that are compared at a time, and how many such pages are under way.
+/// The number of rows in a page, and the number of pages in flight.
 const PAGE: usize = 1_024;
 const MAX_PAGES: usize = 8;
 
-/// Most pages that a node reads for one of the caller's. It reports the rows that it has not found by then as unknown.
+/// Most pages of its own store that a node reads to answer one page of a caller. Rows that it has not found by then are
+/// reported as unknown.
 const MAX_READS: usize = 8;
 
-/// The least time between two comparisons over one link.
-const PAUSE: Duration = Duration::from_secs(10);
+/// Minimum time between two comparisons over one link.
+const MIN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long other callers wait for one that is sending many rows of a range, and how many such ranges are remembered.
+/// How long a key range stays [reserved](Reservations) for one caller, and the most ranges that are reserved at once.
 const RESERVATION: Duration = Duration::from_secs(2);
 const MAX_RESERVATIONS: usize = 256;
 
-/// The prefixes of the rows that are copied. Bindings come first, because they protect the others.
+/// The key prefixes of the rows that are copied. Bindings come first, because they decide who may change the records.
 fn prefixes() -> Vec<Bytes> {
     let records = replicated_records::COPIED.map(replicated_records::prefix_of_kind);
     std::iter::once(RecordKind::Binding.prefix().into()).chain(records).collect()
 }
 
-/// It is on the wire, so it never changes.
+/// Hashes a row's key and value. Clusters exchange this hash, so the formula must never change.
 fn fingerprint((key, record): &(Bytes, Record)) -> u64 {
     KeyHash::of(&[key, &record.value]).0
 }
 
+/// Combines the fingerprints of a page into one value that does not depend on their order.
 fn digest(fingerprints: impl IntoIterator<Item = u64>) -> u64 {
     fingerprints.into_iter().fold(0, u64::wrapping_add)
 }
@@ -60,7 +64,8 @@ fn decode((key, record): (Bytes, Record)) -> Option<Row> {
 }
 
 impl Sender {
-    /// Compares the stores whenever the other cluster may lack rows, and tells it when it has all.
+    /// Compares the stores whenever the queue reports a gap, and then tells the other cluster that it has all rows.
+    /// Returns only if the store fails.
     pub async fn close_gaps(&self) -> Result<Infallible, StoreError> {
         loop {
             let Some(gap) = self.queue.open_gap() else {
@@ -77,7 +82,7 @@ impl Sender {
             }
             self.send_batch(Vec::new(), true).await?;
             self.copies.metrics.federation.comparisons.inc();
-            sleep(PAUSE).await;
+            sleep(MIN_INTERVAL).await;
         }
     }
 
@@ -97,6 +102,8 @@ impl Sender {
         Ok(all)
     }
 
+    /// Compares the rows in the key range from `after` (exclusive) to `until`, and sends those that the other cluster
+    /// lacks. Returns their number.
     async fn compare_page(&self, after: Bytes, until: Bytes, page: Vec<(Bytes, Record)>) -> Result<usize, StoreError> {
         let ask = |request| {
             self.ask(Body::CompareRows(request), |reply| match reply {
@@ -119,11 +126,12 @@ impl Sender {
 }
 
 impl Copies {
-    /// Compares a page of a caller's rows with the store of this node.
+    /// Compares a page of a caller's rows with this node's store. Replies "busy" if the page differs and another caller
+    /// has reserved its range.
     pub(super) async fn answer_compare(&self, caller: Caller, page: CompareRows) -> Result<reply::Body, StoreError> {
         let prefix = prefixes().into_iter().find(|prefix| page.after.starts_with(prefix));
         let Some(prefix) = prefix.filter(|_| page.fingerprints.len() <= PAGE) else {
-            // A later release may copy more kinds of rows, of which this one wants none.
+            // A later release may copy more kinds of rows. Reporting the page as equal keeps it from sending them.
             return Ok(reply::Body::RowsCompared(RowsCompared { is_equal: true, unknown: Vec::new() }));
         };
         let own = self.fingerprints(&prefix, &page).await?;
@@ -136,6 +144,7 @@ impl Copies {
         Ok(reply::Body::RowsCompared(RowsCompared { is_equal, unknown }))
     }
 
+    /// Reads the fingerprints of this store's rows in the caller's key range, from at most [`MAX_READS`] pages.
     async fn fingerprints(&self, prefix: &[u8], range: &CompareRows) -> Result<HashSet<u64>, StoreError> {
         let mut found = HashSet::new();
         let mut after = range.after.clone();
@@ -149,8 +158,8 @@ impl Copies {
     }
 }
 
-/// The ranges of which callers are sending many rows. All nodes of all other clusters compare their stores with a new
-/// cluster at the same time, and would otherwise each send it everything.
+/// The key ranges for which a caller is currently sending many rows, so that other callers wait. All nodes of all other
+/// clusters compare their stores with a new cluster at the same time, and each would otherwise send everything.
 #[derive(Default)]
 pub struct Reservations(VecDeque<Reservation>);
 
@@ -162,7 +171,8 @@ struct Reservation {
 }
 
 impl Reservations {
-    /// Returns false if another caller is sending rows of this range. Otherwise it may reserve the range for this one.
+    /// Returns false if another caller has reserved an overlapping range. Otherwise, if `reserves` is set and there is
+    /// room, it reserves the range for `caller`.
     fn admit(&mut self, caller: Caller, range: &CompareRows, reserves: bool, now: Instant) -> bool {
         while self.0.pop_front_if(|oldest| oldest.ends <= now).is_some() {}
         if self.0.iter().any(|other| other.caller != caller && range.until > other.after && range.after < other.until) {

@@ -1,5 +1,7 @@
-//! The names that another cluster binds to another key than this one. The list is kept in memory, because each new link
-//! begins with a comparison that finds them again.
+//! Tracks *conflicts*: names that this cluster and a federated cluster have bound to different keys.
+//!
+//! The bindings in conflict are resent with backoff, to find out whether one side has given the name up. The list is
+//! kept only in memory, because each new link begins with a comparison that finds the conflicts again.
 
 use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
@@ -11,28 +13,29 @@ use crate::cluster::federation_api::ClusterName;
 use crate::domain::mailbox::MailboxKey;
 use crate::domain::principal::Principal;
 
-/// Most names that are listed for one cluster. The others keep their keys all the same.
+/// Most conflicts that are tracked for one cluster. Further names in conflict still keep their keys, but are not
+/// listed.
 const MAX_CONFLICTS: usize = 10_000;
 
-/// The first and the longest pause before the other cluster is asked whether it has yielded.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(600));
+/// Backoff (first and longest delay) for resending the bindings in conflict to the other cluster.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(600));
 
 /// The conflicts with one cluster.
 #[derive(Default)]
 pub struct Conflicts {
     names: BTreeSet<Principal>,
-    /// The mailboxes of the routing tokens among them.
+    /// The mailboxes of those names that are routing tokens, for look-ups by mailbox.
     mailboxes: HashSet<MailboxKey>,
     due: Option<Instant>,
-    pause: Duration,
+    delay: Duration,
 }
 
 impl Conflicts {
-    /// Lists a name. Returns false if the list is full.
+    /// Adds a name, and restarts the backoff if the name is new. Returns false if there is no room for the name.
     pub fn insert(&mut self, name: &Principal, now: Instant) -> bool {
         if self.names.len() < MAX_CONFLICTS && self.names.insert(name.clone()) {
             self.mailboxes.extend(name.token().map(MailboxKey::blobs));
-            (self.due, self.pause) = (Some(now), PAUSES.0);
+            (self.due, self.delay) = (Some(now), BACKOFF.0);
         }
         self.names.contains(name)
     }
@@ -50,12 +53,12 @@ impl Conflicts {
         self.due.filter(|_| !self.names.is_empty())
     }
 
-    /// Returns the names if they are due, and doubles the pause until the next time.
+    /// Returns the names if they are due to be resent, and doubles the delay until the next time.
     pub fn take_due(&mut self, now: Instant) -> Vec<Principal> {
         if self.due().is_none_or(|due| due > now) {
             return Vec::new();
         }
-        (self.due, self.pause) = (Some(now + self.pause), (2 * self.pause).min(PAUSES.1));
+        (self.due, self.delay) = (Some(now + self.delay), (2 * self.delay).min(BACKOFF.1));
         self.names.iter().cloned().collect()
     }
 }
@@ -64,36 +67,36 @@ impl Copies {
     /// The names that a cluster binds to other keys.
     #[must_use]
     pub fn conflicts(&self, cluster: &ClusterName) -> Vec<Principal> {
-        self.peers
+        self.remotes
             .read()
             .get(cluster)
-            .map(|peer| peer.conflicts.lock().names.iter().cloned().collect())
+            .map(|remote| remote.conflicts.lock().names.iter().cloned().collect())
             .unwrap_or_default()
     }
 
-    /// The number of those names.
+    /// The number of names that a cluster binds to other keys.
     #[must_use]
     pub fn count_conflicts(&self, cluster: &ClusterName) -> usize {
-        self.peers.read().get(cluster).map_or(0, |peer| peer.conflicts.lock().names.len())
+        self.remotes.read().get(cluster).map_or(0, |remote| remote.conflicts.lock().names.len())
     }
 
     /// Whether a cluster binds this name to another key.
     #[must_use]
     pub fn is_in_conflict(&self, cluster: &ClusterName, name: &Principal) -> bool {
-        self.peers.read().get(cluster).is_some_and(|peer| peer.conflicts.lock().names.contains(name))
+        self.remotes.read().get(cluster).is_some_and(|remote| remote.conflicts.lock().names.contains(name))
     }
 
-    /// Whether the cluster with this identity gives this mailbox to another key.
+    /// Whether the cluster with this identity binds the routing token of this mailbox to another key.
     #[must_use]
     pub fn has_other_owner_at(&self, identity: &str, mailbox: &MailboxKey) -> bool {
         let cluster = self.federation.cluster_with(identity);
-        cluster.is_some_and(|cluster| self.peer(&cluster).conflicts.lock().mailboxes.contains(mailbox))
+        cluster.is_some_and(|cluster| self.remote(&cluster).conflicts.lock().mailboxes.contains(mailbox))
     }
 
-    /// Whether any cluster gives this mailbox to another key.
+    /// Whether any federated cluster binds the routing token of this mailbox to another key.
     #[must_use]
     pub fn is_mailbox_in_conflict(&self, mailbox: &MailboxKey) -> bool {
-        self.peers.read().values().any(|peer| peer.conflicts.lock().mailboxes.contains(mailbox))
+        self.remotes.read().values().any(|remote| remote.conflicts.lock().mailboxes.contains(mailbox))
     }
 }
 
@@ -115,14 +118,14 @@ mod tests {
     #[test]
     fn a_lasting_conflict_is_checked_less_and_less_often() {
         let (mut conflicts, mut now, name) = (Conflicts::default(), Instant::now(), Principal::vault("a"));
-        let mut pauses = Vec::new();
+        let mut delays = Vec::new();
         for _ in 0..20 {
             conflicts.insert(&name, now);
             assert_eq!((conflicts.take_due(now).len(), conflicts.take_due(now).len()), (1, 0));
-            pauses.push(conflicts.due().unwrap() - now);
+            delays.push(conflicts.due().unwrap() - now);
             now = conflicts.due().unwrap();
         }
-        assert_eq!((pauses[0], pauses[19]), PAUSES);
+        assert_eq!((delays[0], delays[19]), BACKOFF);
         conflicts.remove(&name);
         assert_eq!(conflicts.due(), None);
     }

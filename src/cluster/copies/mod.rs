@@ -1,18 +1,19 @@
-//! Copies key bindings, push subscriptions and recovery proofs to federated clusters, so that they hold in every region
-//! whatever the links do.
+//! Copies key bindings, push subscriptions and recovery proofs to federated clusters, so that they apply in every
+//! region even while the links are down. All three are called *rows* here.
 //!
-//! This works like the [spreading](super::claims) of bindings between nodes. Each node compares its store with every
-//! cluster to which it has a new link, and from then on sends it what is new. The node that answers there passes the
-//! rows on within its own cluster.
+//! This works like the [spreading](super::claims) of bindings between nodes. When a node gets a new link to a cluster,
+//! it compares its store with that cluster, and from then on sends it each new row. The node that answers there spreads
+//! the rows within its own cluster.
 //!
-//! Unlike another node, another cluster is not trusted to date a binding. So each cluster keeps a *watermark* for each
-//! other one: the epoch up to which that has confirmed all its bindings. A binding up to the watermark is never given to
-//! another key. One after it was made during a break, and yields to an older one. Where neither of two bindings yields,
+//! Unlike another node, another cluster is not trusted to date a binding, because it could backdate one to steal a
+//! name. So each cluster keeps a *watermark* for each other cluster: the epoch up to which the other cluster has
+//! confirmed receiving the local bindings. A binding up to the watermark never loses its name. A later binding may have
+//! been created while the clusters were disconnected, and yields to an older one. If neither of two bindings yields,
 //! the name is in *conflict*, and each cluster keeps its own key.
 //!
 //! | file | content |
 //! |---|---|
-//! | `send` | sends a cluster what is new, and has it confirmed |
+//! | `send` | sends new rows to a cluster, and raises its watermark |
 //! | `compare` | finds the rows that a cluster lacks |
 //! | `receive` | checks and stores the rows of another cluster |
 //! | `progress` | the watermarks, and which clusters have sent all their rows |
@@ -48,11 +49,11 @@ use crate::store::Records;
 
 pub use progress::is_progress_record;
 
-/// Most rows in a batch, which also ends with the row that brings it to this many bytes. Other frames wait behind it.
+/// A batch ends when it reaches this many rows or bytes. Batches are small because other frames queue behind them.
 const BATCH_ROWS: usize = 256;
 const BATCH_BYTES: usize = 32 << 10;
 
-/// Most requests of other clusters that use the store at a time, which has clients to serve.
+/// Most requests of other clusters that may use the store at once, so that they do not crowd out this node's clients.
 const MAX_ANSWERS: usize = 8;
 
 /// Time in which a binding reaches all nodes of its cluster, and from there the other clusters.
@@ -61,14 +62,14 @@ const SPREAD_TIME: Duration = Duration::from_secs(2);
 /// The reply to a caller whose cluster the operator has not listed.
 const NOT_LISTED: &str = "not_listed";
 
-/// A node's part in the copying.
+/// Sends this node's rows to federated clusters, and receives theirs.
 pub struct Copies {
     claims: Claims,
     records: ReplicatedRecords,
     store: Arc<dyn Records>,
     federation: Arc<FederationApi>,
     queues: Arc<CopyQueues>,
-    peers: RwLock<HashMap<ClusterName, Arc<Peer>>>,
+    remotes: RwLock<HashMap<ClusterName, Arc<RemoteCluster>>>,
     /// Runs one sender for each link.
     senders: Resync<ClusterName>,
     answers: Semaphore,
@@ -77,20 +78,20 @@ pub struct Copies {
     supervisor: Supervisor,
 }
 
-/// What this node knows of one federated cluster.
+/// This node's state for one federated cluster.
 #[derive(Default)]
-struct Peer {
+struct RemoteCluster {
     conflicts: Mutex<Conflicts>,
-    /// Whether the store is known to say that the cluster has sent all its rows.
+    /// Caches that the store has the record which says that the cluster has sent all its rows.
     has_sent_all: AtomicBool,
-    /// Whether the cluster does not list this one, and so sends it nothing.
+    /// Whether that cluster's operator has not listed this cluster, in which case it sends no rows here.
     is_one_sided: AtomicBool,
-    /// How often in a row its watermark has not risen, because a comparison was under way.
+    /// How many times in a row raising the cluster's watermark was postponed because a comparison was unfinished.
     postponed: AtomicU32,
 }
 
 impl Copies {
-    /// Starts to copy to the clusters that get a link.
+    /// Registers the handler for other clusters' requests, and starts the task that runs a sender for each link.
     pub(super) fn start(
         context: &Context,
         claims: &Claims,
@@ -105,7 +106,7 @@ impl Copies {
             store,
             federation: federation.clone(),
             queues: context.copy_queues.clone(),
-            peers: RwLock::default(),
+            remotes: RwLock::default(),
             senders: Resync::default(),
             answers: Semaphore::new(MAX_ANSWERS),
             reservations: Mutex::default(),
@@ -117,14 +118,14 @@ impl Copies {
         this
     }
 
-    /// Has the store compared with all clusters, because a node has died that may not have sent what it wrote.
+    /// Schedules a comparison with every cluster, because a node has died that may not have sent all the rows it wrote.
     pub(super) fn node_lost(&self) {
         self.queues.add_gap();
     }
 
-    fn peer(&self, cluster: &ClusterName) -> Arc<Peer> {
-        let known = self.peers.read().get(cluster).cloned();
-        known.unwrap_or_else(|| self.peers.write().entry(cluster.clone()).or_default().clone())
+    fn remote(&self, cluster: &ClusterName) -> Arc<RemoteCluster> {
+        let known = self.remotes.read().get(cluster).cloned();
+        known.unwrap_or_else(|| self.remotes.write().entry(cluster.clone()).or_default().clone())
     }
 }
 
@@ -142,12 +143,12 @@ impl FederationHandler for Arc<Copies> {
     }
 
     fn cluster_down(&self, cluster: &ClusterName) {
-        // The next sender finds no link, and ends.
+        // Restarting drops the current sender. Its replacement finds no link and ends at once.
         self.senders.restart(cluster.clone());
     }
 
     fn cluster_removed(&self, cluster: &ClusterName) {
         self.queues.close(cluster);
-        self.peers.write().remove(cluster);
+        self.remotes.write().remove(cluster);
     }
 }

@@ -1,5 +1,7 @@
-//! How far the copying between this cluster and another has come. It is kept in replicated records, because a node that
-//! was away must not go by what it knew then.
+//! Records two facts about each federated cluster: its [watermark](super), and whether it has sent all its rows.
+//!
+//! Both are kept in replicated records and not per node, because a node that was down must not act on stale values.
+//! Until a cluster has sent all its rows, it has to be asked about each name that this cluster does not know.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -22,20 +24,22 @@ const WATERMARK: &str = "peer-watermark";
 /// The kind of the records that say that a cluster has once sent all its rows.
 const SENT_ALL: &str = "peer-sent-all";
 
+/// The lifetime of both kinds of record: ten years, which stands for "never expires".
 const LIFETIME: Duration = Duration::from_secs(3650 * 86_400);
 
-/// Whether replicated records of this kind describe the copying, and so mean nothing to another cluster.
+/// Whether replicated records of this kind track the progress of copying, and so mean nothing to another cluster.
 #[must_use]
 pub fn is_progress_record(kind: &str) -> bool {
     [WATERMARK, SENT_ALL].contains(&kind)
 }
 
 impl Copies {
-    /// Asks the clusters whose bindings this one lacks which key owns a name: those of an older release, and those that
-    /// have yet to send them. Returns the first that names a key, and calls `is_silent` for each that has not answered.
+    /// Asks which key owns a name, at the clusters whose bindings have not been copied here: those that run an older
+    /// release or have yet to send them. Returns the first cluster that reports a key, with that key. Calls `is_silent`
+    /// for each cluster that has not answered.
     ///
     /// # Errors
-    /// [`AskError::Busy`] if none names a key and one is overloaded: the name may be owned there.
+    /// [`AskError::Busy`] if no cluster reports a key and one is overloaded, because the name may be owned there.
     pub async fn uncopied_owner(
         &self,
         principal: &Principal,
@@ -50,32 +54,33 @@ impl Copies {
         self.federation.owner(uncopied, principal, is_silent).await
     }
 
-    /// Whether a cluster has sent this one all its rows, and sends new ones whenever it can.
+    /// Whether a cluster has sent all its rows to this cluster, and keeps sending new ones while it has a link.
     pub async fn has_copied(&self, cluster: &ClusterName) -> bool {
-        let peer = self.peer(cluster);
+        let remote = self.remote(cluster);
         let is_older = self.federation.client.get().and_then(|client| client.takes_copies(cluster)) == Some(false);
-        if is_older || peer.is_one_sided.load(Ordering::Relaxed) {
+        if is_older || remote.is_one_sided.load(Ordering::Relaxed) {
             return false;
         }
-        if !peer.has_sent_all.load(Ordering::Relaxed)
+        if !remote.has_sent_all.load(Ordering::Relaxed)
             && self.records.is_here(SENT_ALL, &self.id(cluster)).await == Ok(true)
         {
-            peer.has_sent_all.store(true, Ordering::Relaxed);
+            remote.has_sent_all.store(true, Ordering::Relaxed);
         }
-        peer.has_sent_all.load(Ordering::Relaxed)
+        remote.has_sent_all.load(Ordering::Relaxed)
     }
 
     /// Records at all nodes that a cluster has sent all its rows.
     pub(super) async fn set_sent_all(&self, cluster: &ClusterName) -> Result<(), StoreError> {
-        self.peer(cluster).is_one_sided.store(false, Ordering::Relaxed);
+        self.remote(cluster).is_one_sided.store(false, Ordering::Relaxed);
         for id in self.ids(cluster) {
             self.records.store_at_all(record(SENT_ALL, id, Epoch(1))).await?;
         }
         Ok(())
     }
 
-    /// Learns from the other nodes what this one has missed. A cluster that none of them knows gets its first watermark,
-    /// so that all present bindings stay as they are.
+    /// Fetches a cluster's progress records from the other nodes, in case this node has missed them. If no node has a
+    /// watermark for the cluster, the watermark is set to now, so that the cluster cannot take any name that is already
+    /// bound.
     pub(super) async fn load_progress(&self, cluster: &ClusterName) -> Result<(), StoreError> {
         if !self.has_copied(cluster).await {
             self.records.fetch_from_all(SENT_ALL, &self.id(cluster)).await?;
@@ -86,7 +91,7 @@ impl Copies {
         Ok(())
     }
 
-    /// The epoch up to which a cluster knows the bindings of this one, if a node has recorded any.
+    /// The epoch up to which a cluster has confirmed this cluster's bindings, or `None` if no node has recorded one.
     ///
     /// # Errors
     /// When the store fails.
@@ -106,12 +111,13 @@ impl Copies {
         Ok(())
     }
 
-    /// A cluster's records are kept under its URL too, so that it gains nothing by giving another name.
+    /// The record ids for a cluster: its URL and its identity. The URL is included so that a cluster cannot reset its
+    /// watermark by stating another identity.
     fn ids(&self, cluster: &ClusterName) -> [String; 2] {
         [cluster.to_string(), self.id(cluster)]
     }
 
-    /// The name that a cluster has given, or its URL if it has not answered since this node started.
+    /// The identity that a cluster has stated, or its URL if it has not answered since this node started.
     fn id(&self, cluster: &ClusterName) -> String {
         self.federation.client.get().and_then(|client| client.identity(cluster)).unwrap_or_else(|| cluster.to_string())
     }

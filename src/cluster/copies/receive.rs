@@ -1,4 +1,7 @@
-//! Checks the rows of a federated cluster, and merges them into this one.
+//! Receives the rows that a federated cluster copies to this one, validates them, and merges them into the store.
+//!
+//! Only rows that a client could have created are accepted. Where this cluster has a different row that wins, it
+//! *keeps* its own row and returns it in the reply, so that the sender can merge it in turn.
 
 use std::sync::Arc;
 
@@ -19,28 +22,29 @@ use crate::domain::principal::{Kind, Principal};
 use crate::runtime::time;
 use crate::store::StoreError;
 
-/// Longest name: those of clients have up to 256 bytes, after a short prefix.
+/// Longest name that is accepted. A client's name has up to 256 bytes, plus a short prefix.
 const MAX_NAME_BYTES: usize = 320;
 
-/// Longest record, which is twice the longest recovery proof.
+/// Largest record that is accepted, which is twice the size of the largest recovery proof.
 const MAX_RECORD_BYTES: usize = 16 << 10;
 
 const KEY_BYTES: usize = 32;
 
 impl Copies {
-    /// Replies to a caller's request.
+    /// Replies to a caller's request to compare or store rows. The caller must belong to a cluster that the operator
+    /// has listed.
     pub(super) async fn answer(self: Arc<Self>, caller: Caller, ask: u64, request: Body) {
         let Some(client) = self.federation.client.get() else { return };
         // The semaphore is never closed, and the caller's quota bounds the requests that wait for it.
         let _permit = self.answers.acquire().await;
         let cluster = client.caller_identity(caller).and_then(|identity| self.federation.cluster_with(&identity));
         let reply = match (cluster, request) {
-            // A cluster that has not answered yet may be that of the caller.
+            // The caller may belong to a listed cluster whose identity is not known yet, so let it retry.
             (None, _) if client.all_clusters().iter().any(|listed| client.identity(listed).is_none()) => {
                 Ok(pending_requests::busy())
             }
             (None, _) => Ok(reply::Body::Failed(NOT_LISTED.to_owned())),
-            // A backdated binding for a name that this store lacks would win against that of another node.
+            // Until this store has caught up, a backdated binding could take a name that another node has bound.
             _ if !self.claims.has_all() => Ok(pending_requests::busy()),
             (Some(_), Body::CompareRows(page)) => self.answer_compare(caller, page).await,
             (Some(cluster), Body::CopyRows(batch)) if batch.rows.len() <= BATCH_ROWS => {
@@ -51,14 +55,15 @@ impl Copies {
         client.reply(caller, ask, reply.unwrap_or_else(|error| reply::Body::Failed(error.to_string())));
     }
 
+    /// Merges a batch from a caller, and replies with the rows that this cluster keeps instead.
     async fn answer_copy(&self, from: &ClusterName, batch: CopyRows) -> Result<reply::Body, StoreError> {
-        // A caller may give any name for its cluster, so no key is replaced here. This node sends a binding in conflict
-        // to the address that the operator has listed, and decides by the reply.
+        // A caller can claim to be any cluster, so no watermark is passed and no key is replaced here. Instead, this
+        // node sends its own binding to the address that the operator has listed, and decides by that reply.
         let mut kept = self.merge_all(from, batch.rows.into_iter().filter_map(|row| row.row).collect(), None).await?;
         if batch.is_complete {
             self.set_sent_all(from).await?;
         }
-        // The caller gets newer records in any case, when this cluster compares its stores.
+        // Bound the reply. Records may be left out, because this cluster's own comparison sends them later.
         let mut bytes = 0;
         kept.retain(|row| {
             bytes += row.encoded_len();
@@ -68,8 +73,8 @@ impl Copies {
         Ok(reply::Body::RowsCopied(RowsCopied { kept }))
     }
 
-    /// Merges the rows of a cluster, and returns those that this one keeps instead. Only a binding after `watermark`
-    /// yields to another key.
+    /// Merges the rows of a cluster, and returns the rows that this cluster keeps instead. Only a binding that is later
+    /// than `watermark` yields to another key.
     pub(super) async fn merge_all(
         &self,
         from: &ClusterName,
@@ -86,6 +91,7 @@ impl Copies {
         join_all(rows.into_iter().map(merge)).await.into_iter().filter_map(Result::transpose).collect()
     }
 
+    /// Merges one binding, and updates the list of conflicts. Returns this cluster's binding if it differs.
     async fn merge_binding(
         &self,
         from: &ClusterName,
@@ -94,10 +100,10 @@ impl Copies {
     ) -> Result<Option<Row>, StoreError> {
         let Some((name, offered)) = check_binding(offered) else { return Ok(self.skip()) };
         let own = self.claims.learn_from_cluster(&name, offered.clone(), from, watermark).await?;
-        let peer = self.peer(from);
+        let remote = self.remote(from);
         if own.key == offered.key {
-            peer.conflicts.lock().remove(&name);
-        } else if peer.conflicts.lock().insert(&name, Instant::now()) {
+            remote.conflicts.lock().remove(&name);
+        } else if remote.conflicts.lock().insert(&name, Instant::now()) {
             self.queues.open(from).has_news.notify_one();
         } else {
             self.metrics.drop_one("federation", "conflicts");
@@ -105,9 +111,10 @@ impl Copies {
         Ok((own != offered).then(|| Row::Binding(bound(&name, &own))))
     }
 
+    /// Stores a record if its version is newer. Otherwise returns this cluster's record if it differs.
     async fn merge_record(&self, from: &ClusterName, offered: SharedRecord) -> Result<Option<Row>, StoreError> {
         let Some((id, offered)) = check_record(offered, time::now()) else { return Ok(self.skip()) };
-        // The subscription of the other key would replace that of this cluster's owner.
+        // The other key's subscription must not replace that of the key which owns the mailbox in this cluster.
         if offered.kind == SUBSCRIPTION && self.is_mailbox_in_conflict(&MailboxKey(id)) {
             return Ok(None);
         }
@@ -117,13 +124,15 @@ impl Copies {
         }
     }
 
+    /// Counts a row that is dropped because it is invalid or of a kind that is not copied.
     fn skip(&self) -> Option<Row> {
         self.metrics.drop_one("federation", "unfit_row");
         None
     }
 }
 
-/// Returns a binding that a client could have made. Its key is copied, so as not to keep the whole frame in memory.
+/// Decodes a binding, or returns `None` if no client could have created it. The key is copied, so that the binding does
+/// not keep the whole frame in memory.
 fn check_binding(offered: Bound) -> Option<(Principal, Binding)> {
     let (name, Binding { key, bound_at }) = bound_from(offered)?;
     let is_bindable = match name.kind {
@@ -135,7 +144,8 @@ fn check_binding(offered: Bound) -> Option<(Principal, Binding)> {
     is_valid.then(|| (name, Binding { key: Bytes::copy_from_slice(&key), bound_at }))
 }
 
-/// The same for a record, with its id decoded. No client here could replace one with a version far in the future.
+/// Like [`check_binding`], for a record. Also returns the decoded id. A version far in the future is rejected, because
+/// no client here could ever replace that record.
 fn check_record(offered: SharedRecord, now: Millis) -> Option<([u8; 32], SharedRecord)> {
     let mut id = [0; 32];
     hex::decode_to_slice(&offered.id, &mut id).ok()?;

@@ -1,4 +1,9 @@
-//! Sends a federated cluster the rows that are new to this node, and raises its watermark once it has confirmed them.
+//! Sends a federated cluster the rows that are new to this node, and raises that cluster's [watermark](super) once it
+//! has confirmed them.
+//!
+//! Each link has one [`Sender`], which runs two loops: one drains the cluster's queue of new rows, and the other
+//! [compares](super::compare) the stores when rows may have been missed. The reply to a batch contains the rows that
+//! the other cluster has *kept* instead of those that were sent, and the sender merges them into this store.
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -10,7 +15,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED, Peer, SPREAD_TIME};
+use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED, RemoteCluster, SPREAD_TIME};
 use crate::cluster::claims::bindings::bound;
 use crate::cluster::convert;
 use crate::cluster::copy_queues::CopyQueue;
@@ -26,38 +31,39 @@ use crate::store::StoreError;
 /// Timeout for a cluster to compare or store some rows.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Backoff for a request that the cluster has not confirmed, and for starting anew after the store has failed.
-const RETRY: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+/// Backoff for repeating a request that the cluster has not confirmed, and for restarting after a store error.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
-/// The pause after a batch, in which further rows gather.
-const BATCH_PAUSE: Duration = Duration::from_millis(50);
+/// Delay after a batch, so that further rows accumulate for the next one.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 
-/// How long new rows are held up while the sender waits for the other nodes of its own cluster.
+/// Longest delay of new rows while the sender waits for the other nodes of its own cluster.
 const MAX_HOLD_UP: Duration = Duration::from_millis(250);
 
-/// Most batches under way. They take a tenth of a second on a line of 10 Mbit/s.
+/// Most batches in flight. Together they take a tenth of a second at 10 Mbit/s.
 const MAX_BATCHES: usize = 4;
 
-/// How often a watermark waits for a comparison, which makes two minutes at least. Without a limit, a cluster that
-/// drags the comparison out could take every new name.
+/// Most times in a row that an unfinished comparison may postpone raising the watermark, which takes at least two
+/// minutes. Without a limit, a cluster that drags out the comparison could take every new name.
 const MAX_POSTPONED: u32 = 60;
 
-/// Sends rows over one link, and is dropped with it.
+/// Sends rows to one cluster. It lives as long as one link to that cluster.
 pub(super) struct Sender {
     pub copies: Arc<Copies>,
     pub queue: Arc<CopyQueue>,
     client: Arc<dyn FederationClient>,
     cluster: ClusterName,
-    peer: Arc<Peer>,
+    remote: Arc<RemoteCluster>,
     batches: Semaphore,
 }
 
 impl Copies {
     pub(super) async fn run_senders(self: Arc<Self>) {
-        self.senders.run(RETRY, |cluster| self.clone().send_to(cluster)).await;
+        self.senders.run(BACKOFF, |cluster| self.clone().send_to(cluster)).await;
     }
 
-    /// Keeps a cluster up to date, if it is linked and takes copies. Returns false when the store fails.
+    /// Keeps a cluster up to date, if it is linked and accepts copies. Returns false after a store error, to be
+    /// retried.
     async fn send_to(self: Arc<Self>, cluster: ClusterName) -> bool {
         let client = self.federation.client.get().filter(|client| client.linked_clusters().contains(&cluster));
         let Some(client) = client else { return true };
@@ -65,58 +71,64 @@ impl Copies {
             self.queues.close(&cluster);
             return true;
         }
-        let (queue, peer) = (self.queues.open(&cluster), self.peer(&cluster));
-        // Another cluster may answer at the address now.
-        peer.has_sent_all.store(false, Ordering::Relaxed);
+        let (queue, remote) = (self.queues.open(&cluster), self.remote(&cluster));
+        // A different cluster may answer at this address now.
+        remote.has_sent_all.store(false, Ordering::Relaxed);
         queue.add_gap();
-        let sender = Sender { copies: self, queue, client, cluster, peer, batches: Semaphore::new(MAX_BATCHES) };
+        let sender = Sender { copies: self, queue, client, cluster, remote, batches: Semaphore::new(MAX_BATCHES) };
         let comparisons = async {
             sender.await_own_bindings().await;
             sender.copies.load_progress(&sender.cluster).await?;
             sender.close_gaps().await
         };
-        let Err(error) = tokio::try_join!(sender.send_news(), comparisons);
+        let Err(error) = tokio::try_join!(sender.send_new_rows(), comparisons);
         if let Some(left_out) = log_limiter::once_a_minute("copy rows") {
-            tracing::error!(%error, left_out, "cannot use the store to copy key bindings to another cluster; will retry");
+            tracing::error!(
+                %error, left_out,
+                "cannot use the store to copy key bindings to another cluster; will retry"
+            );
         }
         false
     }
 }
 
 impl Sender {
-    async fn send_news(&self) -> Result<Infallible, StoreError> {
+    /// Sends rows as they are queued, and raises the watermark after new bindings. Returns only if the store fails.
+    async fn send_new_rows(&self) -> Result<Infallible, StoreError> {
         loop {
             let needs_confirmation = self.queue.take_needs_confirmation();
             let epoch = self.copies.claims.next_epoch(Epoch::default());
             self.send_waiting().await?;
             match needs_confirmation {
                 true => self.confirm(epoch).await?,
-                false => self.await_news(None).await,
+                false => self.wait_for_rows(None).await,
             }
         }
     }
 
-    /// Raises the watermark to `epoch`. That waits until earlier bindings, and any rivals of them in the other cluster,
-    /// have had the time to spread.
+    /// Raises the watermark to `epoch`. It first waits until earlier bindings, and any competing bindings in the other
+    /// cluster, have had time to spread. An unfinished comparison postpones the raise, up to [`MAX_POSTPONED`] times.
     async fn confirm(&self, epoch: Epoch) -> Result<(), StoreError> {
         let until = Instant::now() + SPREAD_TIME;
         while Instant::now() < until {
-            self.await_news(Some(until)).await;
+            self.wait_for_rows(Some(until)).await;
             self.send_waiting().await?;
         }
         self.send(self.queue.take_old()).await?;
         self.send_batch(Vec::new(), false).await?;
         self.send_waiting().await?;
-        if self.queue.open_gap().is_some() && self.peer.postponed.fetch_add(1, Ordering::Relaxed) < MAX_POSTPONED {
+        if self.queue.open_gap().is_some() && self.remote.postponed.fetch_add(1, Ordering::Relaxed) < MAX_POSTPONED {
             return Ok(());
         }
-        self.peer.postponed.store(0, Ordering::Relaxed);
+        self.remote.postponed.store(0, Ordering::Relaxed);
         self.keep_sending_during(self.copies.raise_watermark(&self.cluster, epoch)).await
     }
 
-    /// Sends new rows while `work` waits for this node's cluster. A node that is cut off from that still binds names, and
-    /// the other cluster would give them away for good. The rows stay in the queue, so that they are sent again once
-    /// the reply can be merged.
+    /// Runs `work`, which waits for other nodes of this cluster, and keeps sending new rows meanwhile.
+    ///
+    /// A node that is cut off from its own cluster still binds names. If it did not send them, the other cluster could
+    /// bind them permanently to other keys. The replies are ignored here, and the rows stay in the queue, so that they
+    /// are sent again when the replies can be merged.
     async fn keep_sending_during<T>(&self, work: impl Future<Output = T>) -> T {
         let sending = async {
             loop {
@@ -132,8 +144,9 @@ impl Sender {
         }
     }
 
-    async fn await_news(&self, at_most_until: Option<Instant>) {
-        let due = self.peer.conflicts.lock().due();
+    /// Waits until rows are queued, the conflicts are due to be resent, or `at_most_until` has passed.
+    async fn wait_for_rows(&self, at_most_until: Option<Instant>) {
+        let due = self.remote.conflicts.lock().due();
         match due.into_iter().chain(at_most_until).min() {
             Some(until) => timeout_at(until, self.queue.has_news.notified()).await.unwrap_or_default(),
             None => self.queue.has_news.notified().await,
@@ -143,13 +156,13 @@ impl Sender {
     /// Sends the new rows, and the bindings in conflict if they are due.
     async fn send_waiting(&self) -> Result<(), StoreError> {
         let mut rows = self.queue.take_new();
-        let conflicts = self.peer.conflicts.lock().take_due(Instant::now());
+        let conflicts = self.remote.conflicts.lock().take_due(Instant::now());
         for name in conflicts {
             rows.extend(self.copies.claims.binding_here(&name).await?.map(|own| Row::Binding(bound(&name, &own))));
         }
         if !rows.is_empty() {
             self.send(rows).await?;
-            sleep(BATCH_PAUSE).await;
+            sleep(BATCH_DELAY).await;
         }
         Ok(())
     }
@@ -164,13 +177,13 @@ impl Sender {
     pub async fn send_batch(&self, rows: Vec<Row>, is_complete: bool) -> Result<(), StoreError> {
         let mut agreed: HashSet<_> = rows.iter().filter_map(name_in).collect();
         let mut kept = self.copy(rows, is_complete).await;
-        // The cluster may only dispute the names that it was sent just now.
+        // The other cluster may dispute only the names in this batch, and each of them only once.
         kept.retain(|row| name_in(row).is_none_or(|name| agreed.remove(&name)));
-        agreed.iter().for_each(|name| self.peer.conflicts.lock().remove(name));
+        agreed.iter().for_each(|name| self.remote.conflicts.lock().remove(name));
         if kept.is_empty() { Ok(()) } else { self.keep_sending_during(self.merge_kept(kept)).await }
     }
 
-    /// Has the other cluster store one batch, and returns the rows that it has kept instead.
+    /// Asks the other cluster to store one batch, and returns the rows that it has kept instead.
     async fn copy(&self, rows: Vec<Row>, is_complete: bool) -> Vec<Row> {
         // The semaphore is never closed.
         let _permit = self.batches.acquire().await;
@@ -185,36 +198,42 @@ impl Sender {
         kept
     }
 
+    /// Merges the rows that the other cluster has kept. They come from the address that the operator has listed, so
+    /// they may replace bindings that are later than the watermark.
     async fn merge_kept(&self, rows: Vec<Row>) -> Result<(), StoreError> {
         self.await_own_bindings().await;
         let watermark = self.copies.watermark(&self.cluster).await?;
         let (copies, cluster, (sender, merged)) = (self.copies.clone(), self.cluster.clone(), oneshot::channel());
-        // This goes on if the link ends: other nodes have to learn of a binding that is stored.
+        // Merge in a task that outlives the link, because other nodes must be told of any binding that gets stored.
         self.copies.supervisor.spawn_quiet(async move {
             sender.send(copies.merge_all(&cluster, rows, watermark).await.map(drop)).unwrap_or_default();
         });
         merged.await.unwrap_or(Err(StoreError::Stopped))
     }
 
+    /// Waits until this store has caught up with the bindings of its own cluster.
     async fn await_own_bindings(&self) {
         while !self.copies.claims.has_all() {
-            sleep(BATCH_PAUSE).await;
+            sleep(BATCH_DELAY).await;
         }
     }
 
-    /// Repeats a request until it gets a reply that `expected` accepts.
+    /// Repeats a request with backoff until it gets a reply that `expected` accepts.
     pub async fn ask<T>(&self, request: Body, expected: fn(reply::Body) -> Option<T>) -> T {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         loop {
             match self.client.ask(&self.cluster, None, request.clone(), TIMEOUT).await.map(expected) {
                 Ok(Some(reply)) => return reply,
                 Err(AskError::Failed(why)) if why == NOT_LISTED => {
-                    self.peer.is_one_sided.store(true, Ordering::Relaxed)
+                    self.remote.is_one_sided.store(true, Ordering::Relaxed)
                 }
                 Err(AskError::Failed(why)) => {
                     if let Some(left_out) = log_limiter::once_a_minute("copies refused") {
                         let (cluster, why) = (&self.cluster, &why[..why.floor_char_boundary(256)]);
-                        tracing::warn!(%cluster, why, left_out, "another cluster cannot store key bindings; will retry");
+                        tracing::warn!(
+                            %cluster, why, left_out,
+                            "another cluster cannot store key bindings; will retry"
+                        );
                     }
                 }
                 Ok(None) | Err(_) => {}
@@ -228,6 +247,7 @@ fn name_in(row: &Row) -> Option<Principal> {
     if let Row::Binding(bound) = row { convert::principal_from(bound.principal.as_ref()) } else { None }
 }
 
+/// Splits rows into batches that are bounded by [`BATCH_ROWS`] and [`BATCH_BYTES`].
 fn batches(rows: Vec<Row>) -> Vec<Vec<Row>> {
     let mut batches: Vec<(usize, Vec<Row>)> = Vec::new();
     for row in rows {

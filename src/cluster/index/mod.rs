@@ -40,7 +40,7 @@ use crate::domain::placement::KeyHash;
 use crate::observe::metrics::Metrics;
 use crate::runtime::time;
 
-use state::{Found, Io, State, TIMEOUT};
+use state::{Candidates, Io, State, TIMEOUT};
 use topic::Entry;
 pub use topic::{Topic, Topics};
 
@@ -48,7 +48,7 @@ pub use topic::{Topic, Topics};
 const TICK: Duration = Duration::from_millis(250);
 
 /// Gets the result of a look-up, under the lock of the index.
-type Waiter = Box<dyn FnOnce(Found) + Send>;
+type Waiter = Box<dyn FnOnce(Candidates) + Send>;
 
 /// A node's part of the index. Clones share it.
 #[derive(Clone)]
@@ -84,7 +84,7 @@ pub struct Listing {
 pub struct Stamp(u64);
 
 impl Index {
-    /// Starts without entries. [`Index::run`] has to run.
+    /// Creates an empty index. The caller must drive [`Index::run`].
     pub fn new(
         mut views: watch::Receiver<Arc<View>>,
         links: Links,
@@ -122,8 +122,9 @@ impl Index {
         self.with(|locked, io| locked.state.update(Entry::new(topic, key), |_| 0, false, io));
     }
 
-    /// Returns the present point in the order of insertions. Whoever takes one, finds that a store has nothing of a key,
-    /// and then removes the key up to that point, cannot undo the insertion that follows a later write.
+    /// Returns the current position in the order of insertions. A caller takes a stamp, finds that its store has
+    /// nothing for a key, and then removes the key only up to that stamp. That way it cannot undo the insertion for a
+    /// later write.
     #[must_use]
     pub fn stamp(&self) -> Stamp {
         Stamp(self.inner.locked.lock().stamp)
@@ -179,30 +180,31 @@ impl Index {
         self.look_up(topics.into(), key, None).await
     }
 
-    /// Like [`Index::nodes_with`] in the first topic and [`Index::tell`] in the second, with the frames of one look-up.
+    /// Combines [`Index::nodes_with`] for the first topic and [`Index::tell`] for the second in a single request.
     pub async fn nodes_with_and_tell(
         &self,
         [first, second]: [Topic; 2],
         key: KeyHash,
         tell: impl FnOnce(Vec<NodeRun>) + Send + 'static,
     ) -> Vec<NodeRun> {
-        self.look_up(first.into(), key, Some((second.into(), Box::new(move |found: Found| tell(found.nodes))))).await
+        self.look_up(first.into(), key, Some((second.into(), Box::new(move |found: Candidates| tell(found.nodes)))))
+            .await
     }
 
     async fn look_up(&self, topics: Topics, key: KeyHash, second: Option<(Topics, Waiter)>) -> Vec<NodeRun> {
         let (sender, found) = oneshot::channel();
         let waiter = Box::new(move |found| sender.send(found).unwrap_or_default());
         self.with(|locked, io| locked.state.look_up_both(key, (topics, waiter), second, io));
-        let Ok(Found { nodes, older, uninformed }) = found.await else { return Vec::new() };
+        let Ok(Candidates { nodes, older, uninformed }) = found.await else { return Vec::new() };
         let confirm = |node| self.inner.links.ask(node, IndexUpdate::barrier(), TIMEOUT);
         join_all(uninformed.iter().map(confirm)).await;
         [nodes, older].concat()
     }
 
-    /// Calls `tell` with the other nodes that may have something of a key, except those of older releases. Calls for one
-    /// key keep their order, because they run under the lock of the index: `tell` must only queue frames.
+    /// Calls `tell` with the other nodes that may have something of a key, except those of older releases. Calls for
+    /// one key keep their order, because they run under the lock of the index: `tell` must only queue frames.
     pub fn tell(&self, topic: Topic, key: KeyHash, tell: impl FnOnce(Vec<NodeRun>) + Send + 'static) {
-        let waiter = Box::new(move |found: Found| tell(found.nodes));
+        let waiter = Box::new(move |found: Candidates| tell(found.nodes));
         self.with(|locked, io| locked.state.look_up(topic.into(), key, waiter, io));
     }
 

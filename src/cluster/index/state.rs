@@ -37,9 +37,9 @@ pub struct Io<'a> {
     pub send: &'a mut dyn FnMut(&NodeRun, Body) -> bool,
 }
 
-/// The result of a look-up.
+/// The result of a look-up: the nodes that may have data or sessions for the key.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct Candidates {
     /// The other nodes with an index that may have something of the key.
     pub nodes: Vec<NodeRun>,
     /// The nodes without an index.
@@ -149,8 +149,8 @@ impl<W> State<W> {
         self.look_up_both(key, (topics, waiter), None, io);
     }
 
-    /// Begins one look-up of a key, or two that share their frames. An owner of an older release answers only the
-    /// first, and the second then returns all nodes.
+    /// Begins one look-up of a key, or two look-ups in a single request. An owner node of an older release answers only
+    /// the first, in which case the second returns all nodes.
     pub fn look_up_both(&mut self, key: KeyHash, first: (Topics, W), second: Option<(Topics, W)>, io: &mut Io<'_>) {
         let owner = self.members.owner(first.0.entries(key).next().map_or(key, Entry::placement));
         let second_topics = second.as_ref().map_or(0, |(topics, _)| topics.0.into());
@@ -257,7 +257,7 @@ impl<W> State<W> {
     }
 
     /// Tells all nodes if this one has become settled or unsettled, and only then returns the look-ups that have ended.
-    pub fn finish(&mut self, io: &mut Io<'_>) -> Vec<(W, Found)> {
+    pub fn finish(&mut self, io: &mut Io<'_>) -> Vec<(W, Candidates)> {
         while std::mem::take(&mut self.is_stale) {
             let is_complete = self.outgoing.iter().flatten().all(Outgoing::is_complete);
             self.settled = if is_complete { self.ready } else { Topics::NONE };
@@ -305,8 +305,8 @@ impl<W> State<W> {
             && self.tables.is_settled(&member.run, self.members.digest, topics)
     }
 
-    fn found(&self, topics: Topics, listed: Option<&[u32]>) -> Found {
-        let mut found = Found::default();
+    fn found(&self, topics: Topics, listed: Option<&[u32]>) -> Candidates {
+        let mut found = Candidates::default();
         for (position, member) in self.members.others() {
             let is_listed = listed.is_none_or(|listed| listed.contains(&(position as u32)));
             if !member.info.has_index {

@@ -6,7 +6,7 @@ mod network;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::state::Found;
+use super::state::Candidates;
 use super::topic::{Entry, Topic, Topics};
 use crate::domain::ids::NodeRun;
 use crate::domain::placement::{KeyHash, weight};
@@ -108,7 +108,7 @@ impl Model {
         }
     }
 
-    fn lookup_ended(&mut self, node: usize, lookup: Lookup, found: &Found) {
+    fn lookup_ended(&mut self, node: usize, lookup: Lookup, found: &Candidates) {
         let seen = self.network.seen_by(node);
         self.left_out += seen.len() - found.nodes.len();
         let mut tell = |message: &dyn Fn() -> Message| {

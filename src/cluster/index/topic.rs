@@ -21,7 +21,7 @@ pub enum Topic {
     Tombstones = 5,
     /// Replicated records with a tag.
     Tags = 6,
-    /// Key bindings. They are not listed: a node is settled when it has caught up, and others have all of its own.
+    /// Key bindings. They have no entries: a node is settled once it has caught up and its own bindings have spread.
     Bindings = 7,
     /// Federated clusters that wait for a vault to register.
     Watchers = 8,
@@ -47,8 +47,9 @@ impl Topics {
     /// Topics whose data is itself sent to the owner nodes. They are ready for one view at a time.
     pub const HANDED_OVER: Self = Self::of(Topic::Bindings).with(Self::of(Topic::Registrations));
 
-    /// The topics that every node of this release settles. [`Topic::Registrations`] is not among them, because only nodes
-    /// that serve libp2p peers have it. A later release finds this node unsettled for the topics that it adds.
+    /// The topics for which every node of this release becomes settled. [`Topic::Registrations`] is not among them,
+    /// because only nodes that serve libp2p peers have it. If a later release adds topics, it sees this node as
+    /// unsettled for them.
     pub const ON_EVERY_NODE: Self = Self::of(Topic::Presence)
         .with(Self::of(Topic::Vault))
         .with(Self::of(Topic::Answers))

@@ -53,8 +53,8 @@ const CIRCUIT_WINDOW: u32 = 256 << 10;
 /// up and block the others. The number of circuits and their own windows bound the memory.
 pub const CIRCUITS_WINDOW: u32 = (1 << 31) - 1;
 
-/// Longest pause between two attempts to connect, and so the time until a node that is back has a link again.
-const MAX_PAUSE: Duration = Duration::from_millis(500);
+/// Upper bound of the reconnect backoff, and so the longest time until a node that is back has a link again.
+const MAX_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Time after which an outage is logged. A node that has died leaves the view, and its link with it, sooner.
 const LOG_OUTAGE_AFTER: Duration = Duration::from_secs(8);
@@ -65,7 +65,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Keeps the link up until its node is not in the view any more or this one stops. A node that is leaving the cluster
 /// does not reconnect.
 pub async fn run(inner: Arc<Inner>, link: Arc<Link>) {
-    let mut backoff = Backoff::new(Duration::from_millis(50), MAX_PAUSE);
+    let mut backoff = Backoff::new(Duration::from_millis(50), MAX_BACKOFF);
     let mut outage = Outage::default();
     while !link.gone.is_cancelled() && !inner.draining.load(Ordering::Relaxed) {
         let attempt = open(&inner, &link, &mut backoff, &mut outage);

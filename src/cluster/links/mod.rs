@@ -160,7 +160,7 @@ impl Links {
         nodes
     }
 
-    /// Whether a node of the view has been out of reach for so long that clients should not wait for it.
+    /// Whether a node of the view has been unreachable for so long that clients should not wait for it.
     #[must_use]
     pub fn is_silent(&self, run: &NodeRun) -> bool {
         let links = self.inner.links.read();

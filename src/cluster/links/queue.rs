@@ -1,5 +1,5 @@
-//! The bounded queue of a link, to another node or to another cluster. Frames are put into batches when they are queued,
-//! and one reader sends these.
+//! The bounded queue of a link, to another node or to another cluster. Frames are put into batches when they are
+//! queued, and one reader sends these.
 
 use std::collections::VecDeque;
 use std::pin::pin;
@@ -13,7 +13,8 @@ use tokio::task::yield_now;
 use super::LinkRefused;
 use crate::runtime::ack_delay::AckDelay;
 
-/// The longest wait of an acknowledgment for the next frame, in milliseconds. An HTTP call may be waiting for it.
+/// How long an acknowledgment may wait to share a write with the next frame, in milliseconds. The delay is short
+/// because an HTTP call may be waiting for the acknowledgment.
 const ACK_DELAY_MILLIS: u64 = 5;
 
 /// Frames that are sent together, in the form in which they wait.
@@ -160,8 +161,8 @@ impl<B: FrameBuffer> FrameQueue<B> {
                 let reason = if is_down { LinkRefused::Gone } else { LinkRefused::Full };
                 return Err((reason, Box::new(frame)));
             }
-            // The reader of the former link may not have ended yet. If it were woken while frames are held, it could
-            // register after the new one, which would then never be woken.
+            // Wake no reader while frames are only held. The reader of the previous link may still be running, and if
+            // woken it could overwrite the waker of the new reader, which would then sleep for ever.
             state.push(frame, bytes, charge) && !state.closed
         };
         self.queued_bytes.inc_by(bytes as i64);

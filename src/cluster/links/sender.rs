@@ -104,8 +104,8 @@ impl Links {
         result
     }
 
-    /// Sends a request to this run of a node and waits for the reply, as long as the link is up. A node that
-    /// [is silent](Links::is_silent) is waited for only briefly.
+    /// Sends a request to this run of a node and waits for the reply, as long as the link is up. The timeout is
+    /// shortened if the node [is silent](Links::is_silent).
     ///
     /// # Errors
     /// [`AskError`], after `timeout` at the latest.

@@ -1,7 +1,8 @@
-//! Notices that a node of the view cannot be reached over its link.
+//! Detects a *silent* node: one that is still in the view but cannot be reached over its link.
 //!
-//! A node that is gone leaves the view after two seconds, and nobody waits for it from then on. One that still gossips
-//! stays in the view although its links fail. Without this, every step of every client would wait for it anew.
+//! A dead node leaves the view after two seconds, and nobody waits for it from then on. But a node that still gossips
+//! stays in the view even if its links fail, and every client operation would wait for a full timeout again. Requests
+//! to a silent node therefore get a much shorter timeout.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -18,17 +19,17 @@ const UNLINKED: Duration = Duration::from_secs(3);
 /// Timeout of requests to a silent node. They are still sent, because the reply shows that the node is back.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Stands for "not at the moment" in the times below.
+/// Marks a timestamp in [`Silence`] as unset. It lies in the future, so no time has elapsed since.
 const NEVER: u64 = u64::MAX;
 
-/// What one link knows about the silence of its node. All times are monotonic.
+/// The timestamps from which one link decides whether its node is silent. All are monotonic.
 #[derive(Debug)]
 pub struct Silence {
     /// Since when the link has been down.
     down_since: AtomicU64,
     /// When the last frame of the node arrived.
     heard_at: AtomicU64,
-    /// When the first request after that frame was sent that has timed out.
+    /// The earliest send time of a request that has timed out since that frame.
     unanswered_since: AtomicU64,
 }
 
@@ -68,8 +69,8 @@ impl Silence {
         elapsed(&self.unanswered_since) >= UNANSWERED || elapsed(&self.down_since) >= UNLINKED
     }
 
-    /// The time for which a request waits. Callers with a timeout above [`UNANSWERED`] keep it, because they do work for
-    /// which no client waits.
+    /// Returns the timeout to use for a request: at most [`SHORT_TIMEOUT`] if the node is silent. A timeout above
+    /// [`UNANSWERED`] is left as it is, because it belongs to background work for which no client waits.
     pub fn shorten(&self, timeout: Duration, now: Millis) -> Duration {
         if timeout <= UNANSWERED && self.is_silent(now) { timeout.min(SHORT_TIMEOUT) } else { timeout }
     }

@@ -81,7 +81,7 @@ struct Shared {
     standing: Mutex<Standing>,
     /// The addresses to which the seeds lead, without this node's own.
     seeds: Mutex<Vec<SocketAddr>>,
-    /// The number of other nodes that the seeds stand for.
+    /// The number of other nodes that the seeds imply.
     seeded_nodes: AtomicUsize,
     roster: watch::Receiver<Roster>,
     view: watch::Receiver<Arc<View>>,
@@ -146,7 +146,7 @@ impl Membership {
     pub fn size_by_seeds(&self) -> usize {
         let roster = self.shared.roster.borrow();
         let runs = || roster.live.keys().chain(roster.absent.keys());
-        // A seed at which another run of this node was found stands for this node.
+        // A seed whose address belongs to another run of this node must not be counted as a second node.
         let is_mine = |seed: &&SocketAddr| {
             runs().any(|id| id.gossip_advertise_addr == **seed && *id.node_id == *self.shared.me.node.as_str())
         };
@@ -210,7 +210,8 @@ impl Membership {
         live.iter().find(|(id, _)| is(id)).and_then(|(_, state)| Load::from_pairs(state.key_values()))
     }
 
-    /// Publishes an extra key of this node. Other nodes find it in [`NodeInfo::extras`](super::node_info::NodeInfo::extras).
+    /// Publishes an extra key of this node. Other nodes find it in
+    /// [`NodeInfo::extras`](super::node_info::NodeInfo::extras).
     ///
     /// # Errors
     /// [`PublishError`]; nothing has changed then.

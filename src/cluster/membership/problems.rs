@@ -1,4 +1,6 @@
-//! The problems of nodes in gossip, the services that they can take over, what they know of stores, and the runs that are absent.
+//! Publishes a node's health in gossip, and reads that of the other nodes: its problems, the fingerprints of its
+//! admission settings, the services whose clients it can take over, and its ledger of the cluster's stores. This module
+//! also lists the runs that are no longer live.
 //!
 //! Problems travel by gossip and not by links, so that a node whose links fail can say so. They are no part of the
 //! view, so they wake no task that watches it.
@@ -42,19 +44,19 @@ impl PublishedProblems {
     }
 }
 
-/// What a live node has published of its own store, and of those that other nodes had.
+/// The ledger that a live node has published, which describes its own store and the stores that other nodes had.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PublishedStores {
     /// The node.
     pub run: NodeRun,
-    /// Whether it shares its store.
+    /// Whether the node uses a shared store.
     pub is_shared: bool,
-    /// Empty until the node has published something; `None` for a node of a release that publishes nothing.
+    /// The encoded ledger. It is empty until the node has published one, and `None` if its release publishes none.
     pub text: Option<String>,
 }
 
-/// A run that had a store of its own, and is not live.
+/// A node run that had a store of its own and is no longer live.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct AbsentRun {
@@ -84,7 +86,7 @@ impl Membership {
         self.shared.set(ADMISSION, fingerprints).await;
     }
 
-    /// The other nodes of the view with those fingerprints; `None` for a node of a release that publishes none.
+    /// The other nodes of the view with their admission fingerprints; `None` for a release that publishes none.
     #[must_use]
     pub fn admission_of_others(&self) -> Vec<(NodeId, Option<String>)> {
         self.read_others(ADMISSION, |text| Some(text.to_owned()))
@@ -100,7 +102,7 @@ impl Membership {
         published.collect()
     }
 
-    /// Publishes the services for which this node can take the clients of others.
+    /// Publishes this node's *offer*: the services for which it can take over the clients of other nodes.
     pub async fn publish_offer(&self, services: &str) {
         self.shared.set(OFFER, services).await;
     }
@@ -115,12 +117,12 @@ impl Membership {
         })
     }
 
-    /// Publishes what this node knows of stores.
+    /// Publishes this node's ledger of stores.
     pub async fn publish_stores(&self, text: &str) {
         self.shared.set(STORES, text).await;
     }
 
-    /// What the nodes of the view know of stores.
+    /// The ledger of stores that each node of the view has published.
     #[must_use]
     pub fn published_stores(&self) -> Vec<PublishedStores> {
         let view = self.view();
@@ -128,7 +130,7 @@ impl Membership {
         let states: BTreeMap<_, _> =
             roster.live.iter().map(|(id, state)| ((&*id.node_id, id.generation_id), state)).collect();
         let published = view.members.values().map(|member| {
-            // The view follows the roster a moment later.
+            // The view lags the roster by a moment, so a member may have no gossip state.
             let state = states.get(&(member.run.node.as_str(), member.run.generation.0));
             let text = state.map_or(Some(""), |state| state.get(STORES)).map(str::to_owned);
             PublishedStores { run: member.run.clone(), is_shared: member.info.shared_store.is_some(), text }
@@ -136,7 +138,7 @@ impl Membership {
         published.collect()
     }
 
-    /// The absent runs that gossip remembers, also those of nodes that are back.
+    /// The runs that gossip remembers as dead or departed, including earlier runs of nodes that have restarted.
     #[must_use]
     pub fn absent_runs(&self) -> Vec<AbsentRun> {
         let roster = self.shared.roster.borrow();

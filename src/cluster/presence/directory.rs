@@ -47,7 +47,7 @@ struct Entry {
 
 /// Result of a look-up in the directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Found {
+pub enum Location {
     /// A node serves the principal.
     At {
         /// The node.
@@ -144,16 +144,16 @@ impl Directory {
         is_alive: impl Fn(&NodeRun) -> bool,
         now: Millis,
         grace: Duration,
-    ) -> Option<Found> {
+    ) -> Option<Location> {
         let (alive, dead): (SmallVec<[_; 2]>, SmallVec<[_; 2]>) =
             self.entries.get(principal)?.iter().partition(|e| is_alive(&e.run));
         let certain = alive.into_iter().filter(|e| e.in_doubt.is_none()).max_by_key(|e| (e.liveness, e.epoch));
         if let Some(Entry { run, epoch, liveness, .. }) = certain {
-            return Some(Found::At { run: run.clone(), epoch: *epoch, liveness: *liveness });
+            return Some(Location::At { run: run.clone(), epoch: *epoch, liveness: *liveness });
         }
         // An entry that [`Directory::update`] has not marked yet was lost just now.
         let until = dead.into_iter().map(|e| e.lost.unwrap_or(now)).max()?.plus(grace);
-        (until > now).then(|| Found::Lost(until.since(now)))
+        (until > now).then(|| Location::Lost(until.since(now)))
     }
 
     /// Whether another live node has a session of `principal` that ranks above that of `run`, by liveness and then
@@ -200,7 +200,7 @@ mod tests {
     /// The node at which the directory finds a principal while all nodes are alive.
     fn at(directory: &Directory, principal: &Principal) -> Option<NodeRun> {
         match directory.find(principal, |_| true, Millis(0), GRACE) {
-            Some(Found::At { run, .. }) => Some(run),
+            Some(Location::At { run, .. }) => Some(run),
             _ => None,
         }
     }
@@ -208,7 +208,7 @@ mod tests {
     /// How long requests wait for a principal while no node is alive.
     fn waits(directory: &Directory, principal: &Principal, now: Millis) -> Option<Duration> {
         match directory.find(principal, |_| false, now, GRACE) {
-            Some(Found::Lost(wait)) => Some(wait),
+            Some(Location::Lost(wait)) => Some(wait),
             _ => None,
         }
     }
@@ -259,7 +259,7 @@ mod tests {
         directory.announce(&vault, &run(1, 1), Epoch(99), Liveness::Live);
         directory.withdraw(&vault, &run(1, 2), Epoch(10));
         directory.withdraw(&vault, &run(1, 1), Epoch(99));
-        let expected = Found::At { run: run(1, 2), epoch: Epoch(20), liveness: Liveness::Live };
+        let expected = Location::At { run: run(1, 2), epoch: Epoch(20), liveness: Liveness::Live };
         assert_eq!(directory.find(&vault, |_| true, Millis(0), GRACE), Some(expected));
     }
 
@@ -306,7 +306,7 @@ mod tests {
         directory.announce(&vault, &run(1, 1), Epoch(10), Liveness::Live);
         directory.announce(&vault, &run(2, 1), Epoch(20), Liveness::Live);
         let found = directory.find(&vault, |r| *r == run(1, 1), Millis(0), GRACE);
-        assert!(matches!(found, Some(Found::At { epoch: Epoch(10), .. })), "{found:?}");
+        assert!(matches!(found, Some(Location::At { epoch: Epoch(10), .. })), "{found:?}");
         assert_eq!(waits(&directory, &vault, Millis(0)), Some(GRACE));
     }
 
@@ -381,7 +381,7 @@ mod tests {
             let found: Vec<_> = owners.iter().map(|o| o.find(&vault, |_| true, Millis(0), GRACE)).collect();
             let newest = claims.iter().map(|(_, e)| *e).max().unwrap();
             for found in found {
-                let epoch = if let Some(Found::At { epoch, .. }) = found { epoch.0 } else { 0 };
+                let epoch = if let Some(Location::At { epoch, .. }) = found { epoch.0 } else { 0 };
                 prop_assert_eq!(epoch, newest);
             }
         }

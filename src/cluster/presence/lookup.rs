@@ -17,7 +17,7 @@ use crate::domain::principal::{Kind, Liveness, Principal};
 use crate::observe::metrics::count;
 use crate::runtime::time;
 
-use super::{Found, Presence};
+use super::{Location, Presence};
 
 /// Time-out for one node to answer.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -74,8 +74,8 @@ impl Presence {
         self.search(principal, true, None).await
     }
 
-    /// Like [`Presence::locate`], but asks the nodes themselves, and trusts the owners only if they say that the principal
-    /// was lost. For use after an owner's reply was wrong.
+    /// Like [`Presence::locate`], but asks the nodes themselves, and trusts the owners only if they say that the
+    /// principal was lost. For use after an owner's reply was wrong.
     pub async fn locate_anew(&self, principal: &Principal) -> Located {
         self.search(principal, false, None).await
     }
@@ -137,11 +137,11 @@ impl Presence {
         let mut lost = None;
         if view.owners(principal.hash()).any(|owner| owner.run == self.inner.me) {
             match self.find(principal, view) {
-                Some(Found::At { run, epoch, liveness }) if run != self.inner.me => {
+                Some(Location::At { run, epoch, liveness }) if run != self.inner.me => {
                     return Replies { best: Some((liveness, epoch, run)), ..Replies::default() };
                 }
-                Some(Found::Lost(wait)) => lost = Some(wait),
-                Some(Found::At { .. }) | None => {}
+                Some(Location::Lost(wait)) => lost = Some(wait),
+                Some(Location::At { .. }) | None => {}
             }
         }
         let locate = Body::Locate(proto::Locate { principal: Some(convert::principal(principal)) });

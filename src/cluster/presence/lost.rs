@@ -9,8 +9,8 @@ use crate::domain::clock::Millis;
 use crate::domain::ids::{NodeId, NodeRun};
 use crate::domain::placement::{self, KeyHash};
 
-/// A node counts as cut off from this one once its link has been silent for this long. A node that has simply died leaves
-/// the view sooner.
+/// A node counts as cut off from this one once its link has been silent for this long. A node that has simply died
+/// leaves the view sooner.
 const CUT_OFF: Duration = Duration::from_secs(2);
 
 /// The nodes that were lost within the grace period. If all owners of a principal are among them, it may still be
@@ -22,10 +22,10 @@ pub struct LostNodes {
     lost: BTreeMap<NodeId, Lost>,
 }
 
-/// How well the announcements of a live node have reached this one.
+/// Tracks whether the link from a live node has worked, and so whether its announcements have reached this node.
 #[derive(Debug)]
 struct Contact {
-    /// When the node came into the view, or was last silent.
+    /// Since when the node has been reachable: the time at which it entered the view, or was last silent.
     reached: Millis,
     silent_since: Option<Millis>,
     last_cut_off: Option<Millis>,
@@ -35,7 +35,7 @@ struct Contact {
 struct Lost {
     member: Member,
     at: Millis,
-    /// Whether the node was within reach for long enough to have announced its principals to this node.
+    /// Whether the node was reachable for long enough to have announced its principals to this node.
     was_heard: bool,
     /// Whether the node was [cut off](CUT_OFF) from this one shortly before it was lost.
     was_cut_off: bool,
@@ -77,9 +77,11 @@ impl LostNodes {
         }
     }
 
-    /// How long `key` must not be reported absent because all its owner nodes have been lost. The node `me` does not
-    /// count as an owner if it may not have heard of all that a lost node had, for example because it has just joined.
-    /// The next node in rank then counts instead, unless `me` was cut off: in that case no other node got its entries.
+    /// How long `key` must not be reported absent because all its owner nodes have been lost.
+    ///
+    /// The node `me` does not count as an owner node if it may have missed announcements of a lost node, for example
+    /// because it has just joined. The next node in rank then counts instead, unless the lost node was cut off from
+    /// `me`: it then still took `me` for an owner node, and announced nothing to the next one.
     #[must_use]
     pub fn owned(&self, me: &NodeRun, key: KeyHash, now: Millis, grace: Duration) -> Option<Duration> {
         if self.lost.is_empty() {

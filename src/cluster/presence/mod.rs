@@ -43,20 +43,20 @@ use crate::observe::metrics::Metrics;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 
-use directory::{Directory, Found, VIEW_LAG};
+use directory::{Directory, Location, VIEW_LAG};
 pub use lookup::Located;
 use lost::LostNodes;
 
-/// Announcements between two pauses when many are repeated, to leave the links free for other traffic, and the length
-/// of such a pause.
+/// When many announcements are repeated, they are sent in pages of this size with this delay in between, to leave the
+/// links free for other traffic.
 const PAGE: usize = 2_000;
-const PAUSE: Duration = Duration::from_millis(20);
+const PAGE_DELAY: Duration = Duration::from_millis(20);
 
 /// How often entries of lost nodes are updated, and announcements queued again for nodes whose link is new.
 const TICK: Duration = Duration::from_millis(200);
 
-/// First and longest pause before a node is sent its announcements again whose link took none.
-const RETRY: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
+/// Backoff (first and longest delay) for resending announcements when a link is full or down.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(1));
 
 /// A node's part in presence. Clones share it.
 #[derive(Clone)]
@@ -128,7 +128,7 @@ impl Presence {
         let this = self.clone();
         supervisor.spawn_until_stopped("presence", async move { this.follow().await });
         let this = self.clone();
-        let resync = async move { this.inner.resync.run(RETRY, |node| this.announce_backlog(node)).await };
+        let resync = async move { this.inner.resync.run(BACKOFF, |node| this.announce_backlog(node)).await };
         supervisor.spawn_until_stopped("presence", resync);
     }
 
@@ -232,12 +232,12 @@ impl Presence {
     /// Replies to another node's look-up from the directory, as an owner of `principal`.
     #[must_use]
     pub fn answer_locate(&self, principal: &Principal) -> reply::Body {
-        // The asking node cannot know that this one has missed the announcements of a lost node.
+        // Report lost owner nodes too: the asking node cannot know that this node has missed their announcements.
         let found =
-            self.find(principal, &self.view()).or_else(|| self.lost_with_its_owners(principal).map(Found::Lost));
+            self.find(principal, &self.view()).or_else(|| self.lost_with_its_owners(principal).map(Location::Lost));
         reply::Body::Located(match found {
-            Some(Found::At { run, epoch, liveness }) => convert::located(&run, epoch, liveness),
-            Some(Found::Lost(wait)) => {
+            Some(Location::At { run, epoch, liveness }) => convert::located(&run, epoch, liveness),
+            Some(Location::Lost(wait)) => {
                 LocatedReply { lost_wait_ms: u64::try_from(wait.as_millis()).unwrap_or(1).max(1), ..Default::default() }
             }
             None => LocatedReply::default(),
@@ -245,7 +245,7 @@ impl Presence {
     }
 
     /// Looks `principal` up in this node's own directory.
-    fn find(&self, principal: &Principal, view: &View) -> Option<Found> {
+    fn find(&self, principal: &Principal, view: &View) -> Option<Location> {
         self.inner.directory.lock().find(principal, |run| view.is_live(run), time::monotonic(), self.inner.grace)
     }
 
@@ -351,7 +351,7 @@ impl Presence {
             if page.len() < PAGE {
                 break;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(PAGE_DELAY).await;
         }
         true
     }

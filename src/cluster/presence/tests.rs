@@ -33,7 +33,7 @@ fn a_node_that_briefly_owned_no_key_knows_the_sessions_that_began_meanwhile() {
     views.send_replace(three.clone());
     presence.announce(&vault, Epoch(1), Liveness::Live);
     views.send_replace(two.clone());
-    assert!(matches!(presence.find(&vault, &two), Some(Found::At { run, .. }) if run == two.me));
+    assert!(matches!(presence.find(&vault, &two), Some(Location::At { run, .. }) if run == two.me));
 }
 
 /// The wall clock may be set meanwhile.
@@ -47,7 +47,7 @@ fn the_monotonic_clock_measures_how_long_requests_wait_for_a_lost_vault() {
         directory.announce(&vault, &Member::test("a", 1).run, Epoch(1), Liveness::Live);
         directory.update(|_| false, time::monotonic(), GRACE);
     }
-    assert!(matches!(presence.find(&vault, &alone), Some(Found::Lost(_))));
+    assert!(matches!(presence.find(&vault, &alone), Some(Location::Lost(_))));
 }
 
 /// Both threads go through the principals in one order, so they often meet at the same one.

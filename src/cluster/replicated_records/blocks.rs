@@ -1,7 +1,9 @@
-//! Blocks: replicated records that every node keeps, in its store and in its [`Blocklist`].
+//! Distributes *blocks*, by which operators ban a client, to every node. A block is a replicated record that each node
+//! keeps both in its store and in its in-memory [`Blocklist`].
 //!
-//! Each node sends every version that is new to it to all others, and all that it has to a node that joins. So a block
-//! gets around a broken link, and reaches a node that was down. Nodes of older releases store them without effect.
+//! Each node sends every version that is new to it to all other nodes, and sends all its blocks to a node that joins. A
+//! block therefore gets around a broken link, and reaches a node that was down. Nodes of older releases store blocks
+//! but do not enforce them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -24,35 +26,37 @@ use crate::store::StoreError;
 /// The kind of the records. Their id is their [`Target`].
 pub const BLOCK: &str = "block";
 
-/// Most targets that are blocked, or whose end of a block is remembered.
+/// Most targets that have a record, whether their block is active or has ended.
 pub const MAX_BLOCKS: usize = 20_000;
 
-/// How long a record that has replaced another outlasts its block, for nodes that are down and have the other.
-const MEMORY: Duration = Duration::from_secs(90 * 86_400);
+/// How long a record that has replaced an earlier one is kept after its block ends. It acts as a tombstone, so that a
+/// node that was down cannot bring the earlier version back.
+const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
 /// The duration of a block without an end.
 const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
 
-const RETRY: Duration = Duration::from_secs(1);
+/// Delay before blocks are resent to a node that has not confirmed them, or are loaded again after a store error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The blocks that this node knows.
 #[derive(Default)]
 pub struct Blocks {
-    /// Those that are in force.
+    /// The blocks that are in effect.
     pub list: Arc<Blocklist>,
-    /// The newest record of each target, with the number of the change that has brought it.
+    /// The newest record of each target, with the sequence number of the change that stored it.
     known: Mutex<HashMap<Target, (u64, SharedRecord)>>,
     changes: watch::Sender<u64>,
 }
 
 impl Blocks {
-    /// Tells of each change.
+    /// Subscribes to changes of the blocks. The value is the sequence number of the latest change.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// Returns the blocks that are in force.
+    /// Returns the blocks that are in effect.
     #[must_use]
     pub fn all(&self) -> Vec<(Target, StoredBlock)> {
         let known = self.known.lock();
@@ -62,13 +66,14 @@ impl Blocks {
         blocks.filter(|(_, block)| end(block) > time::now()).collect()
     }
 
-    /// Returns the record that replaces the block of a target, or `None` if there are [too many](MAX_BLOCKS).
+    /// Builds the record that sets or replaces the block of a target, without storing it. Returns `None` if the target
+    /// is new and there are already [`MAX_BLOCKS`].
     #[must_use]
     pub fn record(&self, target: Target, block: &StoredBlock) -> Option<SharedRecord> {
         self.forget_expired();
         let (known, now) = (self.known.lock(), time::now());
         let before = known.get(&target).map(|(_, record)| record.version);
-        let expires = if before.is_some() { end(block).max(now).plus(MEMORY) } else { end(block) };
+        let expires = if before.is_some() { end(block).max(now).plus(TOMBSTONE_LIFETIME) } else { end(block) };
         (before.is_some() || known.len() < MAX_BLOCKS).then(|| SharedRecord {
             kind: BLOCK.to_owned(),
             id: target.to_string(),
@@ -80,7 +85,7 @@ impl Blocks {
         })
     }
 
-    /// Puts a record into force if it is a new version of a block. That needs no working store.
+    /// Puts a record into effect if it is a newer version of a block. This works even if the store does not.
     pub(super) fn note(&self, record: &SharedRecord) {
         if record.kind == BLOCK
             && record.expires_ms > time::now().0
@@ -109,7 +114,7 @@ fn end(block: &StoredBlock) -> Millis {
 }
 
 impl ReplicatedRecords {
-    /// Puts the blocks of this node's store into force.
+    /// Puts the blocks in this node's store into effect.
     ///
     /// # Errors
     /// When the store fails.
@@ -117,7 +122,8 @@ impl ReplicatedRecords {
         self.for_each_here(BLOCK, |record| self.blocks.note(&record)).await
     }
 
-    /// Sends the other nodes the blocks that they have not confirmed. It never returns.
+    /// Keeps sending each other node the blocks that it has not confirmed, and never returns. Unless `is_loaded` is
+    /// set, it also retries [`ReplicatedRecords::load_blocks`] until that succeeds.
     pub async fn spread_blocks(&self, mut is_loaded: bool) {
         let (mut views, mut changes) = (self.view.clone(), self.blocks.changes());
         let mut confirmed = HashMap::<NodeRun, u64>::new();
@@ -134,12 +140,12 @@ impl ReplicatedRecords {
             tokio::select! {
                 Ok(()) = views.changed() => {}
                 _ = changes.changed() => {}
-                () = tokio::time::sleep(RETRY), if is_behind => {}
+                () = tokio::time::sleep(RETRY_DELAY), if is_behind => {}
             }
         }
     }
 
-    /// Returns whether a node has confirmed all changes after this one.
+    /// Sends a node all changes with a sequence number above `after`. Returns whether the node has confirmed them all.
     async fn send_blocks(&self, to: &NodeRun, after: u64) -> bool {
         let newer: Vec<_> = self.blocks.known.lock().values().filter(|(number, _)| *number > after).cloned().collect();
         for page in newer.chunks(PAGE) {

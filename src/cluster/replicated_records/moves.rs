@@ -1,4 +1,5 @@
-//! Moves replicated records: to their new owner nodes, and into the store of this node from the one that it had before.
+//! Moves replicated records to their new owner nodes after the view has changed, and imports records from the store
+//! that this node used before.
 
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ use crate::runtime::time;
 use crate::store::{Record, StoreError};
 
 impl ReplicatedRecords {
-    /// Sends the records that have new owners to them, with pauses to leave the links free for other traffic. A node
-    /// that did not answer at an earlier call gets the rest of what it owns. Returns whether all have answered.
+    /// Sends records to their new owner nodes, with a delay between pages to leave the links free for other traffic. A
+    /// node that did not answer during an earlier call gets its remaining records. Returns whether all nodes have
+    /// answered.
     ///
     /// # Errors
     /// When this node's store fails. Some records have not been sent then.
@@ -32,7 +34,7 @@ impl ReplicatedRecords {
                 }
             }
             for (owner, answer) in join_all(offers).await {
-                // A node whose store fails is not tried again: a look-up asks all nodes.
+                // Do not retry a node whose store has failed. A look-up still finds the record by asking all nodes.
                 if answer.is_err_and(|error| !matches!(error, AskError::Failed(_))) {
                     pass.skip(owner);
                 }

@@ -1,9 +1,10 @@
-//! Tells every node which mailboxes may have a push subscription, so that a blob for any other costs no look-up.
+//! Keeps a filter of the mailboxes that may have a push subscription, so that a blob for any other mailbox needs no
+//! look-up. Like a Bloom filter, it has false positives but no false negatives.
 //!
 //! The filter has one bit, a *slot*, for all mailboxes whose keys begin with the same three bytes. Each node lists the
-//! slots of the subscriptions in its store, and sends the list and its growth to all nodes that push. Until a node has
-//! the lists of all live nodes, its filter lets every mailbox pass, which also covers nodes of older releases. Bits stay
-//! until a restart: one too many only costs a look-up.
+//! slots of the subscriptions in its store, and sends that list and later additions to all nodes that send pushes.
+//! Until a node has the lists of all live nodes, its filter matches every mailbox, which also covers nodes of older
+//! releases. Bits are not cleared until a restart, because a stale bit only costs a look-up.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -26,19 +27,20 @@ use crate::store::StoreError;
 /// The kind of the records that are push subscriptions. Their id is the key of the mailbox in hexadecimal.
 pub const SUBSCRIPTION: &str = "web-push";
 
-/// The gossip key of a node that pushes.
+/// The gossip key by which a node announces that it sends pushes.
 pub const PUSHES: &str = "web_push";
 
-/// The number of slots. A set of them takes 2 MiB, and with a million subscriptions, one in seventeen is in use.
+/// The number of slots. A bit set of this size takes 2 MiB, and a million subscriptions set one bit in seventeen.
 const SLOTS: usize = 1 << 24;
 
 /// Most slots in one frame.
 const FRAME_SLOTS: usize = 8192;
 
-/// The least time between two rounds of frames, in which new slots gather. It is also the pause before a retry.
+/// Minimum time between two rounds of sending, so that new slots are batched. It is also the delay before a retry.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// Most nodes that are remembered to have sent their list. One that was only cut off does not send it again.
+/// Most node runs in `State::heard` before the dead ones are dropped. They are not dropped earlier, because a node that
+/// was only cut off does not send its list again.
 const MAX_REMEMBERED: usize = 4096;
 
 /// A node's filter.
@@ -54,12 +56,12 @@ struct State {
     own: SlotSet,
     /// The same slots as `own`, in the order in which they were found.
     own_list: Vec<u32>,
-    /// The nodes whose whole list is in `all`, which includes this one when it has read its store.
+    /// The nodes whose whole list is in `all`. This node is included once it has read its own store.
     heard: HashSet<NodeRun>,
     is_complete: bool,
 }
 
-/// Takes no memory while it is empty.
+/// A bit set of slots, which allocates its memory at the first insertion.
 #[derive(Default)]
 struct SlotSet(Vec<u64>);
 
@@ -85,7 +87,7 @@ fn pushes(node: &&Member) -> bool {
 }
 
 impl Subscribers {
-    /// Lists a record of this node's store, if it is a subscription.
+    /// Adds the slot of a record in this node's store to the filter, if the record is a subscription.
     pub(super) fn note(&self, record: &SharedRecord) {
         let mut key = [0; 32];
         if record.kind == SUBSCRIPTION && !record.value.is_empty() && hex::decode_to_slice(&record.id, &mut key).is_ok()
@@ -94,6 +96,7 @@ impl Subscribers {
         }
     }
 
+    /// Adds a slot to this node's own list, and wakes the task that sends the list.
     fn list(&self, slot: u32) {
         let mut state = self.state.lock();
         if !state.own.contains(slot) {
@@ -113,12 +116,14 @@ impl ReplicatedRecords {
         !state.is_complete || state.all.contains(slot_of(mailbox))
     }
 
-    /// Lists a subscription that a device has repeated. The node that stored it may have died before it told any other.
+    /// Adds a mailbox to the filter when a device renews its subscription. The node that first stored the subscription
+    /// may have died before it told any other node.
     pub fn confirm_subscriber(&self, mailbox: MailboxKey) {
         self.subscribers.list(slot_of(mailbox));
     }
 
-    /// Tells the nodes of a new subscription at once, so that the very next blob finds it at any that answers.
+    /// Sends the slot of a new subscription to the pushing nodes at once, so that even the very next blob triggers a
+    /// push.
     pub async fn announce_subscriber(&self, mailbox: MailboxKey) {
         let view = self.view.borrow().clone();
         let body = Body::PushSlots(PushSlots { slots: vec![slot_of(mailbox)], ends_list: false });
@@ -132,10 +137,11 @@ impl ReplicatedRecords {
             slots.into_iter().for_each(|slot| state.all.insert(slot));
             state.heard.extend(ends_list.then(|| from.clone()));
         }
-        self.assess_filter();
+        self.update_completeness();
     }
 
-    fn assess_filter(&self) {
+    /// Recomputes whether the filter is complete, which means that it includes the lists of all live nodes.
+    fn update_completeness(&self) {
         let mut state = self.subscribers.state.lock();
         let view = self.view.borrow().clone();
         if state.heard.len() > MAX_REMEMBERED {
@@ -144,7 +150,7 @@ impl ReplicatedRecords {
         state.is_complete = state.heard.contains(&self.me) && view.others().all(|node| state.heard.contains(&node.run));
     }
 
-    /// Keeps the filters of the nodes that push current. It does nothing in a cluster without any.
+    /// Keeps the filters of all pushing nodes up to date. It does no work until the cluster has such a node.
     pub(in crate::cluster) async fn spread_subscribers(&self) {
         let mut views = self.view.clone();
         if views.wait_for(|view| view.members.values().any(|node| pushes(&node))).await.is_err() {
@@ -152,12 +158,13 @@ impl ReplicatedRecords {
         }
         let assess = async {
             while views.changed().await.is_ok() {
-                self.assess_filter();
+                self.update_completeness();
             }
         };
         tokio::join!(assess, self.send_lists());
     }
 
+    /// Reads this node's list from the store, and then sends it in rounds whenever the list or the view changes.
     async fn send_lists(&self) {
         let mut views = self.view.clone();
         let mut view = views.borrow().clone();
@@ -165,7 +172,7 @@ impl ReplicatedRecords {
         let mut is_store_read = false;
         loop {
             let before = std::mem::replace(&mut view, views.borrow_and_update().clone());
-            // A node of the same store may have died before this one heard of all that it wrote.
+            // Read the store again if a node that shares it has died, which may have written unannounced subscriptions.
             is_store_read &= before.siblings().all(|node| view.is_live(&node.run));
             is_store_read = is_store_read || self.read_subscribers().await.inspect_err(log_failure).is_ok();
             let is_done = is_store_read && self.send_round(&view, &mut confirmed).await;
@@ -188,12 +195,12 @@ impl ReplicatedRecords {
             page.iter().filter_map(|(_, row)| decode(row)).for_each(|record| self.subscribers.note(&record));
         }
         self.subscribers.state.lock().heard.insert(self.me.clone());
-        self.assess_filter();
+        self.update_completeness();
         Ok(())
     }
 
-    /// Sends each node what it lacks of this node's list. `confirmed` says how many slots each has. Returns whether all
-    /// have answered.
+    /// Sends each pushing node the part of this node's list that it lacks. `confirmed` holds the number of slots that
+    /// each node has confirmed, or `None` before its first reply. Returns whether all nodes have answered.
     async fn send_round(&self, view: &View, confirmed: &mut HashMap<NodeRun, Option<usize>>) -> bool {
         let counts = view.others().filter(pushes).map(|node| (node.run.clone(), confirmed.remove(&node.run).flatten()));
         *confirmed = counts.collect();

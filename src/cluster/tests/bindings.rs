@@ -1,4 +1,4 @@
-//! Key bindings reach every store, whichever links fail, and a new store does not say that a name is free.
+//! Tests that key bindings reach every store whichever links fail, and that a new store never reports a name as free.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -130,7 +130,7 @@ async fn a_node_catches_up_with_another_if_the_disks_of_those_that_it_prefers_ha
     let mut names = ["a", "b", "c"];
     names.sort_by_key(|name| Member::test(name, 1).hash);
     let hanging = || Arc::new((memory(), |_: &[u8]| -> Outcome { pending().boxed() }));
-    // The first cannot even say whether its store is new. The second can, but reads no page.
+    // The first node cannot even say whether its store is new. The second can, but hangs when it reads a page.
     let first = Node::start_new(names[0], hanging(), &[]).await;
     let second = Node::start(names[1], hanging(), &[]).await;
     let healthy = Node::start(names[2], store_with(0..3, KEY, 1).await, &[]).await;
@@ -191,7 +191,7 @@ async fn a_node_of_an_older_release_is_handed_the_names_that_it_owns_before_this
     let a = Node::start("a", store_with(0..600, KEY, 1).await, &[]).await;
     let mut older = Node::start("older", Arc::new(memory()), &[]).await;
     older.member.info.has_all_bindings = false;
-    // That release knows no batches, so it is told that this node takes none either.
+    // An older release sends no batches. To imitate that, tell the node that `a` does not accept any.
     let mut unranked = a.member.clone();
     unranked.info.has_all_bindings = false;
     older.views.send_replace(Arc::new(View::assemble(older.member.clone(), [unranked]).0));

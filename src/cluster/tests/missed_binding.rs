@@ -20,7 +20,7 @@ async fn a_node_that_missed_the_older_binding_of_a_name_accepts_its_key_and_no_o
     let c = &Node::start("c", stores[2].clone(), &[]).await;
     show_each_other(&[a, b, c]);
     until("all links are up", || [a, b, c].iter().all(|node| node.cluster.metrics.cluster.links_up.get() == 2)).await;
-    // The bindings below are written behind the nodes' backs, when these have compared their stores.
+    // Let the nodes finish comparing first, so that the bindings written directly to the stores below do not spread.
     join_all([a, b, c].map(settles)).await;
     let view = a.view(&[b, c]);
     let is_of_others = |vault: &Principal| view.owners(vault.hash()).all(|owner| owner.run != a.member.run);
@@ -29,7 +29,7 @@ async fn a_node_that_missed_the_older_binding_of_a_name_accepts_its_key_and_no_o
     let (claims, rebound) = (&a.cluster.claims, Arc::new(Mutex::new(Vec::new())));
     let seen = rebound.clone();
     claims.on_rebound(Arc::new(move |_, key| seen.lock().push(key.clone())));
-    // Both owners have the older binding. One that lacked it could learn the newer one from the first node.
+    // Both owner nodes get the older binding. An owner node without it could learn the newer one from node `a`.
     for (store, key, bound_at) in [(1, &older, 1), (2, &older, 1), (0, &newer, 2)] {
         let binding = Binding { key: key.clone(), bound_at: Epoch(bound_at) };
         Bindings::new(stores[store].clone()).merge(&vault, binding).await.unwrap();

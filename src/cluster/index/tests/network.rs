@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::index::state::{Found, Io, State};
+use crate::cluster::index::state::{Candidates, Io, State};
 use crate::cluster::proto::frame::Body;
 use crate::cluster::view::{Member, View};
 use crate::domain::clock::Millis;
@@ -41,7 +41,7 @@ pub struct Network<W, M> {
     /// Nodes whose process is paused.
     stalled: [bool; NODES],
     now: Millis,
-    pub ended: Vec<(usize, W, Found)>,
+    pub ended: Vec<(usize, W, Candidates)>,
     pub arrived: Vec<(usize, usize, M)>,
     pub linked: Vec<(usize, usize)>,
     /// Most entries that have waited in one link.
