@@ -157,7 +157,7 @@ impl FederationClient for Federation {
 }
 
 impl Federation {
-    /// Returns a cluster by any of its URLs. Stored hints may have another one than the link has now.
+    /// Finds a cluster by any of its URLs, because a stored hint may have a URL that is now a standby.
     fn cluster(&self, name: &ClusterName) -> Result<Arc<FederatedCluster>, LinkRefused> {
         let clusters = self.inner.clusters.read();
         let entry = clusters.get(name).ok_or(LinkRefused::Gone)?;
@@ -193,7 +193,7 @@ async fn offload(
         let mut responses = side.grpc().await?.streaming(Request::new(parts), OFFLOAD, codec).await?.into_inner();
         while let Some(answer) = responses.message().await? {
             side.progress.advance();
-            // An empty message only shows that data arrives.
+            // An empty message is not an answer, but only a sign that the offered data is arriving.
             if answer != MailMoved::default() && answers.len() < offered {
                 answers.push(answer);
             }
@@ -263,8 +263,8 @@ mod tests {
         cluster.up(queue, Address { url, route: Route::Direct }, Progress::default());
         let side = || SideChannel::of(&federation.inner, &cluster, Traffic::Offers).unwrap().progress;
         let before = side();
-        assert!(side().is(&before));
+        assert!(side().is_same(&before));
         assert!(federation.offload(&name, Vec::new(), Duration::from_secs(30)).await.1.is_some());
-        assert!(!side().is(&before));
+        assert!(!side().is_same(&before));
     }
 }

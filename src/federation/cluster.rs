@@ -32,7 +32,7 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 pub struct FederatedCluster {
     pub name: ClusterName,
     pub url: PeerUrl,
-    /// The way in which the URL is reached, once that is known.
+    /// Whether the URL is reached directly or by WebSocket, once one route has worked.
     pub route: OnceLock<Route>,
     /// Notified when a URL that was set aside has to be called again.
     pub needed: Notify,
@@ -52,16 +52,16 @@ pub struct FederatedCluster {
     metrics: Arc<Metrics>,
 }
 
-/// The use of a listed URL.
+/// How this node uses a listed URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Role {
-    /// It has a link, or should have one.
+    /// The URL has a link of its own, or should have one.
     #[default]
     Called,
-    /// It leads to the cluster with this name, whose link may use it.
+    /// The URL leads to the cluster that is already known under this name, whose link may use it to reconnect.
     Standby(ClusterName),
-    /// It leads to this node's own cluster.
+    /// The URL leads to this node's own cluster.
     Own,
 }
 
@@ -145,7 +145,7 @@ impl FederatedCluster {
         self.state.lock().role.clone()
     }
 
-    /// Only a URL that should have a link counts as up or down.
+    /// Sets the role. A URL that is set aside loses its `up` metric and last error, because it needs no link.
     pub fn set_role(&self, role: Role) {
         if role != Role::Called {
             self.metrics.federation.up.remove(&self.label());
@@ -154,15 +154,15 @@ impl FederatedCluster {
         self.change(|state| state.role = role);
     }
 
-    /// Forgets who has answered at a URL that was set aside, and has it called at once.
+    /// Resets a URL that was set aside: forgets its hello, and makes its task dial it at once.
     pub fn start_over(&self) {
         self.change(|state| (state.role, state.hello) = (Role::Called, None));
         self.metrics.federation.up.get_or_create(&self.label()).set(0);
         self.needed.notify_one();
     }
 
-    /// Records who has answered.
-    pub fn greeted(&self, hello: Hello) {
+    /// Records the hello of the node that has answered.
+    pub fn set_hello(&self, hello: Hello) {
         self.change(|state| state.hello = Some(hello));
     }
 
@@ -197,7 +197,7 @@ impl FederatedCluster {
         self.change(|state| {
             (state.queue, state.address, state.since) = (Some(queue), Some(address), time::now());
             state.progress = progress;
-            // The old reports are void: the cluster may have restarted.
+            // Discard the old reports, because the cluster may have restarted.
             (state.capacity, state.report) = (None, None);
         });
         self.metrics.federation.up.get_or_create(&self.label()).set(1);
@@ -315,10 +315,12 @@ impl FederatedCluster {
         Ok(channels[traffic as usize].get_or_insert_with(|| open(address)).clone())
     }
 
-    /// Has the next call of this channel's traffic open a new connection, which may lead to another node of the
-    /// cluster. False if the channel has been replaced already.
+    /// Drops a side channel, so that the next call for its traffic opens a new connection, possibly to another node.
+    /// Returns false if the channel has been replaced already.
     pub fn disconnect(&self, side: &SideChannel) -> bool {
-        self.state.lock().channels[side.traffic as usize].take_if(|used| used.progress.is(&side.progress)).is_some()
+        self.state.lock().channels[side.traffic as usize]
+            .take_if(|used| used.progress.is_same(&side.progress))
+            .is_some()
     }
 
     /// The last measured round trip; zero before the first.

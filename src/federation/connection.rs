@@ -32,16 +32,16 @@ pub const PINGS_PER_TIMEOUT: u32 = 3;
 pub const STREAM_WINDOW: u32 = 8 << 20;
 pub const CONNECTION_WINDOW: u32 = STREAM_WINDOW;
 
-/// The way in which a URL is reached.
+/// How a connection to a URL is made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
-    /// It leads to a federation port.
+    /// The URL is a federation port, which is reached by plain TCP.
     Direct,
-    /// It leads to a client port.
+    /// The URL is a client port, which is reached through a WebSocket tunnel.
     WebSocket,
 }
 
-/// Where and how a cluster is called.
+/// A URL with the route by which it is reached.
 #[derive(Debug, Clone)]
 pub struct Address {
     pub url: PeerUrl,
@@ -67,7 +67,7 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
-    /// Counts a certificate that this node has refused. Other errors are handled like any failure of a link.
+    /// Counts a refusal if this node has rejected the other side's certificate, and ignores all other errors.
     pub fn count(&self, inner: &Inner) {
         let Self::Tls(error) = self else { return };
         let reason = handshake_error_label(error);
@@ -89,10 +89,11 @@ pub fn endpoint(timeout: Duration) -> Endpoint {
         .keep_alive_while_idle(true)
 }
 
-/// Wraps a channel so that it is dropped as soon as it has taken one call, which then keeps the connection open.
+/// Wraps a channel so that it is dropped as soon as it has accepted one call. The call keeps the connection open.
 ///
-/// If a connection ends just while hyper queues a call, the call fails only when its channel is dropped. A load balancer
-/// without a backend ends connections at that very moment, and the next attempt would have to wait for a time-out.
+/// If a connection closes just while hyper queues a call, the call fails only when its channel is dropped. A load
+/// balancer without a backend closes connections at that very moment, so the call would otherwise hang until its
+/// timeout.
 pub fn for_one_call(channel: Channel) -> BoxService<http::Request<Body>, http::Response<Body>, Status> {
     let mut unused = Some(channel);
     BoxService::new(service_fn(move |request| {
@@ -121,12 +122,12 @@ async fn connect_tcp(url: &PeerUrl) -> io::Result<TcpStream> {
     Ok(tcp)
 }
 
-/// Does the handshake in which both clusters authenticate.
+/// Performs the mutual TLS handshake, unless federation runs without authentication.
 async fn secure(inner: &Inner, url: &PeerUrl, bytes: impl Io, origin: Origin) -> io::Result<Transport> {
     let Some((tls, name)) = inner.settings.auth.client(url.host()) else {
         return Ok(Transport::new(bytes, origin, None));
     };
-    // The called node gives a handshake no more time. If it hangs, another one may answer the next call.
+    // The called node would not wait longer either. If it hangs, the next attempt may reach another node.
     let timeout = TLS_TIMEOUT.min(inner.settings.config.peer_timeout);
     let stream = time::timeout(timeout, tokio_rustls::TlsConnector::from(tls).connect(name, bytes)).await??;
     let shown = PresentedCertificates::of(stream.get_ref().1);

@@ -1,4 +1,7 @@
-//! Opens a link: finds out how a URL is reached, and exchanges hellos.
+//! Opens a link to a federated cluster: connects, exchanges hellos and authenticates the other side.
+//!
+//! A listed URL may lead to a federation port, which speaks gRPC directly, or to a client port, which needs a
+//! [WebSocket tunnel](super::tunnel). The direct route is tried first, and the route that works is remembered.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +29,7 @@ use crate::config::PeerUrl;
 
 const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Link");
 
-/// The end of an address with the default port for federation, which is not taken for a client port.
+/// The default federation port, as the suffix of an address. Such an address is never tried as a client port.
 const FEDERATION_PORT: &str = ":7402";
 
 /// Why a link has ended, or could not be opened.
@@ -64,8 +67,7 @@ pub struct Dialled {
     pub tenant: Tenant,
 }
 
-/// Opens a link to the URL of `entry`. A URL does not say whether it leads to a federation port or a client port, so
-/// both are tried until one has worked.
+/// Opens a link to the URL of `entry`. Until one route has worked, both the direct route and the WebSocket are tried.
 pub async fn dial(inner: &Arc<Inner>, entry: &FederatedCluster) -> Result<Dialled, CallError> {
     let by = |route| open(inner, Address { url: entry.url.clone(), route });
     let known = entry.route.get().copied();
@@ -79,36 +81,40 @@ pub async fn dial(inner: &Arc<Inner>, entry: &FederatedCluster) -> Result<Dialle
         }
         dialled => dialled,
     };
-    let dialled = dialled.inspect_err(|error| count(inner, error))?;
+    let dialled = dialled.inspect_err(|error| count_refusal(inner, error))?;
     entry.route.get_or_init(|| dialled.address.route);
     Ok(dialled)
 }
 
-fn count(inner: &Inner, error: &CallError) {
+/// Counts the failure as a refusal if this node has rejected the other side's certificate.
+fn count_refusal(inner: &Inner, error: &CallError) {
     match error {
         CallError::Connect(error) => error.count(inner),
-        CallError::Neither(direct, _) => count(inner, direct),
+        CallError::Neither(direct, _) => count_refusal(inner, direct),
         _ => {}
     }
 }
 
-/// Whether something else than a federation port may have caused this failure.
+/// Whether this failure of the direct route could mean that the URL leads to a client port, so that the WebSocket route
+/// is worth trying.
 fn may_be_client_port(inner: &Inner, url: &PeerUrl, error: &CallError) -> bool {
-    let is_open_question = match error {
+    let is_inconclusive = match error {
         CallError::Connect(ConnectError::Tls(error)) => {
             let tls = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
             url.tls || matches!(tls, None | Some(rustls::Error::InvalidMessage(_)))
         }
-        // A proxy passes the handshake if its certificate comes from the authority of the federation.
+        // The TLS handshake with a proxy succeeds if the federation's authority has also signed the proxy's
+        // certificate.
         CallError::Refused(status) => {
             url.tls && !matches!(status.code(), Code::PermissionDenied | Code::ResourceExhausted | Code::Unavailable)
         }
         CallError::Http2(_) | CallError::Closed | CallError::TimedOut(_) => url.tls,
         _ => false,
     };
-    is_open_question && inner.settings.auth.server().is_some() && !url.address.ends_with(FEDERATION_PORT)
+    is_inconclusive && inner.settings.auth.server().is_some() && !url.address.ends_with(FEDERATION_PORT)
 }
 
+/// Opens a link by one route.
 async fn open(inner: &Arc<Inner>, address: Address) -> Result<Dialled, CallError> {
     let timeout = inner.settings.config.peer_timeout;
     let stream = connect(inner, &address).await?;
@@ -117,7 +123,7 @@ async fn open(inner: &Arc<Inner>, address: Address) -> Result<Dialled, CallError
     let connector = service_fn(move |_: Uri| {
         std::future::ready(unused.take().ok_or_else(|| io::Error::from(io::ErrorKind::ConnectionReset)))
     });
-    let channel = time::timeout(timeout, endpoint(inner.patience()).connect_with_connector(connector)).await??;
+    let channel = time::timeout(timeout, endpoint(inner.bulk_timeout()).connect_with_connector(connector)).await??;
     let (queue, batches) = Queue::new(inner.metrics.clone());
     let hello = Batch { hello: Some(inner.link_hello()), frames: Vec::new() };
     let outgoing = stream::once(async { hello }).chain(batches);

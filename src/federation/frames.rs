@@ -1,5 +1,5 @@
-//! The frames that may cross between clusters, and in which direction. They are frames between two nodes of one cluster,
-//! about mailboxes or about vaults.
+//! The frames that may cross between clusters, and in which direction. They are frames between two nodes of one
+//! cluster, about mailboxes or about vaults.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -34,7 +34,7 @@ pub fn is_mailbox_request(body: &Body) -> bool {
     )
 }
 
-/// Whether this frame of a caller copies key bindings and records.
+/// Whether a caller's frame is a request to copy or compare key bindings and records.
 pub fn is_copy_request(body: &Body) -> bool {
     matches!(body, Body::CopyRows(_) | Body::CompareRows(_))
 }
@@ -64,14 +64,15 @@ pub fn is_outcome(body: &frame::Body) -> bool {
     }
 }
 
-/// The lane of a frame. Frames of one lane keep their order, and a frame without a lane waits for no large one.
+/// Chooses the [lane](super::lanes) of a frame. Frames of one lane keep their order, and a frame without a lane never
+/// waits for a large frame.
 pub fn lane_of(body: &frame::Body) -> Option<u64> {
     let mut lane = DefaultHasher::new();
     match body {
         frame::Body::Ping(_) | frame::Body::Capacity(_) | frame::Body::Leaving(_) => return None,
         frame::Body::Reply(reply) if matches!(reply.body, Some(reply::Body::Located(_))) => return None,
         frame::Body::Mail(mail) if is_copy_request(mail.frame.as_ref()?.body.as_ref()?) => return Some(1),
-        // A reply may promise that the news of mailboxes before it has arrived.
+        // These share a lane, because a reply may imply that all earlier mailbox notifications have arrived.
         frame::Body::Mail(_) | frame::Body::Reply(_) => return Some(0),
         frame::Body::Vault(vault) => vault_of(vault.frame.as_ref()?.body.as_ref()?)?.hash(&mut lane),
         other => std::mem::discriminant(other).hash(&mut lane),

@@ -1,4 +1,7 @@
-//! Tells clusters apart by what they say of themselves, because one cluster may have many URLs.
+//! Recognises a cluster by the hello of its nodes, because one cluster may be reachable at many URLs.
+//!
+//! A hello has the cluster's *names* (id, region and instance), and a digest of each of its live nodes, the *members*.
+//! Two operators may choose the same names, so only a shared member proves that two hellos come from one cluster.
 
 use std::fmt;
 
@@ -8,15 +11,15 @@ use super::Inner;
 use super::proto::Hello;
 use crate::domain::ids::NodeRun;
 
-/// Most nodes that a cluster lists of itself.
+/// Most members in a hello.
 pub const MAX_MEMBERS: usize = 256;
 
-/// The names of a cluster. It prints as the cluster's *identity*.
+/// The names of a cluster. Their `Display` form is the cluster's *identity*.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Names {
     pub id: String,
     pub region: String,
-    /// Tells clusters apart whose operators have named neither; empty for all others.
+    /// Distinguishes clusters whose operators have set neither an id nor a region. It is empty for all other clusters.
     pub instance: String,
 }
 
@@ -25,7 +28,7 @@ impl Names {
         Self { id: hello.cluster_id.clone(), region: hello.region.clone(), instance: hello.instance.clone() }
     }
 
-    /// Whether nothing tells the two apart.
+    /// Whether both may be the names of one cluster. An empty instance matches any instance.
     pub fn is_like(&self, other: &Self) -> bool {
         let may_be_same = self.instance.is_empty() || other.instance.is_empty() || self.instance == other.instance;
         self.id == other.id && self.region == other.region && may_be_same
@@ -39,8 +42,8 @@ impl fmt::Display for Names {
     }
 }
 
-/// Whether two hellos come from one cluster. Equal names are no proof, because two operators may choose the same. An
-/// older release lists no members, so it is only recognised when the same relay answers.
+/// Whether two hellos come from one cluster: their names match, and they share a member. An older release lists no
+/// members, so its cluster is recognised only when the same relay answers.
 pub fn is_same_cluster(one: &Hello, other: &Hello) -> bool {
     let shares_a_node = match one.members.is_empty() || other.members.is_empty() {
         true => one.relay_id == other.relay_id,

@@ -27,7 +27,7 @@ const CIRCUITS: Limits = Limits { tenant: 512, all: 1024 };
 /// Offload streams. A node uses at most four, and one more for offers whose outcome is unknown.
 const OFFERS: Limits = Limits { tenant: 32, all: 64 };
 
-/// Mailbox pages that are being read. A node asks for no more than half as many.
+/// Mailbox pages that are being read. One calling node asks for at most half of a tenant's limit.
 const PULLS: Limits = Limits { tenant: 256, all: 512 };
 
 /// Bytes of mailbox pages over 1 MiB that are being read or sent. Without room here, a page ends at 1 MiB.
@@ -138,7 +138,7 @@ impl Drop for InboundLink {
 }
 
 impl Link {
-    /// Answers a ping, which measures the line and must not wait for large frames.
+    /// Answers a ping. The reply bypasses the lanes, because the caller measures the round trip with it.
     pub fn pong(&self, ask: u64) {
         let done = Reply { ask, body: Some(reply::Body::Done(Done::default())) };
         self.queue.push_in(None, 0, Body::Reply(done)).unwrap_or_default();

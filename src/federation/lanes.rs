@@ -1,8 +1,9 @@
-//! Cuts large frames into pieces and paces these, so that small frames overtake them.
+//! Prevents head-of-line blocking on a link: splits large frames into *pieces* and paces these, so that small frames
+//! can overtake them.
 //!
-//! Bytes that the kernel or a proxy has accepted cannot be overtaken. The receiver therefore confirms pieces, and the
-//! sender keeps only as many in flight as the line carries without a long queue. Frames that must keep their order share
-//! a *lane*, and the lanes take turns.
+//! Bytes that the kernel or a proxy has accepted can no longer be overtaken. The receiver therefore confirms each
+//! piece, and the sender limits the unconfirmed bytes with a congestion window, which shrinks when the round trip shows
+//! queueing. Frames that must keep their order share a *lane*, and the lanes send their pieces in round-robin order.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -23,15 +24,15 @@ pub const PIECE_BYTES: usize = 16 << 10;
 /// Memory that a frame or a piece uses besides its own bytes.
 const OVERHEAD_BYTES: usize = 128;
 
-/// Most bytes of large frames that wait in all lanes. The small frames behind them may use a quarter more.
+/// Most bytes that may wait in all lanes when a large frame is added. Small frames may exceed this by a quarter.
 pub const WAITING_BYTES: usize = 2 * QUEUE_BYTES;
 
-/// Bytes in flight: at least, at first, and at most. The most fill 100 Mbit/s at a round trip of half a second.
+/// The minimum, initial and maximum size of the window. The maximum fills 100 Mbit/s at a round trip of 500 ms.
 const MIN_WINDOW: usize = 64 << 10;
 const FIRST_WINDOW: usize = 256 << 10;
 const MAX_WINDOW: usize = 6 << 20;
 
-/// The window shrinks while queues add more than this to the round trip.
+/// The window shrinks while queueing adds more than this to the round trip.
 const TARGET_DELAY: Duration = Duration::from_millis(100);
 
 /// The frames that wait to be sent in pieces.
@@ -44,26 +45,30 @@ pub struct Lanes {
     queued_bytes: Gauge,
 }
 
-/// An encoded frame.
+/// An encoded frame in a lane, with its full length and the part that has not been sent yet.
 struct Waiting {
     length: usize,
     unsent: Bytes,
 }
 
+/// A delay-based congestion window, in bytes.
 struct Window {
     size: usize,
     in_flight: usize,
     /// For each unconfirmed piece: when it was sent, its bytes, and the bytes that were in flight before it.
     sent: VecDeque<(Instant, usize, usize)>,
-    /// The round trip without a queue.
+    /// The estimated round trip without queueing.
     base: Duration,
 }
 
 impl Window {
+    /// Removes the oldest `pieces` from flight. The window shrinks if they were delayed, and otherwise grows if at
+    /// least half of it was in use.
     fn confirm(&mut self, pieces: usize, now: Instant) {
         for (at, bytes, ahead) in self.sent.drain(..pieces.min(self.sent.len())) {
             let trip = now.saturating_duration_since(at);
-            // A piece that travelled alone also shows when the route has become longer.
+            // A piece with nothing ahead of it met no queue, so it may also raise the estimate if the route has
+            // changed.
             self.base = if ahead == 0 { trip } else { self.base.min(trip) };
             if trip > self.base + TARGET_DELAY {
                 self.size = (self.size - bytes / 2).max(MIN_WINDOW);
@@ -75,7 +80,8 @@ impl Window {
     }
 }
 
-/// Two frames of any size fit into the lanes, and smaller ones beside them.
+/// The bytes that a frame counts towards [`WAITING_BYTES`]. The cap lets two frames of any size fit into the lanes,
+/// with room left for smaller frames.
 fn charge(length: usize) -> usize {
     (length + OVERHEAD_BYTES).min(WAITING_BYTES / 8 * 3)
 }
@@ -87,7 +93,7 @@ impl Lanes {
         Self { lanes: HashMap::new(), turns: VecDeque::new(), charged: 0, window, queued_bytes }
     }
 
-    /// Whether a frame of this lane has to wait here.
+    /// Whether a frame must go through its lane, because it is large or earlier frames still wait in that lane.
     pub fn must_wait(&self, lane: u64, frame: &Frame) -> bool {
         self.lanes.contains_key(&lane) || frame.encoded_len() > SMALL_BYTES
     }
@@ -109,17 +115,18 @@ impl Lanes {
         Ok(())
     }
 
-    /// Records that the receiver has confirmed so many further pieces.
+    /// Records that the receiver has confirmed the next `pieces` pieces.
     pub fn confirm(&mut self, pieces: usize) {
         self.window.confirm(pieces, Instant::now());
     }
 
-    /// Opens the window as far as possible, because the link is about to end.
+    /// Lifts the window so that all waiting pieces can be sent, because the link is about to end.
     pub fn hurry(&mut self) {
         self.window.size = 2 * WAITING_BYTES;
     }
 
-    /// Passes pieces to `send` until the window is full, or `send` returns false for one that it cannot take.
+    /// Passes pieces to `send`, one lane after another, until the window is full or `send` refuses a piece by returning
+    /// false.
     pub fn release(&mut self, mut send: impl FnMut(Piece) -> bool) {
         while self.window.in_flight < self.window.size
             && let Some(&lane) = self.turns.front()

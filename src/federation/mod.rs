@@ -1,16 +1,16 @@
 //! Federation: links to other clusters. A node opens one link to each federated cluster that the operator lists (a
 //! *peer* in the settings), and accepts links from nodes of other clusters (*callers*).
 //!
-//! | file | holds |
+//! | file | content |
 //! |---|---|
 //! | **calls to other clusters** | |
 //! | `clusters` | the list of federated clusters; adds and removes them at run time |
 //! | `cluster`, `status` | the state of one federated cluster, and what operators see of it |
 //! | `connection` | connects to a federated cluster |
 //! | `dial` | opens a link, to a federation port or a client port |
-//! | `roles` | sets aside the URLs of this cluster, and the second URLs of others |
+//! | `roles` | recognises listed URLs that lead to this cluster, or to a cluster that has a link already |
 //! | `outbound` | serves a link to a federated cluster, and retries |
-//! | `side` | the connections beside a link |
+//! | `side` | the separate connections for mailbox pages, offloaded blobs and circuits |
 //! | `pulls` | reads pages of mailboxes |
 //! | `client` | implements the services' API to other clusters |
 //! | **calls from other clusters** | |
@@ -23,15 +23,15 @@
 //! | `frames` | which frames may cross between clusters |
 //! | `problems` | finds links that are down, refused, missing, or listed on one side |
 //! | `queue` | the queue of outgoing frames |
-//! | `lanes`, `reassembly` | send large frames in pieces, and put them together |
-//! | `transport`, `progress` | the bytes of a connection, and whether they keep arriving |
+//! | `lanes`, `reassembly` | send large frames in pieces, and reassemble them |
+//! | `transport`, `progress` | the byte stream of a connection, and timeouts that measure its progress |
 //! | `tunnel` | connections inside a WebSocket |
 //! | `identity` | tells clusters apart |
 //! | `report` | the links, problems and shared settings that clusters tell each other |
 //! | `flow_control` | limits the data in flight on a circuit |
 //! | `read_limits` | message size limits, before and after authentication |
 //! | `auth` | authentication by secret or certificate, and which relay a certificate is valid for |
-//! | `trust_on_first_use` | the first keys of relays that no certificate names |
+//! | `trust_on_first_use` | pins the first key of each relay that no certificate names |
 
 mod auth;
 mod client;
@@ -108,11 +108,11 @@ use tunnel::Tunnels;
 /// The version of the protocol between clusters.
 pub const PROTOCOL: u32 = 1;
 
-/// The additions to that version which this release understands.
+/// The revision of the protocol that this release understands. Revisions add to a version without breaking it.
 const REVISION: u32 = 1;
 
-/// Shortest wait for a ping or a hello on a connection with bulk data, behind which they may be queued.
-const MIN_PATIENCE: Duration = Duration::from_secs(30);
+/// Lower bound of [`Inner::bulk_timeout`].
+const MIN_BULK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The warning about a federated cluster with the cluster id and the region of a node of this one.
 const SAME_CLUSTER: &str = "it is this very cluster, or has its name: give each cluster a RELAY_CLUSTER_ID of its own, \
@@ -134,9 +134,9 @@ pub struct FederationSettings {
     pub cluster: ClusterId,
     /// This cluster's region.
     pub region: Region,
-    /// Tells this cluster from others if its operator has not named it, and is empty otherwise.
+    /// Distinguishes this cluster from others if its operator has not named it, and is empty otherwise.
     pub instance: String,
-    /// The authorities of the certificates that the client ports of other clusters, or their proxies, present.
+    /// The root certificates for verifying the client ports of other clusters, or the proxies in front of them.
     pub roots: Arc<RootCertStore>,
     /// Returns the settings and keys on which other regions should agree.
     pub agreements: Arc<dyn Fn() -> Vec<Agreement> + Send + Sync>,
@@ -166,10 +166,10 @@ struct Inner {
     tunnels: Tunnels,
     /// Held while the role of a URL is decided, so that two URLs of one cluster do not both get a link.
     deciding: Mutex<()>,
-    /// The report for callers, and the agreements in it.
+    /// The current report for callers, and this cluster's agreements at the time of that report.
     report: watch::Sender<Report>,
     agreements: Mutex<Vec<Agreement>>,
-    /// Whether a federated cluster has a link to one that this node does not list.
+    /// Whether a federated cluster has a link to a third cluster that this node does not list.
     lacks_links: AtomicBool,
     log: Mutex<LogLimiter>,
     metrics: Arc<Metrics>,
@@ -254,15 +254,16 @@ impl Inner {
         }
     }
 
-    /// The same for a link.
+    /// The hello for a link, which also lists this cluster's nodes and states this node's timeout.
     fn link_hello(&self) -> Hello {
         let timeout_ms = u32::try_from(self.settings.config.peer_timeout.as_millis()).unwrap_or_default();
         Hello { members: self.members(), timeout_ms, ..self.hello() }
     }
 
-    /// The timeout of HTTP/2 pings, and of whatever else may wait behind bulk data.
-    fn patience(&self) -> Duration {
-        self.settings.config.peer_timeout.max(MIN_PATIENCE)
+    /// The timeout for HTTP/2 pings and for anything else that may be queued behind bulk data. It is the configured
+    /// timeout, but at least [`MIN_BULK_TIMEOUT`].
+    fn bulk_timeout(&self) -> Duration {
+        self.settings.config.peer_timeout.max(MIN_BULK_TIMEOUT)
     }
 
     /// Authenticates the sender of a hello, on a link or on a connection beside one. Returns its relay id. A rejected

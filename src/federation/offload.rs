@@ -64,7 +64,8 @@ pub fn answer(
     ReceiverStream::new(receiver)
 }
 
-/// Sends empty answers while data arrives. The caller sees only what its kernel has accepted, which may be far ahead.
+/// Sends empty answers while data keeps arriving, so that the caller can tell a slow upload from a stalled one. The
+/// caller itself sees only what its kernel has accepted, which may be far more than has arrived.
 async fn show_progress(progress: &Progress, answers: &mpsc::Sender<Result<MailMoved, Status>>) -> Infallible {
     loop {
         tokio::time::sleep(PROGRESS_INTERVAL).await;
@@ -83,7 +84,7 @@ async fn read(
 ) -> Result<(), Status> {
     let mut invalid = 0;
     loop {
-        let chunk = chunk(&mut parts, progress, 2 * inner.patience()).await?;
+        let chunk = chunk(&mut parts, progress, 2 * inner.bulk_timeout()).await?;
         if chunk.is_empty() {
             return Ok(());
         }

@@ -22,15 +22,15 @@ use crate::cluster::proto::reply;
 use crate::domain::causes::with_selected_causes;
 use crate::runtime::backoff::Backoff;
 
-/// How often a URL that was set aside is called, because it may lead to another cluster by now.
+/// How often a URL that was set aside is dialled again, because it may lead to a different cluster by now.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Shortest and longest wait between two attempts. The longest and the time-out for TCP (5 s) are less than the grace
 /// period of vaults (15 s): a cluster that comes back soon is linked again before requests for its vaults end.
-const RETRY: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(5));
 
 /// A link counts as stable after the longest wait between two attempts.
-const STABLE_UPTIME: Duration = RETRY.1;
+const STABLE_UPTIME: Duration = BACKOFF.1;
 
 /// Longest error text that is kept, in bytes.
 const MAX_ERROR_BYTES: usize = 512;
@@ -53,7 +53,7 @@ async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infal
     loop {
         let mut since = None;
         files.mark_seen();
-        // The URLs of a cluster take turns.
+        // Rotate through the cluster's first URL and its standbys.
         let urls = [vec![cluster.clone()], inner.standbys(cluster)].concat();
         let called = call(inner, cluster, &urls[turn % urls.len()], &mut since).await;
         turn = turn.wrapping_add(1);
@@ -61,9 +61,9 @@ async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infal
             Err(error) if cluster.role() == Role::Called => error,
             _ => {
                 inner.cluster.federation.handlers().for_each(|service| service.cluster_removed(&cluster.name));
-                // A URL that only another cluster has described is checked as often as one that is down.
-                let pause = if cluster.names().is_some() { RECHECK_INTERVAL } else { RETRY.1 };
-                timeout(pause, cluster.needed.notified()).await.unwrap_or_default();
+                // If only another cluster's report has identified this URL, check it as often as a URL that is down.
+                let delay = if cluster.names().is_some() { RECHECK_INTERVAL } else { BACKOFF.1 };
+                timeout(delay, cluster.needed.notified()).await.unwrap_or_default();
                 continue;
             }
         };
@@ -93,7 +93,7 @@ struct RetryPace {
 
 impl RetryPace {
     fn new() -> Self {
-        Self { backoff: Backoff::new(RETRY.0, RETRY.1), may_retry_soon: true }
+        Self { backoff: Backoff::new(BACKOFF.0, BACKOFF.1), may_retry_soon: true }
     }
 
     /// Records that a call has ended; `uptime` is how long its link was up, `None` if it never was. Returns whether to
@@ -160,7 +160,7 @@ async fn call(
                 match frame.body {
                     Some(frame::Body::Leaving(_)) => return Err(CallError::Draining),
                     Some(frame::Body::Report(report)) => {
-                        inner.take_report(cluster, report);
+                        inner.store_report(cluster, report);
                         if !inner.is_only_link(cluster) {
                             return Ok(());
                         }

@@ -1,5 +1,5 @@
-//! Finds the problems of federation: clusters without a link, and clusters that this one does not call although they
-//! call it, or others call them.
+//! Detects the problems of federation: listed clusters that have no link, key bindings in conflict, and clusters that
+//! this node does not list although they call it or a listed cluster calls them.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -10,7 +10,8 @@ use crate::cluster::federation_api::ClusterName;
 use crate::domain::principal::Principal;
 use crate::observe::problems::{Kind, Problem};
 
-/// Most missing links that are listed, and the longest subject of one. Other clusters choose these subjects.
+/// Most missing links that are reported, and the longest identity in such a report. Other clusters supply this data, so
+/// it must be bounded.
 const MAX_MISSING: usize = 16;
 const MAX_IDENTITY_BYTES: usize = 256;
 
@@ -53,7 +54,7 @@ impl Federation {
         })
     }
 
-    /// Tells other clusters of these problems, which are those of all nodes of this one.
+    /// Puts the problems of all nodes of this cluster into the report for other clusters.
     pub fn share_problems(&self, problems: Vec<Problem>) {
         self.inner.renew_report(problems);
     }
@@ -73,7 +74,8 @@ impl Inner {
         self.metrics.problems.replace(Kind::FederationLinkMissing, missing.into_iter().take(MAX_MISSING));
     }
 
-    /// Returns `None` while a listed cluster has never answered, because that one may be any.
+    /// Returns a description of each missing link, by the identity of the unlisted cluster. Returns `None` while some
+    /// listed cluster has never answered, because it could be the one that seems to be missing.
     fn missing_links(&self) -> Option<BTreeMap<String, String>> {
         let mut known = self.identities();
         let mut reports = Vec::new();
@@ -101,8 +103,9 @@ impl Inner {
     }
 }
 
-/// Whether a cluster that this node calls may be the caller. One that has never answered may be any. Nodes of one
-/// cluster may be in several regions, so the region counts only where the id does not tell clusters apart.
+/// Whether the listed cluster `called` may be the caller's cluster. A cluster that has never answered (`None`) matches
+/// any caller. A cluster may span several regions, so regions are compared only if the id is the same as this cluster's
+/// own, and so does not identify the caller.
 fn may_be(called: Option<Names>, caller: &Names, own_id: &str) -> bool {
     called.is_none_or(|called| called.is_like(caller) || (called.id == caller.id && caller.id != own_id))
 }

@@ -1,4 +1,8 @@
-//! Observes whether data arrives on a connection, so that a slow transfer is told from one that has stalled.
+//! Provides timeouts that measure inactivity instead of total time, so that a slow transfer between clusters goes on
+//! while a stalled one fails.
+//!
+//! A connection makes *progress* whenever a few kilobytes have arrived, or the other side has confirmed data. Pings
+//! alone are too small to count.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,13 +12,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::links::AskError;
 
-/// Bytes that count as progress. The pings of an idle connection need minutes for as many.
+/// The number of received bytes that counts as progress. The pings of an idle connection take minutes to add up to it.
 const STEP_BYTES: usize = 4 << 10;
 
-/// While other data keeps arriving, the start of an answer is awaited for this many times the timeout.
+/// While other data keeps arriving, a request waits up to this many times its timeout for the answer to begin.
 pub const TIMEOUTS_PER_ANSWER: u32 = 16;
 
-/// Longest time for the transfer of one message. The largest blob needs as long at 40 kbit/s.
+/// Longest time for the transfer of one message, which is enough for the largest blob at 40 kbit/s.
 pub const TRANSFER_LIMIT: Duration = Duration::from_secs(3600);
 
 /// The progress of one connection; clones share it.
@@ -31,12 +35,12 @@ struct State {
     bytes: usize,
 }
 
-/// Why an answer is no longer awaited.
+/// Why [`Progress::watch`] has stopped waiting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GaveUp {
     /// The connection has made no progress.
     Stalled,
-    /// The connection has only carried other data.
+    /// The overall limit has passed, although the connection kept carrying other data.
     Unanswered,
 }
 
@@ -64,7 +68,7 @@ impl Progress {
         }
     }
 
-    /// Records progress that few bytes show, such as the confirmation of data that was sent.
+    /// Records progress that the byte count would miss, such as a short confirmation of data that this side has sent.
     pub fn advance(&self) {
         self.0.lock().advanced = Instant::now();
     }
@@ -74,8 +78,8 @@ impl Progress {
         self.0.lock().advanced.elapsed()
     }
 
-    /// Whether both observe the same connection.
-    pub fn is(&self, other: &Self) -> bool {
+    /// Whether `self` and `other` observe the same connection.
+    pub fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
@@ -84,7 +88,7 @@ impl Progress {
         self.unchanged(timeout, |state| state.heard).await;
     }
 
-    /// Awaits `work` until the connection has made no progress for `timeout`, and for `limit` at most.
+    /// Awaits `work`. Gives up when the connection has made no progress for `timeout`, or after `limit` in total.
     pub async fn watch<F: Future>(&self, timeout: Duration, limit: Duration, work: F) -> Result<F::Output, GaveUp> {
         tokio::select! {
             biased;
@@ -94,6 +98,7 @@ impl Progress {
         }
     }
 
+    /// Returns once the timestamp that `time_of` selects has not moved for `timeout`.
     async fn unchanged(&self, timeout: Duration, time_of: fn(&State) -> Instant) {
         let mut since = Instant::now();
         loop {

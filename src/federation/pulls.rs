@@ -1,7 +1,8 @@
 //! Reads pages of mailboxes from a federated cluster.
 //!
-//! The size of a page is not known before it is read. While the connection for pages is busy, a page is therefore first
-//! requested on a second connection, which carries only small ones. A large page loses a round trip that way.
+//! A small page should not wait behind large ones, but the size of a page is not known before it is read. While the
+//! main connection for pages is busy, each page is therefore first requested on a second connection, which refuses
+//! large pages. A large page is then requested again on the main connection, at the cost of one round trip.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,14 +23,16 @@ use crate::cluster::proto::PullPage;
 
 const PULL: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Pull");
 
-/// Most pages that this node reads on one connection at a time: half of what older releases allow a node.
+/// Most pages that this node reads at once on one connection. It is half of what older releases allow a caller.
 const MAX_PULLS: usize = 64;
 
-/// The connection counts as busy with this many pages under way, or with one that is this much later than a round trip.
+/// The main connection counts as busy with this many pages in flight, or when a page has taken this much longer than a
+/// round trip.
 const BUSY_PULLS: usize = 8;
 const BUSY_DELAY: Duration = Duration::from_millis(250);
 
-/// The pages that are being read from one cluster.
+/// Limits and tracks the pages that are being read from one cluster, on the main connection (`any`) and on the
+/// connection for small pages (`small`).
 pub struct Pulls {
     any: Semaphore,
     small: Semaphore,
@@ -49,16 +52,17 @@ impl Pulls {
         requested.len() >= BUSY_PULLS || requested.first().is_some_and(|at| at.elapsed() > round_trip + BUSY_DELAY)
     }
 
-    fn begin(&self) -> UnderWay<'_> {
+    fn begin(&self) -> InFlight<'_> {
         let now = Instant::now();
         self.requested.lock().push(now);
-        UnderWay(self, now)
+        InFlight(self, now)
     }
 }
 
-struct UnderWay<'a>(&'a Pulls, Instant);
+/// Keeps a request listed in [`Pulls::requested`] until it is dropped.
+struct InFlight<'a>(&'a Pulls, Instant);
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlight<'_> {
     fn drop(&mut self) {
         let mut requested = self.0.requested.lock();
         if let Some(index) = requested.iter().position(|at| *at == self.1) {
@@ -83,7 +87,8 @@ pub async fn pull(
     Ok(attempt(inner, cluster, request, timeout).await??)
 }
 
-/// Returns the answer of the cluster, or an error if there is none.
+/// Requests the page once, on the connection that `request.small_only` selects. The inner result is the cluster's
+/// answer, and the outer error means that no answer came.
 async fn attempt(
     inner: &Arc<Inner>,
     cluster: &FederatedCluster,
@@ -97,7 +102,7 @@ async fn attempt(
     let reading = async {
         // The semaphore is never closed.
         let _permit = side.progress.watch(timeout, TRANSFER_LIMIT, permits.acquire()).await?;
-        let _under_way = (!request.small_only).then(|| pulls.begin());
+        let _in_flight = (!request.small_only).then(|| pulls.begin());
         tokio::select! {
             answer = read(&side, request, timeout) => answer,
             never = side.keep_alive(inner) => match never {},
@@ -111,7 +116,7 @@ async fn attempt(
 async fn read(side: &SideChannel, request: PullRequest, timeout: Duration) -> Result<Result<PullPage, Status>, GaveUp> {
     let calling = async {
         let mut grpc = side.grpc().await?.max_decoding_message_size(PAGE_LIMIT);
-        // Unlike a unary call, this one returns when the answer begins.
+        // Unlike a unary call, a streaming call returns when the answer begins, so the transfer can have its own limit.
         grpc.server_streaming(Request::new(request), PULL, ClusterCodec::<PullRequest, PullPage>::default()).await
     };
     let response = side.progress.watch(timeout, timeout * TIMEOUTS_PER_ANSWER, calling).await?;

@@ -50,9 +50,9 @@ pub struct Queue {
 
 #[derive(Default)]
 struct Pacing {
-    /// `None` if the other side takes no pieces, or the link has ended.
+    /// `None` if the other side does not accept pieces, or the link has ended.
     lanes: Option<Lanes>,
-    /// Pieces of the other side whose confirmation is not queued yet.
+    /// The number of received pieces whose confirmation has not been queued yet.
     unconfirmed: u32,
 }
 
@@ -76,7 +76,7 @@ impl Queue {
         self.push_in(lane_of(&body), ask, body)
     }
 
-    /// Queues a frame in this lane, or past all lanes.
+    /// Queues a frame in `lane`. With `None`, the frame bypasses the lanes.
     ///
     /// # Errors
     /// As [`Queue::push`].
@@ -93,28 +93,28 @@ impl Queue {
         })
     }
 
-    /// Sends large frames in pieces from now on, if the side that has sent this hello takes them.
+    /// Sends large frames in pieces from now on, if the other side's hello shows that it can reassemble them.
     pub fn adapt_to(&self, hello: &Hello) {
         self.pacing.lock().lanes = hello.is_current().then(|| Lanes::new(self.metrics.federation.queued_bytes.clone()));
     }
 
-    /// Confirms pieces of the other side.
+    /// Sends a confirmation for pieces that this side has received.
     pub fn confirm(&self, pieces: u32) {
         self.pace(|pacing| pacing.unconfirmed = pacing.unconfirmed.saturating_add(pieces));
     }
 
-    /// Records that the other side has confirmed pieces.
+    /// Records that the other side has confirmed pieces, which makes room in the window.
     pub fn confirmed(&self, pieces: u32) {
         self.pace(|pacing| pacing.lanes.iter_mut().for_each(|lanes| lanes.confirm(pieces as usize)));
     }
 
-    /// Queues the pieces that wait, as far as there is room, so that they arrive before the last frame of a link.
+    /// Queues all waiting pieces that fit, regardless of the window, so that they precede the last frame of the link.
     pub fn hurry(&self) {
         self.pace(|pacing| pacing.lanes.iter_mut().for_each(Lanes::hurry));
     }
 
-    /// Makes a change, and queues the pieces and confirmations that are due. Those that find no room are queued with a
-    /// later frame, at the latest with a ping or its reply.
+    /// Applies `change`, and then queues the pieces and confirmations that are due. Any that do not fit are queued with
+    /// a later frame, at the latest with a ping or its reply.
     fn pace<T>(&self, change: impl FnOnce(&mut Pacing) -> T) -> T {
         let mut pacing = self.pacing.lock();
         let result = change(&mut pacing);

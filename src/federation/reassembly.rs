@@ -1,4 +1,5 @@
-//! Reads the frames of a link: puts large ones together from their pieces, and confirms these.
+//! The receiving side of [lanes](super::lanes): reassembles large frames from their pieces, and confirms each piece so
+//! that the sender can send more. Incomplete frames count against the sender's memory quota.
 
 use std::collections::HashMap;
 
@@ -14,13 +15,13 @@ use super::read_limits::{BATCH_BYTES, BATCH_LIMIT, RETRY_INTERVAL};
 use crate::cluster::links::bounded_codec::decode;
 use crate::cluster::quota::{Permit, Tenant};
 
-/// Most incomplete frames on a link. A sender cannot hold more that are longer than a piece.
+/// Most incomplete frames on a link. A correct sender's lanes cannot hold more frames that need several pieces.
 const MAX_INCOMPLETE: usize = WAITING_BYTES / PIECE_BYTES;
 
 /// The receiving end of a link.
 pub struct Reassembly<'a> {
     inner: &'a Inner,
-    /// The queue of the opposite direction.
+    /// The queue of the opposite direction, which sends this side's confirmations and is told of those that arrive.
     queue: &'a Queue,
     tenant: Tenant,
     progress: Progress,
@@ -34,15 +35,16 @@ struct Incomplete {
 }
 
 impl<'a> Reassembly<'a> {
-    /// Incomplete frames count towards the quota of `tenant`. Confirmed pieces count as `progress`.
+    /// Incomplete frames count towards the quota of `tenant`. Each confirmation that arrives advances `progress`.
     pub fn new(inner: &'a Inner, queue: &'a Queue, tenant: Tenant, progress: Progress) -> Self {
         Self { inner, queue, tenant, progress, incomplete: HashMap::new() }
     }
 
-    /// Returns the frames that are complete with this batch.
+    /// Handles the pieces and confirmations in a batch, and returns all other frames along with those now complete.
     ///
     /// # Errors
-    /// A piece is invalid or finds no room. That is counted, and the link must end.
+    /// If a piece is invalid or there is no memory for its frame. The refusal is counted, and the caller must end the
+    /// link.
     pub async fn frames(&mut self, batch: Batch) -> Result<Vec<Frame>, Status> {
         self.inner.metrics.federation.frames_received.inc_by(batch.frames.len() as u64);
         let (mut complete, mut pieces) = (Vec::with_capacity(batch.frames.len()), 0);
@@ -68,10 +70,11 @@ impl<'a> Reassembly<'a> {
         Ok(complete)
     }
 
+    /// Appends a piece to the incomplete frame of its lane, and returns the frame if it is now complete.
     async fn add(&mut self, Piece { lane, length, data }: Piece) -> Result<Option<Frame>, &'static str> {
         let mut frame = match self.incomplete.remove(&lane) {
             Some(frame) => frame,
-            None if length == data.len() as u64 => return read(data).map(Some),
+            None if length == data.len() as u64 => return decode_frame(data).map(Some),
             None => self.begin(usize::try_from(length).unwrap_or(usize::MAX)).await?,
         };
         if frame.bytes.len() + data.len() > frame.length {
@@ -79,12 +82,13 @@ impl<'a> Reassembly<'a> {
         }
         frame.bytes.extend_from_slice(&data);
         if frame.bytes.len() == frame.length {
-            return read(frame.bytes.into()).map(Some);
+            return decode_frame(frame.bytes.into()).map(Some);
         }
         self.incomplete.insert(lane, frame);
         Ok(None)
     }
 
+    /// Waits for quota, and allocates the buffer for a frame of `length` bytes.
     async fn begin(&self, length: usize) -> Result<Incomplete, &'static str> {
         if length > BATCH_LIMIT || self.incomplete.len() >= MAX_INCOMPLETE {
             return Err("the frames that come in pieces are too long or too many");
@@ -98,11 +102,12 @@ impl<'a> Reassembly<'a> {
             }
         };
         // Without a timeout, links with incomplete frames could wait for each other's permits for ever.
-        let permit = timeout(self.inner.patience(), room).await.map_err(|_| "there is no room for a large frame")?;
+        let permit =
+            timeout(self.inner.bulk_timeout(), room).await.map_err(|_| "there is no room for a large frame")?;
         Ok(Incomplete { length, bytes: Vec::with_capacity(length), _permit: permit })
     }
 }
 
-fn read(bytes: bytes::Bytes) -> Result<Frame, &'static str> {
+fn decode_frame(bytes: bytes::Bytes) -> Result<Frame, &'static str> {
     decode(bytes, BATCH_BYTES).map_err(|_| "a frame that came in pieces cannot be read")
 }

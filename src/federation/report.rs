@@ -1,4 +1,7 @@
-//! Tells callers how this cluster is doing, and compares the reports of other clusters with this one.
+//! Exchanges *reports* between clusters, so that operators see mistakes which no single cluster can detect.
+//!
+//! A report lists a cluster's nodes, links, problems and [agreements](Agreement). Each node sends its cluster's report
+//! to its callers, and checks the reports that it receives for missing links and for settings that differ.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -20,23 +23,24 @@ const MAX_PROBLEMS: usize = 16;
 const MAX_REPORT_BYTES: usize = 256 << 10;
 const MAX_ENTRIES: usize = MAX_MEMBERS;
 
-/// Pause before a report is queued again that did not fit.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// Delay before retrying a report for which the link's queue had no room.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Something on which the regions of one application must agree.
+/// A setting or key that must be the same in all regions of one application.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Agreement {
-    /// The name between clusters, which never changes. A cluster that does not report it is not compared.
+    /// The name under which clusters exchange the value, so it must never change. A cluster that does not report this
+    /// name is not compared.
     pub name: &'static str,
-    /// A word or a fingerprint, never a secret.
+    /// The value as a word or a fingerprint. It must never be a secret.
     pub value: String,
-    /// The warning about a cluster that has another value.
+    /// The warning to show about a cluster that reports a different value.
     pub warning: String,
 }
 
 impl Inner {
-    /// Renews the report for callers. `problems` are those of all nodes of this cluster.
+    /// Rebuilds the report for callers. `problems` are the problems of all nodes of this cluster.
     pub(super) fn renew_report(&self, problems: Vec<Problem>) {
         let agreements = (self.settings.agreements)();
         // Several nodes often report one problem.
@@ -74,19 +78,20 @@ impl Inner {
         loop {
             let report = reports.borrow_and_update().clone();
             if queue.push(0, Body::Report(report)).is_err() || reports.changed().await.is_err() {
-                tokio::time::sleep(RETRY_PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    /// Keeps the report of a cluster.
-    pub(super) fn take_report(&self, cluster: &FederatedCluster, report: Report) {
+    /// Stores the report of a cluster, unless it is too large, and checks it for this cluster's URLs and missing links.
+    pub(super) fn store_report(&self, cluster: &FederatedCluster, report: Report) {
         let Report { members, identities, linked, problems, agreements, .. } = &report;
         let lengths = [members.len(), identities.len(), linked.len(), problems.len(), agreements.len()];
         if report.encoded_len() > MAX_REPORT_BYTES || lengths.iter().any(|length| *length > MAX_ENTRIES) {
             return self.metrics.drop_one("federation", "unfit_frame");
         }
-        // Many networks cannot reach their own public address, but another cluster knows who answers there.
+        // Many networks cannot reach their own public address, so learn from the report which URLs lead to this
+        // cluster.
         let own = self.names().to_string();
         let deciding = self.deciding.lock();
         for entry in self.entries().iter().filter(|entry| entry.names().is_none()) {
@@ -99,7 +104,7 @@ impl Inner {
         self.find_missing_links();
     }
 
-    /// Returns a warning for each thing on which a cluster disagrees with this one.
+    /// Returns a warning for each agreement for which a cluster reports a different value than this cluster has.
     pub(super) fn disagreements(&self, report: &Report) -> Vec<String> {
         let differs = |own: &&Agreement| report.agreements.get(own.name).is_some_and(|value| *value != own.value);
         self.agreements.lock().iter().filter(differs).map(|own| own.warning.clone()).collect()

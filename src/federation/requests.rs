@@ -1,5 +1,5 @@
-//! Handles the frames of callers: passes them to the services, and answers look-ups of libp2p peers and of the owners of
-//! names.
+//! Handles the frames of callers: passes them to the services, and answers look-ups of libp2p peers and of the owners
+//! of names.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +25,8 @@ use crate::cluster::proto::{self, Locate, OwnersFound, OwnersQuery, frame::Body,
 /// Most names in one query for owners.
 const MAX_NAMES: usize = 256;
 
-/// Reads frames from a caller until it disconnects, or is silent for longer than its hello allows. How often a caller
-/// sends frames depends on its own timeout, so the server's HTTP/2 pings must detect the end of one that states none.
+/// Reads frames from a caller until it disconnects, or is silent for longer than the timeout in its hello allows. If
+/// the hello states no timeout, only the server's HTTP/2 pings can detect that the caller is gone.
 pub async fn read(
     inner: Arc<Inner>,
     link: InboundLink,

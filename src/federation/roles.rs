@@ -1,7 +1,9 @@
-//! Decides what a listed URL is used for, once it is known who answers there.
+//! Decides the [`Role`] of each listed URL, once a hello has shown which cluster answers there.
 //!
-//! The services must see each cluster once, or they would deliver its blobs twice. The first URL at which a cluster
-//! answers therefore gives it its name, and its link may use the others too.
+//! The services must see each cluster only once, or they would deliver its blobs twice. The first URL at which a
+//! cluster answers therefore becomes its name. Any further URL of that cluster is a *standby*, which the link uses if
+//! it has to reconnect. Standbys, and URLs that lead to this node's own cluster, are *set aside*: the services do not
+//! see them.
 
 use std::sync::Arc;
 
@@ -22,7 +24,7 @@ impl Inner {
         self.with_role(&Role::Called)
     }
 
-    /// The further URLs of a cluster.
+    /// The standby URLs of a cluster.
     pub(super) fn standbys(&self, cluster: &FederatedCluster) -> Vec<Arc<FederatedCluster>> {
         self.with_role(&Role::Standby(cluster.name.clone()))
     }
@@ -31,10 +33,11 @@ impl Inner {
         self.clusters.read().values().filter(|entry| entry.role() == *role).cloned().collect()
     }
 
-    /// Makes this the link of `entry`, unless it leads to this cluster or to one that is known under another URL.
+    /// Installs `link` as the link of `entry`. If it leads to this cluster, or to a cluster that is known under another
+    /// URL, this sets `entry` aside instead and returns false.
     pub(super) fn adopt(&self, entry: &FederatedCluster, link: &Dialled) -> bool {
         let _deciding = self.deciding.lock();
-        entry.greeted(link.hello.clone());
+        entry.set_hello(link.hello.clone());
         let is_called = self.decide(entry, &link.hello);
         if is_called {
             entry.set_role(Role::Called);
@@ -43,16 +46,18 @@ impl Inner {
         is_called
     }
 
-    /// Whether a link is still the only one to its cluster. The nodes behind two URLs may have met since it was opened.
+    /// Checks again that `entry` is the only link to its cluster, and sets it aside if not. The nodes behind two URLs
+    /// may have joined into one cluster since the link was opened.
     pub(super) fn is_only_link(&self, entry: &FederatedCluster) -> bool {
         let _deciding = self.deciding.lock();
         let Some(hello) = entry.hello() else { return true };
         self.decide(entry, &hello)
     }
 
+    /// Returns true if `entry` should have a link of its own. Otherwise it sets `entry` aside.
     fn decide(&self, entry: &FederatedCluster, hello: &Hello) -> bool {
         let is_first_url = |other: &Arc<FederatedCluster>| {
-            // All nodes of a cluster may have restarted while its link was down.
+            // Matching names suffice for a standby, because all nodes may have restarted while the link was down.
             let was_first = !other.is_up() && entry.role() == Role::Standby(other.name.clone());
             let is_same = |known: Hello| {
                 is_same_cluster(&known, hello) || (was_first && Names::of(&known).is_like(&Names::of(hello)))
@@ -68,7 +73,7 @@ impl Inner {
         false
     }
 
-    /// Hides a URL from the services.
+    /// Gives a URL the role `Own` or `Standby`, which hides it from the services.
     pub(super) fn set_aside(&self, entry: &FederatedCluster, role: Role) {
         if entry.role() == role {
             return;
@@ -78,14 +83,17 @@ impl Inner {
                 tracing::info!(url = %entry.name, %first, "found a second URL of a federated cluster")
             }
             _ => {
-                tracing::info!(url = %entry.name, "skipping a URL in RELAY_FEDERATION_PEERS at which this cluster answers")
+                tracing::info!(
+                    url = %entry.name,
+                    "skipping a URL in RELAY_FEDERATION_PEERS at which this cluster answers"
+                )
             }
         }
         entry.set_role(role);
         self.release_standbys(entry);
     }
 
-    /// Has the further URLs of a cluster find their roles anew.
+    /// Resets the standby URLs of a cluster, so that each is dialled again and gets a new role.
     pub(super) fn release_standbys(&self, cluster: &FederatedCluster) {
         self.standbys(cluster).iter().for_each(|standby| standby.start_over());
     }

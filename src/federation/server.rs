@@ -56,8 +56,8 @@ const PAGE_BYTES: u32 = 1 << 20;
 /// Largest page for a caller that wants only a small one.
 const SMALL_PAGE_BYTES: u32 = 32 << 10;
 
-/// The windows of a call and of a connection where strangers can fill them. With authentication, only a caller that
-/// has passed the TLS handshake gets any.
+/// The HTTP/2 windows of a call and of a connection if federation has no authentication. They are small because any
+/// stranger can fill them, whereas otherwise a caller must first pass the TLS handshake.
 const INSECURE_WINDOWS: (u32, u32) = (1 << 20, 4 << 20);
 
 /// Longest message with an offered blob: the largest body, and the data around it.
@@ -103,7 +103,7 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
         FederationAuth::Insecure => INSECURE_WINDOWS,
         _ => (STREAM_WINDOW, CONNECTION_WINDOW),
     };
-    let keepalive = inner.patience();
+    let keepalive = inner.bulk_timeout();
     let too_long: Arc<OnTooLong> = {
         let inner = inner.clone();
         Arc::new(move |detail| inner.refuse("too_long", detail))
@@ -169,7 +169,7 @@ impl Federation for Service {
         let permit = self.permit("pulls", &self.inner.inbound.pulls, &tenant)?;
         let store = node.parse().map_err(|_| Status::invalid_argument("no node"))?;
         let mut what = what.ok_or_else(|| Status::invalid_argument("no request"))?;
-        // An older release does not ask whether its reader owns the mailbox in this cluster too.
+        // An older release does not check whether its client also owns the mailbox in this cluster, so check it here.
         if !hello.is_current()
             && let Ok(mailbox) = what.mailbox[..].try_into().map(MailboxKey)
             && self.inner.cluster.copies.has_other_owner_at(&Names::of(&hello).to_string(), &mailbox)
@@ -238,7 +238,7 @@ impl Federation for Service {
 impl Service {
     /// Waits for the first message of a call.
     async fn first<T>(&self, requester: &Requester, messages: &mut Streaming<T>) -> Result<Option<T>, Status> {
-        let timeout = self.inner.patience();
+        let timeout = self.inner.bulk_timeout();
         let first = requester.progress.watch(timeout, timeout * TIMEOUTS_PER_ANSWER, messages.message()).await;
         first.map_err(|_| Status::deadline_exceeded("no hello in time"))?
     }

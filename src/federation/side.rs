@@ -1,4 +1,5 @@
-//! The connections beside a link, each for one kind of traffic.
+//! Manages the *side channels* of a link: separate connections to the same cluster for mailbox pages, offloaded blobs
+//! and circuits. Bulk data on one of them then delays neither the link's frames nor the other kinds of traffic.
 
 use std::convert::Infallible;
 use std::io;
@@ -20,21 +21,21 @@ use super::progress::{GaveUp, Progress};
 use super::proto::Ping;
 use super::read_limits::ClusterCodec;
 
-/// No release has this method, so all answer it at once and do nothing.
+/// A gRPC method that no release implements. Every release rejects it at once, which makes it usable as a ping.
 const PROBE: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Probe");
 
-/// The window of a connection for pages. They are read as they arrive, so it costs no memory. With a window that the
-/// pages in flight can fill, a new page would wait for all of them instead of taking turns.
+/// The HTTP/2 window of the connection for pages. It costs no memory, because pages are read as they arrive. If the
+/// pages in flight could fill the window, a new page would wait for all of them instead of being interleaved.
 const PULLS_WINDOW: u32 = 256 << 20;
 
-/// Traffic that has a connection of its own beside the link, so that it delays no other.
+/// A kind of traffic that has a side channel of its own.
 #[derive(Debug, Clone, Copy)]
 pub enum Traffic {
     /// Pages of mailboxes.
     Pulls,
-    /// Small pages, while others keep their connection busy.
+    /// Small pages, while the connection for `Pulls` is busy.
     SmallPulls,
-    /// Offered blobs.
+    /// Blobs that this cluster offloads to the other.
     Offers,
     /// Circuits.
     Circuits,
@@ -66,7 +67,7 @@ impl SideChannel {
     }
 
     fn new(inner: Arc<Inner>, address: Address, traffic: Traffic) -> Self {
-        let mut endpoint = endpoint(inner.patience()).connect_timeout(inner.patience());
+        let mut endpoint = endpoint(inner.bulk_timeout()).connect_timeout(inner.bulk_timeout());
         if matches!(traffic, Traffic::Pulls) {
             endpoint = endpoint.initial_connection_window_size(PULLS_WINDOW);
         }
@@ -77,7 +78,7 @@ impl SideChannel {
             async move {
                 let connected = connect(&inner, &address).await.inspect_err(|error| error.count(&inner));
                 let mut stream = connected.map_err(io::Error::other)?;
-                // The called node sends no relay id here, so its certificate must be valid for any relay.
+                // The called node sends no relay id here, so it suffices that its certificate is valid for some relay.
                 let checked = inner.settings.auth.check_any(&stream.info.origin.shown, &inner.first_keys).await;
                 checked.map_err(|rejected| {
                     inner.refuse(rejected.reason, &rejected.detail);
@@ -91,14 +92,15 @@ impl SideChannel {
         Self { channel: endpoint.connect_with_connector_lazy(connector), traffic, progress }
     }
 
-    /// Prepares a call.
+    /// Returns a gRPC client that is ready for one call.
     pub async fn grpc(&self) -> Result<Grpc<Channel>, Status> {
         let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         Ok(grpc)
     }
 
-    /// Replaces the connection if it has stalled. A middlebox may have forgotten it while the link still works.
+    /// Handles a call that has timed out, by replacing the connection if it has stalled. A NAT or firewall may have
+    /// dropped this connection although the link still works.
     pub fn gave_up(&self, why: GaveUp, inner: &Arc<Inner>, cluster: &FederatedCluster) {
         if why == GaveUp::Stalled && cluster.disconnect(self) {
             inner.metrics.drop_one("federation", "stalled_connection");
@@ -106,10 +108,10 @@ impl SideChannel {
         }
     }
 
-    /// Shows the called node during a long download that this one is alive. Its own ping would wait behind the data,
-    /// and end the connection.
+    /// Pings the called node during a long download, and never returns. That node's own HTTP/2 ping would be queued
+    /// behind the data and time out, which would close the connection.
     pub async fn keep_alive(&self, inner: &Inner) -> Infallible {
-        let interval = inner.patience() / PINGS_PER_TIMEOUT;
+        let interval = inner.bulk_timeout() / PINGS_PER_TIMEOUT;
         loop {
             sleep(interval).await;
             self.probe(interval).await;
@@ -118,7 +120,7 @@ impl SideChannel {
 
     async fn probe(&self, limit: Duration) {
         let codec = ClusterCodec::<Ping, Ping>::default();
-        // A real call reports whatever is wrong with the connection.
+        // Ignore the result: the next real call reports any fault of the connection.
         drop(timeout(limit, async { self.grpc().await?.unary(Request::new(Ping {}), PROBE, codec).await }).await);
     }
 }

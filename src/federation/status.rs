@@ -1,4 +1,4 @@
-//! The state of a federated cluster, as operators see it.
+//! A snapshot of one listed URL and the cluster behind it, which the admin port shows to operators.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,10 +36,10 @@ pub struct ClusterStatus {
     pub last_error: Option<String>,
     /// The time of that error.
     pub last_error_at: Millis,
-    /// The use of the URL.
+    /// Whether the URL has a link of its own, is a standby, or leads to this cluster.
     pub role: Role,
     /// Its report, while the link is up. Older releases send none.
     pub report: Option<Arc<Report>>,
-    /// A warning for each thing on which it disagrees with this cluster.
+    /// A warning for each setting or key in which that cluster differs from this one.
     pub warnings: Vec<String>,
 }

@@ -1,4 +1,5 @@
-//! The bytes of a connection between clusters, which run over TCP or inside a WebSocket.
+//! Gives gRPC one type of byte stream for all connections between clusters, whether they run over TCP or inside a
+//! WebSocket. The stream also records every read as [`Progress`].
 
 use std::io;
 use std::pin::Pin;
@@ -16,14 +17,14 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
-/// A connection after its handshakes.
+/// A connection whose TLS and WebSocket handshakes, if any, are complete.
 pub struct Transport {
     bytes: Box<dyn Io>,
     pub info: TransportInfo,
     _permit: Option<Permit>,
 }
 
-/// The facts that each call knows of its connection.
+/// The details of a connection that are available to each gRPC call on it.
 #[derive(Debug, Clone, Default)]
 pub struct TransportInfo {
     pub origin: Origin,

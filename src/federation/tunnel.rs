@@ -1,4 +1,5 @@
-//! Carries a connection between clusters in a WebSocket, so that it passes the port and the proxies of clients.
+//! Tunnels a connection between clusters through a WebSocket at the client port, so that federation needs no port of
+//! its own and works behind HTTP proxies.
 //!
 //! The WebSocket only replaces TCP. The mutual TLS of the federation runs inside it, so a proxy can neither read the
 //! traffic nor pose as a cluster.
@@ -31,7 +32,8 @@ use crate::runtime::websocket::WebSocket;
 use crate::security::federation_tls::{PresentedCertificates, handshake_error_label};
 use crate::security::outbound;
 
-/// WebSockets whose callers have yet to authenticate, by address. Each may buffer one message of 256 KiB.
+/// Limits on the WebSockets whose callers have yet to authenticate, per address and in total. Each may buffer one
+/// message of 256 KiB.
 const HANDSHAKES: Limits = Limits { tenant: 32, all: 256 };
 
 /// The WebSockets that other clusters open to this node.
@@ -40,7 +42,7 @@ pub struct Tunnels {
     are_expected: AtomicBool,
     handshakes: Permits,
     opened: mpsc::Sender<Transport>,
-    /// The authenticated connections, until the gRPC server takes this end.
+    /// The receiver of authenticated connections. The gRPC server takes it when it starts.
     pub incoming: Mutex<Option<mpsc::Receiver<Transport>>>,
 }
 
@@ -71,7 +73,7 @@ impl Federation {
     /// Authenticates the caller on a WebSocket, and passes the connection to the gRPC server.
     pub async fn accept_websocket(&self, socket: WebSocket, from: IpAddr) {
         if let Err(error) = accept(&self.inner, socket, from).await {
-            // Anybody reaches the client port, so a refusal there raises no problem.
+            // Anybody can reach the client port, so a refusal here is counted and logged, but not raised as a problem.
             self.inner.refuse(handshake_error_label(&error), &format!("{error} (WebSocket from {from})"));
         }
     }
@@ -98,7 +100,7 @@ pub async fn open(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<Compat
         tungstenite::Error::Io(error) => ConnectError::NoWebSocket(error),
         other => ConnectError::NoWebSocket(io::Error::other(other)),
     });
-    // Of two clusters that list each other this way, the first to call gets 404.
+    // If two clusters list each other's client ports, the first to call gets 404, but must accept the call back.
     if matches!(opened, Ok(_) | Err(ConnectError::NotServed)) {
         inner.tunnels.expect_callers();
     }
