@@ -1,8 +1,9 @@
-//! Delayed acknowledgments, as in TCP: on a busy connection an acknowledgment waits for the next message, so that both
-//! take one write. A write costs more than all other work for a short message.
+//! Delays acknowledgments, as TCP does: on a busy connection an acknowledgment waits for the next outgoing message, so
+//! that both share one write. For a short message, the write costs more than all other work.
 //!
-//! Waiting pays only if that message comes soon. So acknowledgments wait only after several in a row were followed by
-//! one, and no longer once one has waited in vain. A quiet connection has neither the delay nor a timer.
+//! Waiting pays off only if that message comes soon. Acknowledgments are therefore held only after a *streak* of them
+//! were each followed by a message in time, and the streak ends when one waits in vain. A quiet connection has neither
+//! the delay nor a timer.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
@@ -11,26 +12,29 @@ use std::time::Duration;
 use tokio::task::unconstrained;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// The number of acknowledgments in a row that a message must have followed in time, before the next one waits.
+/// The length of the streak from which acknowledgments are held.
 const BUSY_STREAK: u8 = 8;
 
-/// Acknowledgments of this many bytes are worth a write of their own.
+/// Acknowledgments are no longer held once this many bytes are queued, which is enough to justify a write.
 const MAX_HELD_BYTES: usize = 4096;
 
 /// Decides when the acknowledgments in a send queue are written. They wait for `MILLIS` milliseconds at most.
 #[derive(Debug, Default)]
 pub struct AckDelay<const MILLIS: u64> {
-    /// When the wait of the first acknowledgment since the last message ends, or would end.
+    /// The deadline of the first acknowledgment since the last message. It is set even if nothing is held, to measure
+    /// the streak.
     deadline: Option<Instant>,
     streak: u8,
-    /// Whether the queue has only acknowledgments, and these wait.
+    /// Whether the queue contains only acknowledgments, and they are being held.
     is_holding: bool,
-    /// Wakes the reader at the deadline or earlier. It runs on when a message comes, so most waits need no new one.
+    /// Wakes the queue's reader at the deadline or earlier. A message does not cancel the timer, so most waits reuse
+    /// it.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<const MILLIS: u64> AckDelay<MILLIS> {
-    /// Records that an acknowledgment was queued behind this many bytes. Returns whether the reader must be woken.
+    /// Records that an acknowledgment was added to a queue that held `bytes_before` bytes. Returns whether the queue's
+    /// reader must be woken.
     #[must_use]
     pub fn ack_queued(&mut self, bytes_before: usize) -> bool {
         self.deadline.get_or_insert_with(|| Instant::now() + Duration::from_millis(MILLIS));
@@ -39,7 +43,7 @@ impl<const MILLIS: u64> AckDelay<MILLIS> {
         !self.is_holding || self.timer.as_ref().is_none_or(|timer| timer.is_elapsed())
     }
 
-    /// Records that a message was queued, which takes the acknowledgments before it along.
+    /// Records that a message was queued, which releases the acknowledgments before it.
     pub fn message_queued(&mut self) {
         self.release();
         if let Some(deadline) = self.deadline.take() {
@@ -47,16 +51,16 @@ impl<const MILLIS: u64> AckDelay<MILLIS> {
         }
     }
 
-    /// Ends the wait of the acknowledgments that are queued.
+    /// Stops holding the queued acknowledgments.
     pub fn release(&mut self) {
         self.is_holding = false;
     }
 
-    /// Waits until the reader may take what is queued. The reader must always be the same task.
+    /// Polls whether the queue's contents may be written now. It must always be called from the same task.
     pub fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<()> {
         while let Some(deadline) = self.deadline.filter(|_| self.is_holding) {
             let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
-            // If the task had used up its budget, the timer would not start, and later acknowledgments rely on it.
+            // Bypass Tokio's cooperative budget, or the timer might not start, and later acknowledgments rely on it.
             ready!(pin!(unconstrained(timer.as_mut())).poll(context));
             if timer.deadline() >= deadline {
                 (self.is_holding, self.streak) = (false, 0);
@@ -75,7 +79,7 @@ mod tests {
 
     use super::*;
 
-    /// No test lasts so long, so no wait ends by itself.
+    /// A delay that is longer than any test, so that no wait ends by itself.
     const HOUR: u64 = 3_600_000;
 
     fn busy<const MILLIS: u64>() -> AckDelay<MILLIS> {

@@ -1,4 +1,7 @@
-//! Background work that runs on request, one round at a time. All callers that ask meanwhile share the next round.
+//! Coordinates expensive background work that runs on request, such as a compaction or a count of the store.
+//!
+//! One worker task does the work, one *round* at a time. All requests that arrive during a round are coalesced into the
+//! next one, and callers can wait for a round's result.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -36,14 +39,15 @@ impl Rounds {
         self.last.borrow().clone()
     }
 
-    /// Waits for the end of a round that began at or after `since`, and does not ask for one.
+    /// Waits for the end of a round that began at or after `since`, without requesting one. Returns `None` on timeout.
     pub async fn wait(&self, since: Instant, timeout: Duration) -> Option<Round> {
         let mut last = self.last.subscribe();
         let ended = last.wait_for(|last| last.as_ref().is_some_and(|last| last.begun >= since));
         tokio::time::timeout(timeout, ended).await.ok()?.ok()?.clone()
     }
 
-    /// Asks for a round unless the last began within `max_age`, and waits for it if it is likely to end in time.
+    /// Requests a round, unless the last one began within `max_age`. Waits up to `timeout` for the new round, unless
+    /// the duration of the last one suggests that it will not finish in time.
     pub async fn refresh(&self, max_age: Duration, timeout: Duration) {
         let (now, last) = (Instant::now(), self.last());
         if last.as_ref().is_some_and(|last| now < last.begun + max_age) {

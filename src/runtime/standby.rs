@@ -1,9 +1,9 @@
-//! Keeps all of Tokio's workers but one on standby while the process is quiet.
+//! Saves CPU time on a quiet node by keeping all of Tokio's workers but one on standby.
 //!
-//! Tokio wakes a parked worker whenever two tasks are ready, a task wakes itself, or another thread has woken one. On a
-//! quiet node the first worker is done before the second runs, and these wake-ups cost a quarter of all CPU time. A
-//! worker that is blocked inside a task counts as awake, so Tokio leaves it alone. Spare workers therefore wait in such
-//! tasks, until the remaining one is busy or stuck.
+//! Tokio wakes a parked worker whenever two tasks are ready, a task wakes itself, or another thread wakes a task. On a
+//! quiet node the first worker is done before the second one runs, and these useless wake-ups cost a quarter of all CPU
+//! time. But Tokio never wakes a worker that is blocked inside a task. *Standby* therefore means that each spare worker
+//! blocks in such a task, until the remaining worker is busy or stuck.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const BUSY_LOAD: f64 = 0.75;
 /// How long the load of all workers together must stay below [`QUIET_LOAD`] before the spare ones return to standby.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
-/// The load, in workers, that one of them carries with room to spare.
+/// A load that a single worker handles easily. Load is measured as the mean number of busy workers.
 const QUIET_LOAD: f64 = 0.5;
 
 /// Manages the spare workers of a multi-threaded runtime. Drop it before the runtime shuts down, which releases them.
@@ -42,6 +42,8 @@ impl Standby {
     }
 }
 
+/// Alternates between standby and using all workers, until `stopped` closes. During standby this task blocks one spare
+/// worker itself, from which it watches the load.
 async fn follow_load(metrics: RuntimeMetrics, stopped: mpsc::Receiver<()>) {
     let Some(further_spares) = metrics.num_workers().checked_sub(2) else { return };
     loop {
@@ -80,28 +82,30 @@ fn hold_worker() -> mpsc::Sender<()> {
     hold
 }
 
-/// Returns on a worker that has passed all its other tasks on, so that blocking it delays none of them.
+/// Moves all other tasks off the current worker, so that the caller can block the worker without delaying them.
 async fn isolate_worker() {
     loop {
-        // Other workers can steal neither the task that this one would run next, nor those that have yielded. This
-        // moves both kinds to its queue. It also offers the worker to a new thread, which is seldom quick enough.
+        // Other workers cannot steal the task in this worker's LIFO slot, or tasks that have yielded. `block_in_place`
+        // moves both to the stealable queue. It also offers the worker to a new thread, which rarely takes it in time;
+        // if it does, try again.
         block_in_place(|| {});
         if is_on_worker() {
             break;
         }
         sleep(Duration::from_millis(1)).await;
     }
-    // With two tasks ready, Tokio wakes a parked worker, which takes over that queue and the waiting for sockets.
+    // With two tasks ready, Tokio wakes a parked worker, which steals the queue and takes over polling for I/O.
     drop([(); 2].map(|()| tokio::spawn(async {})));
 }
 
-/// Whether this thread runs a worker. Only a worker puts off the wake-up of a task that yields.
+/// Whether this thread runs a Tokio worker. Only a worker defers the wake-up from `yield_now`, so this tests for that.
 fn is_on_worker() -> bool {
     let probe = Arc::new(Probe::default());
     let _ = pin!(yield_now()).poll(&mut Context::from_waker(&Waker::from(probe.clone())));
     !probe.is_woken.load(Ordering::Relaxed)
 }
 
+/// A waker that records whether it was woken.
 #[derive(Default)]
 struct Probe {
     is_woken: AtomicBool,
@@ -132,12 +136,13 @@ impl Load {
         }
     }
 
-    /// The mean number of busy workers.
+    /// The mean number of busy workers since the reading `before`.
     fn since(&self, before: &Self) -> f64 {
         self.busy.saturating_sub(before.busy).div_duration_f64(self.at - before.at)
     }
 
-    /// Whether no worker has rested in all that time. One that is inside a long task does not update its busy time.
+    /// Whether no worker has parked since the reading `before`. This catches a worker inside a long task, which does
+    /// not update its busy time.
     fn is_stuck_since(&self, before: &Self) -> bool {
         !before.is_any_parked && !self.is_any_parked && self.parks == before.parks
     }

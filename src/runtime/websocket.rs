@@ -1,4 +1,5 @@
-//! A WebSocket as a stream of bytes, for libp2p peers and for federated clusters.
+//! Adapts a WebSocket to a plain byte stream (`AsyncRead` and `AsyncWrite`), over which libp2p peers and federated
+//! clusters run their own protocols.
 
 use std::io;
 use std::pin::Pin;
@@ -15,13 +16,13 @@ use super::listener::Socket;
 /// Largest incoming message. A message is buffered whole, even before the peer has authenticated.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 10;
 
-/// Largest outgoing message. A frame of Noise fits.
+/// Largest outgoing message. It is large enough for a whole Noise frame.
 const MAX_WRITE_BYTES: usize = 65 << 10;
 
 /// Bytes that are read at once. An idle connection keeps a buffer of this size.
 const READ_BYTES: usize = 8 << 10;
 
-/// One side of a WebSocket. The bounds of its messages mean nothing.
+/// The client or server side of a WebSocket, as a byte stream. Message boundaries are ignored.
 pub struct WebSocket {
     messages: Box<WebSocketStream<Socket>>,
     /// The part of the last message that has not been read.
@@ -29,7 +30,7 @@ pub struct WebSocket {
 }
 
 impl WebSocket {
-    /// Sends the handshake of a client.
+    /// Opens a WebSocket on `socket`, as a client.
     ///
     /// # Errors
     /// The server has refused, or the connection has failed.
@@ -38,7 +39,8 @@ impl WebSocket {
         Ok(Self { messages: Box::new(messages), unread: Bytes::new() })
     }
 
-    /// Takes over a connection whose handshake has been answered. `read` has the frames that were read from it since.
+    /// Takes over a connection as the server, after its handshake has been answered. `read` holds any bytes that were
+    /// already read beyond the handshake.
     pub async fn after_handshake(socket: Socket, read: Vec<u8>) -> Self {
         let messages = WebSocketStream::from_partially_read(socket, read, Role::Server, Some(config())).await;
         Self { messages: Box::new(messages), unread: Bytes::new() }
@@ -48,13 +50,13 @@ impl WebSocket {
 fn config() -> WebSocketConfig {
     WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
-        // Noise and TLS collect small writes already.
+        // No write buffer is needed, because Noise and TLS already coalesce small writes.
         .write_buffer_size(0)
         // This bounds the pongs for a peer that sends pings and reads nothing.
         .max_write_buffer_size(2 * MAX_WRITE_BYTES)
         .max_message_size(Some(MAX_MESSAGE_BYTES))
         .max_frame_size(Some(MAX_MESSAGE_BYTES))
-        // libp2p-websocket accepts them, so peers may rely on that.
+        // libp2p-websocket accepts unmasked frames, so peers may rely on that.
         .accept_unmasked_frames(true)
 }
 

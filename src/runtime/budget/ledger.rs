@@ -1,8 +1,11 @@
-//! The rules of the budget, without locks or a clock.
+//! The accounting and scheduling of the memory budget, without locks or a clock.
 //!
-//! Each direction has a queue in which users take turns. Those turns may fill three quarters of the budget. The last
-//! quarter goes to the *newest* transfers, slowly enough that it lasts even if all of them stall. A client therefore
-//! need not wait until each of a thousand stalled ones before it has had its turn and has been found out.
+//! Each direction has a fair queue, in which users take *turns* in round-robin order. Transfers that are granted in
+//! turn may fill three quarters of the budget. The last quarter is a *fast lane* for the newest transfers, and is
+//! handed out slowly enough to last even if all of them stall. A new client therefore need not wait until each of a
+//! thousand stalled transfers before it has had its turn and has timed out.
+//!
+//! The limits below are in eighths of the budget.
 
 use std::collections::BTreeMap;
 use std::task::Waker;
@@ -11,17 +14,17 @@ use std::time::Instant;
 use super::stall::STALL_TIMEOUT;
 use crate::domain::key_counts::KeyCounts;
 
-/// The eighths of the budget that turns may fill: in both directions together, and in one.
-const TURNS: usize = 6;
-const TURNS_OF_DIRECTION: usize = 5;
+/// The share that transfers granted in turn may fill: in both directions together, and in one direction.
+const TURNS_SHARE: usize = 6;
+const TURNS_SHARE_PER_DIRECTION: usize = 5;
 
-/// The eighths that each direction gets although the other is busy.
-const GUARANTEED: usize = 1;
+/// The share that each direction gets even if the other direction is busy.
+const GUARANTEED_SHARE: usize = 1;
 
-/// The eighths beyond which a user's newest transfers get no precedence.
-const OF_USER: usize = 6;
+/// A user who would hold more than this share may not use the fast lane.
+const FAST_LANE_USER_SHARE: usize = 6;
 
-/// The eighths beyond which the budget is overdrawn.
+/// The budget counts as overdrawn when charges bring its use above this, which is 150%.
 const OVERDRAWN: usize = 12;
 
 /// The direction of a transfer.
@@ -34,6 +37,7 @@ pub enum Direction {
     Outgoing,
 }
 
+/// An amount of memory that one user holds or wants in one direction.
 #[derive(Debug, Clone, Copy)]
 pub struct Transfer {
     pub user: u64,
@@ -41,13 +45,14 @@ pub struct Transfer {
     pub bytes: usize,
 }
 
-/// A place in a queue. A user's transfers are in successive rounds, so that those of others come in between.
+/// A place in a queue. A user's transfers get successive rounds, so that other users' transfers come in between.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ticket {
     round: usize,
     number: u64,
 }
 
+/// The memory in use and the waiting transfers. The caller keeps `link_bytes`, the bytes queued on links, up to date.
 #[derive(Debug)]
 pub struct Ledger {
     pub limit: usize,
@@ -57,6 +62,7 @@ pub struct Ledger {
     last_number: u64,
 }
 
+/// The memory in use and the waiting transfers of one direction.
 #[derive(Debug)]
 struct Queue {
     used: usize,
@@ -64,16 +70,16 @@ struct Queue {
     by_arrival: BTreeMap<u64, Ticket>,
     waiting_of: KeyCounts<u64>,
     round: usize,
-    /// When the queue began, or last gave a turn.
-    moved: Instant,
-    /// When the newest transfer may be served again.
-    newest_due: Instant,
+    /// When the queue last granted a turn, or stopped being empty.
+    last_turn: Instant,
+    /// The earliest time at which the fast lane may grant another transfer.
+    fast_lane_due: Instant,
 }
 
 impl Queue {
     fn new(now: Instant) -> Self {
         let (waiting, by_arrival, waiting_of) = Default::default();
-        Self { used: 0, waiting, by_arrival, waiting_of, round: 0, moved: now, newest_due: now }
+        Self { used: 0, waiting, by_arrival, waiting_of, round: 0, last_turn: now, fast_lane_due: now }
     }
 
     fn remove(&mut self, ticket: Ticket) -> Option<(Transfer, Waker)> {
@@ -100,6 +106,7 @@ impl Ledger {
         self.used() > self.eighths(OVERDRAWN)
     }
 
+    /// The bytes that a transfer could get at once. This is zero while others wait in that direction.
     pub fn spare(&self, direction: Direction) -> usize {
         if self.queues[direction as usize].waiting.is_empty() { self.room(direction) } else { 0 }
     }
@@ -116,6 +123,7 @@ impl Ledger {
         self.used_by.subtract(&transfer.user, self.weight(transfer));
     }
 
+    /// Grants a transfer if it fits and no other transfer waits in its direction. Returns whether it did.
     pub fn try_add(&mut self, transfer: Transfer) -> bool {
         let is_granted = self.queues[transfer.direction as usize].waiting.is_empty() && self.fits(transfer);
         if is_granted {
@@ -128,7 +136,7 @@ impl Ledger {
         self.last_number += 1;
         let queue = &mut self.queues[transfer.direction as usize];
         if queue.waiting.is_empty() {
-            queue.moved = now;
+            queue.last_turn = now;
         }
         queue.waiting_of.add(transfer.user, 1);
         let ticket = Ticket { round: queue.round + queue.waiting_of.get(&transfer.user), number: self.last_number };
@@ -137,26 +145,26 @@ impl Ledger {
         ticket
     }
 
-    /// Returns false once the transfer has been served.
+    /// Updates the waker of a waiting transfer. Returns false if the transfer has been granted.
     pub fn keeps_waiting(&mut self, transfer: Transfer, ticket: Ticket, waker: &Waker) -> bool {
         let entry = self.queues[transfer.direction as usize].waiting.get_mut(&ticket);
         entry.map(|(_, known)| known.clone_from(waker)).is_some()
     }
 
-    /// Forgets a transfer, whether it still waits or has been served.
+    /// Removes a transfer from its queue, or releases its memory if it has been granted already.
     pub fn cancel(&mut self, transfer: Transfer, ticket: Ticket) {
         if self.queues[transfer.direction as usize].remove(ticket).is_none() {
             self.remove(transfer);
         }
     }
 
-    /// Grants the transfers whose time has come, and returns their wakers.
+    /// Grants all waiting transfers that may start now, and returns their wakers.
     pub fn serve(&mut self, now: Instant) -> Vec<Waker> {
         let mut served = Vec::new();
-        // The direction that has less goes first.
+        // The direction that uses less memory goes first.
         let first = usize::from(self.queues[1].used < self.queues[0].used);
         for at in [first, 1 - first] {
-            while let Some((transfer, waker)) = self.next_in_turn(at, now).or_else(|| self.newest(at, now)) {
+            while let Some((transfer, waker)) = self.next_in_turn(at, now).or_else(|| self.next_in_fast_lane(at, now)) {
                 self.add(transfer);
                 served.push(waker);
             }
@@ -164,47 +172,51 @@ impl Ledger {
         served
     }
 
+    /// Takes the first transfer of queue `at` if it fits, or if the queue has been starved for too long.
     fn next_in_turn(&mut self, at: usize, now: Instant) -> Option<(Transfer, Waker)> {
         let (&ticket, &(transfer, _)) = self.queues[at].waiting.first_key_value()?;
         // Charges do not queue, so a steady stream of them could otherwise keep a queue waiting for ever.
-        let is_starved = now >= self.queues[at].moved + 2 * STALL_TIMEOUT && !self.is_overdrawn();
+        let is_starved = now >= self.queues[at].last_turn + 2 * STALL_TIMEOUT && !self.is_overdrawn();
         if !is_starved && !self.fits(transfer) {
             return None;
         }
         let queue = &mut self.queues[at];
-        (queue.round, queue.moved) = (ticket.round, now);
+        (queue.round, queue.last_turn) = (ticket.round, now);
         queue.remove(ticket)
     }
 
-    fn newest(&mut self, at: usize, now: Instant) -> Option<(Transfer, Waker)> {
-        let queue = Some(&self.queues[at]).filter(|queue| now >= queue.newest_due)?;
+    /// Takes a transfer of queue `at` for the fast lane, which grants one eighth of the budget per [`STALL_TIMEOUT`].
+    fn next_in_fast_lane(&mut self, at: usize, now: Instant) -> Option<(Transfer, Waker)> {
+        let queue = Some(&self.queues[at]).filter(|queue| now >= queue.fast_lane_due)?;
         let is_modest = |ticket: &&Ticket| {
             let (transfer, _) = queue.waiting[*ticket];
-            self.used_by.get(&transfer.user) + self.weight(transfer) <= self.eighths(OF_USER)
+            self.used_by.get(&transfer.user) + self.weight(transfer) <= self.eighths(FAST_LANE_USER_SHARE)
         };
-        // If the newest transfer is that of a user with a flood of them, any other user's is at the front.
+        // If the newest transfer's user holds too much, try the front of the queue, where other users' transfers are.
         let ticket =
             *queue.by_arrival.values().next_back().into_iter().chain(queue.waiting.keys().take(2)).find(is_modest)?;
         let bytes = self.weight(queue.waiting[&ticket].0);
-        if self.used() + bytes > self.limit || queue.used + bytes > self.limit - self.eighths(GUARANTEED) {
+        if self.used() + bytes > self.limit || queue.used + bytes > self.limit - self.eighths(GUARANTEED_SHARE) {
             return None;
         }
-        self.queues[at].newest_due = now + STALL_TIMEOUT.mul_f64(bytes as f64 / self.eighths(1) as f64);
+        self.queues[at].fast_lane_due = now + STALL_TIMEOUT.mul_f64(bytes as f64 / self.eighths(1) as f64);
         self.queues[at].remove(ticket)
     }
 
+    /// Whether a transfer fits into the share for turns, or into the guaranteed share of its direction.
     fn fits(&self, transfer: Transfer) -> bool {
         let (used, bytes) = (self.queues[transfer.direction as usize].used, self.weight(transfer));
-        let is_guaranteed = used == 0 || used + bytes <= self.eighths(GUARANTEED);
+        let is_guaranteed = used == 0 || used + bytes <= self.eighths(GUARANTEED_SHARE);
         bytes <= self.room(transfer.direction) || (is_guaranteed && self.used() < self.limit)
     }
 
     fn room(&self, direction: Direction) -> usize {
-        let of_direction = self.eighths(TURNS_OF_DIRECTION).saturating_sub(self.queues[direction as usize].used);
-        of_direction.min(self.eighths(TURNS).saturating_sub(self.used()))
+        let of_direction = self.eighths(TURNS_SHARE_PER_DIRECTION).saturating_sub(self.queues[direction as usize].used);
+        of_direction.min(self.eighths(TURNS_SHARE).saturating_sub(self.used()))
     }
 
-    /// A message of any size that the settings allow must pass, so none counts for more than half of the budget.
+    /// The bytes that a transfer counts for. The cap of half the budget lets every message that the settings allow
+    /// pass.
     fn weight(&self, transfer: Transfer) -> usize {
         transfer.bytes.min(self.limit / 2)
     }

@@ -1,13 +1,13 @@
-//! The node's memory budget for bytes in transit.
+//! Bounds the memory that a node uses for messages in transit, so that many large transfers cannot exhaust it.
 //!
-//! A transfer that can wait, such as an upload or a page of blobs, gets a [`Permit`] before it takes its memory. Bytes
-//! that are in memory already, such as those in a send queue, are *charged* without waiting, and so hold back the
-//! transfers that come after them. Anything up to [`SMALL_BYTES`] is free.
+//! A transfer that can wait, such as an upload or a page of blobs, gets a [`Permit`] before it allocates memory. Bytes
+//! that are in memory already, such as those in a send queue, are *charged* without waiting, and so delay later
+//! transfers. Anything up to [`SMALL_BYTES`] is not counted.
 //!
 //! | file | content |
 //! |---|---|
-//! | `ledger` | what is in use, and whose turn is next |
-//! | `stall` | when a client holds memory for too long |
+//! | `ledger` | counts the memory in use, and decides which waiting transfer goes next |
+//! | `stall` | detects a client that holds memory without making progress |
 
 mod ledger;
 mod stall;
@@ -33,7 +33,7 @@ pub use stall::Stall;
 /// The most that a connection may have in transit in each direction without a permit.
 pub const SMALL_BYTES: usize = 16 << 10;
 
-/// How often waiting transfers are looked at although no permit was returned.
+/// How often waiting transfers are checked again even though no permit was released.
 const TICK: Duration = Duration::from_millis(50);
 
 /// The budget of one node. Clones share it.
@@ -43,7 +43,7 @@ pub struct Budget(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     ledger: Mutex<Ledger>,
-    /// Links count their bytes in these gauges anyway, so their frames need not lock the ledger.
+    /// The gauges of the bytes queued on links. Reading these saves each frame from locking the ledger.
     links: Vec<Gauge>,
     metrics: TransitMetrics,
     hasher: RandomState,
@@ -64,7 +64,7 @@ pub struct Permit {
     transfer: Transfer,
 }
 
-/// A place in the queue for a [`Permit`].
+/// A future that waits in the queue for a [`Permit`]. Dropping it leaves the queue.
 #[derive(Debug)]
 pub struct Acquire {
     budget: Budget,
@@ -115,7 +115,8 @@ impl Budget {
         self.update(|ledger| ledger.waiting() > 0 || ledger.used() > ledger.limit)
     }
 
-    /// Returns when a transfer that makes no further progress must give up its memory.
+    /// Waits until the transfer counts as stalled while memory is short. The caller must then end the transfer. If the
+    /// transfer makes progress, the caller drops this future.
     pub async fn evicts(&self, stall: Stall) {
         while !stall.has_stalled(Instant::now()) || !self.is_contended() {
             tokio::time::sleep(Duration::from_secs(1)).await;
@@ -128,7 +129,8 @@ impl Budget {
         self.update(|ledger| ledger.is_overdrawn())
     }
 
-    /// Gives waiting transfers the turns that come with time, or with the progress of links. It never returns.
+    /// Checks the waiting transfers periodically, because the passing of time or the draining of a link can make room
+    /// without a permit being released. It never returns.
     pub async fn run(self) {
         loop {
             self.0.has_waiters.notified().await;
@@ -138,6 +140,7 @@ impl Budget {
         }
     }
 
+    /// Applies `change` to the ledger, then grants the transfers that may now start and updates the metrics.
     fn update<T>(&self, change: impl FnOnce(&mut Ledger) -> T) -> T {
         let Inner { ledger, links, metrics, .. } = &*self.0;
         let mut ledger = ledger.lock();
@@ -153,7 +156,7 @@ impl Budget {
 }
 
 impl Account {
-    /// The budget to which it belongs.
+    /// The budget to which this account belongs.
     #[must_use]
     pub fn budget(&self) -> &Budget {
         &self.budget
@@ -175,7 +178,7 @@ impl Account {
         is_granted.then(|| Permit { budget: self.budget.clone(), transfer })
     }
 
-    /// Waits for a permit. The caller should hold no other, or it may be waiting for itself.
+    /// Waits for a permit. The caller should hold no other permit, or it may deadlock with itself.
     pub fn acquire(&self, direction: Direction, bytes: usize) -> Acquire {
         Acquire { budget: self.budget.clone(), transfer: self.transfer(direction, bytes), ticket: None }
     }
@@ -185,8 +188,8 @@ impl Account {
     }
 }
 
-/// Returns what to charge for an item of `bytes` that joins a queue of `queued`. Small items are free one by one, so
-/// every few of them, one pays for those before it.
+/// Returns the bytes to charge for an item of `bytes` that joins a queue of `queued` bytes. A large item pays for
+/// itself. Small items would all be free, so the one that crosses each 32 KiB boundary pays for that whole step.
 #[must_use]
 pub fn step_of(queued: usize, bytes: usize) -> usize {
     const STEP: usize = 2 * SMALL_BYTES;
@@ -198,13 +201,13 @@ fn unless_small(bytes: usize) -> usize {
 }
 
 impl Permit {
-    /// The bytes that it stands for.
+    /// The bytes that this permit covers.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.transfer.bytes
     }
 
-    /// Changes its size without waiting.
+    /// Changes the permit's size without waiting, even if that exceeds the budget.
     pub fn resize(&mut self, bytes: usize) {
         let before = self.transfer;
         self.transfer.bytes = unless_small(bytes);
@@ -216,7 +219,7 @@ impl Permit {
         }
     }
 
-    /// Returns the same bytes, which keep this permit until their last clone is dropped.
+    /// Ties this permit to `data`: the returned bytes hold it until their last clone is dropped.
     #[must_use]
     pub fn attach(self, data: Bytes) -> Bytes {
         struct Permitted {

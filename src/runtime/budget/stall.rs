@@ -1,15 +1,15 @@
-//! Finds transfers that hold memory and hardly move. They are ended only while others wait for that memory. At all other
-//! times the more patient [timeouts](crate::runtime::pace) apply.
+//! Detects *stalled* transfers, which hold memory but make almost no progress. They are ended only while other
+//! transfers wait for that memory. At all other times, the longer [timeouts](crate::runtime::pace) apply.
 
 use std::time::{Duration, Instant};
 
-/// How long a transfer may stand still. TCP resends a lost packet four or five times meanwhile.
+/// How long a transfer may make no progress. TCP retransmits a lost packet four or five times within this period.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The slowest transfer that never counts as stalled: 32 kbit/s, half of a throttled mobile plan.
 const MIN_BYTES_PER_SECOND: u32 = 4000;
 
-/// The progress of one transfer.
+/// Tracks how far one transfer has fallen behind the minimum rate. It has stalled once it lags by `STALL_TIMEOUT`.
 #[derive(Debug, Clone, Copy)]
 pub struct Stall {
     since: Instant,
@@ -22,9 +22,9 @@ impl Stall {
         Self { since: now }
     }
 
-    /// Records that bytes have moved.
+    /// Records that `bytes` were transferred, which reduces the lag by the time they would take at the minimum rate.
     pub fn moved(&mut self, bytes: usize, now: Instant) {
-        // A pause that nobody minded is forgiven, once the transfer goes on.
+        // Cap the lag, so that a transfer that resumes can recover from a long pause during which memory was plentiful.
         let since = self.since.max(now.checked_sub(2 * STALL_TIMEOUT).unwrap_or(self.since));
         self.since = now.min(since + Duration::from_secs(bytes as u64) / MIN_BYTES_PER_SECOND);
     }

@@ -15,7 +15,7 @@ fn photo(user: u64) -> Transfer {
     Transfer { user, direction: Outgoing, bytes: MIB }
 }
 
-/// A ledger of 64 MiB in which deliveries have taken all that they get at once, and those of `users` wait.
+/// A ledger of 64 MiB with one 1 MiB delivery for each of `users`. Those that fit are granted, and the rest wait.
 fn crowded(users: impl Iterator<Item = u64>, now: Instant) -> Ledger {
     let mut ledger = Ledger::new(64 * MIB, now);
     for user in users {

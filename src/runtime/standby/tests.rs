@@ -1,3 +1,5 @@
+//! Tests that spare workers go on standby while the runtime is quiet, and return when it is busy or stuck.
+
 use std::sync::Barrier;
 use std::sync::atomic::AtomicUsize;
 
@@ -85,7 +87,7 @@ fn short_tasks_that_keep_a_worker_busy_bring_in_another() {
     });
 }
 
-/// This rests on how Tokio schedules tasks, so it guards each update of Tokio.
+/// Standby relies on details of Tokio's scheduler. This test fails if an update of Tokio changes them.
 #[test]
 fn a_worker_takes_no_task_with_it_and_leaves_timers_to_the_others() {
     struct Signal(mpsc::Sender<()>);
