@@ -1,4 +1,5 @@
-//! Refuses the requests of blocked networks. Subjects and keys are checked where they are proven.
+//! Refuses HTTP requests from networks that an operator has blocked. Blocked subjects and keys are refused elsewhere,
+//! at the point where the client proves them.
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
@@ -10,7 +11,8 @@ use super::auth::AuthRefusal;
 use super::client::ClientInfo;
 use super::refusal::Refused;
 
-/// Middleware: responds with 403, and ends the connection unless it is that of a proxy.
+/// Middleware that answers a blocked address with 403. It also closes the connection, unless that comes from a proxy
+/// and so carries other clients too.
 pub async fn refuse_networks(State(edge): State<Edge>, request: Request, next: Next) -> Response {
     let blocked = edge.blocks().and_then(|blocks| {
         Some(ClientInfo::of(&edge, request.extensions(), request.headers()))

@@ -1,7 +1,9 @@
-//! The socket of an HTTP connection. It ends a stalled response, and lets a handler see that its client has closed.
+//! Wraps the socket of an HTTP connection, for two purposes. It fails a response whose client has stopped reading while
+//! others wait for memory, and it lets a handler see whether its client has hung up.
 //!
-//! A client that closes only its sending side still reads the response, and the server cannot tell it from one that is
-//! gone. So no request is cancelled for that, and a handler that waits for long asks here whether it should answer now.
+//! A client that closes only its sending side still reads the response, and the server cannot tell it from a client
+//! that is gone. A hang-up therefore cancels no request. Instead, a handler that waits for long checks [`Hangup`] to
+//! decide whether it should answer at once.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -21,12 +23,12 @@ use crate::runtime::listener::{Socket, tcp_of};
 pub(super) struct HttpSocket {
     socket: Arc<Mutex<Socket>>,
     budget: Budget,
-    /// The progress of a response that has filled the socket.
+    /// The progress of a response, from the moment when it has filled the socket's buffer.
     stall: Option<Stall>,
     eviction: Option<BoxFuture<'static, ()>>,
 }
 
-/// An extension of each request.
+/// A request extension through which a handler can check whether its client has hung up.
 #[derive(Clone)]
 pub(super) struct Hangup(Weak<Mutex<Socket>>);
 
@@ -37,12 +39,13 @@ impl HttpSocket {
         (Self { socket: shared, budget, stall: None, eviction: None }, hangup)
     }
 
-    /// Returns the socket when the connection has left HTTP. No handler looks at it then.
+    /// Returns the socket after the connection has been upgraded from HTTP. No handler uses it at that point.
     pub(super) fn into_inner(self) -> Option<Socket> {
         Arc::into_inner(self.socket).map(Mutex::into_inner)
     }
 
-    /// Passes on the result of a write, or fails if the client keeps others waiting for memory.
+    /// Returns the result of a write, and records its progress. A pending write fails with a timeout once it has
+    /// stalled while other transfers wait for memory.
     fn watch(&mut self, context: &mut Context<'_>, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(bytes) = written? {
             self.stall.iter_mut().for_each(|stall| stall.moved(bytes, Instant::now()));
@@ -90,7 +93,7 @@ impl AsyncWrite for HttpSocket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // Hyper flushes once it has written all that it has.
+        // Hyper flushes only after it has written all its data, so nothing is stalled any more.
         self.stall = None;
         Pin::new(&mut *self.socket.lock()).poll_flush(context)
     }

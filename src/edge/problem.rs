@@ -1,4 +1,5 @@
-//! Refusals of HTTP requests in the form of RFC 9457.
+//! Formats the refusal of an HTTP request as "problem details" (RFC 9457), a JSON body that programs and people can
+//! both read. These are unrelated to the problems that a node reports to its operator.
 
 use std::time::Duration;
 
@@ -12,12 +13,13 @@ use super::errors;
 /// The refusal of a request.
 pub struct Problem {
     pub status: StatusCode,
-    /// The word by which programs tell refusals apart.
+    /// A stable identifier by which programs tell refusals apart.
     pub reason: &'static str,
     /// The explanation for people.
     pub detail: &'static str,
     pub retry_after: Option<Duration>,
-    /// The error code for DCP's agents and vaults, if they may get this refusal. They read only the member `error`.
+    /// The error code for DCP's agents and vaults, if they can get this refusal. They read only the JSON member
+    /// `error`.
     pub dcp_code: Option<&'static str>,
 }
 

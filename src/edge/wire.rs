@@ -1,8 +1,9 @@
-//! The stream under tungstenite, which decodes incoming frames and answers pings and closes.
+//! Sits between a WebSocket's TCP or TLS stream and tungstenite, so that incoming messages obey the memory budget.
 //!
-//! tungstenite allocates a frame's whole length when it sees the header, and never shrinks that buffer. So [`Wire`]
-//! passes on one frame at a time. It holds back the header of a large message until the budget has room, and it knows
-//! when tungstenite's buffer is empty and can be replaced.
+//! tungstenite decodes frames and answers pings and closes. It allocates a frame's whole length as soon as it sees the
+//! header, and never shrinks that buffer. [`Wire`] therefore passes on one frame at a time, and holds back the header
+//! of a large message until the budget has granted a permit. It also knows when tungstenite's buffer is empty and can
+//! be replaced. Whatever tungstenite writes is only collected here, for the connection's task to send.
 
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::pin::Pin;
@@ -34,7 +35,7 @@ pub(super) struct Wire<S = Socket> {
     received: u64,
     /// The bytes of the current frame that tungstenite has not read yet.
     frame_left: usize,
-    /// The length so far of a message whose last fragment has not begun.
+    /// The length so far of a fragmented message, until its last fragment begins.
     fragmented: Option<usize>,
     limits: MessageLimits,
     account: Account,
@@ -44,13 +45,13 @@ pub(super) struct Wire<S = Socket> {
 /// The limits on the length of a message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MessageLimits {
-    /// The longest that a protocol accepts.
+    /// The longest message that the protocol accepts.
     pub accepted: usize,
-    /// The longest that is read, so that the protocol can refuse it and keep the connection.
+    /// The longest message that is still read, so that the protocol can refuse it without losing the connection.
     pub read: usize,
 }
 
-/// The memory for a large message.
+/// The permit for a large incoming message, which is either awaited or granted.
 #[derive(Debug)]
 enum Upload {
     Waiting(Acquire),
@@ -79,7 +80,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         self.waker.clone_from(waker);
     }
 
-    /// Takes the control frames that wait to be written; they are complete.
+    /// Takes the control frames that wait to be written. The bytes always consist of whole frames.
     pub(super) fn take_control(&mut self) -> Option<Vec<u8>> {
         (!self.control.is_empty()).then(|| std::mem::take(&mut self.control))
     }
@@ -89,7 +90,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         self.received
     }
 
-    /// Whether tungstenite has got whole messages only.
+    /// Whether tungstenite has received only whole messages, so that its buffer holds no partial one.
     pub(super) fn is_between_messages(&self) -> bool {
         self.frame_left == 0 && self.fragmented.is_none()
     }
@@ -102,7 +103,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         false
     }
 
-    /// What [`Self::awaits_budget`] has returned last.
+    /// Like [`Self::awaits_budget`], but returns the last known state without polling.
     pub(super) fn is_queued(&self) -> bool {
         matches!(self.upload.as_deref(), Some(Upload::Waiting(_)))
     }
@@ -112,7 +113,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         if let Some(Upload::Granted(_, stall)) = self.upload.as_deref_mut() { Some(stall) } else { None }
     }
 
-    /// Returns the permit of a message that has been handled. False if it was small and had none.
+    /// Releases the permit of a message that has been handled. Returns false if the message was small and had none.
     pub(super) fn end_upload(&mut self) -> bool {
         self.upload.take().is_some()
     }
@@ -137,12 +138,12 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         Ok(Some(count))
     }
 
-    /// Makes sure of the memory for a frame.
+    /// Obtains the permit that a frame needs, if any. Fails with `WouldBlock` while it waits for the budget.
     fn admit(&mut self, header: &FrameHeader, length: usize) -> io::Result<()> {
         let is_data = matches!(header.opcode, OpCode::Data(_));
         let total = self.fragmented.unwrap_or(0) + length;
         if (if is_data { total } else { length }) > SMALL_BYTES {
-            // Nothing tells how long a fragmented message will be, and waiting halfway could be a deadlock.
+            // Reserve the maximum for a fragmented message: its length is unknown, and waiting halfway could deadlock.
             let wanted = if header.is_final { total } else { total.max(self.limits.accepted) };
             self.upload
                 .get_or_insert_with(|| Box::new(Upload::Waiting(self.account.acquire(Direction::Incoming, wanted))));
@@ -152,7 +153,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
             if let Some(Upload::Granted(permit, _)) = self.upload.as_deref_mut()
                 && total > permit.bytes()
             {
-                // The protocol would refuse this message anyway.
+                // The message exceeds the accepted length and will be refused, so never wait for more memory for it.
                 if total - permit.bytes() > self.account.budget().spare(Direction::Incoming) {
                     return Err(ErrorKind::FileTooLarge.into());
                 }
@@ -165,7 +166,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         Ok(())
     }
 
-    /// Reads from the socket, behind the start of a header that may be left in `unread`.
+    /// Reads from the socket and passes bytes on like [`Self::pass`]. A partial header in `unread` is put first.
     fn receive(&mut self, scratch: &mut [u8], buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let mut read = ReadBuf::new(scratch);
         read.put_slice(&self.unread);
@@ -189,7 +190,7 @@ impl<S: AsyncRead + Unpin> Read for Wire<S> {
         if !self.unread.is_empty() {
             let mut unread = std::mem::take(&mut self.unread);
             let passed = self.pass(&mut unread, buffer);
-            // An empty part of it would keep the memory.
+            // Drop an empty `Bytes`, because it would keep the whole allocation alive.
             if !unread.is_empty() {
                 self.unread = unread;
             }
@@ -248,7 +249,10 @@ mod tests {
 
         #[test]
         fn no_byte_is_lost_if_the_decoder_is_replaced_between_messages(
-            messages in prop::collection::vec(prop::collection::vec(prop_oneof![0..200_usize, 0..20_000_usize], 1..4), 1..5),
+            messages in prop::collection::vec(
+                prop::collection::vec(prop_oneof![0..200_usize, 0..20_000_usize], 1..4),
+                1..5,
+            ),
             packet in prop_oneof![3..20_usize, 20..30_000_usize],
         ) {
             let mut sent = Vec::new();
@@ -256,7 +260,8 @@ mod tests {
             let (mut client, server) = tokio::io::duplex(packet);
             let limits = MessageLimits { accepted: 30_000, read: 60_000 };
             let mut wire = Wire::new(server, Bytes::new(), limits, Budget::unlimited().account(()));
-            let decoder = || WebSocketContext::new(Role::Server, Some(WebSocketConfig::default().read_buffer_size(512)));
+            let config = WebSocketConfig::default().read_buffer_size(512);
+            let decoder = || WebSocketContext::new(Role::Server, Some(config));
             let (mut current, mut received) = (decoder(), Vec::new());
             for packet in sent.chunks(packet) {
                 client.write_all(packet).now_or_never().unwrap().unwrap();

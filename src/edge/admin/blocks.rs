@@ -1,4 +1,5 @@
-//! Adds, lifts and lists blocks.
+//! Implements the admin calls that add, lift and list *blocks*, by which an operator bans a key, a subject or a
+//! network. Each change is a replicated record, which is sent to all nodes before the call returns.
 
 use std::cmp::Reverse;
 
@@ -14,6 +15,7 @@ use crate::runtime::time;
 use crate::security::blocklist::Target;
 
 impl Service {
+    /// Blocks a client for `seconds`, or indefinitely. The response lists the nodes that have not confirmed the block.
     pub(super) async fn add_block(&self, client: Client, seconds: Option<u32>) -> Result<BlockResponse, Status> {
         if seconds == Some(0) {
             return Err(Status::invalid_argument("leave the duration out for a block without an end"));
@@ -25,7 +27,8 @@ impl Service {
         Ok(BlockResponse { block: Some(info(client.target, block, true)), failures })
     }
 
-    /// An address may have been blocked both by itself and by its hash, so this goes by the hash.
+    /// Lifts all blocks whose target has the same hash as `target`, because an address may have been blocked both as a
+    /// network and by its hash. Returns the nodes that have not confirmed the change.
     pub(super) async fn lift_block(&self, target: Target) -> Result<Vec<NodeFailure>, Status> {
         let (hash, mut failures) = (hash_of(target), None);
         for (target, _) in self.parts.cluster.records.blocks.all() {
@@ -38,12 +41,14 @@ impl Service {
         failures.ok_or_else(|| Status::not_found("there is no such block: see `waystation admin blocks --reveal-ids`"))
     }
 
+    /// Lists the active blocks, newest first. The clients' names are left out unless `reveal` is set.
     pub(super) fn blocks(&self, reveal: bool) -> Vec<BlockInfo> {
         let mut blocks = self.parts.cluster.records.blocks.all();
         blocks.sort_by_key(|(_, block)| Reverse(block.since_ms));
         blocks.into_iter().map(|(target, block)| info(target, block, reveal)).collect()
     }
 
+    /// Sends a new version of a target's block to all nodes, and returns the nodes that have not confirmed it.
     async fn replace_block(&self, target: Target, block: &StoredBlock) -> Result<Vec<NodeFailure>, Status> {
         let full = || {
             Status::resource_exhausted(format!("{MAX_BLOCKS} blocks are in force, or were lifted in the last 90 days"))

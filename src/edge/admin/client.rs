@@ -1,4 +1,5 @@
-//! Reads a key, a subject, a network or the hash of a sender, as an operator types or pastes it.
+//! Parses the text by which an operator identifies a client in admin commands: a network, a public key, a sender's hash
+//! or a token's subject. The kind is guessed from the text, unless a prefix such as `key:` states it.
 
 use std::net::IpAddr;
 
@@ -14,7 +15,7 @@ use crate::edge::auth::policy::MAX_SUBJECT_BYTES;
 use crate::security::blocklist::Target;
 use crate::security::limiter::DigestKey;
 
-/// The kinds, in the order in which they are tried for a text without a prefix.
+/// The kinds of client, in the order in which they are tried when the text has no prefix.
 const KINDS: [&str; 4] = ["network", "key", "sender", "subject"];
 
 /// A client that an operator has named.
@@ -31,7 +32,7 @@ impl Client {
         let prefixed = text.split_once(':').and_then(|(prefix, name)| {
             Some((KINDS.into_iter().find(|kind| kind.eq_ignore_ascii_case(prefix))?, tidy(name)))
         });
-        // A mistyped network must not pass for a subject.
+        // Text that looks like a network is parsed only as one, so that a typo is not accepted as a subject.
         let host = text.split('/').next().unwrap_or_default();
         let is_network = host.parse::<IpAddr>().is_ok()
             || (host.contains('.') && host.chars().all(|letter| "0123456789.:*".contains(letter)));
@@ -39,10 +40,15 @@ impl Client {
             Some((kind, name)) => Self::of(kind, name),
             None => KINDS.into_iter().find_map(|kind| Self::of(kind, text)),
         };
-        found.ok_or_else(|| Status::invalid_argument("name a network such as 192.0.2.0/24, a key in hex or base64, a peer id, a subject of 1 to 256 bytes, or \
-                 the hash of a sender"))
+        found.ok_or_else(|| {
+            Status::invalid_argument(
+                "name a network such as 192.0.2.0/24, a key in hex or base64, a peer id, a subject of 1 to 256 bytes, \
+                 or the hash of a sender",
+            )
+        })
     }
 
+    /// Parses `name` as a client of this kind.
     fn of(kind: &'static str, name: &str) -> Option<Self> {
         let digest = match kind {
             "network" => {
@@ -52,7 +58,7 @@ impl Client {
                     name: network.to_string(),
                 });
             }
-            // A peer id is also its peer's name at the TURN server.
+            // A libp2p peer id is hashed like a subject, because it is also the peer's user name for TURN.
             "key" if name.parse::<PeerId>().is_ok() && name.len() > 44 => DigestKey::of_subject(name),
             "key" => DigestKey::of_key(&public_key(name)?),
             "sender" => DigestKey::from_hex(name)?,
@@ -61,7 +67,7 @@ impl Client {
         Some(Self { target: Target::Digest(digest), kind, name: name.to_owned() })
     }
 
-    /// The sender under which its blobs are stored.
+    /// The key under which the store accounts for this client's blobs. Fails for a network of several addresses.
     pub fn sender(&self) -> Result<SenderKey, Status> {
         let several = || {
             Status::invalid_argument(
@@ -72,15 +78,16 @@ impl Client {
     }
 }
 
-/// Returns what lists and logs show of a target. For a sender, it is the sender's hash.
+/// Returns the hash by which lists and logs show a target. For a single client, this is its sender hash.
 pub(super) fn hash_of(target: Target) -> String {
     hex::encode(digest_of(target).unwrap_or_else(|| DigestKey::of(&[b"network", target.to_string().as_bytes()])).0)
 }
 
+/// The digest of a target that stands for one client, or `None` for a larger network.
 fn digest_of(target: Target) -> Option<DigestKey> {
     match target {
         Target::Digest(digest) => Some(digest),
-        Target::Network(network) => (network.prefix_len() == prefix_of_one(network.addr()))
+        Target::Network(network) => (network.prefix_len() == single_client_prefix(network.addr()))
             .then(|| DigestKey::of_address(network.addr().into())),
     }
 }
@@ -90,21 +97,22 @@ pub(super) fn tidy(text: &str) -> &str {
     unquoted(text.trim_start_matches('\u{feff}').trim())
 }
 
-/// Reads a key as mailbox clients write it, or as vaults do.
+/// Parses a public key in hex, as mailbox clients write it, or in base64, as vaults do.
 pub(super) fn public_key(text: &str) -> Option<[u8; 32]> {
     hex::decode(text).ok().or_else(|| STANDARD_NO_PAD.decode(text.strip_suffix('=')?).ok())?.try_into().ok()
 }
 
+/// Parses a CIDR network, or a single address as the network of that one client.
 fn network(text: &str) -> Option<IpNet> {
     let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() else {
         return text.parse().ok().as_ref().map(IpNet::trunc);
     };
     let address = address.to_canonical();
-    IpNet::new(address, prefix_of_one(address)).ok().as_ref().map(IpNet::trunc)
+    IpNet::new(address, single_client_prefix(address)).ok().as_ref().map(IpNet::trunc)
 }
 
-/// An IPv6 subscriber owns a whole /64.
-fn prefix_of_one(address: IpAddr) -> u8 {
+/// The prefix length that stands for one client. An IPv6 subscriber owns a whole /64.
+fn single_client_prefix(address: IpAddr) -> u8 {
     if address.is_ipv4() { 32 } else { 64 }
 }
 

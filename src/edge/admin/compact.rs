@@ -1,4 +1,8 @@
-//! Has all nodes remove deleted contents from their files.
+//! Implements `waystation admin compact`, which makes every node compact its store, so that deleted data is really gone
+//! from the files.
+//!
+//! A compaction can take far longer than a request between nodes may. The coordinating node therefore polls each node
+//! in *steps*, until the node reports that it has finished.
 
 use std::time::Duration;
 
@@ -10,7 +14,7 @@ use crate::cluster::proto::CompactStep;
 use crate::cluster::proto::admin_query::Request;
 use crate::cluster::view::Member;
 
-/// How long a node waits for its compaction before it answers that it is still at work.
+/// How long one step waits for the compaction before it replies that the compaction is still running.
 const STEP_TIME: Duration = Duration::from_secs(1);
 
 impl Service {
@@ -26,6 +30,7 @@ impl Service {
         response
     }
 
+    /// Polls one node until its compaction has finished or failed.
     async fn compact_at(&self, node: &Member) -> Result<Compacted, NodeFailure> {
         let mut step = CompactStep::default();
         while step.finished.is_empty() {
@@ -34,6 +39,8 @@ impl Service {
         Ok(Compacted { node_id: node.run.node.to_string(), backend: step.finished })
     }
 
+    /// Handles one step on this node. The first step requests the compaction, and returns the time of that request for
+    /// later steps to send back. The reply names the backend in `finished` once the compaction is done.
     pub(super) async fn compact_step(&self, mut step: CompactStep) -> anyhow::Result<CompactStep> {
         if step.asked_micros == 0 {
             step.asked_micros = self.started.elapsed().as_micros().try_into()?;

@@ -1,4 +1,5 @@
-//! Dismisses a node that is gone for good, or the data that a live node has lost.
+//! Implements `waystation admin dismiss`, by which an operator accepts that a node is gone for good, or that a live
+//! node has lost data. The cluster then stops reporting the loss as a problem.
 
 use async_trait::async_trait;
 use tonic::Status;
@@ -7,17 +8,17 @@ use super::proto::DismissNodeResponse;
 use super::service::Service;
 use crate::domain::ids::NodeId;
 
-/// The part of the node that knows which nodes and data the cluster misses.
+/// The admin port's interface to the part of the node that tracks lost nodes and lost data.
 #[async_trait]
 pub trait Dismissals: Send + Sync {
-    /// Dismisses a node on all nodes. It is durable on this one when the call returns.
+    /// Dismisses a node throughout the cluster. The dismissal is durable on this node when the call returns.
     async fn dismiss(&self, node: NodeId) -> Result<Dismissed, DismissError>;
 
     /// Whether the node with this id is absent and dismissed.
     fn is_dismissed(&self, node: &str) -> bool;
 }
 
-/// What was dismissed.
+/// The result of a successful dismissal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Dismissed {

@@ -1,4 +1,5 @@
-//! Erases a user.
+//! Implements `waystation admin erase`, which deletes a user's blobs and records in every store and federated cluster.
+//! The mailbox service does the work. This module interprets the id, and reports the nodes that have not confirmed.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ impl Service {
         if !(1..=MAX_NAME_BYTES).contains(&id.len()) {
             return Err(Status::invalid_argument(format!("the id must have 1 to {MAX_NAME_BYTES} bytes")));
         }
-        // Clients write their key in lower case, but a name in any other spelling has a mailbox too.
+        // Erase a key in lower-case hex, as clients write it, and also as typed: each spelling is a mailbox of its own.
         let key = public_key(id);
         let usual = key.map_or_else(|| id.to_owned(), hex::encode);
         let (mut response, mut unconfirmed) =

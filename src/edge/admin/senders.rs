@@ -1,4 +1,7 @@
-//! Lists the heaviest senders of the cluster, and deletes the blobs of one.
+//! Implements the admin calls that list the cluster's heaviest senders and delete the blobs of one sender.
+//!
+//! The list adds up the answers of all nodes. The deletion runs on one node of each store, in *steps* that each cover
+//! one page and return a cursor, so that no request between nodes takes long.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashSet};
@@ -20,13 +23,14 @@ use crate::mailbox::SenderInfo;
 use crate::security::limiter::DigestKey;
 use crate::store::UsageCursor;
 
-/// The length of a list by default, and at most.
+/// The default and the maximum length of the list.
 const DEFAULT_SENDERS: u32 = 20;
 const MAX_SENDERS: u32 = 1000;
 
 impl Service {
+    /// Asks all nodes for their senders, and returns the heaviest by the cluster's totals.
     pub(super) async fn senders_of_all(&self, request: &ListSendersRequest) -> ListSendersResponse {
-        // A sender may be among the heaviest only in the sum.
+        // Ask for as many as possible, because a sender may be light on each node and yet heavy in total.
         let query = ListSendersRequest { limit: MAX_SENDERS, ..*request };
         let (answers, mut failures) = self.ask_all::<ListSendersResponse>(Request::ListSenders, &query).await;
         failures.extend(self.absent_nodes());
@@ -52,6 +56,7 @@ impl Service {
         ListSendersResponse { senders: heaviest(sums.into_values().collect(), request), failures }
     }
 
+    /// Returns the heaviest senders of this node, with a failure if its count of the store is missing or has failed.
     pub(super) async fn own_senders(&self, request: &ListSendersRequest) -> ListSendersResponse {
         let (senders, census) = self.parts.mailbox.senders(limit(request)).await;
         let error = census.map_or_else(|| Some("it is still counting".to_owned()), |census| census.error);
@@ -84,6 +89,8 @@ impl Service {
         }
     }
 
+    /// Deletes a sender's blobs in all stores, and streams the running totals. The deletion continues if the operator
+    /// disconnects.
     pub(super) fn purge_at_all(
         &self,
         sender: SenderKey,
@@ -108,6 +115,7 @@ impl Service {
         WatchStream::from_changes(reports).map(Ok)
     }
 
+    /// Runs steps at one node until its store is done, and adds each result to `progress`.
     async fn purge_at(&self, node: &Member, mut step: PurgeSenderStep, progress: &watch::Sender<PurgeSenderProgress>) {
         while step.cursor.is_some() {
             step = match self.ask(node, Request::PurgeSender, &step).await {
@@ -121,6 +129,7 @@ impl Service {
         }
     }
 
+    /// Handles one step on this node. The reply has the cursor for the next step, or none at the end.
     pub(super) async fn purge_step(&self, step: PurgeSenderStep) -> anyhow::Result<PurgeSenderStep> {
         let (sender, from) = (SenderKey(step.sender[..].try_into()?), UsageCursor(step.cursor.unwrap_or_default()));
         let (deleted, next) = self.parts.mailbox.purge_sender(sender, from, step.dry_run).await?;
@@ -132,6 +141,7 @@ fn limit(request: &ListSendersRequest) -> usize {
     (if request.limit == 0 { DEFAULT_SENDERS } else { request.limit.min(MAX_SENDERS) }) as usize
 }
 
+/// Sorts senders by the larger of their stored and sent bytes, and keeps as many as the request asks for.
 fn heaviest(mut senders: Vec<Sender>, request: &ListSendersRequest) -> Vec<Sender> {
     senders.sort_by_key(|sender| Reverse(sender.stored_bytes.max(sender.sent_bytes)));
     senders.truncate(limit(request));

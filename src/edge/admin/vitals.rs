@@ -1,4 +1,5 @@
-//! Reports whether this node is ready, which services it offers, and what it uses of its machine.
+//! Collects a node's *vitals* for the admin port: whether it is ready, which services it offers, and how much CPU time,
+//! memory and disk space it uses.
 
 use super::proto::{Disk, Vitals};
 use super::service::Service;
@@ -8,7 +9,7 @@ use crate::platform::usage::Usage;
 impl Service {
     pub(super) fn vitals(&self) -> Vitals {
         let parts = &self.parts;
-        // TURN may be enabled and yet be left to another program.
+        // TURN may be enabled although an external server provides it, and then this node does not offer it.
         let is_offered = |service: &config::Service| {
             parts.config.services.has(*service) && (*service != config::Service::Turn || parts.turn.is_some())
         };

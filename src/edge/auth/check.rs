@@ -14,7 +14,7 @@ use crate::security::outbound::Outbound;
 /// Fetches the keys of the token's issuer, and verifies the token as a node would.
 ///
 /// # Errors
-/// All that is wrong with the token.
+/// Every fault that the token has.
 pub async fn check(token: &str, config: &AuthConfig, outbound: &Outbound) -> Result<Verified, Vec<Fault>> {
     let token = Token::parse(token).map_err(|fault| vec![fault])?;
     let policy = Policy::new(config);
@@ -29,6 +29,7 @@ pub async fn check(token: &str, config: &AuthConfig, outbound: &Outbound) -> Res
     verified.map_err(|rejected| rejected.faults.into_iter().map(with_cause).collect())
 }
 
+/// Fetches the issuer's keys from its server, or takes them from its file. Returns `None` if it has neither.
 async fn public_keys(issuer: &Issuer, config: &AuthConfig, outbound: &Outbound) -> Result<Option<Arc<JwkSet>>, String> {
     match KeyFetcher::new(issuer, config, outbound).map_err(|error| error.to_string())? {
         Some(fetcher) => Ok(Some(Arc::new(fetcher.fetch().await?))),

@@ -1,4 +1,7 @@
-//! Downloads the JWK Set of an issuer, from a given URL or from the one that OpenID discovery finds.
+//! Downloads the JWK Set of an issuer, either from a configured URL or from the URL that OpenID discovery returns.
+//!
+//! These keys decide who is admitted, so plain HTTP is allowed only within trusted networks, and a redirect may never
+//! lead from HTTPS to HTTP.
 
 use std::io::Read;
 use std::time::Duration;
@@ -17,10 +20,10 @@ use crate::domain::text::excerpt;
 use crate::security::jwk_set::JwkSet;
 use crate::security::outbound::{self, Forbidden, Outbound, OutboundClient, Resolver};
 
-/// The timeout for one document with its redirects. Clients may be waiting for it.
+/// The timeout for downloading one document, including redirects. It is short because clients may be waiting.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The largest document, in bytes, as for a set in a file.
+/// The largest document that is accepted, in bytes. A JWK Set in a file has the same limit.
 const MAX_BYTES: usize = 256 * 1024;
 
 const MAX_REDIRECTS: usize = 3;
@@ -29,13 +32,13 @@ const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// Fetches the keys of one issuer.
 pub struct KeyFetcher {
-    /// The URL of the set, or of the provider's configuration.
+    /// The URL of the JWK Set or, with discovery, of the provider's configuration document.
     pub url: Uri,
-    /// The issuer that the configuration must name; `None` if `url` leads straight to the set.
+    /// With discovery, the issuer that the configuration document must state. `None` if `url` is the JWK Set itself.
     pub discovers: Option<String>,
     outbound: Outbound,
     https: OutboundClient,
-    /// The client for plain HTTP, which reaches only the networks in which nobody can replace the keys.
+    /// The client for plain HTTP. It connects only to loopback and to networks that the operator trusts.
     http: OutboundClient,
 }
 
@@ -60,14 +63,18 @@ impl KeyFetcher {
     /// Returns the current set, or a message for the operator.
     pub async fn fetch(&self) -> Result<JwkSet, String> {
         let Some(issuer) = &self.discovers else {
-            return self.set_at(&self.url).await.map_err(|cause| format!("cannot fetch RELAY_AUTH_JWKS: {cause}"));
+            return self
+                .download_set(&self.url)
+                .await
+                .map_err(|cause| format!("cannot fetch RELAY_AUTH_JWKS: {cause}"));
         };
         let shown = shown_url(issuer);
         let url =
             self.discover(issuer).await.map_err(|cause| format!("OpenID discovery fails for {shown}: {cause}"))?;
-        self.set_at(&url).await.map_err(|cause| format!("cannot fetch the jwks_uri of {shown}: {cause}"))
+        self.download_set(&url).await.map_err(|cause| format!("cannot fetch the jwks_uri of {shown}: {cause}"))
     }
 
+    /// Downloads the provider's configuration, checks that its issuer is `expected`, and returns its `jwks_uri`.
     async fn discover(&self, expected: &str) -> Result<Uri, String> {
         let document = self.download(&self.url).await?;
         let document = document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&document);
@@ -79,10 +86,10 @@ impl KeyFetcher {
                 excerpt(&issuer)
             ));
         }
-        follow(&self.url, &jwks_uri)
+        resolve_link(&self.url, &jwks_uri)
     }
 
-    async fn set_at(&self, url: &Uri) -> Result<JwkSet, String> {
+    async fn download_set(&self, url: &Uri) -> Result<JwkSet, String> {
         JwkSet::parse(&self.download(url).await?).map_err(|error| format!("the answer {error}"))
     }
 
@@ -95,8 +102,8 @@ impl KeyFetcher {
         for _ in 0..=MAX_REDIRECTS {
             let (head, body) = self.get(&url).await?.into_parts();
             match head.headers.get(LOCATION).and_then(|location| location.to_str().ok()) {
-                Some(location) if head.status.is_redirection() => url = follow(&url, location)?,
-                _ if head.status.is_success() => return read(body).await,
+                Some(location) if head.status.is_redirection() => url = resolve_link(&url, location)?,
+                _ if head.status.is_success() => return read_body(body).await,
                 _ => return Err(format!("the server answers {}", head.status)),
             }
         }
@@ -117,16 +124,16 @@ impl KeyFetcher {
     }
 }
 
-/// Resolves a link in the answer from `base`. It must not lead from TLS to plain HTTP.
-fn follow(base: &Uri, link: &str) -> Result<Uri, String> {
+/// Resolves a link or redirect relative to `base`. Fails if it leads from HTTPS to plain HTTP.
+fn resolve_link(base: &Uri, link: &str) -> Result<Uri, String> {
     let url = Url::parse(&base.to_string()).and_then(|base| base.join(link)).ok();
     url.filter(|url| url.scheme() == "https" || Some(url.scheme()) == base.scheme_str())
         .and_then(|url| url.as_str().parse().ok())
         .ok_or_else(|| format!("the server refers to {}, which is no https:// URL", excerpt(shown_url(link))))
 }
 
-/// Reads a body. Some servers compress it without being asked to.
-async fn read(body: Incoming) -> Result<Vec<u8>, String> {
+/// Reads a body of at most [`MAX_BYTES`], and decompresses it if necessary. Some servers use gzip without being asked.
+async fn read_body(body: Incoming) -> Result<Vec<u8>, String> {
     let unread = |cause: &dyn std::fmt::Display| format!("cannot read an answer of at most {MAX_BYTES} bytes: {cause}");
     let body = Limited::new(body, MAX_BYTES).collect().await.map_err(|error| unread(&error))?.to_bytes();
     if !body.starts_with(&GZIP_MAGIC) {

@@ -1,6 +1,7 @@
-//! Keeps the JWK Set of one issuer current: at intervals, and when a token seems to have a new key.
+//! Caches the JWK Set of one issuer. The set is fetched again at intervals, and early when a token may have been signed
+//! with a new key.
 //!
-//! While the server fails, the node uses the newest set that it or another node has fetched.
+//! While the issuer's server fails, the node retries with backoff, and uses the newest set that any node has saved.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -22,13 +23,13 @@ use crate::security::limiter::ConnectionLimiter;
 /// The time between two fetches, and so the longest time for which a withdrawn key still admits tokens.
 const INTERVAL: Duration = Duration::from_secs(300);
 
-/// The least time between two fetches that tokens cause. Anybody can make up a key id.
+/// Minimum time between two fetches that tokens trigger, because anybody can make up a key id.
 const COOLDOWN: Duration = Duration::from_secs(10);
 
-/// The pause after the first failed fetch, and the longest one.
-const RETRY: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+/// Backoff (first and longest delay) after a failed fetch.
+const BACKOFF: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
 
-/// The server that publishes the JWK Set.
+/// The cached JWK Set of one issuer's server.
 pub struct KeyServer {
     fetcher: KeyFetcher,
     state: watch::Sender<State>,
@@ -40,13 +41,13 @@ struct State {
     keys: Arc<JwkSet>,
     /// When the keys were fetched; `None` until the node has a set.
     fetched: Option<Millis>,
-    /// Whether clients may wait for a fetch that has been asked for.
+    /// Whether a fetch has been requested and has not finished. Clients that need new keys wait while this is set.
     is_awaited: bool,
     has_failed: bool,
 }
 
 impl KeyServer {
-    /// Starts without keys. [`KeyServer::run`] has to run.
+    /// Starts without keys. The caller must drive [`KeyServer::run`].
     pub fn new(fetcher: KeyFetcher) -> Self {
         let state = watch::Sender::new(State { is_awaited: true, ..State::default() });
         Self { fetcher, state, cooldown: ConnectionLimiter::with_period(NonZeroU32::MIN, COOLDOWN) }
@@ -67,8 +68,10 @@ impl KeyServer {
         self.state.borrow().has_failed
     }
 
-    /// Waits for a fetch, which all callers share. None begins during the [`COOLDOWN`], or if the set that the caller
-    /// has `tried` was replaced since: that would use up the cooldown, and keep a new key out for so long.
+    /// Requests a fetch and waits for it. Concurrent callers share one fetch.
+    ///
+    /// No fetch starts during the [`COOLDOWN`], or if the set that the caller has `tried` has been replaced since. A
+    /// needless fetch would restart the cooldown, and a key that is really new would be refused until that ends.
     pub async fn refresh(&self, tried: &Arc<JwkSet>) {
         self.state.send_if_modified(|state| {
             let begins = !state.is_awaited && Arc::ptr_eq(&state.keys, tried) && self.cooldown.check();
@@ -80,14 +83,14 @@ impl KeyServer {
 
     /// Keeps the set current until the node stops.
     pub async fn run(self: Arc<Self>, saved: Arc<SavedKeys>, metrics: Arc<Metrics>) {
-        let mut backoff = Backoff::new(RETRY.0, RETRY.1);
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
         let mut changes = self.state.subscribe();
         let issuer = self.fetcher.discovers.as_deref().map(shown_url).unwrap_or_default();
         loop {
             let fetched = self.fetcher.fetch().await;
             count(&metrics.edge.key_fetches, if fetched.is_ok() { "ok" } else { "failed" });
             metrics.problems.set(Kind::AuthKeysUnavailable, issuer, fetched.as_ref().err());
-            let pause = if let Ok(keys) = fetched {
+            let delay = if let Ok(keys) = fetched {
                 if keys.is_empty() && (!self.has_set() || !self.keys().is_empty()) {
                     tracing::warn!(issuer, "the JWK Set has no key for signatures, so it admits nobody");
                 }
@@ -105,11 +108,11 @@ impl KeyServer {
                 );
                 backoff.next(rand::random_range(0.5..1.0))
             };
-            drop(tokio::time::timeout(pause, changes.wait_for(|state| state.is_awaited)).await);
+            drop(tokio::time::timeout(delay, changes.wait_for(|state| state.is_awaited)).await);
         }
     }
 
-    /// Lets the waiting clients go on, with a newer set if there is one.
+    /// Ends a fetch: installs `newer` if it is given, and releases the waiting clients.
     fn finish_fetch(&self, newer: Option<(JwkSet, Millis)>, has_failed: bool) {
         self.state.send_modify(|state| {
             (state.is_awaited, state.has_failed) = (false, has_failed);

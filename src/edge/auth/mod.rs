@@ -1,17 +1,17 @@
-//! Admission by tokens: the application signs a JWT for each of its users, and a node checks it without asking anybody.
+//! Admission by tokens: the application signs a JWT for each of its users, and each node verifies it locally.
 //!
-//! A token never leaves this folder. The services get its [`Subject`].
+//! A token never leaves this module. The services get only its [`Subject`].
 //!
 //! | file | content |
 //! |---|---|
 //! | `token` | parses a token, and verifies its signature |
-//! | `policy` | compares a token with the settings |
+//! | `policy` | checks a token's claims against the settings |
 //! | `key_server` | keeps the JWK Set of an issuer current |
-//! | `key_fetcher`, `saved_keys` | download a set; keep it for the next start |
-//! | `check` | checks a token without a node |
+//! | `key_fetcher`, `saved_keys` | download a JWK Set, and save it for the next start |
+//! | `check` | checks a token without a running node |
 //! | `request` | finds the token of an HTTP request, and guards routes |
-//! | `socket` | ends a WebSocket when its token expires, and takes new tokens |
-//! | `refusal` | the reasons, and how clients are told |
+//! | `socket` | closes a WebSocket when its token expires, and accepts renewed tokens |
+//! | `refusal` | the reasons for refusing a client, and how they are sent |
 
 mod check;
 mod key_fetcher;
@@ -53,7 +53,7 @@ use token::Token;
 pub struct Auth {
     services: ServiceSet,
     policy: Policy,
-    /// One entry for each issuer of the policy.
+    /// The key server of each issuer, in the order of `policy.issuers`. `None` if the issuer's keys are not fetched.
     key_servers: Vec<Option<Arc<KeyServer>>>,
     requests: KeyedLimiter<DigestKey>,
     messages: Arc<KeyedLimiter<DigestKey>>,
@@ -72,7 +72,8 @@ struct Admitted {
 }
 
 impl Auth {
-    /// Begins to fetch the JWK Sets that come from servers. Up to `tracked` subjects have rates of their own.
+    /// Starts the tasks that fetch JWK Sets from servers. The rate limiters track up to `tracked` subjects
+    /// individually.
     ///
     /// # Errors
     /// As [`Outbound::client`].
@@ -122,7 +123,8 @@ impl Auth {
         servers.peek().is_some() && !servers.any(|server| server.has_set())
     }
 
-    /// Checks a token, and charges one request to its subject. The caller counts a refusal when it acts on it.
+    /// Checks a token, and charges one request to its subject's rate limit. A refusal is not counted in the metrics
+    /// here, because the caller may still serve the client without a token.
     async fn admit(&self, token: Option<&str>) -> Result<Admitted, AuthRefusal> {
         let Verified { subject, expires, by_secondary } = self.verify(token.ok_or(AuthRefusal::Missing)?).await?;
         let metrics = &self.edge.metrics;
@@ -138,10 +140,10 @@ impl Auth {
         Ok(Admitted { subject, expires })
     }
 
-    /// Verifies a token, and asks the key server first if the token's key may be new.
+    /// Verifies a token. If it fails in a way that a new key would explain, this refreshes the JWK Set and tries again.
     async fn verify(&self, token: &str) -> Result<Verified, AuthRefusal> {
         let (server, tried) = match self.verify_now(token) {
-            // A new key may have no id, or that of the key which it replaces.
+            // A new key may have no id or reuse the old id, so a wrong signature or algorithm also warrants a fetch.
             (Err(AuthRefusal::UnknownKey | AuthRefusal::Signature | AuthRefusal::Algorithm), Some(fetched)) => fetched,
             (verified, _) => return verified,
         };
@@ -152,7 +154,7 @@ impl Auth {
         }
     }
 
-    /// Verifies a token with the keys that the node has. Also returns the set that was tried, if a server has given it.
+    /// Verifies a token with the cached keys. Also returns the JWK Set that was tried, if it came from a server.
     fn verify_now(&self, token: &str) -> (Result<Verified, AuthRefusal>, Option<FetchedSet<'_>>) {
         let token = match Token::parse(token) {
             Ok(token) => token,
@@ -161,7 +163,7 @@ impl Auth {
         let signer = self.policy.signer(&token);
         let server = self.key_servers[signer].as_deref().filter(|_| token.needs_public_key());
         let keys = server.map(KeyServer::keys).or_else(|| self.policy.issuers[signer].keys_in_file());
-        (self.policy.verify(&token, keys.as_deref(), time::now()).map_err(report), server.zip(keys))
+        (self.policy.verify(&token, keys.as_deref(), time::now()).map_err(log_rejection), server.zip(keys))
     }
 
     fn is_blocked(&self, subject: &Subject) -> bool {
@@ -173,8 +175,9 @@ impl Auth {
     }
 }
 
-/// Returns the reason for the client, and logs a fault that shows the signer and the settings to disagree.
-fn report(rejected: Rejected) -> AuthRefusal {
+/// Returns the refusal for the client. If the token is correctly signed and has not merely expired, this also logs the
+/// fault, because the issuer and the relay's settings then disagree.
+fn log_rejection(rejected: Rejected) -> AuthRefusal {
     let Fault { refusal, explanation } = &rejected.faults[0];
     if rejected.is_signed
         && *refusal != AuthRefusal::Expired

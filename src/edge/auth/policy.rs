@@ -14,8 +14,8 @@ pub const MAX_SUBJECT_BYTES: usize = 256;
 /// How far the clock of the signer may be ahead, for the claim `nbf`.
 const LEEWAY_SECS: f64 = 60.0;
 
-/// The years 2001 to 2200 in milliseconds. The values that people write for "never", such as the year 9999 in seconds or
-/// the largest integer, lie outside.
+/// Values of `exp` that are taken for milliseconds by mistake: the years 2001 to 2200 in that unit. Values that people
+/// use for "never", such as the year 9999 in seconds or the largest integer, lie outside this range.
 const MILLISECONDS: Range<f64> = 1e12..7.26e12;
 
 /// The claims in which providers name the client if a token has no audience.
@@ -29,23 +29,23 @@ pub struct Policy {
     secrets: Vec<Secret>,
 }
 
-/// What a valid token says.
+/// The contents of a valid token.
 #[non_exhaustive]
 pub struct Verified {
     /// The user's name at this relay.
     pub subject: String,
     /// The claim `exp`.
     pub expires: Millis,
-    /// Whether the secondary secret has signed it.
+    /// Whether the token was signed with the secondary secret.
     pub by_secondary: bool,
 }
 
 /// Why a token is not valid.
 #[non_exhaustive]
 pub struct Rejected {
-    /// All its faults. There is at least one, and the client is told the first.
+    /// All faults of the token. There is at least one, and the client is told only the first.
     pub faults: Vec<Fault>,
-    /// Whether the signature is valid, so that the claims are not a stranger's.
+    /// Whether the signature is valid, in which case the claims really come from the issuer.
     pub is_signed: bool,
 }
 
@@ -57,19 +57,19 @@ impl Policy {
         Self { config: config.clone(), issuers: config.issuers(), audiences: config.audiences(), secrets }
     }
 
-    /// Returns the index of the issuer whose keys must verify the token. That is the first if it names none of them.
+    /// Returns the index of the issuer whose keys must verify the token. If `iss` matches no issuer, that is the first.
     pub(super) fn signer(&self, token: &Token<'_>) -> usize {
         self.issuer(token).unwrap_or_default()
     }
 
-    /// Verifies a token. `keys` are the public keys of the issuer that it names, if that has any.
+    /// Verifies a token. `keys` are the public keys of the issuer that the token names, if that issuer has any.
     ///
     /// # Errors
-    /// All that is wrong with the token.
+    /// Every fault that the token has.
     pub fn verify(&self, token: &Token<'_>, keys: Option<&JwkSet>, now: Millis) -> Result<Verified, Rejected> {
         let issuer = self.issuer(token);
         let signer = *issuer.as_ref().unwrap_or(&0);
-        // For an unknown issuer, the secret only shows whether the token is worth a line in the log.
+        // A token of an unknown issuer is refused anyway. The secret then only decides whether the refusal is logged.
         let takes_secret = issuer.is_err() || self.takes_secret(token, signer);
         let signature = token.verify(if takes_secret { &self.secrets } else { &[] }, keys);
         match (signature, self.subject(token, signer), issuer, self.audience(token), expiry(token, now)) {
@@ -78,7 +78,7 @@ impl Policy {
             }
             (signature, subject, issuer, audience, expiry) => {
                 let is_signed = signature.is_ok();
-                // If the token names none of several issuers, nobody knows which keys should have matched.
+                // If `iss` matches none of several issuers, a wrong signature means nothing, so it is not reported.
                 let signature = signature.err().filter(|_| issuer.is_ok() || self.issuers.len() == 1);
                 let faults = [signature, subject.err(), issuer.err(), audience.err(), expiry.err()];
                 Err(Rejected { faults: faults.into_iter().flatten().collect(), is_signed })
@@ -86,6 +86,7 @@ impl Policy {
         }
     }
 
+    /// Returns the index of the issuer that the claim `iss` names. Any token passes if no issuer is configured.
     fn issuer(&self, token: &Token<'_>) -> Result<usize, Fault> {
         let Some(setting) = &self.config.issuer else { return Ok(0) };
         let is_named = |issuer: &Issuer| token.strings("iss").any(|name| issuer.name.as_deref() == Some(name));
@@ -94,22 +95,26 @@ impl Policy {
         })
     }
 
-    /// Whether the setting is no list after all, but one name with commas, such as `CN=id,O=Example`.
+    /// Whether `iss` equals the whole setting, which is then not a list but a single name with commas, such as
+    /// `CN=id,O=Example`.
     fn names_whole_list(&self, token: &Token<'_>) -> bool {
         self.config.issuer.as_deref().is_some_and(|whole| token.claim("iss") == whole)
     }
 
-    /// A name with commas has all the operator's keys, unless that would let the secret sign for a provider's users.
+    /// Whether the shared secret may verify this token. It may if it belongs to the issuer. It also may if the setting
+    /// is a single name with commas, unless that begins with a provider's URL, whose users the secret must not sign
+    /// for.
     fn takes_secret(&self, token: &Token<'_>, signer: usize) -> bool {
         let Issuer { name, takes_secret, .. } = &self.issuers[signer];
         *takes_secret || (self.names_whole_list(token) && name.as_ref().is_some_and(|name| !name.contains("://")))
     }
 
+    /// Checks `aud` against the setting. If the token has no `aud`, the configured substitute claims are checked.
     fn audience(&self, token: &Token<'_>) -> Result<(), Fault> {
         let Some(setting) = &self.config.audience else { return Ok(()) };
         // The whole setting counts too, because it may be one audience with commas.
         let is_listed = |value: &str| value == setting || self.audiences.iter().any(|audience| audience == value);
-        // A token that names its audience is meant for nobody else, whichever client has asked for it.
+        // Substitutes apply only without `aud`: a token that states an audience is meant for nobody else.
         let has_none = token.claim("aud").as_array().map_or(token.claim("aud").is_null(), Vec::is_empty);
         let substitutes = self.config.audience_claims.iter().map(String::as_str).filter(|_| has_none);
         let compared = std::iter::once("aud").chain(substitutes);
@@ -126,8 +131,9 @@ impl Policy {
         Err(AuthRefusal::Audience.because(format!("{found}, but RELAY_AUTH_AUDIENCE is {setting:?}{advice}")))
     }
 
-    /// Returns the user's name. Two issuers may give one `sub` to different people, so the users of all but the first
-    /// are called `ISSUER#SUB`. So is a user of the first whose `sub` could be mistaken for such a name.
+    /// Returns the user's name at this relay. Two issuers may give the same `sub` to different people, so the users of
+    /// all issuers but the first are called `ISSUER#SUB`. A user of the first issuer gets that form too if its `sub`
+    /// could be mistaken for such a name.
     fn subject(&self, token: &Token<'_>, signer: usize) -> Result<String, Fault> {
         let sub = token.claim("sub").as_str().filter(|sub| (1..=MAX_SUBJECT_BYTES).contains(&sub.len()));
         let sub = sub.ok_or_else(|| {
@@ -140,7 +146,7 @@ impl Policy {
     }
 }
 
-/// Returns the expiry of a token that is valid at `now`.
+/// Checks the claims `exp` and `nbf` against `now`, and returns the token's expiry.
 fn expiry(token: &Token<'_>, now: Millis) -> Result<Millis, Fault> {
     let fault = |why: AuthRefusal, claim, rest: &str| why.because(format!("{}, {rest}", token.describe(claim)));
     let seconds = |claim| {

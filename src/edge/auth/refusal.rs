@@ -1,4 +1,4 @@
-//! Why a client is not admitted, and how it is told over HTTP and over a WebSocket.
+//! The reasons for which a client is not admitted, and how each is reported over HTTP and over a WebSocket.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::edge::problem::Problem;
 use crate::observe::refusals::{Refusal, refusals};
 use crate::security::blocklist::BLOCKED;
 
-/// The wait that a client is told if there is no exact one.
+/// The `Retry-After` of a temporary refusal, for which no exact time is known.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 refusals! {
@@ -40,9 +40,9 @@ refusals! {
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Fault {
-    /// What the client is told.
+    /// The reason that the client is told.
     pub refusal: AuthRefusal,
-    /// What the operator is told. It may quote settings and claims, but never the subject or a secret.
+    /// The explanation for the operator. It may quote settings and claims, but never the subject or a secret.
     pub explanation: String,
 }
 
@@ -57,7 +57,8 @@ impl AuthRefusal {
         Fault { refusal: self, explanation: explanation.into() }
     }
 
-    /// Whether the token was valid, so that the refusal must cost others at its address nothing.
+    /// Whether the token was valid and its subject is refused. Such a refusal is not charged to the client's address,
+    /// which other users may share.
     pub(super) fn is_of_subject(self) -> bool {
         matches!(self, Self::Blocked | Self::SubjectRate | Self::SubjectConnections)
     }

@@ -1,4 +1,4 @@
-//! The tokens of HTTP requests (RFC 6750).
+//! Finds the bearer token of an HTTP request (RFC 6750), and provides the middleware that requires one.
 
 use std::sync::Arc;
 
@@ -16,8 +16,8 @@ use crate::edge::problem::Problem;
 use crate::edge::rate;
 use crate::security::admission::Admission;
 
-/// Returns the token of a request: from its header, or else from its query, which is all that a page can set for a
-/// WebSocket.
+/// Returns the token in a request's `Authorization` header, or else in its query. Browsers cannot set headers on a
+/// WebSocket, so they have to use the query.
 pub fn token_of(request: &Request) -> Option<String> {
     let in_header = request.headers().get_all(AUTHORIZATION).iter().find_map(|value| bearer(value.to_str().ok()?));
     let in_query = || {
@@ -35,12 +35,14 @@ pub fn bearer(credentials: &str) -> Option<&str> {
 }
 
 impl Auth {
-    /// Makes `routes` refuse requests without a valid token. The others get their `Subject` as an extension.
+    /// Makes `routes` refuse requests without a valid token. An admitted request gets its `Subject` as an extension.
     pub(in crate::edge) fn guard<S: Clone + Send + Sync + 'static>(self: &Arc<Self>, routes: Router<S>) -> Router<S> {
         routes.route_layer(from_fn_with_state(self.clone(), require_token))
     }
 }
 
+/// Middleware that checks the token. Each attempt is charged to the client's address and refunded if the token is
+/// valid, so that only failed attempts are rate-limited by address.
 async fn require_token(State(auth): State<Arc<Auth>>, mut request: Request, next: Next) -> Response {
     if let Err(limited) = rate::charge_budget(&auth.edge, &request, Admission::token) {
         let detail = "too many requests from your address were not admitted: wait, and repeat";

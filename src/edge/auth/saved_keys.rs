@@ -1,6 +1,7 @@
 //! Keeps the last JWK Set of each key server in every store, for nodes that start while the server is down.
 //!
-//! The keys are public, but the record is sealed, so that whoever can write to the database cannot add a key.
+//! The keys are public, but the record is sealed (encrypted and authenticated), so that somebody with write access to
+//! the database cannot add a key.
 
 use std::time::Duration;
 
@@ -20,7 +21,7 @@ const KIND: &str = "jwk-set";
 /// How long a saved set is valid, so that an old backup does not bring withdrawn keys back.
 const LIFETIME: Duration = Duration::from_secs(30 * 86_400);
 
-/// How often a set is written although it has not changed.
+/// How often an unchanged set is written again, to extend its lifetime.
 const RENEWAL: Duration = Duration::from_secs(86_400);
 
 /// The timeout for the store, because a hanging disk must not stop the fetches.
@@ -52,6 +53,7 @@ impl SavedKeys {
         tokio::time::timeout(TIMEOUT, self.write(id(url), keys.to_json())).await?
     }
 
+    /// Writes the set to all stores, unless this store has a recent record with the same content and a current seal.
     async fn write(&self, id: String, json: Vec<u8>) -> anyhow::Result<()> {
         let (known, now) = (self.records.fetch_here(KIND, &id).await?.unwrap_or_default(), time::now());
         let is_saved = self.open(&known).is_some_and(|opened| opened.plain == json && !opened.is_stale);

@@ -1,5 +1,7 @@
-//! The token of a WebSocket. The connection ends when it expires, unless the client has sent the text message
-//! `Bearer TOKEN` with a new one. No protocol has another message of that form, so this is the same for all of them.
+//! Enforces the token of a WebSocket for as long as the connection lasts.
+//!
+//! The connection is closed when the token expires or its subject is blocked. A client renews its token by sending the
+//! text message `Bearer TOKEN`. No protocol has another message of that form, so one wrapper serves all protocols.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +22,7 @@ use crate::security::quota::Permit;
 use crate::security::subject::Subject;
 use crate::wire::dcp::session;
 
-/// The admission of one WebSocket.
+/// The admission of one WebSocket. It counts towards its subject's connection limit until it is dropped.
 pub struct Grant {
     auth: Arc<Auth>,
     address: AddressKey,
@@ -30,7 +32,7 @@ pub struct Grant {
     _connection: Permit<DigestKey>,
 }
 
-/// The refusal of a WebSocket. It takes effect after the upgrade, because a page cannot read the status of a handshake.
+/// The refusal of a WebSocket. It is sent after the upgrade, because a browser hides the HTTP status of a handshake.
 pub struct Denial {
     auth: Arc<Auth>,
     address: AddressKey,
@@ -51,6 +53,7 @@ impl Auth {
         Ok(Grant { auth: self.clone(), address, subject, expires: expires.0.into(), _connection })
     }
 
+    /// Counts the refusal and closes the socket with its code, unless the socket is closed already.
     fn close(&self, outbox: &Outbox, why: AuthRefusal, address: AddressKey) {
         if !outbox.is_closed() {
             self.count(why, address);
@@ -66,12 +69,13 @@ impl Denial {
         self.why.is_of_subject()
     }
 
-    /// Whether it keeps the client from using `service`.
+    /// Whether this refusal keeps the client from using `service`, which it does if the service requires a token.
     pub fn applies_to(&self, service: Service) -> bool {
         self.auth.guards(service)
     }
 
-    /// Closes the connection of a client that has come for one of `services`, and returns the protocol for its rest.
+    /// Closes the connection of a client that asked for one of `services`. Returns a protocol that ignores all messages
+    /// until the socket has closed.
     pub fn close(&self, services: &[Service], outbox: &Outbox) -> Box<dyn Protocol> {
         if services == [Service::Vault] {
             // Agents and vaults show error frames to their users. Pushing fails only when the socket is being closed.
@@ -106,6 +110,8 @@ impl Grant {
         Millis(self.expires.load(Ordering::Relaxed)).since(time::now())
     }
 
+    /// Extends the grant to the expiry of a new token. Closes the socket if the token is refused or has another
+    /// subject.
     async fn renew(self: Arc<Self>, token: String, outbox: Outbox) {
         match self.auth.admit(Some(&token)).await {
             Ok(new) if new.subject.key() == self.subject.key() => self.expires.store(new.expires.0, Ordering::Relaxed),
@@ -115,6 +121,7 @@ impl Grant {
     }
 }
 
+/// Wraps a protocol: handles token renewals itself, and passes everything else on while the grant is valid.
 struct Guarded {
     inner: Box<dyn Protocol>,
     grant: Arc<Grant>,
@@ -122,7 +129,8 @@ struct Guarded {
 }
 
 impl Guarded {
-    /// Lets the inner protocol take a step, or closes the connection if the token has expired or is blocked.
+    /// Lets the inner protocol take a step, or closes the connection if the token has expired or its subject is
+    /// blocked.
     fn if_admitted(&mut self, step: impl FnOnce(&mut dyn Protocol) -> Step) -> Step {
         let Grant { auth, subject, address, .. } = &*self.grant;
         if auth.is_blocked(subject) {

@@ -1,6 +1,6 @@
 //! Parses a token, which is a JWT (RFC 7519), and verifies its signature by the rules of RFC 8725.
 //!
-//! The header of a token only chooses among the operator's keys. Keys and URLs that it brings along are never used.
+//! A token's header can only choose among the operator's keys. Any keys or URLs in the header itself are ignored.
 
 use aws_lc_rs::hmac;
 use base64::Engine;
@@ -15,13 +15,13 @@ use crate::domain::text::excerpt;
 use crate::security::jwk::{Algorithm, MIN_RSA_BITS, PublicKey};
 use crate::security::jwk_set::JwkSet;
 
-/// The longest token, in bytes. Most have one or two thousand, and one of Entra with 200 groups has 12,000.
+/// The longest token, in bytes. Most have one or two thousand, but a Microsoft Entra token with 200 groups has 12,000.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;
 
 /// Most keys that are tried for one token, so that a forged one without a key id costs little.
 const MAX_TRIED_KEYS: usize = 4;
 
-/// A well-formed token, which anybody may have written.
+/// A well-formed token. Its signature has not been verified, so anybody may have written it.
 pub struct Token<'a> {
     header: Header,
     claims: Map<String, Value>,
@@ -42,7 +42,7 @@ impl<'a> Token<'a> {
     /// Splits and decodes a token.
     ///
     /// # Errors
-    /// If it is too long, or no signed JWT.
+    /// If the text is too long, or is not a signed JWT.
     pub fn parse(text: &'a str) -> Result<Self, Fault> {
         if text.len() > MAX_TOKEN_BYTES {
             return Err(AuthRefusal::TooLarge.into());
@@ -82,7 +82,7 @@ impl<'a> Token<'a> {
         claim.as_array().map_or(std::slice::from_ref(claim), Vec::as_slice).iter().filter_map(Value::as_str)
     }
 
-    /// Says what a claim is, for a message.
+    /// Describes a claim for an error message, as in `aud is "x"` or `aud is missing`.
     pub(super) fn describe(&self, name: &str) -> String {
         match self.claim(name) {
             Value::Null => format!("{name} is missing"),
@@ -95,7 +95,8 @@ impl<'a> Token<'a> {
         Algorithm::named(&self.header.alg).is_some()
     }
 
-    /// Verifies the signature with the keys of one issuer. Returns whether a secret other than the first has signed.
+    /// Verifies the signature with the secrets or the public keys of one issuer. Returns true if a secret other than
+    /// the first one matched.
     pub(super) fn verify(&self, secrets: &[Secret], keys: Option<&JwkSet>) -> Result<bool, Fault> {
         let algorithm = match self.header.alg.as_str() {
             "HS256" => hmac::HMAC_SHA256,

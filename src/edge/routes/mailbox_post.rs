@@ -32,7 +32,7 @@ struct Parameters {
     wake: Option<String>,
 }
 
-/// Answers 201 once the blob is durable, also to a repeat.
+/// Stores the blob, and answers 201 once it is durable. A repeat with the same `Idempotency-Key` gets 201 too.
 pub async fn store(State(services): State<Services>, mut request: Request) -> Result<Response, Problem> {
     let Services { edge, gate, mailbox, .. } = &services;
     if !gate.passes(Service::Mailbox) {
@@ -73,12 +73,12 @@ fn flag(text: &str) -> Result<bool, Reason> {
     }
 }
 
-/// Reads the key with the quotes that the IETF's draft puts around it, or without, as most clients send it.
+/// Reads the `Idempotency-Key` header, either in quotes as the IETF draft specifies, or bare as most clients send it.
 fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Reason> {
     let Some(value) = headers.get(IDEMPOTENCY_KEY) else { return Ok(None) };
     let text = std::str::from_utf8(value.as_bytes()).map_err(|_| Reason::Malformed)?;
     let key = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(text);
-    // An empty key comes from a variable that was not set. It must not make all messages repeats of the first.
+    // An empty key usually comes from an unset variable. Ignore it, or all messages would be duplicates of the first.
     Ok((!key.is_empty()).then(|| key.to_owned()))
 }
 
@@ -91,7 +91,7 @@ impl From<Failure> for Problem {
                 "this node cannot store blobs now: repeat with the same Idempotency-Key, at any node",
             ),
             Reason::NodeFull => (StatusCode::INSUFFICIENT_STORAGE, "this node has no room for your blob: try another"),
-            // These are no server errors, for which a load balancer might take a healthy node out of service.
+            // These are not 5xx, because a load balancer might then take a healthy node out of service.
             Reason::MailboxFull => (StatusCode::CONFLICT, "the mailbox is full until its owner fetches what waits"),
             Reason::SenderShare => {
                 (StatusCode::CONFLICT, "your share of the mailbox or the store is full until blobs are fetched")
@@ -108,7 +108,7 @@ impl From<Failure> for Problem {
                 "the mailbox must be 64 hex digits, sender_id and Idempotency-Key text of at most 256 bytes, \
                  ttl_secs a whole number above 0, and wake true or false",
             ),
-            // Only a WebSocket has a proof, chains, devices and a subscription.
+            // These concern proofs, chains, devices and subscriptions, which exist only on a WebSocket.
             Reason::NotOwner
             | Reason::TooManyDevices
             | Reason::EndpointRefused

@@ -1,4 +1,5 @@
-//! `GET /v1/turn-credentials`: gives the holder of a token the configuration of an `RTCPeerConnection`.
+//! `GET /v1/turn-credentials`: issues temporary TURN credentials to the holder of a token, in the form of the
+//! configuration for an `RTCPeerConnection`.
 
 use axum::extract::State;
 use axum::middleware::from_fn_with_state;
@@ -16,7 +17,8 @@ use crate::edge::problem::Problem;
 use crate::runtime::time;
 use crate::security::subject::Subject;
 
-/// Returns the route. Pages of any origin may call it: browsers never add a token by themselves, as they add a cookie.
+/// Returns the route. CORS allows any origin, which is safe because browsers never attach a token automatically, as
+/// they do with cookies.
 pub fn routes(services: &Services) -> Router<Services> {
     // The route needs the method OPTIONS, or a preflight request would not reach its layers.
     let routes = Router::new().route("/v1/turn-credentials", get(issue).options(errors::unknown_route));
@@ -32,7 +34,7 @@ async fn issue(State(services): State<Services>, subject: Option<Extension<Subje
     let subject =
         subject.ok_or(unsupported("TURN credentials are only for holders of a token: see RELAY_AUTH_SECRET"))?;
     let turn = services.turn.ok_or(unsupported("this node has no TURN server: see RELAY_SERVICES"))?;
-    // The quotas of TURN count for this name. It crosses the network in the clear, so it is a digest of the subject.
+    // TURN's quotas apply per user name. The name crosses the network unencrypted, so it is a digest of the subject.
     let user = hex::encode(subject.key().0);
     let issued = turn.credentials(&user, time::now()).ok_or(Problem::new(
         StatusCode::SERVICE_UNAVAILABLE,

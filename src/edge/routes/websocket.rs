@@ -1,4 +1,4 @@
-//! The one way in which a route opens a WebSocket, so that none can forget to ask for a token.
+//! Opens WebSockets for all routes, so that the token check is in one place and no route can forget it.
 
 use std::net::IpAddr;
 
@@ -21,13 +21,13 @@ use crate::security::subject::Subject;
 pub struct Client {
     pub address: IpAddr,
     pub outbox: Outbox,
-    /// The subject of its token, if it was asked for one.
+    /// The subject of the client's token, if a token was required.
     pub subject: Option<Subject>,
     /// Is set if the client has no valid token, on a path at which only some of the services need one.
     pub denial: Option<Denial>,
 }
 
-/// Like [`open`], unless the node drains.
+/// Like [`open`], but answers 503 while the node drains.
 pub async fn open_in_service(
     services: &Services,
     offered: &'static [Service],
@@ -37,7 +37,8 @@ pub async fn open_in_service(
     if services.vault.is_draining() { draining() } else { open(services, offered, request, build).await }
 }
 
-/// Upgrades a handshake on a path that offers these services, and runs the protocol that `build` returns.
+/// Checks the token if one of the `offered` services needs it, upgrades the request, and runs the protocol that `build`
+/// returns. A client without a valid token is disconnected, unless another of the services is open to everybody.
 pub async fn open(
     services: &Services,
     offered: &'static [Service],

@@ -1,4 +1,8 @@
-//! Gives the memory of a WebSocket back: after a large message, when it is idle, and when it stalls while others wait.
+//! Limits the memory that a WebSocket keeps. Its buffers are freed after a large message and when it is idle, and a
+//! transfer that stalls while others wait for memory is detected here.
+//!
+//! The *decoder* is tungstenite's state. Its read buffer never shrinks, so the only way to free it is to replace the
+//! decoder.
 
 use std::time::Instant;
 
@@ -7,7 +11,8 @@ use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketContext};
 use super::{Ended, Phase, READ_BUFFER_BYTES, Socket};
 
 impl Socket {
-    /// Frees the memory of a large message that has been handled. That of a shorter one serves until the next tick.
+    /// Ends a message that has been handled. If it was large enough to need a permit, its memory is freed at once. The
+    /// buffer of a shorter message is kept for reuse until the next tick.
     pub(super) fn end_message(&mut self, length: usize) -> Result<(), Ended> {
         self.has_grown |= length > READ_BUFFER_BYTES;
         // A closing connection keeps its decoder, and so it keeps the permit too.
@@ -21,9 +26,10 @@ impl Socket {
         self.replace_decoder()
     }
 
+    /// Replaces the decoder if its buffer has grown and holds no part of a message.
     fn replace_decoder(&mut self) -> Result<(), Ended> {
         if self.has_grown && self.ws.can_write() && self.wire.is_between_messages() {
-            // This takes out the pongs that the decoder holds back, which are all the state that it has now.
+            // First take out the pending pongs, which are the decoder's only state between messages.
             self.queue_control()?;
             self.ws = WebSocketContext::new(Role::Server, Some(*self.ws.get_config()));
             self.has_grown = false;
@@ -31,8 +37,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Whether the client keeps others waiting with a transfer that has stalled.
-    pub(super) fn is_in_the_way(&mut self, now: Instant) -> bool {
+    /// Whether an upload or download of this socket has stalled while other transfers wait for memory.
+    pub(super) fn is_hogging_memory(&mut self, now: Instant) -> bool {
         let mut transfers = self.write_stall.into_iter().chain(self.wire.stall().copied());
         transfers.any(|transfer| transfer.has_stalled(now)) && self.edge.budget.is_contended()
     }

@@ -28,7 +28,7 @@ impl Socket {
     /// runs again: it is woken here, or by the outbox.
     pub(super) fn tick(&mut self, context: &mut Context<'_>, now: Instant) -> Result<(), Ended> {
         self.free_memory()?;
-        if self.is_in_the_way(now) {
+        if self.is_hogging_memory(now) {
             return Err(Ended(Some("stalled")));
         }
         let awaits_budget = self.wire.is_queued();
