@@ -1,10 +1,11 @@
-//! The one rule by which users share something that runs short.
+//! The rule by which users share a limited resource, so that one greedy user cannot take all of it.
 //!
-//! Anybody may use the first nine tenths. Beyond that, a user gets more only while it holds no more than would be left.
-//! So the heaviest user is refused first, the next takes at most half of the rest, and a newcomer finds room until the
-//! end. Switches share their buffers in the same way, as *dynamic thresholds*.
+//! Anybody may use the first nine tenths. Beyond that, a user gets more only while it holds no more than would remain
+//! free. The heaviest user is therefore refused first, the next one takes at most half of the rest, and a newcomer
+//! finds room until the very end. Network switches share their buffers in the same way, under the name *dynamic
+//! thresholds*.
 
-/// Returns how much of `limit` may be in use after a user that holds `held` has taken more.
+/// Returns the highest total use of `limit` at which a user who holds `held` may still be granted more.
 #[must_use]
 pub fn ceiling(limit: u64, held: u64) -> u64 {
     limit - held.min(limit / 10)

@@ -1,5 +1,5 @@
-//! Counts by key, for state that has one owner and knows itself when to subtract. Whatever is held by a task or a
-//! connection takes a permit of a `Quota` instead.
+//! A map of counters, for code that has exclusive access and knows when to subtract. For a resource that a task or a
+//! connection holds, use a permit of a `Quota` instead, which is released on drop.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -32,7 +32,7 @@ impl<K: Eq + Hash> KeyCounts<K> {
             *count = count.saturating_sub(amount);
             if *count == 0 {
                 self.0.remove(key);
-                // A peak leaves no memory behind. The margin keeps a count that goes up and down from allocating.
+                // Shrink after a peak. The margin keeps a map that grows and shrinks a little from reallocating.
                 if self.0.capacity() > 64 + 8 * self.0.len() {
                     self.0.shrink_to(2 * self.0.len());
                 }

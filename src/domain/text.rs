@@ -1,4 +1,4 @@
-//! Prepares text from clients and other servers for a log line or a terminal.
+//! Makes untrusted text from clients and other servers safe to put into a log line or a terminal.
 
 /// Longest excerpt, in characters.
 const MAX_CHARS: usize = 200;

@@ -1,8 +1,10 @@
-//! How the work for clients turns out, so that a node notices failures whose cause no check looks for.
+//! Tracks whether the node's work for clients succeeds, so that it notices failures which no specific health check
+//! covers.
 //!
-//! Each service reports whether it has served a client, or has failed it for a reason that is not the client's. Work that
-//! keeps failing is the problem `service_failing`, and work that only fails makes the node unfit for clients.
-//! A success costs one atomic read while nothing fails.
+//! For each kind of [`Work`], the services report when they have served a client, and when they have failed for a
+//! reason that is not the client's fault. Work that keeps failing raises the problem `service_failing`. If it fails
+//! without any success in between, the node also counts as *unfit*, and stops being ready if another node can take its
+//! clients. Reporting a success costs one atomic read while nothing fails.
 
 use std::fmt::Display;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,38 +15,38 @@ use parking_lot::Mutex;
 use super::problems::{Kind, Problems};
 use crate::config::{Service, ServiceSet};
 
-/// Work keeps failing once it has failed this often, over at least [`LASTING`].
+/// Work counts as failing once it has failed this many times, over at least [`MIN_DURATION`].
 const MIN_FAILURES: u32 = 3;
 
-/// The time for which failures must go on, and for which work must then succeed without one.
-const LASTING: Duration = Duration::from_secs(5);
+/// How long failures must continue before they are reported, and how long work must then succeed to clear them.
+const MIN_DURATION: Duration = Duration::from_secs(5);
 
-/// The time after the last failure for which it counts, if the work has not succeeded since. A node that is not ready
-/// gets no clients, so it must try again without a success.
-const UNTRIED: Duration = Duration::from_secs(20);
+/// How long after the last failure it is still reported, if no success has followed. A node that is not ready gets no
+/// clients and so cannot succeed, so it has to become ready again by itself.
+const REPORT_FOR: Duration = Duration::from_secs(20);
 
-/// The time after which a failure no longer adds up with the next one. A node with few clients must notice too that it
-/// serves none of them.
-const MEMORY: Duration = Duration::from_secs(600);
+/// How long a failure still adds up with the next one, if no success comes in between. This is long so that a node with
+/// few clients also notices that it serves none of them.
+const REMEMBER_FOR: Duration = Duration::from_secs(600);
 
-/// The problems that make work fail which needs the store of this node.
-const OF_STORE: &[Kind] = &[Kind::DiskFailing, Kind::DatabaseAway];
+/// The problems that explain a failure of any work that needs this node's store.
+const STORE_PROBLEMS: &[Kind] = &[Kind::DiskFailing, Kind::DatabaseAway];
 
-/// The problem that keeps a node from telling who owns a name.
-const OF_NAMES: &[Kind] = &[Kind::BindingsUnknown];
+/// The problem that explains why a node cannot tell which key owns a name.
+const BINDING_PROBLEMS: &[Kind] = &[Kind::BindingsUnknown];
 
-/// The problems that put vaults out of reach.
-const OF_LINKS: &[Kind] = &[Kind::LinkDown, Kind::FederationDown];
+/// The problems that explain why vaults are unreachable.
+const LINK_PROBLEMS: &[Kind] = &[Kind::LinkDown, Kind::FederationDown];
 
-/// The problems that make a node refuse new blobs.
-const OF_ROOM: &[Kind] = &[Kind::DiskFull, Kind::StorageFull];
+/// The problems that explain why a node refuses new blobs.
+const SPACE_PROBLEMS: &[Kind] = &[Kind::DiskFull, Kind::StorageFull];
 
-/// Whose fault a failure is.
+/// Which node is to blame when a kind of work fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
-    /// That of this node or its store, so another node may serve the client.
+    /// This node or its store is to blame, so another node could serve the client.
     Own,
-    /// It may as well be that of another node, whose work no third one can do.
+    /// Another node may be to blame, so sending clients elsewhere would not help.
     Unknown,
 }
 
@@ -61,7 +63,7 @@ macro_rules! kinds_of_work {
             /// All kinds.
             pub const ALL: &[Self] = &[$(Self::$work,)+];
 
-            /// The subject of its problem. It never changes.
+            /// The name of the work, which is the subject of its `service_failing` problem. It must never change.
             #[must_use]
             pub fn name(self) -> &'static str {
                 [$($name,)+][self as usize]
@@ -75,7 +77,7 @@ macro_rules! kinds_of_work {
                 [$(Fault::$fault,)+][self as usize]
             }
 
-            /// The problems that say better than its own why this work fails.
+            /// The problems that explain a failure of this work more precisely than `service_failing` does.
             fn known_causes(self) -> &'static [&'static [Kind]] {
                 match self {
                     $(Self::$work => &[$($causes),*],)+
@@ -87,17 +89,18 @@ macro_rules! kinds_of_work {
 
 kinds_of_work! {
     Connections = "connections", "connections of clients are not accepted", Own, [];
-    Proofs = "proofs", "clients cannot prove their keys", Own, [OF_STORE, OF_NAMES];
-    Owners = "owners", "the node cannot tell who owns a name", Own, [OF_STORE, OF_NAMES];
-    Requests = "requests", "requests do not reach their vaults", Unknown, [OF_LINKS];
-    Pairing = "pairing", "pairing requests fail", Own, [OF_STORE];
-    Blobs = "blobs", "blobs are not stored", Own, [OF_STORE, OF_ROOM];
-    Deliveries = "deliveries", "blobs cannot be read for their recipients", Own, [OF_STORE];
-    Acknowledgments = "acknowledgments", "acknowledgments are not stored", Own, [OF_STORE];
+    Proofs = "proofs", "clients cannot prove their keys", Own, [STORE_PROBLEMS, BINDING_PROBLEMS];
+    Owners = "owners", "the node cannot tell who owns a name", Own, [STORE_PROBLEMS, BINDING_PROBLEMS];
+    Requests = "requests", "requests do not reach their vaults", Unknown, [LINK_PROBLEMS];
+    Pairing = "pairing", "pairing requests fail", Own, [STORE_PROBLEMS];
+    Blobs = "blobs", "blobs are not stored", Own, [STORE_PROBLEMS, SPACE_PROBLEMS];
+    Deliveries = "deliveries", "blobs cannot be read for their recipients", Own, [STORE_PROBLEMS];
+    Acknowledgments = "acknowledgments", "acknowledgments are not stored", Own, [STORE_PROBLEMS];
     Records = "records", "purges, recovery proofs, subscriptions or lists of devices are not stored", Own,
-        [OF_STORE, &[Kind::DiskFull]];
+        [STORE_PROBLEMS, &[Kind::DiskFull]];
     Reservations = "reservations", "libp2p peers get no reservations", Own, [];
-    Registrations = "registrations", "registrations or profiles of libp2p peers are not stored", Own, [&[Kind::DiskFailing]];
+    Registrations = "registrations", "registrations or profiles of libp2p peers are not stored", Own,
+        [&[Kind::DiskFailing]];
     Allocations = "allocations", "TURN clients get no allocations", Own, [];
 }
 
@@ -115,18 +118,19 @@ struct Tally {
     failures: Mutex<Option<Failures>>,
 }
 
+/// The recent failures of one kind of work.
 #[derive(Debug)]
 struct Failures {
     all: Series,
-    /// Those since the last success.
+    /// The failures since the last success.
     in_a_row: Series,
     last: Instant,
     last_error: String,
-    /// Whether a problem of another kind names their cause.
+    /// Whether one of the work's known causes was listed as a problem at the last assessment.
     is_explained: bool,
 }
 
-/// Failures that belong together.
+/// A run of failures: the time of the first one, and their number.
 #[derive(Debug, Clone, Copy)]
 struct Series {
     first: Instant,
@@ -135,13 +139,14 @@ struct Series {
 
 impl Series {
     fn has_lasted(self, last: Instant) -> bool {
-        self.count >= MIN_FAILURES && last.saturating_duration_since(self.first) >= LASTING
+        self.count >= MIN_FAILURES && last.saturating_duration_since(self.first) >= MIN_DURATION
     }
 }
 
 impl Failures {
+    /// Whether these failures are old enough to be forgotten. `has_failed` says that no success has followed them.
     fn are_over(&self, has_failed: bool, now: Instant) -> bool {
-        now.saturating_duration_since(self.last) >= if has_failed { MEMORY } else { LASTING }
+        now.saturating_duration_since(self.last) >= if has_failed { REMEMBER_FOR } else { MIN_DURATION }
     }
 }
 
@@ -154,7 +159,7 @@ impl Outcomes {
         }
     }
 
-    /// Reports that a client was not served, for a reason that is not its own.
+    /// Reports that a client was not served, for a reason that is not the client's fault.
     pub fn failed(&self, work: Work, error: impl Display) {
         self.failed_at(work, error, Instant::now());
     }
@@ -165,8 +170,8 @@ impl Outcomes {
         self.has_one_service.store(offered == 1, Ordering::Relaxed);
     }
 
-    /// Reports that a client was not served because a limit of its service is reached. Clients can bring that about, so
-    /// it counts as a failure only on a node that has no other service to stay ready for.
+    /// Reports that a client was not served because its service has reached a limit. Clients can cause that themselves,
+    /// so it counts as a failure only if the node offers no other service for which it should stay ready.
     pub fn limited(&self, work: Work, error: impl Display) {
         if self.has_one_service.load(Ordering::Relaxed) {
             self.failed(work, error);
@@ -181,18 +186,18 @@ impl Outcomes {
         }
     }
 
-    /// Lists the work that keeps failing among the `problems`, unless one of these names the cause already. Returns
-    /// whether this node itself fails all clients of some kind of work.
+    /// Raises or clears `service_failing` for each kind of work. It is not raised if another problem already explains
+    /// the failures. Returns whether the node is unfit: by its own fault, it fails every client of some kind of work.
     pub fn assess(&self, problems: &Problems, now: Instant) -> bool {
         let mut is_unfit = false;
         for (work, tally) in Work::ALL.iter().zip(&self.tallies) {
             let is_explained = work.known_causes().iter().copied().flatten().any(|kind| problems.has(*kind));
             let mut failures = tally.failures.lock();
             let has_failed = tally.has_failed.load(Ordering::Relaxed);
-            // Failures end with their cause, also if no client comes.
+            // Forget failures once the problem that explained them has cleared, even if no client has succeeded yet.
             failures.take_if(|failures| failures.are_over(has_failed, now) || (failures.is_explained && !is_explained));
             let mut detail = None;
-            if let Some(failures) = failures.as_mut().filter(|it| now.saturating_duration_since(it.last) < UNTRIED) {
+            if let Some(failures) = failures.as_mut().filter(|it| now.saturating_duration_since(it.last) < REPORT_FOR) {
                 failures.is_explained = is_explained;
                 is_unfit |= work.fault() == Fault::Own && has_failed && failures.in_a_row.has_lasted(failures.last);
                 if !is_explained && failures.all.has_lasted(failures.last) {

@@ -1,4 +1,5 @@
-//! Tells the operator of announced addresses that cannot work. The node never sees the peers that fail at them.
+//! Warns the operator about announced libp2p addresses that cannot work. Peers that dial such an address never reach
+//! the node, so it would otherwise have no sign of the mistake.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -18,13 +19,14 @@ use super::ip::ip_of;
 /// Interval at which the addresses of the nodes are compared.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Logs what is wrong with the settings, and lists a problem as long as another node announces one of this node's
-/// addresses with another peer id. libp2p is on by default, so that is only a warning until a peer has come.
+/// Logs mistakes in the settings once, and starts a task that checks whether another node announces one of this node's
+/// addresses with a different peer id. libp2p is on by default and may be unused, so such a conflict is only logged
+/// until the first peer has connected, and is raised as a problem from then on.
 pub fn start(config: &Config, me: PeerId, listening: &[Multiaddr], addresses: Arc<Addresses>, context: &Context) {
     if let Some(suggested) = behind_nat(config, listening) {
         tracing::warn!(
-            "libp2p peers are given private addresses of this machine, which nobody outside can dial, although TURN has \
-             a public one: if the libp2p ports are open there, set RELAY_P2P_EXTERNAL_ADDRS={suggested}"
+            "libp2p peers are given private addresses of this machine, which nobody outside can dial, although TURN \
+             has a public one: if the libp2p ports are open there, set RELAY_P2P_EXTERNAL_ADDRS={suggested}"
         );
     }
     for address in config.p2p.external.iter().filter(|address| peer_of(address).is_some_and(|id| id != me)) {
@@ -47,9 +49,9 @@ pub fn start(config: &Config, me: PeerId, listening: &[Multiaddr], addresses: Ar
     });
 }
 
-/// Returns a value for `RELAY_P2P_EXTERNAL_ADDRS` if that is unset, the operator has given the TURN server of this
-/// machine a public address, and libp2p has only private ones of that family. The node does not announce it by itself,
-/// because that address may be a load balancer's, or forward the ports of TURN only.
+/// Suggests a value for `RELAY_P2P_EXTERNAL_ADDRS` if the node seems to be behind NAT: the setting is unset, the TURN
+/// server has a public address, and libp2p has only private addresses of that family. The node does not announce the
+/// suggestion by itself, because the public address may be a load balancer's, or may forward only TURN's ports.
 fn behind_nat(config: &Config, listening: &[Multiaddr]) -> Option<String> {
     let server = config.turn.server.as_ref().filter(|_| config.p2p.external.is_empty())?;
     let ips = server.public.into_iter().flatten().flatten().map(Protocol::from);
@@ -72,7 +74,7 @@ fn behind_nat(config: &Config, listening: &[Multiaddr]) -> Option<String> {
     })
 }
 
-/// Describes a port that this node and another one announce with different peer ids.
+/// Returns a description of a host and port that this node and another node announce with different peer ids, if any.
 fn conflict(me: PeerId, addresses: &Addresses) -> Option<String> {
     let own: Vec<_> = addresses.unambiguous().iter().filter_map(endpoint).collect();
     addresses.of_others().into_iter().find_map(|(node, address)| {
@@ -85,7 +87,7 @@ fn conflict(me: PeerId, addresses: &Addresses) -> Option<String> {
     })
 }
 
-/// The host and port of an address, in one spelling.
+/// The host and port of an address, normalised for comparison.
 fn endpoint(address: &Multiaddr) -> Option<String> {
     let mut parts = address.iter();
     let host = match parts.next()? {

@@ -1,5 +1,5 @@
-//! Reads a busy connection in large pieces. libp2p's Noise asks for 8 KiB at a time, and each of these would be a
-//! system call.
+//! Buffers reads from a busy libp2p connection, to save system calls. libp2p's Noise asks for 8 KiB at a time, and each
+//! such read would otherwise go to the kernel.
 
 use std::io;
 use std::ops::Range;
@@ -12,10 +12,11 @@ use super::read_filter::ReadFilter;
 
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// A read that fills at least this much has probably left more in the socket.
+/// A read of at least this size that fills the caller's buffer has probably left more data in the socket.
 const BULK_BYTES: usize = 4 << 10;
 
-/// Has a buffer only from a large read until the socket is empty, so an idle connection takes no memory for it.
+/// A read buffer that is allocated after a large read and freed once the socket is empty, so that an idle connection
+/// uses no memory for it.
 #[derive(Debug, Default)]
 pub struct ReadAhead {
     buffer: Vec<u8>,

@@ -1,4 +1,5 @@
-//! The system calls and constants of Linux.
+//! The Linux implementation of the system calls and constants that differ between operating systems. `macos.rs` has the
+//! same items.
 
 use std::ffi::c_int;
 use std::io::{self, IoSliceMut};
@@ -26,10 +27,10 @@ pub const CA_BUNDLES: &[&str] =
 /// The command that shows which program uses a port.
 pub const LIST_PORTS_COMMAND: &str = "ss -lntup";
 
-/// Only the hard limit bounds the soft limit of open files.
+/// No cap is needed on Linux: the soft limit of open files can be raised up to the hard limit.
 pub(super) const MAX_OPEN_FILES: Option<u64> = None;
 
-/// Returns the signals that only this system has, that end a process by default, and that mean nothing to a node.
+/// Returns the Linux-only signals that end a process by default, but have no meaning for a node.
 pub fn unused_signals() -> impl Iterator<Item = c_int> {
     (SIGRTMIN()..=SIGRTMAX()).chain([SIGSTKFLT])
 }
@@ -39,31 +40,32 @@ pub fn disable_huge_pages() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Compares the process group with that of the terminal's foreground: fields 5 and 8 of `proc_pid_stat(5)`.
+/// Whether this process is in the foreground of its terminal, by fields 5 and 8 of `proc_pid_stat(5)`.
 pub fn is_in_foreground() -> Option<bool> {
     let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
     Some(fields.nth(2)? == fields.nth(2)?)
 }
 
-/// Has the kernel end a TCP connection whose bytes do not move for `timeout`.
+/// Makes the kernel close a TCP connection on which sent data stays unacknowledged or unsent for `timeout`.
 pub fn set_tcp_user_timeout(stream: &impl AsFd, timeout: Duration) -> io::Result<()> {
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
 }
 
-/// Has the kernel accept only 64 KiB beyond what it can send at once. Otherwise it would keep megabytes for each slow
-/// reader, which count against the memory limit of a container, and which the node cannot see.
+/// Limits the unsent bytes in a socket's kernel buffer to 64 KiB. Otherwise the kernel would keep megabytes for each
+/// slow reader, which the node cannot see but which count against a container's memory limit.
 pub fn limit_unsent(stream: &impl AsFd) -> io::Result<()> {
     SockRef::from(stream).set_tcp_notsent_lowat(64 << 10)
 }
 
-/// Whether a TCP connection still has bytes to send. Returns false if the kernel cannot tell, or would not end a
-/// connection without progress.
+/// Whether the kernel still has bytes to send on a TCP connection. Returns false if the kernel cannot tell, or if the
+/// socket has no user timeout.
 ///
-/// A slow client may read for a minute what the kernel has accepted at once, while the relay sees no progress.
-/// After [`set_tcp_user_timeout`], a connection that is open and has bytes to send is making progress.
+/// This serves as a sign of progress. A slow client may take a minute to read what the kernel accepted at once, and the
+/// relay sees no activity meanwhile. But after [`set_tcp_user_timeout`], the kernel would have closed the connection if
+/// its bytes were not moving.
 pub fn has_unsent(stream: &impl AsFd) -> bool {
-    // `SIOCOUTQNSD` would need unsafe code. With the lowest mark, a socket is writable only once all is sent.
+    // `SIOCOUTQNSD` would need unsafe code. With a low-water mark of 1, a socket is writable only once all is sent.
     let socket = SockRef::from(stream);
     let Ok(mark) = socket.tcp_notsent_lowat() else { return false };
     if !matches!(socket.tcp_user_timeout(), Ok(Some(_))) || socket.set_tcp_notsent_lowat(1).is_err() {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, RecvMsg, SockaddrStorage};
 
-/// The server needs epoll, `recvmmsg`, UDP segmentation, and a kernel that spreads clients over the sockets of a port.
+/// The TURN server needs epoll, `recvmmsg`, UDP segmentation and load balancing by `SO_REUSEPORT`, which macOS lacks.
 pub const HAS_TURN_SERVER: bool = false;
 
 pub const POWER_SIGNAL: Option<c_int> = None;
@@ -37,7 +37,7 @@ pub fn set_tcp_user_timeout(_stream: &impl AsFd, _timeout: Duration) -> io::Resu
     Ok(())
 }
 
-/// The buffers of sockets count against no limit of the process here.
+/// Not needed, because socket buffers do not count against a memory limit of the process on macOS.
 pub fn limit_unsent(_stream: &impl AsFd) -> io::Result<()> {
     Ok(())
 }

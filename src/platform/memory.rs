@@ -3,15 +3,15 @@
 use std::fs;
 use std::path::Path;
 
-/// Returns the lowest limit of the machine, the process's control group and the groups above that. Returns `None` on a
-/// system without `/proc`.
+/// Returns the lowest of the machine's memory and the limits of the process's cgroup and its ancestors, in bytes.
+/// Returns `None` on a system without `/proc`.
 #[must_use]
 pub fn limit() -> Option<u64> {
     limit_by(|path| fs::read_to_string(path).ok())
 }
 
 fn limit_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let mut limits = Vec::from_iter(read("/proc/meminfo".as_ref()).as_deref().and_then(of_machine));
+    let mut limits = Vec::from_iter(read("/proc/meminfo".as_ref()).as_deref().and_then(total_memory));
     for line in read("/proc/self/cgroup".as_ref()).unwrap_or_default().lines() {
         let Some((controllers, group)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(':')) else {
             continue;
@@ -21,7 +21,7 @@ fn limit_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
             "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..]),
             _ => continue,
         };
-        // A container may see its own group at the top, whatever path it is told.
+        // Check all ancestors, also because a container may see its own cgroup at the root whatever the path says.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let texts = files.iter().filter_map(|file| read(&Path::new(mount).join(group).join(file)));
             limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
@@ -30,7 +30,7 @@ fn limit_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     limits.into_iter().min()
 }
 
-fn of_machine(meminfo: &str) -> Option<u64> {
+fn total_memory(meminfo: &str) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
     total.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }

@@ -1,5 +1,5 @@
-//! Reads what a process uses from `/proc`, for the metrics of a node and for the load generator. macOS has no
-//! `/proc`, so every read fails there, and callers report the values as unknown.
+//! Reads the resource usage of a process from `/proc`, for the metrics of a node and for the load generator. macOS has
+//! no `/proc`, so every read fails there, and callers report the values as unknown.
 
 use std::time::Duration;
 use std::{fs, io};
@@ -7,7 +7,7 @@ use std::{fs, io};
 /// The folder with an entry for each file that this process has open.
 pub const OPEN_FILES: &str = "/proc/self/fd";
 
-/// What `/proc/PID/stat` says of a process at one moment.
+/// A snapshot of a process's resource usage, from `/proc/PID/stat`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
     /// User and system time of all its threads, in steps of 10 ms.
@@ -47,8 +47,8 @@ impl Usage {
         Self::parse(&fs::read_to_string(path)?, tick, page).ok_or_else(|| io::ErrorKind::InvalidData.into())
     }
 
-    /// Fields have their numbers in proc(5). They are counted from the third, after the last `)`: the second, the
-    /// process name, may itself contain spaces and parentheses.
+    /// Parses a `stat` file, whose fields are numbered as in proc(5). Counting starts at the third field, after the
+    /// last `)`, because the second field is the process name and may itself contain spaces and parentheses.
     fn parse(stat: &str, tick: Duration, page: u64) -> Option<Self> {
         let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();

@@ -1,4 +1,5 @@
-//! The keys, subjects and networks that an operator has blocked.
+//! The in-memory list of the keys, subjects and networks that an operator has blocked, which the services check for
+//! each client. The cluster fills it from replicated records.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -11,10 +12,10 @@ use parking_lot::RwLock;
 
 use super::limiter::DigestKey;
 
-/// The close code of a blocked WebSocket, after HTTP's 403, and its reason.
+/// The close code and reason for a blocked WebSocket. The code mirrors HTTP's 403.
 pub const BLOCKED: (u16, &str) = (4403, "blocked");
 
-/// What a block applies to.
+/// The client or network to which a block applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Target {
@@ -25,7 +26,7 @@ pub enum Target {
 }
 
 impl Target {
-    /// Reads what [`fmt::Display`] has written.
+    /// Parses the text that [`fmt::Display`] writes.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         DigestKey::from_hex(text).map(Self::Digest).or_else(|| text.parse().ok().map(Self::Network))
@@ -51,7 +52,7 @@ pub struct Blocklist {
 #[derive(Debug, Default)]
 struct Table {
     ends: HashMap<Target, SystemTime>,
-    /// The prefix lengths that blocked networks have had. An address is looked up once with each.
+    /// The prefix lengths of all networks that were ever blocked. An address is looked up once for each length.
     prefixes: BTreeSet<u8>,
 }
 

@@ -1,6 +1,6 @@
-//! A public key in the form of a JWK, and the signature algorithms that it verifies (RFC 7518, sections 3 and 6).
+//! Parses a public key in the form of a JWK, and verifies signatures with it (RFC 7518, sections 3 and 6).
 //!
-//! This calls aws-lc itself, because jsonwebtoken has neither ES512 nor the name `Ed25519`.
+//! This module calls aws-lc directly, because jsonwebtoken supports neither ES512 nor the algorithm name `Ed25519`.
 
 use aws_lc_rs::signature::{self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 use serde::{Deserialize, Serialize};
@@ -15,9 +15,9 @@ pub const MIN_RSA_BITS: usize = 2048;
 #[derive(Clone, Copy)]
 #[non_exhaustive]
 pub enum Algorithm {
-    /// One for RSA keys.
+    /// An algorithm for RSA keys.
     Rsa(&'static RsaParameters),
-    /// One for keys on the curve of this name.
+    /// An algorithm for keys on the elliptic curve with this name.
     Curve(&'static str, &'static dyn VerificationAlgorithm),
 }
 
@@ -72,6 +72,7 @@ enum Material {
 }
 
 impl PublicKey {
+    /// Returns `None` if the JWK is malformed, is not meant for signatures, or has an unsupported type.
     pub(super) fn parse(jwk: &Value) -> Option<Self> {
         let members = Members::deserialize(jwk).ok()?;
         let Members { kty, usage, crv, n, e, x, y, .. } = &members;
@@ -79,7 +80,7 @@ impl PublicKey {
             return None;
         }
         let point = |bytes| Some(Material::Point([vec![4], coordinate(x, bytes)?, coordinate(y, bytes)?].concat()));
-        // A symmetric key is never taken, because whoever can read the set could sign with it.
+        // Symmetric keys are never accepted, because anybody who can read the set could sign with them.
         let material = match (kty.as_str(), crv.as_deref()) {
             ("RSA", _) => Material::Rsa(RsaPublicKeyComponents { n: number(n)?, e: number(e)? }),
             ("EC", Some("P-256")) => point(32)?,
@@ -113,7 +114,7 @@ impl PublicKey {
         matches!(&self.material, Material::Rsa(key) if key.n.len() * 8 < MIN_RSA_BITS)
     }
 
-    /// Whether the key has made this signature.
+    /// Whether `signature` is a valid signature of `message` by this key.
     #[must_use]
     pub fn verifies(&self, algorithm: Algorithm, message: &[u8], signature: &[u8]) -> bool {
         match (algorithm, &self.material) {
@@ -126,7 +127,7 @@ impl PublicKey {
     }
 }
 
-/// Decodes a big-endian number without its leading zeros. Java writes one as the sign.
+/// Decodes a big-endian number and strips its leading zeros, because Java adds a zero byte for the sign.
 fn number(member: &Option<String>) -> Option<Vec<u8>> {
     Some(decode_key(member.as_ref()?)?.into_iter().skip_while(|byte| *byte == 0).collect())
 }

@@ -1,4 +1,4 @@
-//! A JWK Set (RFC 7517): the public keys with which an application or its provider signs tokens.
+//! Parses a JWK Set (RFC 7517): the public keys that verify the tokens of an application or its identity provider.
 
 use serde_json::{Value, json};
 
@@ -7,7 +7,7 @@ use super::jwk::PublicKey;
 /// Most keys of a set. Providers publish between two and about ten.
 pub const MAX_KEYS: usize = 100;
 
-/// Why a document cannot be used as a JWK Set. No message repeats its contents, because it may be a secret.
+/// Why a document cannot be used as a JWK Set. The messages never quote the document, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum JwkSetError {
@@ -62,7 +62,7 @@ impl JwkSet {
         json!({"keys": self.keys}).to_string().into_bytes()
     }
 
-    /// Returns the keys that may have signed a token with this key id. Both the token and a key may be without one.
+    /// Returns the keys that may have signed a token with this key id. A missing id, on either side, matches any id.
     pub fn with_id<'a>(&'a self, id: Option<&'a str>) -> impl Iterator<Item = &'a PublicKey> {
         self.keys.iter().filter(move |key| id.is_none() || key.id().is_none() || key.id() == id)
     }

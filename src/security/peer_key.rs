@@ -1,4 +1,5 @@
-//! The relay's libp2p key, in the forms in which other programs store it and operators write it.
+//! Parses and holds the relay's private libp2p key. It accepts the formats in which other programs store such a key, so
+//! that an operator can keep an existing peer id.
 
 use std::fmt;
 
@@ -6,16 +7,16 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use libp2p::identity::Keypair;
 
-/// The start of libp2p's message `PrivateKey` for Ed25519. The private half and the public half follow.
+/// The header of libp2p's protobuf message `PrivateKey` for Ed25519. The private half and the public half follow.
 const ED25519: [u8; 4] = [0x08, 0x01, 0x12, 64];
 
-/// The same as early versions of go-libp2p wrote it, with the public half twice.
+/// The header that early versions of go-libp2p wrote, which repeated the public half at the end.
 const ED25519_OF_EARLY_GO: [u8; 4] = [0x08, 0x01, 0x12, 96];
 
 /// Length of either half of an Ed25519 key, in bytes.
 const HALF_BYTES: usize = 32;
 
-/// A private key of libp2p. It prints as its peer id.
+/// A private libp2p key. Its `Debug` form shows only the peer id.
 #[derive(Clone)]
 pub struct PeerKey {
     pair: Keypair,
@@ -34,8 +35,8 @@ impl PeerKey {
         Self::of_ed25519(libp2p::identity::ed25519::Keypair::generate())
     }
 
-    /// Parses libp2p's message `PrivateKey`, or the same in hexadecimal digits or base64, as kubo's configuration has
-    /// it. A text of 32 bytes is the private half of an Ed25519 key.
+    /// Parses libp2p's message `PrivateKey`, either in binary or as hex or base64 text (as in kubo's configuration).
+    /// Text that decodes to exactly 32 bytes is taken as the private half of an Ed25519 key.
     #[must_use]
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         Self::decode(bytes).or_else(|| {

@@ -1,11 +1,12 @@
-//! The subject of a token, which is a user of the application, as the services see it.
+//! The *subject* of an admitted token: the user of the application, to whom rate limits and quotas apply across all
+//! devices. The services get a [`Subject`] and never see the token.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::limiter::{DigestKey, KeyedLimiter, RateLimited};
 
-/// A user whose token was admitted. It prints without the claim `sub`, so no log shows the name.
+/// A user whose token was admitted. The `Debug` form hides the user's name, so that it cannot appear in logs.
 #[derive(Clone)]
 pub struct Subject {
     key: DigestKey,
@@ -26,24 +27,24 @@ impl Subject {
         &self.name
     }
 
-    /// The key under which its rates and quotas are counted.
+    /// The key under which this subject's rates and quotas are counted.
     #[must_use]
     pub fn key(&self) -> DigestKey {
         self.key
     }
 
-    /// Takes one mailbox message or vault request from its budget.
+    /// Charges one mailbox message or vault request to this subject's rate limit.
     ///
     /// # Errors
-    /// The time until the next one passes.
+    /// If the limit is reached. The error says how long to wait.
     pub fn charge_message(&self) -> Result<(), RateLimited> {
         self.messages.check(self.key)
     }
 
-    /// Takes several messages from its budget, as [`KeyedLimiter::check_up_to`] does.
+    /// Charges several messages to this subject's rate limit, as [`KeyedLimiter::check_up_to`] does.
     ///
     /// # Errors
-    /// The time until they pass.
+    /// If the limit is reached. The error says how long to wait.
     pub fn charge_messages(&self, messages: NonZeroU32) -> Result<NonZeroU32, RateLimited> {
         self.messages.check_up_to(self.key, messages)
     }

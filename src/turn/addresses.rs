@@ -1,4 +1,7 @@
-//! The addresses at which the server relays, as peers see them and as this machine has them. They change while it runs.
+//! Works out the IP addresses that the TURN server uses for relaying, which may change while it runs.
+//!
+//! Behind NAT they differ: peers send to the *public* address, and the router forwards to an *inside* address of this
+//! machine. The operator can state both as a *pair*, `PUBLIC/INSIDE`.
 
 use std::net::IpAddr;
 
@@ -8,26 +11,27 @@ use super::settings::TurnSettings;
 /// The addresses of each family, IPv4 first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Addresses {
-    /// The IP addresses of relayed addresses. A family without one cannot be allocated.
+    /// The public addresses, which clients get as their relayed address. A family without one cannot be allocated.
     pub public: [Option<IpAddr>; 2],
-    /// Whether there has been a public address since the start.
+    /// Whether the family has had a public address at any time since the start.
     pub was_offered: [bool; 2],
-    /// The addresses at which relayed ports are opened, if these are not the ones at which the server listens. Data must
-    /// leave from the address to which peers send, or from the one that NAT translates to it.
+    /// The addresses to which relay sockets are bound, if they differ from the listening address. Data must leave from
+    /// the address to which peers send, or from the one that NAT translates to it.
     pub bound: [Option<IpAddr>; 2],
-    /// The addresses of this machine that get the data for the public ones. Many routers send nothing from inside back
-    /// inside, so a media server beside the node is reached only there.
+    /// The inside addresses that stand in for the public ones as a destination. Many routers do not support
+    /// hairpinning, so a media server on the node's machine can be reached only at its inside address.
     pub inside: [Option<IpAddr>; 2],
 }
 
 impl Addresses {
-    /// The addresses that follow these for the `public` ones, on a machine that `has` some addresses.
+    /// Computes the new addresses from the current `public` ones. `has` tells whether this machine has an address.
     pub fn next(&self, public: [Option<IpAddr>; 2], settings: &TurnSettings, has: impl Fn(IpAddr) -> bool) -> Self {
         let mut next = Self { public, was_offered: self.was_offered, ..Self::default() };
         for family in Family::ALL {
             let Some(public) = public[family] else { continue };
             next.was_offered[family] = true;
-            // A machine that has lost its public address is not behind NAT, and allocations must fail to show that.
+            // A machine that has lost its public address is not behind NAT. Keep binding to it, so that allocations
+            // fail.
             let is_direct = has(public) || self.bound[family] == Some(public);
             let paired = settings.config.inside[family].filter(|ip| has(*ip));
             let listen = settings.listen[family].filter(|ip| !ip.is_unspecified());
@@ -37,8 +41,8 @@ impl Addresses {
             if is_direct {
                 continue;
             }
-            // Only a pair says that the router forwards all ports here. Without it, the operator must have opened the
-            // machine by its own address.
+            // Only a pair shows that the router forwards all ports here. Without one, the inside address itself must be
+            // listed among the allowed peers.
             let peers = &settings.peers;
             let is_own = |ip: &IpAddr| Family::of(*ip) == family && !ip.is_loopback() && has(*ip);
             let inside = paired.or(listen).or_else(|| peers.single_addresses().find(is_own));
@@ -50,12 +54,12 @@ impl Addresses {
         next
     }
 
-    /// The address that gets the data for `ip`, if that is a public one which leads inside.
+    /// Translates a public address of this node to its inside address, if it has one.
     pub fn inside_of(&self, ip: IpAddr) -> Option<IpAddr> {
         self.inside[Family::of(ip)].filter(|_| self.public[Family::of(ip)] == Some(ip))
     }
 
-    /// The public address that leads to `ip`, if there is one.
+    /// Translates an inside address of this node to its public address, if it has one.
     pub fn outside_of(&self, ip: IpAddr) -> Option<IpAddr> {
         self.public[Family::of(ip)].filter(|_| self.inside[Family::of(ip)] == Some(ip))
     }

@@ -1,4 +1,5 @@
-//! Why an Allocate request has failed, and whether the node is to blame.
+//! Classifies the failure of an Allocate request: which refusal the client gets, and whether the node is to blame and
+//! should report it to the operator.
 
 use std::io;
 
@@ -9,7 +10,7 @@ pub enum Failure {
     Refused(TurnRefusal),
     /// The server has had a public address of the requested family, and has none now.
     FamilyLost,
-    /// No relayed port could be opened, for another reason than that it is taken.
+    /// No relay port could be opened, for a reason other than the port being in use.
     Socket(io::Error),
 }
 
@@ -28,8 +29,8 @@ impl Failure {
         }
     }
 
-    /// The error for the operator; `None`: the cause is the client's request or quota, or a drain. Those are the ones
-    /// that are listed, so that a new kind of refusal is not overlooked.
+    /// Returns a message for the operator if the node is to blame, or `None` if the cause is the client's request, a
+    /// quota or a drain. Only the harmless causes are listed, so that a new kind of refusal is reported by default.
     pub fn fault_of_node(&self) -> Option<String> {
         use TurnRefusal::*;
         let text = match self {

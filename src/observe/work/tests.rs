@@ -1,3 +1,5 @@
+//! Tests when failing work is reported as a problem, and when it makes the node unfit for clients.
+
 use super::*;
 
 /// A node with a clock that counts seconds.

@@ -1,5 +1,5 @@
-//! Logs the topics to which peers subscribe and which the relay does not forward. The protocol cannot refuse a
-//! subscription, so peers that count on the relay just never hear of each other.
+//! Warns the operator when peers subscribe to a gossipsub topic that the relay does not forward. The protocol cannot
+//! refuse a subscription, so peers that rely on the relay would otherwise just never hear from each other.
 
 use std::time::{Duration, Instant};
 
@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 
 use crate::domain::limits::MAX_TOPIC_BYTES;
 
-/// Peers choose the names, so at most this many are logged in [`INTERVAL`], each once.
+/// Peers choose the topic names, so at most this many topics are logged per [`INTERVAL`], each of them once.
 const MAX_LOGGED: usize = 16;
 const INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Dusk's clients subscribe to a topic for each chat, and exchange its messages among themselves.
-const OF_DUSK: &str = "dusk/";
+/// Dusk's clients subscribe to a topic for each chat and exchange its messages directly, which needs no warning.
+const DUSK_PREFIX: &str = "dusk/";
 
 /// The topics that were logged lately.
 pub struct UnlistedTopics {
@@ -23,7 +23,7 @@ pub struct UnlistedTopics {
 impl UnlistedTopics {
     /// `listed` are the topics that the relay forwards.
     pub fn new(listed: &[String]) -> Self {
-        Self { serves_dusk: listed.iter().any(|topic| topic.starts_with(OF_DUSK)), logged: Mutex::default() }
+        Self { serves_dusk: listed.iter().any(|topic| topic.starts_with(DUSK_PREFIX)), logged: Mutex::default() }
     }
 
     /// Reports a subscription to a topic that is not listed.
@@ -38,8 +38,9 @@ impl UnlistedTopics {
         }
     }
 
+    /// Whether to log this topic now. If so, the topic is recorded as logged.
     fn is_due(&self, topic: &str, now: Instant) -> bool {
-        if self.serves_dusk && topic.starts_with(OF_DUSK) {
+        if self.serves_dusk && topic.starts_with(DUSK_PREFIX) {
             return false;
         }
         let mut logged = self.logged.lock();

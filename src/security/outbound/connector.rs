@@ -18,7 +18,7 @@ use tower::{BoxError, Service, ServiceExt};
 use super::proxy::Proxy;
 use super::resolver::{Forbidden, Resolver, literal};
 
-/// Most addresses of one host that the proxy is asked for.
+/// Most addresses of one host to which a tunnel through the proxy is attempted.
 const MAX_TUNNELS: usize = 4;
 
 /// A TCP connection, with TLS if it leads to an `https` proxy.
@@ -39,11 +39,13 @@ impl Connector {
         builder.https_or_http().enable_http1().wrap_connector(inner)
     }
 
+    /// Connects through the proxy if it applies to `url`, and otherwise directly. If the proxy fails, the allowed
+    /// private addresses of the host are tried directly.
     async fn connect(self, url: Uri) -> Result<Stream, BoxError> {
         let Some(proxy) = self.proxy.as_deref().filter(|proxy| proxy.carries(&url)) else {
             return self.directly(self.resolver.clone(), url).await;
         };
-        // A proxy often cannot reach the operator's own servers, so a part of the time is left for those.
+        // A proxy often cannot reach the operator's own servers, so a third of the time is kept for a direct attempt.
         let error = match tokio::time::timeout(self.timeout * 2 / 3, self.through(proxy, &url)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error,
@@ -60,6 +62,7 @@ impl Connector {
         Ok(MaybeHttpsStream::Http(self.tcp(HttpConnector::new_with_resolver(resolver)).oneshot(url).await?))
     }
 
+    /// Opens a `CONNECT` tunnel through the proxy.
     async fn through(&self, proxy: &Proxy, url: &Uri) -> Result<Stream, BoxError> {
         let mut tunnel = Tunnel::new(proxy.uri.clone(), self.with_tls(self.tcp(HttpConnector::new())));
         if let Some(authorization) = &proxy.authorization {
@@ -69,7 +72,7 @@ impl Connector {
         if self.resolver.trusts(host) {
             return Ok(tunnel.oneshot(url.clone()).await?);
         }
-        // The proxy gets the checked addresses, because it might resolve the name to a private one.
+        // Give the proxy checked addresses and not the name, which it might resolve to a private address.
         let mut addresses = self.resolver.resolve(host).await?;
         addresses.sort_by_key(SocketAddr::is_ipv6);
         let mut last_error = BoxError::from(Forbidden);

@@ -33,7 +33,7 @@ pub use proxy::Proxy;
 pub use resolver::{Forbidden, Resolver, is_in_domain, is_loopback};
 use verifier::Verifier;
 
-/// How the relay names itself. The firewalls of some providers refuse a request without this header.
+/// The relay's `User-Agent`. The firewalls of some providers refuse a request without this header.
 pub const USER_AGENT: &str = concat!("waystation/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP client. Clones share its connections. It follows no redirects.
@@ -56,7 +56,8 @@ impl Outbound {
         Self { roots: Arc::new(roots), proxy: None }
     }
 
-    /// Returns a client for the operator's URLs. `connecting` is the timeout for a connection, without its TLS handshake.
+    /// Returns a client for URLs that the operator has configured, which may call any address. `connecting` is the
+    /// timeout for a connection, without its TLS handshake.
     ///
     /// # Errors
     /// When the TLS library rejects its configuration, which does not depend on the operator's settings.
@@ -76,7 +77,8 @@ impl Outbound {
             .build(connector.with_tls(connector.clone())))
     }
 
-    /// Describes a failed call with the settings that bear on it. The URL's path may be secret, and is left out.
+    /// Describes a failed call for the operator, and mentions the relevant settings. The URL's path is left out,
+    /// because it may be secret.
     #[must_use]
     pub fn explain(&self, url: &Uri, cause: &str) -> String {
         let proxy = self.proxy.as_deref().filter(|proxy| proxy.carries(url));

@@ -1,4 +1,4 @@
-//! The proxy for outgoing calls, from the variables `HTTPS_PROXY` and `NO_PROXY` that most programs read.
+//! Parses the conventional variables `HTTPS_PROXY` and `NO_PROXY`, and decides which outgoing calls use the proxy.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -56,7 +56,7 @@ impl Proxy {
         url.scheme_str() == Some("https") && !entries.any(is_exception)
     }
 
-    /// Returns all that the operator has set, with the credentials.
+    /// Returns the URL, the credentials and the exceptions. Unlike the `Debug` form, this exposes the credentials.
     #[must_use]
     pub fn values(&self) -> (&Uri, Option<&[u8]>, &str) {
         (&self.uri, self.authorization.as_ref().map(HeaderValue::as_bytes), &self.exceptions)

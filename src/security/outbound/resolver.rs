@@ -1,7 +1,7 @@
-//! Restricts the addresses of outgoing calls, so that a client's URL cannot lead into the operator's own network.
+//! Prevents server-side request forgery: restricts the addresses of outgoing calls, so that a URL from a client cannot
+//! lead into the operator's own network.
 //!
-//! The connection goes to the very addresses that were checked. A name therefore cannot pass with one address and then
-//! be called at another.
+//! The connection is made to the same addresses that were checked, so DNS rebinding cannot get around the check.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
@@ -16,8 +16,8 @@ use tower::BoxError;
 
 use crate::security::address::{canonical, is_global};
 
-/// Most look-ups at once. Each takes one of the blocking threads that also read the store, and a client can choose a
-/// name whose server never answers.
+/// Most DNS look-ups at once. Each occupies one of the blocking threads that also read the store, and a client can
+/// choose a name whose DNS server never answers.
 const MAX_LOOK_UPS: usize = 32;
 
 /// A host has no address that may be called.
@@ -27,7 +27,7 @@ const MAX_LOOK_UPS: usize = 32;
 pub struct Forbidden;
 
 impl Forbidden {
-    /// Whether this is why a call has failed.
+    /// Whether `Forbidden` is among the causes of `error`.
     pub fn has_caused(error: &(dyn std::error::Error + 'static)) -> bool {
         std::iter::successors(Some(error), |cause| (*cause).source()).any(|cause| cause.is::<Self>())
     }
@@ -64,7 +64,7 @@ impl Resolver {
         Self { is_allowed: Arc::new(is_allowed), trusted: trusted.map(Arc::from), look_ups }
     }
 
-    /// Returns a resolver for those of the allowed addresses that are not public.
+    /// Returns a resolver that allows only the non-public addresses among those that this resolver allows.
     pub(super) fn only_private(&self) -> Self {
         let is_allowed = self.is_allowed.clone();
         Self { is_allowed: Arc::new(move |ip| !is_global(ip) && is_allowed(ip)), ..self.clone() }
@@ -92,7 +92,7 @@ impl Resolver {
     pub(super) async fn resolve(&self, host: &str) -> Result<Vec<SocketAddr>, BoxError> {
         let host = host.trim_matches(['[', ']']).to_owned();
         let permit = self.look_ups.clone().acquire_owned().await?;
-        // The thread holds the permit, because it goes on after the caller's timeout.
+        // The thread holds the permit, because the look-up continues even after the caller has timed out.
         let look_up = move || -> io::Result<_> {
             let _permit = permit;
             (host, 0).to_socket_addrs()

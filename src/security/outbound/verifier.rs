@@ -1,5 +1,8 @@
-//! Verifies a server's certificate against the trusted authorities, and also accepts a server that presents one of
-//! those itself. `openssl req -x509` marks a self-signed certificate as an authority, which webpki refuses for a server.
+//! Verifies a server's certificate against the trusted authorities, and also accepts a server that presents a trusted
+//! authority's own certificate.
+//!
+//! The exception is for self-signed certificates: `openssl req -x509` marks them as authorities, and webpki refuses
+//! such a certificate for a server even if the operator trusts it.
 
 use std::sync::Arc;
 
@@ -17,7 +20,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Whether the certificate has the key of an authority that could issue a certificate for any name.
+    /// Whether the certificate is one of the trusted roots, and has no name constraints.
     fn is_root(&self, certificate: &CertificateDer<'_>) -> bool {
         webpki::anchor_from_trusted_cert(certificate)
             .is_ok_and(|anchor| anchor.name_constraints.is_none() && self.roots.roots.contains(&anchor.to_owned()))

@@ -8,7 +8,7 @@ use aws_lc_rs::hkdf::{HKDF_SHA256, KeyType, Salt};
 /// The length of an uncompressed point of P-256.
 const POINT_BYTES: u8 = 65;
 
-/// The record size that the header announces: the most that every push service must take.
+/// The record size that the header announces, which is the largest that every push service must accept.
 const RECORD_BYTES: u32 = 4096;
 
 /// The delimiter that ends the last record.
@@ -28,7 +28,7 @@ impl DeviceKeys {
         ParsedPublicKey::try_from(UnparsedPublicKey::new(&ECDH_P256, public)).ok().map(|_| keys)
     }
 
-    /// Returns the body of a push with a message that fits into one record.
+    /// Encrypts `message`, which must fit into one record, and returns the body of the push request.
     ///
     /// # Errors
     /// When the cryptographic library fails, which no input causes.

@@ -1,4 +1,5 @@
-//! Reads a private VAPID key in the forms in which other tools save it.
+//! Parses a private VAPID key in the formats in which other tools save it, so that an application can move to this
+//! relay without invalidating its push subscriptions.
 
 use aws_lc_rs::encoding::AsBigEndian;
 use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
@@ -7,8 +8,8 @@ use serde_json::Value;
 use super::{VapidKey, decode_key};
 
 impl VapidKey {
-    /// Reads the key's 32 bytes in base64 or hex, SEC 1 or PKCS #8 in PEM, DER or base64, a JWK, or a labelled key pair
-    /// as JSON or text.
+    /// Parses a private key in any of these formats: its 32 bytes in base64 or hex; SEC 1 or PKCS #8 as PEM, DER or
+    /// base64; a JWK; or a key pair with labels, as JSON or text.
     #[must_use]
     pub fn parse(saved: &[u8]) -> Option<Self> {
         str::from_utf8(saved).ok().and_then(from_text).or_else(|| from_der(saved))
@@ -24,7 +25,7 @@ fn from_text(text: &str) -> Option<VapidKey> {
         return from_encoded(&body.split_once("-----END")?.0.replace("\\n", "").replace("\\r", ""));
     }
     from_encoded(text).or_else(|| {
-        // `Private Key:` is what web-push prints, and `VAPID_PRIVATE_KEY=` what applications keep.
+        // Look for a label, such as `Private Key:` in the output of web-push or `VAPID_PRIVATE_KEY=` in an env file.
         let (_, value) = text[text.to_ascii_lowercase().find("private")?..].split_once([':', '='])?;
         from_encoded(value.split_whitespace().next()?)
     })

@@ -1,4 +1,5 @@
-//! VAPID (RFC 8292): a device subscribes for one public key, and its push service takes only pushes signed with that.
+//! VAPID (RFC 8292), by which the relay authenticates to push services. A device subscribes with the relay's public
+//! key, and its push service then accepts only pushes that are signed with the matching private key.
 
 use std::fmt;
 
@@ -55,7 +56,8 @@ impl VapidKey {
         &self.public
     }
 
-    /// Returns the header `Authorization` for the push service at `origin`. It may last for a day at most.
+    /// Returns the value of the `Authorization` header for the push service at `origin`. `expires` must be at most a
+    /// day ahead.
     ///
     /// # Errors
     /// When the cryptographic library fails, which no input causes.
