@@ -1,4 +1,5 @@
-//! Checks that the commands in advice are safe to type as printed, at whichever node the advice was read.
+//! Checks that every command which the advice for a problem or an alert suggests is safe to type as printed. An
+//! operator may read the advice at any node, and not only at the node that has the problem.
 
 use clap::Parser;
 
@@ -6,10 +7,10 @@ use super::args::{Call, ClustersCommand};
 use crate::cli::args::{Arguments, Command};
 use crate::observe::problems::Kind;
 
-/// Stands for the admin port of the node that a command is meant for.
+/// The placeholder that advice uses for the admin port of the affected node.
 const ADDRESS: &str = "ADDRESS";
 
-/// Returns why the command in a piece of code is not safe; `None` if it is, or if the code is no command.
+/// Returns why the command in a Markdown code span is unsafe, or `None` if it is safe or is not a command.
 fn danger(code: &str) -> Option<&'static str> {
     let words: Vec<_> = code.split_whitespace().collect();
     match words[..] {
@@ -36,6 +37,7 @@ fn danger(code: &str) -> Option<&'static str> {
     (!is_safe).then_some("it changes the node at which it is typed, or more than the problem is about")
 }
 
+/// Lists the unsafe commands in a text, each with the reason.
 fn dangers(text: &str) -> Vec<String> {
     let code = text.split('`').skip(1).step_by(2);
     code.filter_map(|code| Some(format!("`{code}`: {}", danger(code)?))).collect()

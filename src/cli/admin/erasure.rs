@@ -1,4 +1,5 @@
-//! Commands of `waystation admin` that make data disappear for good.
+//! The commands `waystation admin erase`, which deletes a user's data, and `compact`, which removes deleted data from
+//! the stores' files. Both print the result, and fail if a node has not confirmed.
 
 use super::{AdminCli, undone};
 use crate::edge::admin::proto::{CompactRequest, EraseRequest};

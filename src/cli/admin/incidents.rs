@@ -1,4 +1,5 @@
-//! Commands of `waystation admin` that find a faulty client, stop it, and clean up after it.
+//! The commands of `waystation admin` for dealing with an abusive client: `senders` finds it, `block`, `unblock` and
+//! `blocks` manage bans, and `purge --sender` deletes its blobs.
 
 use anyhow::bail;
 
@@ -34,7 +35,7 @@ impl AdminCli {
     pub(super) async fn block(&mut self, target: String, duration_secs: Option<u32>) -> anyhow::Result<()> {
         let answer = self.client.block(BlockRequest { target, duration_secs }).await?.into_inner();
         let block = answer.block.clone().unwrap_or_default();
-        self.print(&answer, || format!("blocked {} {} {}", block.kind, block.name, term(&block)))?;
+        self.print(&answer, || format!("blocked {} {} {}", block.kind, block.name, remaining_time(&block)))?;
         undone::check_nodes(&answer.failures, UNCONFIRMED)
     }
 
@@ -47,7 +48,7 @@ impl AdminCli {
     pub(super) async fn blocks(&mut self, reveal_ids: bool) -> anyhow::Result<()> {
         let blocks = self.client.list_blocks(ListBlocksRequest { reveal_ids }).await?.into_inner().blocks;
         self.list(&["block", "kind", "since", "lasts", "name"], &blocks, |block| {
-            vec![block.hash.clone(), block.kind.clone(), ago(block.since_ms), term(block), block.name.clone()]
+            vec![block.hash.clone(), block.kind.clone(), ago(block.since_ms), remaining_time(block), block.name.clone()]
         })
     }
 
@@ -70,7 +71,8 @@ impl AdminCli {
     }
 }
 
-fn term(block: &BlockInfo) -> String {
+/// Describes how much longer a block lasts.
+fn remaining_time(block: &BlockInfo) -> String {
     match block.until_ms {
         0 => "until it is unblocked".to_owned(),
         until => format!("for {}", duration(Millis(until).since(time::now()))),

@@ -26,6 +26,7 @@ pub use args::{AdminArgs, Target};
 pub use connect::{Client, Connector};
 pub use errors::describe;
 pub use lists::is_changed;
+pub use status::DATABASE_UP;
 pub use verification::VerifyDisplay;
 
 use self::args::{AllocationsChange, Call, PurgeArgs};

@@ -1,4 +1,4 @@
-//! `waystation admin status`: the state of a node and of its cluster.
+//! `waystation admin status`: prints the state of a node and of its cluster, as labelled lines or as JSON.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -14,7 +14,8 @@ use crate::edge::admin::proto::{
     NodeStatusResponse, Phase,
 };
 
-const POSTGRES_UP: &str = "waystation_postgres_up";
+/// The gauge that is 1 while a node can use its database. The console reads it too.
+pub const DATABASE_UP: &str = "waystation_postgres_up";
 const BLOBS: &str = "waystation_mailbox_blobs";
 
 impl AdminCli {
@@ -33,12 +34,13 @@ impl AdminCli {
         Ok(())
     }
 
-    /// A line for each database, if the node has one and its cluster has several. Older releases tell none.
+    /// Returns a line for each database, if this node uses PostgreSQL and its cluster has several databases. Returns no
+    /// lines for an older release, which cannot list the metrics.
     async fn database_lines(&mut self, node: &NodeStatusResponse) -> Lines {
         if node.store.as_ref().is_none_or(|store| store.backend != "postgres") {
             return Lines::new();
         }
-        let names = [POSTGRES_UP, BLOBS].map(str::to_owned).to_vec();
+        let names = [DATABASE_UP, BLOBS].map(str::to_owned).to_vec();
         let listed = self.client.list_metrics(ListMetricsRequest { names }).await;
         let nodes = listed.map(|answer| answer.into_inner().nodes).unwrap_or_default();
         let mut databases = BTreeMap::<&str, Vec<&NodeMetrics>>::new();
@@ -51,7 +53,7 @@ impl AdminCli {
 }
 
 fn describe_database(id: &str, nodes: &[&NodeMetrics]) -> String {
-    let is_up = |node: &NodeMetrics| node.values.get(POSTGRES_UP) == Some(&1.0);
+    let is_up = |node: &NodeMetrics| node.values.get(DATABASE_UP) == Some(&1.0);
     let state = match nodes.iter().find(|node| is_up(node)) {
         Some(node) => node.values.get(BLOBS).map_or("up".to_owned(), |blobs| format!("{blobs} blobs wait")),
         None => "unavailable".to_owned(),
@@ -106,7 +108,7 @@ fn store_lines(node: &NodeStatusResponse) -> Lines {
     let mut lines = Lines::new();
     let is_readable = node.store_error.is_empty();
     if let Some(store) = &node.store {
-        // A database may come back as another server, with another durability.
+        // Mark the value as stale, because after a failover the database may have a different durability.
         let age = if is_readable || store.backend != "postgres" { "" } else { " when it last answered" };
         lines.push(("backend", format!("{} ({}), durability {}{age}", store.backend, store.id, store.durability)));
         lines.extend(store.moving_in.as_ref().map(|progress| ("moving in", describe_move(progress))));

@@ -1,5 +1,7 @@
-//! Counts that a node could not read. Its messages have zero for them, and another field that says so. The JSON of
-//! `waystation admin` has `null` instead, as `/health` has.
+//! Distinguishes "zero" from "unknown" in the counts that a node reports.
+//!
+//! If a node cannot read a count, its gRPC message has zero there, and another field indicates the failure. The JSON
+//! output of `waystation admin` shows `null` for such a count, as `/health` does.
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,7 +25,7 @@ impl Counts for NodeStatusResponse {
     fn unknown(&self) -> &'static [&'static str] {
         match (self.store_error.is_empty(), self.blob_bytes_max) {
             (true, _) => &[],
-            // Earlier releases lose the quota together with the counts.
+            // Earlier releases also report a quota of zero when they cannot read the counts.
             (false, 0) => &["blobs", "blob_bytes", "blob_bytes_max"],
             (false, _) => &["blobs", "blob_bytes"],
         }

@@ -1,18 +1,19 @@
-//! The PostgreSQL databases of the map, as the metrics of their nodes describe them.
+//! Derives the PostgreSQL databases for the console's map from the metrics of the nodes that use them.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::series::{DATABASE_UP, DURABILITY, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
+use super::series::{DURABILITY, MAX_STORED_BYTES, is_on_database, label_of, stored_bytes};
+use crate::cli::admin::DATABASE_UP;
 use crate::edge::admin::proto::NodeMetrics;
 
-/// A database. A value is `None` unless a node that can use the database reports it.
+/// A database as the map shows it. A value is `None` unless a node that can reach the database reports it.
 #[derive(Debug, Default, Serialize)]
 pub struct Database {
     /// The id of its store.
     id: String,
-    /// The nodes that keep their blobs in it, and those of them that cannot use it now.
+    /// The nodes that keep their blobs in this database. `cut_off` lists those that cannot reach it now.
     nodes: Vec<String>,
     cut_off: Vec<String>,
     /// The nodes that used it when they last sent their metrics, and are now dead or silent.
@@ -22,7 +23,8 @@ pub struct Database {
     durability: Option<String>,
 }
 
-/// Returns each database once, however many nodes use it. One from `before` stays while a node of it is missing.
+/// Groups the nodes by database. A database from the previous result, `before`, is kept while any of its nodes is
+/// missing, so that it does not vanish from the map when all its nodes are down.
 pub fn databases(nodes: &[NodeMetrics], before: &[Database], is_missing: impl Fn(&str) -> bool) -> Vec<Database> {
     let mut databases = BTreeMap::<_, Database>::new();
     for Database { id, nodes, missing, .. } in before {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::cli::admin::DATABASE_UP;
 use crate::edge::admin::proto::{NodeMetrics, NodeStatusResponse};
 
 const WEBSOCKETS: &str = "waystation_edge_websockets";
@@ -17,7 +18,6 @@ pub const CLIENTS: [&str; 3] = [WEBSOCKETS, P2P_CONNECTIONS, ALLOCATIONS];
 const STORED_BYTES: &str = "waystation_mailbox_bytes";
 pub const MAX_STORED_BYTES: &str = "waystation_mailbox_limit_bytes";
 pub const FEDERATION_UP: &str = "waystation_federation_up";
-pub const DATABASE_UP: &str = "waystation_postgres_up";
 pub const DURABILITY: &str = "waystation_postgres_durability";
 const STORE_INFO: &str = "waystation_store_info";
 const RESPONSES: &str = "waystation_vault_answered_total";
