@@ -80,6 +80,7 @@ use crate::mailbox::MailboxService;
 use crate::observe::metrics::Metrics;
 use crate::p2p::Host;
 use crate::runtime::drain_state::DrainState;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::readiness::Readiness;
 use crate::runtime::supervisor::Supervisor;
 use crate::turn::TurnServer;
@@ -131,8 +132,8 @@ pub struct Node {
     readiness: Readiness,
     supervisor: Supervisor,
     closing: CancellationToken,
-    /// Cancelled once the node serves clients; until then their requests wait.
-    joined: CancellationToken,
+    /// The requests of clients wait until this phase has ended.
+    joining: JoinPhase,
     /// How long to look for other nodes before this one serves alone; `None` without seeds.
     join_timeout: Option<Duration>,
     drain_timeout: Duration,
@@ -182,7 +183,7 @@ impl Node {
         let membership = self.membership.clone();
         self.cluster.claims.joined(move || membership.size_by_seeds()).await;
         self.federation.iter().for_each(Federation::open);
-        self.joined.cancel();
+        self.joining.end();
     }
 
     /// Waits until a task on which the node depends has failed, or another process runs under this node's id. Returns

@@ -29,12 +29,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::cluster::membership::Membership;
 use crate::config::{AcmeConfig, Config};
 use crate::observe::metrics::Metrics;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::supervisor::Supervisor;
 use crate::security::cluster_secret::ClusterSecret;
 use crate::security::seal::Seal;
@@ -61,8 +61,8 @@ pub struct AcmeParts {
     pub metrics: Arc<Metrics>,
     /// Runs a task for each name.
     pub supervisor: Supervisor,
-    /// Cancelled once the node has met the others, which may have certificates.
-    pub joined: CancellationToken,
+    /// No certificate is ordered until this phase has ended, because another node may have one.
+    pub joining: JoinPhase,
 }
 
 /// The certificates of a node. Clones share them.
@@ -109,7 +109,7 @@ impl Acme {
             let (report, status) = watch::channel(NameStatus::default());
             let (force, forced) = mpsc::channel(1);
             let renewal = Renewal::load(name.clone(), shared.clone(), report).await;
-            parts.supervisor.spawn_until_stopped("certificate renewal", renewal.run(parts.joined.clone(), forced));
+            parts.supervisor.spawn_until_stopped("certificate renewal", renewal.run(parts.joining.clone(), forced));
             names.push(Name { name: name.clone(), status, force });
         }
         Ok(Self { names: names.into(), challenges })

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use tokio::sync::{mpsc, watch};
-use tokio_util::sync::CancellationToken;
 
 use super::announcement;
 use super::authority::Authority;
@@ -28,6 +27,7 @@ use crate::cluster::membership::Membership;
 use crate::cluster::view::View;
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::time;
 use crate::security::server_certificate::ServerCertificate;
 use former::Scope;
@@ -119,8 +119,8 @@ impl Renewal {
     }
 
     /// Runs forever.
-    pub(super) async fn run(mut self, joined: CancellationToken, mut forced: mpsc::Receiver<Forced>) {
-        joined.cancelled().await;
+    pub(super) async fn run(mut self, joining: JoinPhase, mut forced: mpsc::Receiver<Forced>) {
+        joining.ended().await;
         self.has_asked_others = self.catch_up().await;
         self.report().await;
         let found = self.pending().map(|attempt| attempt.count);

@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio_util::sync::CancellationToken;
 
 use super::SenderInfo;
 use super::access::AccessControl;
@@ -30,6 +29,7 @@ use crate::domain::ids::{NodeId, StoreId};
 use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
 use crate::observe::metrics::Metrics;
 use crate::runtime::budget::Budget;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::outbox::Outbox;
 use crate::runtime::rounds::Round;
 use crate::runtime::session_info::{self, PageQuery, SessionInfo};
@@ -94,8 +94,8 @@ impl MailboxService {
     }
 
     /// Starts the background tasks, which run until the node stops, and subscribes to changes of who owns a name.
-    /// `joined` is cancelled once the node has met its cluster.
-    pub async fn start(&self, joined: CancellationToken) {
+    /// Web Push waits for the end of `joining` before it creates a key.
+    pub async fn start(&self, joining: JoinPhase) {
         let Inner { context, parts, access, connections, push, offload, server, .. } = &*self.inner;
         // The clock may not be set yet: the first sweep compares it.
         parts.store.blobs.set_clock_check(None);
@@ -123,7 +123,7 @@ impl MailboxService {
         context.run("sender census", parts.senders.clone().run());
         offload.start();
         if let Some(push) = push {
-            push.start(joined);
+            push.start(joining);
         }
         let purges = parts.purges.clone();
         context.run("mailbox clock", async move { purges.watch_clock().await });

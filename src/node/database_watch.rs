@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio_util::sync::CancellationToken;
 
 use super::last_database::remember;
 use super::start::Start;
@@ -16,6 +15,7 @@ use crate::cluster::view::Member;
 use crate::domain::ids::NodeId;
 use crate::observe::metrics::Metrics;
 use crate::observe::problems::Kind;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::time;
 use crate::store::{Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Write};
 
@@ -31,17 +31,17 @@ const MAX_NODES: usize = 256;
 /// Starts the tasks, if the node has a database.
 pub fn start(start: &Start<'_>, stores: &Stores, membership: &Membership) {
     let Some(database) = stores.database.clone() else { return };
-    let Start { config, supervisor, metrics, joined, .. } = start;
-    supervisor.spawn_until_stopped("database gossip", gossip(database.clone(), membership.clone(), joined.clone()));
+    let Start { config, supervisor, metrics, joining, .. } = start;
+    supervisor.spawn_until_stopped("database gossip", gossip(database.clone(), membership.clone(), joining.clone()));
     supervisor.spawn_until_stopped("database memory", remember(database.clone(), config.data_dir.clone()));
     supervisor.spawn_until_stopped("database rivals", find_rivals(database, membership.clone(), metrics.clone()));
 }
 
-async fn gossip(database: Arc<PostgresStore>, membership: Membership, joined: CancellationToken) {
+async fn gossip(database: Arc<PostgresStore>, membership: Membership, joining: JoinPhase) {
     let (mut news, mut view) = (database.news(), membership.watch());
     loop {
         // This is read before the view, so that the store never counts as joined without the nodes that it has met.
-        let has_joined = joined.is_cancelled();
+        let has_joined = joining.has_ended();
         let of_node = |node: &Member| {
             let copy = node.info.extras.get(GOSSIP_KEY).filter(|_| node.store.as_str() == database.id())?;
             Some((node.run.node.to_string(), serde_json::from_str(copy).ok()?))
@@ -57,7 +57,7 @@ async fn gossip(database: Arc<PostgresStore>, membership: Membership, joined: Ca
         tokio::select! {
             Ok(()) = news.changed() => {}
             Ok(()) = view.changed() => {}
-            () = joined.cancelled(), if !has_joined => {}
+            () = joining.ended(), if !has_joined => {}
             else => return,
         }
     }

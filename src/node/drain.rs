@@ -59,7 +59,7 @@ impl Node {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         // Clients that wait for the node to join its cluster are served now, and told that it drains.
-        self.joined.cancel();
+        self.joining.end();
         self.drain.ended().await;
     }
 

@@ -100,7 +100,7 @@ impl Start<'_> {
             vault: node.vault.clone(),
             mailbox: node.mailbox.clone(),
             federation: node.federation.clone(),
-            joined: self.joined.clone(),
+            joining: self.joining.clone(),
             readiness: node.readiness.clone(),
             noise_public_key: noise.key().public_text().into(),
             metrics_access: MetricsAccess { public: config.metrics.public, token: config.metrics.token.clone() },

@@ -38,6 +38,7 @@ use crate::observe::metrics::Metrics;
 use crate::p2p::{Host, HostParts, TurnCredentialsSettings};
 use crate::runtime::budget::Budget;
 use crate::runtime::drain_state::DrainState;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::listener::TlsPort;
 use crate::runtime::readiness::Readiness;
 use crate::runtime::rounds::Rounds;
@@ -58,7 +59,7 @@ pub struct Start<'a> {
     pub metrics: Arc<Metrics>,
     pub budget: Budget,
     pub compactions: Arc<Rounds>,
-    pub joined: CancellationToken,
+    pub joining: JoinPhase,
     pub closing: CancellationToken,
     /// The cluster, as soon as it has started. It must be cleared if a later phase fails.
     pub cluster: OnceLock<Cluster>,
@@ -88,7 +89,7 @@ impl<'a> Start<'a> {
             metrics,
             budget,
             compactions: Arc::default(),
-            joined: CancellationToken::new(),
+            joining: JoinPhase::default(),
             closing: CancellationToken::new(),
             cluster: OnceLock::new(),
         }
@@ -159,12 +160,12 @@ impl<'a> Start<'a> {
             federation,
             federated,
             cut,
-            readiness: Readiness::new(self.joined.clone(), drain.clone()),
+            readiness: Readiness::new(self.joining.clone(), drain.clone()),
             drain,
             settings: self.settings.clone(),
             supervisor: supervisor.clone(),
             closing: self.closing.clone(),
-            joined: self.joined.clone(),
+            joining: self.joining.clone(),
             join_timeout: (!config.cluster.seeds.is_empty()).then_some(config.cluster.join_timeout),
             drain_timeout: config.drain_timeout,
             move_in,
@@ -193,14 +194,14 @@ impl<'a> Start<'a> {
         let cluster_id = config.cluster.cluster_id.clone();
         let tls = if secret.protects() { Some(ClusterTls::new(secret, &cluster_id, &me.node)?) } else { None };
         let cut = Partition::default();
-        let joining = MembershipConfig {
+        let settings = MembershipConfig {
             cluster: config.cluster.clone(),
             me: me.clone(),
             grpc: listener.local_addr()?,
             shared_store: stores.shared_id()?,
             resolver: Resolver::default(),
         };
-        let membership = Membership::start(joining, secret, cut.clone(), metrics.clone(), supervisor).await?;
+        let membership = Membership::start(settings, secret, cut.clone(), metrics.clone(), supervisor).await?;
         database_watch::start(self, stores, &membership);
         let (turn, turn_credentials) = turn::start(config, secret, tls_port, metrics, supervisor).await?;
         let settings = ClusterSettings {
@@ -238,7 +239,7 @@ impl<'a> Start<'a> {
             membership: membership.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
-            joined: self.joined.clone(),
+            joining: self.joining.clone(),
         };
         tls::certificates(self.config, tls, parts).await.map(Some)
     }
@@ -262,7 +263,7 @@ impl<'a> Start<'a> {
             supervisor: self.supervisor.clone(),
         };
         let mailbox = MailboxService::new(self.config, parts);
-        mailbox.start(self.joined.clone()).await;
+        mailbox.start(self.joining.clone()).await;
         if self.config.web_push.contact.is_some()
             && let Err(error) = membership.publish(PUSHES, "1").await
         {
@@ -294,7 +295,7 @@ impl<'a> Start<'a> {
             membership: membership.clone(),
             metrics: self.metrics.clone(),
             supervisor: self.supervisor.clone(),
-            joined: self.joined.clone(),
+            joining: self.joining.clone(),
         };
         Ok(Some(Host::start(self.config, parts).await?))
     }
@@ -374,7 +375,7 @@ fn loss_parts(node: &Node) -> LossParts {
         membership: node.membership.clone(),
         mailbox: node.mailbox.clone(),
         drain: node.drain.clone(),
-        joined: node.joined.clone(),
+        joining: node.joining.clone(),
         metrics: node.metrics.clone(),
         supervisor: node.supervisor.clone(),
     }

@@ -9,12 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId};
-use tokio_util::sync::CancellationToken;
 
 use crate::cluster::Cluster;
 use crate::cluster::membership::{GOSSIP_DELAY, Membership};
 use crate::config::Config;
 use crate::observe::metrics::Metrics;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::listener::{Socket, TlsPort};
 use crate::runtime::session_info::{PageQuery, SessionInfo};
 use crate::runtime::supervisor::Supervisor;
@@ -73,8 +73,8 @@ pub struct HostParts {
     pub metrics: Arc<Metrics>,
     /// Runs the relay's tasks.
     pub supervisor: Supervisor,
-    /// Cancelled once the node has joined its cluster.
-    pub joined: CancellationToken,
+    /// Peers are not served until this phase has ended.
+    pub joining: JoinPhase,
 }
 
 /// The libp2p relay of a node; clones share it.
@@ -101,7 +101,7 @@ impl Host {
     /// # Errors
     /// [`HostError`].
     pub async fn start(config: &Config, parts: HostParts) -> Result<Self, HostError> {
-        let HostParts { turn_credentials, tls, records, cluster, membership, metrics, supervisor, joined } = parts;
+        let HostParts { turn_credentials, tls, records, cluster, membership, metrics, supervisor, joining } = parts;
         let p2p = &config.p2p;
         let context = Context { cluster, metrics, supervisor };
         let key = identity::open(config)?;
@@ -161,7 +161,7 @@ impl Host {
         address_checks::start(config, peer, &listening, addresses.clone(), &context);
         circuits.start();
         context.spawn_named("libp2p", async move {
-            joined.cancelled().await;
+            joining.ended().await;
             task.run().await;
         });
         Ok(Self {

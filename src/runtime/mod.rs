@@ -7,6 +7,7 @@ pub mod backoff;
 pub mod bind_error;
 pub mod budget;
 pub mod drain_state;
+pub mod join_phase;
 pub mod listener;
 pub mod loopback;
 pub mod outbox;

@@ -1,25 +1,24 @@
 //! Whether the node is ready for clients. All health checks, over whichever protocol, use this.
 
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use super::drain_state::{DrainState, Phase};
+use super::join_phase::JoinPhase;
 
 /// Readiness of the node. Clones share it.
 #[derive(Clone)]
 pub struct Readiness {
-    joined: CancellationToken,
+    joining: JoinPhase,
     drain: DrainState,
     /// Whether the node leaves its clients to others, because it cannot serve them.
     steps_back: watch::Sender<bool>,
 }
 
 impl Readiness {
-    /// The node is ready once `joined` is cancelled, which means that it has joined its cluster, until `drain` says
-    /// that it drains, unless it [steps back](Self::step_back).
+    /// The node is ready from the end of `joining` until it drains, unless it [steps back](Self::step_back).
     #[must_use]
-    pub fn new(joined: CancellationToken, drain: DrainState) -> Self {
-        Self { joined, drain, steps_back: watch::Sender::default() }
+    pub fn new(joining: JoinPhase, drain: DrainState) -> Self {
+        Self { joining, drain, steps_back: watch::Sender::default() }
     }
 
     /// Whether load balancers should send clients to the node.
@@ -31,7 +30,7 @@ impl Readiness {
     /// Whether the node has joined its cluster and does not drain.
     #[must_use]
     pub fn is_in_service(&self) -> bool {
-        self.joined.is_cancelled() && !self.is_draining()
+        self.joining.has_ended() && !self.is_draining()
     }
 
     /// Sets whether the node leaves new clients to other nodes. Returns whether that is a change.
@@ -50,7 +49,7 @@ impl Readiness {
         let (mut progress, mut steps_back) = (self.drain.watch(), self.steps_back.subscribe());
         loop {
             // Read first: the node may join while the rest is read.
-            let has_joined = self.joined.is_cancelled();
+            let is_joining = !self.joining.has_ended();
             if self.is_ready() == ready {
                 return;
             }
@@ -58,7 +57,7 @@ impl Readiness {
                 // This holds the senders, so neither can fail.
                 _ = progress.changed() => {}
                 _ = steps_back.changed() => {}
-                () = self.joined.cancelled(), if !has_joined => {}
+                () = self.joining.ended(), if is_joining => {}
             }
         }
     }
@@ -73,10 +72,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_is_ready_from_joining_until_a_drain() {
-        let (joined, drain) = (CancellationToken::new(), DrainState::default());
-        let readiness = Readiness::new(joined.clone(), drain.clone());
+        let (joining, drain) = (JoinPhase::default(), DrainState::default());
+        let readiness = Readiness::new(joining.clone(), drain.clone());
         assert!(!readiness.is_ready() && !readiness.is_draining());
-        tokio::join!(readiness.becomes(true), async { joined.cancel() });
+        tokio::join!(readiness.becomes(true), async { joining.end() });
         let begin = || drain.begin("somebody", Duration::from_secs(60), true, DrainOptions::default());
         tokio::join!(readiness.becomes(false), async { begin().unwrap() });
         assert!(readiness.is_draining());
@@ -94,9 +93,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_steps_back_is_not_ready_and_stays_in_service() {
-        let joined = CancellationToken::new();
-        joined.cancel();
-        let readiness = Readiness::new(joined, DrainState::default());
+        let joining = JoinPhase::default();
+        joining.end();
+        let readiness = Readiness::new(joining, DrainState::default());
         tokio::join!(readiness.becomes(false), async { assert!(readiness.step_back(true)) });
         assert!(readiness.is_in_service() && !readiness.is_draining() && !readiness.step_back(true));
         tokio::join!(readiness.becomes(true), async { assert!(readiness.step_back(false)) });
@@ -104,10 +103,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_drains_before_it_has_joined_is_never_ready() {
-        let (joined, drain) = (CancellationToken::new(), DrainState::default());
-        let readiness = Readiness::new(joined.clone(), drain.clone());
+        let (joining, drain) = (JoinPhase::default(), DrainState::default());
+        let readiness = Readiness::new(joining.clone(), drain.clone());
         drain.begin("somebody", Duration::from_secs(60), true, DrainOptions::default()).unwrap();
-        joined.cancel();
+        joining.end();
         assert!(!readiness.is_ready());
     }
 }

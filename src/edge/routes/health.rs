@@ -10,12 +10,12 @@ use axum::routing::get;
 use http::header::{CONNECTION, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
-use tokio_util::sync::CancellationToken;
 
 use super::Services;
 use crate::config::Service;
 use crate::edge::errors::json as json_response;
 use crate::observe::metrics::Metrics;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::readiness::Readiness;
 use crate::runtime::time;
 use crate::wire::dcp::time::format;
@@ -29,9 +29,9 @@ pub fn routes() -> Router<Services> {
     Router::new().route("/health", get(health)).route("/up", get(health)).route("/ready", get(ready))
 }
 
-/// Middleware: holds requests until the node has joined its cluster, or serves alone.
-pub async fn await_joining(State(joined): State<CancellationToken>, request: Request, next: Next) -> Response {
-    joined.cancelled().await;
+/// Middleware: holds requests until the node has joined its cluster, serves alone, or drains.
+pub async fn await_joining(State(joining): State<JoinPhase>, request: Request, next: Next) -> Response {
+    joining.ended().await;
     next.run(request).await
 }
 

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::routing::{get, post};
-use tokio_util::sync::CancellationToken;
 
 use super::auth::Auth;
 use super::blocked;
@@ -28,6 +27,7 @@ use crate::config::Service;
 use crate::federation::Federation;
 use crate::mailbox::MailboxService;
 use crate::p2p::TurnCredentialsSettings;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::readiness::Readiness;
 use crate::vault::VaultService;
 
@@ -53,8 +53,8 @@ pub struct Services {
     pub mailbox: MailboxService,
     /// Takes the WebSockets of other clusters; `None` if federation is disabled.
     pub federation: Option<Federation>,
-    /// Cancelled once this node has joined its cluster. Until then all requests but health probes wait.
-    pub joined: CancellationToken,
+    /// All requests but health probes wait until this phase has ended.
+    pub joining: JoinPhase,
     /// Whether the node is ready for clients.
     pub readiness: Readiness,
     /// The relay's public Noise key, which clients must know: 43 characters of base64url.
@@ -81,7 +81,7 @@ impl Services {
 /// Returns the router of the public port. Browsers may send requests from pages of `origins`.
 pub fn public(services: Services, origins: Vec<String>) -> Router {
     let edge = services.edge.clone();
-    let joined = services.joined.clone();
+    let joining = services.joining.clone();
     let readiness = services.readiness.clone();
     let vault_routes = vault::charged_routes()
         .layer(from_fn_with_state(edge.clone(), rate::requests_per_address))
@@ -102,7 +102,7 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
         .merge(turn_credentials::routes(&services))
         .fallback(mailbox::socket)
         .layer(from_fn_with_state(services.edge.clone(), blocked::refuse_networks))
-        .layer(from_fn_with_state(joined, health::await_joining))
+        .layer(from_fn_with_state(joining, health::await_joining))
         .merge(health::routes())
         .merge(admitting(Service::Mailbox, "/pubkey", get(health::pubkey)))
         .merge(admitting(Service::Vault, "/stats", get(metrics::stats)));

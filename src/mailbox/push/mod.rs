@@ -36,7 +36,6 @@ use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio_util::sync::CancellationToken;
 
 use super::author;
 use super::context::Context;
@@ -49,6 +48,7 @@ use crate::config::Config;
 use crate::domain::mailbox::{BlobId, MailboxKey};
 use crate::observe::metrics::count;
 use crate::observe::work::Work;
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::time;
 use crate::security::limiter::{DigestKey, KeyedLimiter};
 use crate::security::web_push::{DeviceKeys, VapidKey, decode_key};
@@ -119,13 +119,13 @@ impl WebPush {
         }))
     }
 
-    /// Starts the background tasks. `joined` is cancelled once the node has met its cluster, which may have a key.
-    pub fn start(self: &Arc<Self>, joined: CancellationToken) {
+    /// Starts the background tasks. No key is created until `joining` has ended, because the cluster may have one.
+    pub fn start(self: &Arc<Self>, joining: JoinPhase) {
         self.context.run("web push", self.clone().run());
         if !self.is_key_configured {
             let this = self.clone();
             self.context.run("web push key", async move {
-                joined.cancelled().await;
+                joining.ended().await;
                 key::follow(&this.context, &this.key).await;
             });
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio_util::sync::CancellationToken;
 
 use super::ledger::{Ledger, Live, LiveRun, Refusal, Said, Statement, Topic};
 use super::ledger_file::LedgerFile;
@@ -24,6 +23,7 @@ use crate::observe::log_limiter;
 use crate::observe::metrics::Metrics;
 use crate::observe::problems::{Kind, Problem};
 use crate::runtime::drain_state::{DrainState, Phase};
+use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::supervisor::Supervisor;
 use crate::runtime::time;
 use crate::store::data_dir::KNOWN_STORES;
@@ -42,8 +42,7 @@ pub struct LossParts {
     pub membership: Membership,
     pub mailbox: MailboxService,
     pub drain: DrainState,
-    /// Cancelled once the node has met the others.
-    pub joined: CancellationToken,
+    pub joining: JoinPhase,
     pub metrics: Arc<Metrics>,
     pub supervisor: Supervisor,
 }
@@ -68,7 +67,7 @@ pub struct LossReport {
     membership: Membership,
     mailbox: MailboxService,
     drain: DrainState,
-    joined: CancellationToken,
+    joining: JoinPhase,
     metrics: Arc<Metrics>,
 }
 
@@ -81,7 +80,7 @@ struct Handle {
 impl LossReport {
     /// Reads the ledger in the data directory, and starts the task.
     pub fn start(config: &Config, parts: LossParts, stores: &Stores, stamped: Option<Stamped>) -> Arc<dyn Dismissals> {
-        let LossParts { membership, mailbox, drain, joined, metrics, supervisor } = parts;
+        let LossParts { membership, mailbox, drain, joining, metrics, supervisor } = parts;
         let file = LedgerFile::open(stores.disk.as_ref().map(|_| config.data_dir.clone()));
         let cluster = format!("cluster {}", config.cluster.cluster_id);
         let mut ledger = Ledger::new(config.mailbox.ttl);
@@ -111,7 +110,7 @@ impl LossReport {
             membership,
             mailbox,
             drain,
-            joined,
+            joining,
             metrics,
         };
         let handle = Handle { requests: sender, dismissed: this.dismissed.subscribe() };
@@ -123,7 +122,7 @@ impl LossReport {
         let mut view = self.membership.watch();
         let mut drain = self.drain.watch();
         loop {
-            let has_joined = self.joined.is_cancelled();
+            let is_joining = !self.joining.has_ended();
             let was_evacuated = drain.borrow().is_evacuated;
             view.mark_unchanged();
             let live = self.read_gossip();
@@ -137,7 +136,7 @@ impl LossReport {
                 // A node that leaves is recorded at once, because this one may be the next to stop.
                 Ok(()) = view.changed() => continue,
                 true = async { drain.wait_for(|now| now.is_evacuated != was_evacuated).await.is_ok() } => continue,
-                () = self.joined.cancelled(), if !has_joined => continue,
+                () = self.joining.ended(), if is_joining => continue,
                 () = time::next_tick(REPORT_INTERVAL) => continue,
             };
             let (node, answer) = request;
@@ -168,7 +167,7 @@ impl LossReport {
             self.has_unsaved_damage = true;
         }
         // Until the node has met the others, its ledger may be out of date.
-        if self.joined.is_cancelled() {
+        if self.joining.has_ended() {
             self.ledger.judge(&live, now);
         }
         live
@@ -184,7 +183,7 @@ impl LossReport {
     async fn pass_on(&mut self, live: &Live) -> io::Result<()> {
         self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()));
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
-        if self.joined.is_cancelled() {
+        if self.joining.has_ended() {
             self.report(live, time::now());
             text = self.ledger.to_gossip(&text, live);
         }
@@ -247,7 +246,7 @@ impl LossReport {
     }
 
     async fn dismiss(&mut self, node: &NodeId) -> Result<Dismissed, DismissError> {
-        if !self.joined.is_cancelled() {
+        if !self.joining.has_ended() {
             return Err(DismissError::NotJoined);
         }
         let live = self.read_gossip();

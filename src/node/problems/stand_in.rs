@@ -73,14 +73,13 @@ fn covers(offer: &str, services: ServiceSet) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use tokio_util::sync::CancellationToken;
-
     use super::*;
     use crate::runtime::drain_state::DrainState;
+    use crate::runtime::join_phase::JoinPhase;
 
     #[test]
     fn a_node_steps_back_once_it_has_been_replaceable_for_three_seconds_and_returns_at_once() {
-        let readiness = Readiness::new(CancellationToken::new(), DrainState::default());
+        let readiness = Readiness::new(JoinPhase::default(), DrainState::default());
         let (mut stand_in, begun) = (StandIn::new(&Config::from_pairs([]).unwrap(), readiness, None), Instant::now());
         let steps_back =
             |second: &u64| stand_in.observe(![3, 9].contains(second), begun + Duration::from_secs(*second));
