@@ -109,7 +109,7 @@ impl<'a> Start<'a> {
 
         let first_start = data_dir::prepare(config, &me.node).await?;
         replaced_relays::log_unread_files(config);
-        let stores = Stores::open(config, metrics).await?;
+        let stores = Stores::open(config, metrics, supervisor).await?;
         let stamped = stamp::renew(stores.disk.clone(), &me, first_start).await;
         let secret = settings::cluster_secret(config)?;
         let noise = noise_key::responder(config, &secret)?;

@@ -6,6 +6,7 @@ use super::{StartError, last_database, open_files};
 use crate::config::{Config, StorageBackend};
 use crate::domain::ids::StoreId;
 use crate::observe::metrics::{Metrics, StoreMetrics};
+use crate::runtime::supervisor::Supervisor;
 use crate::store::data_dir::STORE;
 use crate::store::{
     Durability, Mailboxes, MemoryMailboxes, MemoryRecords, PostgresStore, Records, RocksOptions, RocksStore, StoreError,
@@ -30,7 +31,7 @@ pub struct Stores {
 impl Stores {
     /// Opens the node's own store on a blocking thread: an upgrade, or a long write-ahead log to replay, may take a
     /// while. Then connects to the database, if there is one.
-    pub async fn open(config: &Config, metrics: &Metrics) -> Result<Self, StartError> {
+    pub async fn open(config: &Config, metrics: &Metrics, supervisor: &Supervisor) -> Result<Self, StartError> {
         let opening = tokio::task::spawn_blocking({
             let config = config.clone();
             let metrics = metrics.store.clone();
@@ -42,7 +43,7 @@ impl Stores {
             return Ok(own);
         };
         let tenant = last_database::tenant(config)?;
-        let database = Arc::new(PostgresStore::open_for(tenant, postgres, metrics.postgres.clone()).await?);
+        let database = Arc::new(PostgresStore::open_for(tenant, postgres, metrics.postgres.clone(), supervisor).await?);
         Ok(Self { records: database.clone(), mailboxes: database.clone(), database: Some(database), ..own })
     }
 

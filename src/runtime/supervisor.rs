@@ -2,9 +2,11 @@
 //! asked to stop ends by itself; those that have not ended by the time-out are named and aborted. Statistics by task
 //! name outlive the tasks: how often they were started, and which errors they survived.
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::future::Future;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -84,6 +86,18 @@ impl Supervisor {
         self.spawn_boxed(name, self.until_stopped(task.boxed()).map(Ok).boxed());
     }
 
+    /// Starts a task that the other tasks use until their own end, such as a worker of the store. Its failure or panic
+    /// stops all tasks, but [`Self::stop`] neither waits for this task nor aborts it: the caller has to end it.
+    pub fn spawn_outliving<E: Display>(
+        &self,
+        name: &'static str,
+        task: impl Future<Output = Result<(), E>> + Send + 'static,
+    ) {
+        tokio::spawn(
+            self.count_start(name).watch(async move { task.await.map_err(|error| error.to_string()) }.boxed()),
+        );
+    }
+
     /// Calls `work` at this interval until the tasks must stop. The first call may come sooner: see [`time::next_tick`].
     pub fn spawn_every(&self, name: &'static str, interval: Duration, mut work: impl FnMut() + Send + 'static) {
         let this = self.clone();
@@ -123,13 +137,8 @@ impl Supervisor {
 
     /// Tasks are boxed, because Tokio's code for a task is compiled again for each type of future.
     fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, Result<(), String>>) {
-        let guard = self.register(name);
-        let id = guard.id;
-        let handle = self.inner.tracker.spawn(async move {
-            // A local variable is dropped while a panic unwinds the stack, so the guard can report the panic.
-            let mut guard = guard;
-            guard.failure = task.await.err();
-        });
+        let (id, guard) = self.register(name);
+        let handle = self.inner.tracker.spawn(guard.watch(task));
         self.set_abort_handle(id, handle.abort_handle());
     }
 
@@ -142,7 +151,7 @@ impl Supervisor {
         }
     }
 
-    /// Names of the running tasks, once for each task.
+    /// Names of the running tasks that [`Self::stop`] waits for, once for each task.
     #[must_use]
     pub fn running(&self) -> Vec<&'static str> {
         self.inner.running.lock().tasks.values().map(|(name, _)| *name).collect()
@@ -182,19 +191,26 @@ impl Supervisor {
         running.tasks.values().map(|(name, _)| *name).chain(nameless).collect()
     }
 
-    fn register(&self, name: &'static str) -> Guard {
+    /// Adds a task to those that [`Self::stop`] names and aborts, and returns its number there.
+    fn register(&self, name: &'static str) -> (u64, Guard) {
         let mut running = self.inner.running.lock();
         running.next += 1;
         let id = running.next;
         running.tasks.insert(id, (name, None));
         drop(running);
+        let mut guard = self.count_start(name);
+        guard.id = Some(id);
+        (id, guard)
+    }
+
+    fn count_start(&self, name: &'static str) -> Guard {
         let mut statistics = self.inner.statistics.lock();
         let task = statistics.entry(name).or_default();
         task.running += 1;
         task.started += 1;
         task.since = time::now();
         drop(statistics);
-        Guard { inner: self.inner.clone(), id, name, failure: None }
+        Guard { inner: self.inner.clone(), id: None, name, failure: None }
     }
 
     /// Stores the abort handle of a task, unless the task has already ended.
@@ -208,14 +224,33 @@ impl Supervisor {
 /// Removes a task from the running ones when it ends for any reason, and reports its failure.
 struct Guard {
     inner: Arc<Inner>,
-    id: u64,
+    /// The task's number in [`Running`]; `None` if the task outlives the others.
+    id: Option<u64>,
     name: &'static str,
     failure: Option<String>,
 }
 
+impl Guard {
+    /// Runs the task, and keeps its error or the message of its panic for the report.
+    async fn watch(mut self, task: BoxFuture<'static, Result<(), String>>) {
+        // The state that a panic leaves behind is not used for long, because the failure stops the node.
+        self.failure = match AssertUnwindSafe(task).catch_unwind().await {
+            Ok(outcome) => outcome.err(),
+            Err(panic) => Some(describe_panic(&*panic)),
+        };
+    }
+}
+
+fn describe_panic(panic: &(dyn Any + Send)) -> String {
+    let message = panic.downcast_ref::<&str>().copied().or_else(|| panic.downcast_ref::<String>().map(String::as_str));
+    message.map_or_else(|| "panicked".to_owned(), |message| format!("panicked: {message}"))
+}
+
 impl Drop for Guard {
     fn drop(&mut self) {
-        self.inner.running.lock().tasks.remove(&self.id);
+        if let Some(id) = self.id {
+            self.inner.running.lock().tasks.remove(&id);
+        }
         if let Some(task) = self.inner.statistics.lock().get_mut(self.name) {
             task.running = task.running.saturating_sub(1);
         }
@@ -255,7 +290,19 @@ mod tests {
     async fn a_panic_is_a_failure() {
         let supervisor = Supervisor::new();
         supervisor.spawn::<String>("careless", async { panic!("on purpose") });
-        assert_eq!(supervisor.failed().await, "careless: panicked");
+        assert_eq!(supervisor.failed().await, "careless: panicked: on purpose");
+    }
+
+    #[tokio::test]
+    async fn an_outliving_task_works_on_after_the_stop_and_its_failure_is_reported() {
+        let supervisor = Supervisor::new();
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        supervisor.spawn_outliving("worker", async { Err::<(), &str>(receiver.await.unwrap()) });
+        supervisor.spawn::<String>("deaf", std::future::pending());
+        assert_eq!(supervisor.stop(Duration::from_millis(10)).await, ["deaf"]);
+        assert_eq!(supervisor.tasks()["worker"].running, 1);
+        sender.send("disk is full").unwrap();
+        assert_eq!(supervisor.failed().await, "worker: disk is full");
     }
 
     #[tokio::test]
@@ -304,8 +351,7 @@ mod tests {
     async fn a_task_is_aborted_though_another_of_its_name_ended_at_once() {
         let supervisor = Supervisor::new();
         // Two threads start a task each. The first task ends before its handle is stored.
-        let (brief, deaf) = (supervisor.register("twin"), supervisor.register("twin"));
-        let ids = [brief.id, deaf.id];
+        let ((brief_id, brief), (deaf_id, deaf)) = (supervisor.register("twin"), supervisor.register("twin"));
         let brief = supervisor.inner.tracker.spawn(async move { drop(brief) });
         let deaf = supervisor.inner.tracker.spawn(async move {
             let _guard = deaf;
@@ -314,8 +360,8 @@ mod tests {
         while !brief.is_finished() {
             tokio::task::yield_now().await;
         }
-        supervisor.set_abort_handle(ids[0], brief.abort_handle());
-        supervisor.set_abort_handle(ids[1], deaf.abort_handle());
+        supervisor.set_abort_handle(brief_id, brief.abort_handle());
+        supervisor.set_abort_handle(deaf_id, deaf.abort_handle());
         assert_eq!(supervisor.stop(Duration::from_millis(10)).await, ["twin"]);
         assert!(deaf.await.unwrap_err().is_cancelled());
     }

@@ -33,6 +33,7 @@ use super::StoreError;
 use super::clock_check::ClockCheck;
 use crate::config::PostgresConfig;
 use crate::observe::metrics::PostgresMetrics;
+use crate::runtime::supervisor::Supervisor;
 
 pub use connect::{ConnectError, Connection, Connector};
 pub use database::{CopyInUse, Durability, LastUse, Neighbours, PostgresStatus, Tenant};
@@ -49,15 +50,17 @@ pub struct PostgresStore {
 
 impl PostgresStore {
     /// Connects, creates or upgrades the schema, and checks that this node can use it. Waits up to 30 seconds for a
-    /// database that is away. It does not ask which cluster the store belongs to: nodes call [`Self::open_for`].
+    /// database that is down. This is for tests and tools: it does not check which cluster the store belongs to, and
+    /// nothing reports a failure of the store's tasks. Nodes call [`Self::open_for`].
     ///
     /// # Errors
     /// [`StoreError::Postgres`], which names the cause in one line.
     pub async fn open(config: &PostgresConfig, metrics: PostgresMetrics) -> Result<Self, StoreError> {
-        Ok(Self::of(Database::open(config, None, metrics).await?))
+        Ok(Self::of(Database::open(config, None, metrics, &Supervisor::new()).await?))
     }
 
-    /// Opens the store for a node, and records the node's cluster in it.
+    /// Opens the store for a node, and records the node's cluster in it. If one of the store's tasks fails,
+    /// `supervisor` stops the node.
     ///
     /// # Errors
     /// As [`Self::open`], and if the store belongs to another cluster, or is not the one that the node has used.
@@ -65,8 +68,9 @@ impl PostgresStore {
         tenant: Tenant,
         config: &PostgresConfig,
         metrics: PostgresMetrics,
+        supervisor: &Supervisor,
     ) -> Result<Self, StoreError> {
-        Ok(Self::of(Database::open(config, Some(tenant), metrics).await?))
+        Ok(Self::of(Database::open(config, Some(tenant), metrics, supervisor).await?))
     }
 
     fn of(database: Database) -> Self {

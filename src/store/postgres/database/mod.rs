@@ -35,11 +35,12 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::CancellationToken;
 
 use self::choice::Choice;
 use self::copy::Instance;
@@ -57,6 +58,7 @@ use crate::domain::clock::Millis;
 use crate::domain::mailbox::MailboxKey;
 use crate::observe::metrics::{PostgresMetrics, Reason};
 use crate::runtime::backoff::Backoff;
+use crate::runtime::supervisor::Supervisor;
 use crate::store::StoreError;
 use crate::store::postgres::connect::{Connection, Endpoint};
 
@@ -84,14 +86,18 @@ pub enum Lane {
     Any,
 }
 
-/// Dropping it ends the monitor at once, and the other tasks when they have sent the writes that wait.
+/// The queues of a node's calls, and the tasks that serve them.
+///
+/// The tasks outlive the supervisor's stop, because the node's other tasks use the store until they end. Dropping the
+/// database ends the monitor at once, and each worker once it has sent the calls in its queue.
 pub struct Database {
     shared: Arc<Shared>,
     lanes: Vec<Arc<Queue>>,
     reads: Arc<Queue>,
     status: watch::Receiver<PostgresStatus>,
     rivals: tokio::sync::Mutex<Rivals>,
-    _monitor: AbortOnDropHandle<()>,
+    /// Cancelled when the database is dropped. A task that ends earlier has failed.
+    closing: CancellationToken,
 }
 
 /// The data that all tasks use.
@@ -112,6 +118,7 @@ impl Database {
         config: &PostgresConfig,
         tenant: Option<Tenant>,
         metrics: PostgresMetrics,
+        supervisor: &Supervisor,
     ) -> Result<Self, Failure> {
         let target = Target::new(config)?;
         let (mut choice, mut patience) = (Choice::new(&config.schema, tenant), Patience::AT_START);
@@ -139,24 +146,42 @@ impl Database {
         let (news, neighbours) = Default::default();
         let shared = Arc::new(Shared { target, store_id, copy, news, neighbours, health: Health::default(), metrics });
         let monitor = Monitor::new(shared.clone(), choice, server, report);
-        Ok(Self::start(shared, monitor, config.connections))
+        Ok(Self::start(shared, monitor, config.connections, supervisor))
     }
 
     /// Gives one connection to the monitor, and the larger half of the others to writes.
-    fn start(shared: Arc<Shared>, monitor: Monitor, connections: usize) -> Self {
+    fn start(shared: Arc<Shared>, monitor: Monitor, connections: usize, supervisor: &Supervisor) -> Self {
         let queue = || Arc::new(Queue::new(shared.metrics.queued.clone()));
         let (lanes, reads): (Vec<_>, _) = ((0..(connections / 2).max(1)).map(|_| queue()).collect(), queue());
         let readers = connections.saturating_sub(lanes.len() + 1).max(1);
         let pool = Arc::new(Pool::new(lanes.len() + readers));
-        for lane in &lanes {
-            tokio::spawn(Worker::new(shared.clone(), pool.clone(), Access::Write).run(lane.clone()));
+        let (status, closing) = (monitor.status(), CancellationToken::new());
+        let this = Self { shared, lanes, reads, status, rivals: Default::default(), closing };
+        let worker = |access| Worker::new(this.shared.clone(), pool.clone(), access);
+        for lane in &this.lanes {
+            this.spawn(supervisor, "PostgreSQL writer", worker(Access::Write).run(lane.clone()).boxed());
         }
         for _ in 0..readers {
-            tokio::spawn(Worker::new(shared.clone(), pool.clone(), Access::Read).run(reads.clone()));
+            this.spawn(supervisor, "PostgreSQL reader", worker(Access::Read).run(this.reads.clone()).boxed());
         }
-        let status = monitor.status();
-        let _monitor = AbortOnDropHandle::new(tokio::spawn(monitor.run()));
-        Self { shared, lanes, reads, status, rivals: Default::default(), _monitor }
+        let monitoring = this.closing.clone().run_until_cancelled_owned(monitor.run());
+        this.spawn(supervisor, "PostgreSQL monitor", monitoring.map(drop).boxed());
+        this
+    }
+
+    /// Starts a task that must run until the database is dropped. Without the task, calls would wait for ever.
+    fn spawn(&self, supervisor: &Supervisor, name: &'static str, task: BoxFuture<'static, ()>) {
+        let closing = self.closing.clone();
+        supervisor.spawn_outliving(name, async move {
+            task.await;
+            if closing.is_cancelled() { Ok(()) } else { Err("ended while the store was open: report this as a bug") }
+        });
+    }
+
+    /// Makes the workers for reads end, as only a bug could.
+    #[cfg(test)]
+    pub fn end_readers(&self) {
+        self.reads.close();
     }
 
     pub fn store_id(&self) -> &str {
@@ -217,6 +242,7 @@ impl Database {
 
 impl Drop for Database {
     fn drop(&mut self) {
+        self.closing.cancel();
         self.lanes.iter().chain([&self.reads]).for_each(|queue| queue.close());
     }
 }

@@ -140,7 +140,11 @@ impl Worker {
         };
         let opened = task.await;
         self.opening = None;
-        opened.map_err(|_| Failure::silent(MAX_WAIT))
+        opened.map_err(|error| match error.try_into_panic() {
+            // The supervisor watches only the worker, so the worker passes the panic on.
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Failure::silent(MAX_WAIT),
+        })
     }
 
     /// Sends a batch once. Puts the connection back if the server has answered.

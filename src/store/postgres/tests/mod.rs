@@ -5,6 +5,7 @@ mod entries;
 mod outages;
 mod schemas;
 mod standbys;
+mod supervision;
 
 use std::io;
 use std::sync::Arc;
