@@ -125,7 +125,7 @@ impl<'a> Start<'a> {
 
         let admission = http.edge.admission.clone();
         let vault = VaultService::new(
-            config.vault.clone(),
+            config,
             cluster.clone(),
             admission,
             self.budget.clone(),

@@ -17,7 +17,7 @@ use crate::wire::dcp::frame::{self, Frame};
 use crate::wire::dcp::{session, usual};
 
 use super::record::{NewRequest, Submitter};
-use super::refusal::{Limit, Refusal};
+use super::refusal::Refusal;
 use super::service::VaultService;
 use super::session_mode::{AgentSession, reason};
 use super::span;
@@ -94,10 +94,7 @@ impl AgentProtocol {
         let Some(subject) = &self.subject else {
             return context.charge(self.key).map_err(|limited| Refusal::AddressLimit(limited.retry_after));
         };
-        subject.charge_message().map_err(|limited| {
-            context.metrics.limit_vault_rate(&Limit::SubjectRate, Some(self.key));
-            Refusal::SubjectLimit(limited.retry_after)
-        })
+        context.charge_subject(subject, self.key).map_err(|limited| Refusal::SubjectLimit(limited.retry_after))
     }
 
     /// The step after a request. The agent may never leave a gap between requests, so a draining node stops reading for
@@ -150,7 +147,9 @@ impl Protocol for AgentProtocol {
             ("pair", None) => self.session.pair(message.bytes(), self.key),
             ("heartbeat", None) if self.session.was_opened() => self.send(session::heartbeat(time::now())),
             ("heartbeat", _) => self.send(frame::heartbeat(time::now())),
-            (kind, _) if self.session.accepts(kind) => self.session.handle_frame(&frame),
+            (kind, _) if self.session.accepts(kind) => {
+                self.session.handle_frame(&frame, self.subject.as_ref(), self.key)
+            }
             (kind, _) => {
                 let kind: String = kind.chars().take(64).collect();
                 self.send_error("RELAY_INVALID_ENVELOPE", &format!("Unknown message type: {kind}"), None);
@@ -175,11 +174,11 @@ impl Protocol for AgentProtocol {
 
     fn rest(&self) -> Option<Rest> {
         let may_rest = self.socket.closes_when(Closing::Never) && !self.session.is_pairing();
-        may_rest.then(|| self.vaults.context.alarm.rest(Duration::MAX))
+        may_rest.then(|| self.vaults.context.alarm.rest(self.session.in_use_for().unwrap_or(Duration::MAX)))
     }
 
     fn in_use(&self) -> bool {
-        self.socket.pending() > 0 || self.session.is_open()
+        self.socket.pending() > 0 || self.session.is_pairing() || self.session.in_use_for().is_some()
     }
 }
 

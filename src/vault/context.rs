@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::cluster::Cluster;
-use crate::config::VaultConfig;
+use crate::config::{Config, VaultConfig};
 use crate::domain::clock::Millis;
 use crate::observe::metrics::Metrics;
 use crate::runtime::alarm::Alarm;
@@ -25,6 +25,8 @@ use super::refusal::Limit;
 /// Settings and handles that all parts share.
 pub struct ServiceContext {
     pub settings: VaultConfig,
+    /// The edge closes an agent's socket that has been idle for this long.
+    pub idle_timeout: Duration,
     /// The rate of each vault, which can be reloaded.
     pub rate: Mutex<NonZeroU32>,
     pub cluster: Cluster,
@@ -43,16 +45,18 @@ pub struct ServiceContext {
 
 impl ServiceContext {
     pub fn new(
-        settings: VaultConfig,
+        config: &Config,
         cluster: Cluster,
         admission: Arc<Admission>,
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
     ) -> Self {
+        let settings = config.vault.clone();
         let federation = Federation::new(cluster.clone(), metrics.clone(), settings.records_bytes / 4);
         Self {
             rate: Mutex::new(settings.rate),
             settings,
+            idle_timeout: config.limits.idle_timeout,
             cluster,
             federation,
             metrics,
@@ -81,13 +85,19 @@ impl ServiceContext {
             .inspect_err(|_| self.metrics.limit_vault_rate(&Limit::AddressRate, Some(address)))
     }
 
+    /// Counts one request or message against the rate limit of the user whose token the client has.
+    pub fn charge_subject(&self, subject: &Subject, address: AddressKey) -> Result<(), RateLimited> {
+        subject.charge_message().inspect_err(|_| self.metrics.limit_vault_rate(&Limit::SubjectRate, Some(address)))
+    }
+
     /// Counts a registration for its token's subject, or else among the handshakes of its address.
     pub fn charge_registration(&self, address: AddressKey, subject: Option<&Subject>) -> Result<(), RateLimited> {
-        let (charged, limit) = match subject {
-            Some(subject) => (subject.charge_message(), Limit::SubjectRate),
-            None => (self.admission.upgrade(address), Limit::AddressRate),
-        };
-        charged.inspect_err(|_| self.metrics.limit_vault_rate(&limit, Some(address)))
+        if let Some(subject) = subject {
+            return self.charge_subject(subject, address);
+        }
+        self.admission
+            .upgrade(address)
+            .inspect_err(|_| self.metrics.limit_vault_rate(&Limit::AddressRate, Some(address)))
     }
 
     /// Runs `work` in a task of its own until the node stops.

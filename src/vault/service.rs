@@ -8,7 +8,7 @@ use crate::cluster::proto::{frame::Body, reply};
 use crate::cluster::remote::Remote;
 use crate::cluster::view::View;
 use crate::cluster::{Cluster, FrameHandler, convert};
-use crate::config::{Config, VaultConfig};
+use crate::config::Config;
 use crate::domain::ids::{NodeRun, RequestId};
 use crate::domain::principal::Kind;
 use crate::observe::metrics::Metrics;
@@ -25,7 +25,7 @@ use super::flow_control::FlowControl;
 use super::frames;
 use super::pairing::{Pairing, Push, PushService};
 use super::polling::Polling;
-use super::session_mode::{SessionMessage, SessionMode};
+use super::session_mode::{Role, SessionMessage, SessionMode};
 use super::state::VaultState;
 use super::vaults::Vaults;
 
@@ -57,14 +57,14 @@ impl VaultService {
     /// Creates a service without vaults. [`VaultService::start`] starts its upkeep.
     #[must_use]
     pub fn new(
-        settings: VaultConfig,
+        config: &Config,
         cluster: Cluster,
         admission: Arc<Admission>,
         budget: Budget,
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
     ) -> Self {
-        let context = Arc::new(ServiceContext::new(settings, cluster, admission, metrics, supervisor));
+        let context = Arc::new(ServiceContext::new(config, cluster, admission, metrics, supervisor));
         let vaults = Vaults::new(&context);
         let parts = Parts {
             session_mode: SessionMode::new(&context),
@@ -112,6 +112,12 @@ impl VaultService {
     /// Applies reloaded rates and quotas.
     pub fn reconfigure(&self, config: &Config) {
         self.parts.vaults.reconfigure(&config.vault);
+    }
+
+    /// Determines a client's role from its first frame, and counts the error if the frame is refused.
+    #[must_use]
+    pub fn role_of(&self, message: &[u8]) -> Role {
+        Role::of(message, &self.parts.context.metrics.vault)
     }
 
     /// Number of vaults for which this node keeps state.
@@ -247,7 +253,7 @@ impl VaultService {
         };
         let config = crate::config::Config::from_pairs([]).unwrap();
         let admission = Arc::new(Admission::new(limits));
-        Self::new(config.vault, cluster, admission, Budget::unlimited(), metrics, supervisor)
+        Self::new(&config, cluster, admission, Budget::unlimited(), metrics, supervisor)
     }
 }
 

@@ -19,7 +19,7 @@ settings! {
     VAULT_RATE_LIMIT => rate: NonZeroU32 = Setting::new(
         "RELAY_VAULT_RATE_LIMIT",
         per_minute(10_000_000),
-        "Rate limit for requests to one vault",
+        "Rate limit for requests to one vault, or for messages to it in session mode",
     )
     .or("60")
     .aliases(&[Alias::whole("DCP_RATE_LIMIT"), Alias::whole("DCP_RELAY_RATE_LIMIT")])

@@ -132,7 +132,7 @@ fn json_metrics(services: &Services, pairing: &PairingStats) -> Value {
         json!({
             "total_connections": edge.accepted.get(),
             "active_connections": edge.websockets.get(),
-            "total_messages": vault.accepted.get() + vault.answered.get(),
+            "total_messages": vault.total_messages(),
             "errors": vault.error_count.get(),
             "uptime_seconds": uptime.floor() as u64,
             "rate_limits_hit": vault.rate_limited_count.get(),
@@ -180,7 +180,6 @@ fn dcp_text(services: &Services, pairing: &PairingStats) -> String {
     let Metrics { edge, vault, .. } = &*services.edge.metrics;
     let records = vault.records.get();
     let undelivered = vault.undelivered.get();
-    let total = vault.accepted.get() + vault.answered.get();
     let rows: [(&str, &str, &str, i64); 14] = [
         ("dcp_relay_messages_total", "gauge", "Messages in the store", records),
         ("dcp_relay_messages_pending", "gauge", "Messages not delivered yet", undelivered),
@@ -194,7 +193,12 @@ fn dcp_text(services: &Services, pairing: &PairingStats) -> String {
         ("dcp_relay_mobile_pairings_total", "gauge", "Phone pairings", pairing.phones.total),
         ("dcp_relay_push_tokens_registered", "gauge", "Push tokens", pairing.push_tokens as i64),
         ("dcp_active_connections", "gauge", "WebSockets open", edge.websockets.get()),
-        ("dcp_total_messages", "counter", "Requests and answers carried", total as i64),
+        (
+            "dcp_total_messages",
+            "counter",
+            "Requests, responses and messages of session mode carried",
+            vault.total_messages() as i64,
+        ),
         ("dcp_errors", "counter", "Errors told to clients", vault.error_count.get() as i64),
     ];
     let mut text = String::new();

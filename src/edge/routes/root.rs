@@ -71,7 +71,7 @@ impl Undecided {
         if message.bytes().len() > self.limit {
             return Err(Step::Close(1009, "message too big"));
         }
-        match Role::of(message.bytes()) {
+        match self.vault.role_of(message.bytes()) {
             Role::Vault => Ok(Box::new(VaultProtocol::new(self.vault.clone(), address, subject, outbox, self.limit))),
             Role::Agent => Ok(Box::new(AgentProtocol::new(self.vault.clone(), address, subject, outbox))),
             Role::Unknown(answer) => {

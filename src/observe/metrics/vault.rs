@@ -21,7 +21,7 @@ metrics! {
     answered: Counter = "vault_answered", "Responses delivered to the agent that sent the request";
     redelivered: Counter = "vault_redelivered", "Requests delivered again after a vault reconnected";
     errors: Family<Reason, Counter> = "vault_errors", "Errors sent to clients, by code";
-    /// `vault`, `address` or `connection`.
+    /// `vault`, `address` or `subject`.
     rate_limited: Family<Reason, Counter> = "vault_rate_limited", "Requests refused by a rate limit, by limit";
     records: Gauge = "vault_records", "Records in memory: pending requests and kept responses";
     record_bytes: Gauge = "vault_record_bytes", "Bytes of pending requests and kept responses";
@@ -36,6 +36,7 @@ metrics! {
     malformed: Counter = "vault_malformed", "Malformed frames";
     session_vaults: Gauge = "vault_session_vaults", "Vault sockets of this node that are registered in session mode";
     sessions: Gauge = "vault_sessions", "Open sessions whose agent is on this node";
+    session_messages: Counter = "vault_session_messages", "Messages to and from this node's vaults in session mode";
     /// `accepted`, `withdrawn`, or the reason for the refusal.
     pairs: Family<Reason, Counter> = "vault_pairs",
         "Pairing requests of this node's agents in session mode, by outcome";
@@ -44,6 +45,12 @@ metrics! {
 }
 
 impl VaultMetrics {
+    /// The `total_messages` of the original relay: signed requests, their responses, and messages of session mode.
+    #[must_use]
+    pub fn total_messages(&self) -> u64 {
+        self.accepted.get() + self.answered.get() + self.session_messages.get()
+    }
+
     /// Counts an error that is reported to a client.
     pub fn error(&self, code: &'static str) {
         count(&self.errors, code);

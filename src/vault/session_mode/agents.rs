@@ -33,6 +33,8 @@ struct Endpoint {
     vault: VaultId,
     stage: Stage,
     sequence: SequenceNumbers,
+    /// When the vault accepted the pair or last sent a message, by the monotonic clock.
+    heard_at: Millis,
 }
 
 /// The progress of a session.
@@ -78,6 +80,7 @@ impl AgentEndpoints {
             vault: vault.clone(),
             stage: Stage::Looking(pending),
             sequence: SequenceNumbers::default(),
+            heard_at: context.now,
         };
         self.endpoints.insert(session, endpoint);
         context.effects.push_back(Effect::LocateVault { session, vault, anew: false });
@@ -113,6 +116,7 @@ impl AgentEndpoints {
         match outcome {
             Outcome::Accepted => {
                 endpoint.stage = Stage::Open(from.clone());
+                endpoint.heard_at = context.now;
                 send(&endpoint.outbox, session::paired(&id, endpoint.vault.as_str()));
                 count(&context.metrics.vault.pairs, "accepted");
                 context.metrics.vault.sessions.inc();
@@ -163,6 +167,11 @@ impl AgentEndpoints {
         self.endpoints.get(&id).is_some_and(|endpoint| matches!(endpoint.stage, Stage::Looking(_) | Stage::Asked(..)))
     }
 
+    /// Returns how long the vault has sent nothing in this session; `None` if the session is not open.
+    pub fn vault_silence(&self, id: SessionId, now: Millis) -> Option<Duration> {
+        self.endpoints.get(&id).filter(|endpoint| endpoint.is_open()).map(|endpoint| now.since(endpoint.heard_at))
+    }
+
     /// Gives up a pair that the vault has not answered within [`PAIR_TIMEOUT`].
     pub fn expire(&mut self, id: SessionId, context: &mut Context<'_>) {
         let Some(endpoint) = self.endpoints.get(&id) else { return };
@@ -185,6 +194,7 @@ impl AgentEndpoints {
         if !endpoint.is_open() || !endpoint.sequence.receive(seq) {
             return self.interrupt(id, context);
         }
+        endpoint.heard_at = context.now;
         send(&endpoint.outbox, frame);
     }
 

@@ -5,6 +5,9 @@
 //! [`agents`], which exchange [`messages`] whether they are on one node or on two. [`table`] holds both, and does no
 //! I/O: [`service`] connects it to the node, and [`sockets`] to the clients.
 //!
+//! The vault's node applies the vault's rate limit to the messages of agents, and counts messages in both directions.
+//! A name is either bound to a key or served here, so signed requests never compete for the same limit.
+//!
 //! Nobody authenticates here, so:
 //! - a name that a key owns is never served: it cannot be registered or paired with, and registrations of it end when a
 //!   key is bound to it. The names are principals of a kind of their own, so signed requests never come here;

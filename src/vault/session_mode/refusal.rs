@@ -6,8 +6,9 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::domain::ids::VaultId;
 use crate::domain::limits::MAX_ID_BYTES;
-use crate::vault::refusal::whole_seconds;
-use crate::wire::dcp::session;
+use crate::observe::metrics::Metrics;
+use crate::vault::refusal::{Refusal as RequestRefusal, whole_seconds};
+use crate::wire::dcp::session::{self, SessionId};
 
 /// The reason why a registration or a pair is refused in session mode. `Display` is the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +72,13 @@ impl Refusal {
         let about = (vault.len() <= MAX_ID_BYTES).then_some(("vault_id", vault));
         session::error(self.code(), &self.to_string(), about)
     }
+}
+
+/// Counts and returns the error frame for a message over a rate limit. It has the code and the text that a signed
+/// request would get.
+pub fn rate_limited(session: SessionId, refusal: &RequestRefusal, metrics: &Metrics) -> Utf8Bytes {
+    metrics.vault.error(refusal.code());
+    session::error(refusal.code(), &refusal.to_string(), Some(("session_id", &session.to_string())))
 }
 
 /// The socket has no session of that id that accepts such a frame.

@@ -2,6 +2,7 @@
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
+use crate::observe::metrics::VaultMetrics;
 use crate::runtime::time;
 use crate::wire::dcp::frame::Frame;
 use crate::wire::dcp::session;
@@ -18,9 +19,12 @@ pub enum Role {
 }
 
 impl Role {
-    /// Determines the role from a first frame.
-    #[must_use]
-    pub fn of(message: &[u8]) -> Self {
+    /// Determines the role from a first frame, and counts the error if the frame is refused.
+    pub(crate) fn of(message: &[u8], metrics: &VaultMetrics) -> Self {
+        let refusal = |message| {
+            metrics.error("RELAY_INVALID_ENVELOPE");
+            session::error("RELAY_INVALID_ENVELOPE", message, None)
+        };
         let kind = Frame::parse(message).map(|frame| frame.kind);
         match kind.as_deref() {
             Some("register") => Self::Vault,
@@ -32,21 +36,19 @@ impl Role {
     }
 }
 
-fn refusal(message: &str) -> Utf8Bytes {
-    session::error("RELAY_INVALID_ENVELOPE", message, None)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn the_first_frame_tells_vaults_from_agents() {
-        assert_eq!(Role::of(br#"{"type":"register","vault_id":"v"}"#), Role::Vault);
-        assert_eq!(Role::of(br#"{"type":"pair","vault_id":"v","token":"t"}"#), Role::Agent);
-        assert_eq!(Role::of(br#"{"type":"request","payload":{}}"#), Role::Agent);
+        let metrics = crate::observe::metrics::Metrics::new();
+        assert_eq!(Role::of(br#"{"type":"register","vault_id":"v"}"#, &metrics.vault), Role::Vault);
+        assert_eq!(Role::of(br#"{"type":"pair","vault_id":"v","token":"t"}"#, &metrics.vault), Role::Agent);
+        assert_eq!(Role::of(br#"{"type":"request","payload":{}}"#, &metrics.vault), Role::Agent);
         for other in [r#"{"type":"ping"}"#, r#"{"type":"message"}"#, "[]", ""] {
-            assert!(matches!(Role::of(other.as_bytes()), Role::Unknown(_)), "{other}");
+            assert!(matches!(Role::of(other.as_bytes(), &metrics.vault), Role::Unknown(_)), "{other}");
         }
+        assert_eq!(metrics.vault.error_count.get(), 3);
     }
 }

@@ -48,7 +48,8 @@ impl SessionMode {
     /// Calls `action` with the sessions of this node, and carries out the effects. Nothing here blocks.
     pub fn with<R>(self: &Arc<Self>, action: impl FnOnce(&mut Table, &mut Context<'_>) -> R) -> R {
         let mut effects = VecDeque::new();
-        let mut context = Context { now: time::monotonic(), metrics: &self.context.metrics, effects: &mut effects };
+        let (now, rate) = (time::monotonic(), self.context.rate());
+        let mut context = Context { now, rate, metrics: &self.context.metrics, effects: &mut effects };
         // The lock is held until all effects are carried out, so that the messages of a session keep their order.
         let mut table = self.table.lock();
         let result = action(&mut table, &mut context);

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use serde_json::value::RawValue;
 
@@ -11,12 +12,14 @@ use crate::runtime::outbox::Outbox;
 use crate::runtime::protocol::Step;
 use crate::runtime::time;
 use crate::security::address::AddressKey;
+use crate::security::subject::Subject;
+use crate::vault::refusal::Refusal as RequestRefusal;
 use crate::wire::dcp::fields;
 use crate::wire::dcp::frame::Frame;
 use crate::wire::dcp::session::{self, Pair, SessionId};
 
 use super::agents::NewPair;
-use super::refusal::{NoSession, Refusal};
+use super::refusal::{NoSession, Refusal, rate_limited};
 use super::service::SessionMode;
 use super::table::{reason, send};
 
@@ -73,7 +76,7 @@ impl AgentSession {
     }
 
     /// Whether the agent has an open session or a pending pair.
-    pub fn is_open(&self) -> bool {
+    fn is_open(&self) -> bool {
         self.id.is_some_and(|id| self.mode.with(|table, _| table.agents.has(id)))
     }
 
@@ -82,13 +85,22 @@ impl AgentSession {
         self.id.is_some_and(|id| self.mode.with(|table, _| table.agents.is_pending(id)))
     }
 
+    /// Returns how much longer the vault's last frame keeps the socket from being idle. The edge sees only the frames
+    /// that the agent sends, and an agent that listens to a busy vault is not idle.
+    pub fn in_use_for(&self) -> Option<Duration> {
+        let id = self.id?;
+        let silence = self.mode.with(|table, context| table.agents.vault_silence(id, context.now))?;
+        self.mode.context.idle_timeout.checked_sub(silence).filter(|left| !left.is_zero())
+    }
+
     /// Whether session mode is on and `kind` is one of its frames, other than `pair`.
     pub fn accepts(&self, kind: &str) -> bool {
         self.mode.context.settings.session_mode && matches!(kind, "message" | "close" | "ping")
     }
 
-    /// Handles a frame of an accepted kind. The frame may omit the session id.
-    pub fn handle_frame(&mut self, frame: &Frame<'_>) {
+    /// Handles a frame of an accepted kind. The frame may omit the session id. A message counts against the rate
+    /// limit of `subject`, the user whose token the agent has.
+    pub fn handle_frame(&mut self, frame: &Frame<'_>, subject: Option<&Subject>, address: AddressKey) {
         if frame.kind == "ping" {
             return send(&self.outbox, session::heartbeat(time::now()));
         }
@@ -98,6 +110,11 @@ impl AgentSession {
         };
         if frame.kind == "close" {
             return self.close(reason::BY_AGENT);
+        }
+        let context = &self.mode.context;
+        if let Some(Err(limited)) = subject.map(|subject| context.charge_subject(subject, address)) {
+            let refusal = RequestRefusal::SubjectLimit(limited.retry_after);
+            return send(&self.outbox, rate_limited(id, &refusal, &context.metrics));
         }
         let message = session::message(&id, frame.payload.map_or("null", RawValue::get));
         if let Err(error) = self.mode.with(|table, context| table.agents.message(id, message, context)) {

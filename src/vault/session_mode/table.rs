@@ -4,6 +4,7 @@
 //! within one node follows the same rules as one between two.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU32;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
@@ -57,6 +58,8 @@ pub enum Effect {
 pub struct Context<'a> {
     /// The monotonic clock.
     pub now: Millis,
+    /// The messages that one vault may get in a minute.
+    pub rate: NonZeroU32,
     pub metrics: &'a Metrics,
     pub effects: &'a mut VecDeque<Effect>,
 }

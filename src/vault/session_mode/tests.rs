@@ -3,6 +3,7 @@
 mod random;
 
 use std::collections::{HashMap, VecDeque};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 
@@ -31,6 +32,7 @@ struct Network {
     links: [VecDeque<SessionMessage>; 2],
     full: bool,
     now: Millis,
+    rate: NonZeroU32,
     epoch: u64,
     holders: HashMap<String, Vec<(Epoch, usize)>>,
 }
@@ -43,6 +45,7 @@ impl Network {
             links: Default::default(),
             full: false,
             now: Millis(0),
+            rate: NonZeroU32::new(100_000).unwrap(),
             epoch: 0,
             holders: HashMap::new(),
         }
@@ -50,7 +53,7 @@ impl Network {
 
     fn on<R>(&mut self, node: usize, action: impl FnOnce(&mut Table, &mut Context<'_>) -> R) -> R {
         let (metrics, mut effects) = (self.metrics[node].clone(), VecDeque::new());
-        let mut context = Context { now: self.now, metrics: &metrics, effects: &mut effects };
+        let mut context = Context { now: self.now, rate: self.rate, metrics: &metrics, effects: &mut effects };
         let result = action(&mut self.tables[node], &mut context);
         while let Some(effect) = context.effects.pop_front() {
             match effect {
@@ -381,4 +384,35 @@ fn a_session_goes_on_after_its_endpoints_could_not_compare_their_state_at_once()
     net.compare();
     net.settle();
     assert_eq!((kinds(&vault), kinds(&agent)), (vec!["message".to_owned()], vec!["message".to_owned()]));
+}
+
+#[test]
+fn a_refused_message_leaves_the_session_intact_and_a_new_rate_applies_at_once() {
+    let (mut net, vault, agent) = paired();
+    net.rate = NonZeroU32::MIN;
+    assert!(net.agent_sends(1, id(1), 1) && net.agent_sends(1, id(1), 2));
+    net.settle();
+    assert_eq!((kinds(&vault), kinds(&agent)), (vec!["message".to_owned()], vec!["error".to_owned()]));
+    // The endpoints would end the session if the refusal had upset their sequence numbers.
+    net.compare();
+    net.settle();
+    net.rate = NonZeroU32::new(2).unwrap();
+    assert!(net.agent_sends(1, id(1), 3) && net.vault_sends(0, 7, id(1), 4));
+    net.settle();
+    assert_eq!((sent(&vault)[0]["payload"].take(), sent(&agent)[0]["payload"].take()), (json!(3), json!(4)));
+    net.on(0, |table, context| table.vaults.unregister(7, "gone", context));
+}
+
+#[test]
+fn each_message_of_the_vault_ends_its_silence() {
+    let (mut net, _vault, _agent) = paired();
+    let silence =
+        |net: &Network, now| net.tables[1].agents.vault_silence(id(1), Millis(now)).map(|time| time.as_secs());
+    assert_eq!(silence(&net, 9_000), Some(9));
+    net.now = Millis(7_000);
+    net.vault_sends(0, 7, id(1), 1);
+    net.settle();
+    assert_eq!(silence(&net, 9_000), Some(2));
+    net.on(1, |table, context| table.agents.close(id(1), "gone", context));
+    assert_eq!(silence(&net, 9_000), None);
 }

@@ -1,16 +1,20 @@
 //! The vaults' side of session mode: registrations, and the session endpoints at vaults' sockets.
 
 use std::collections::{HashMap, HashSet};
+use std::num::NonZeroU32;
+use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use crate::domain::clock::Epoch;
 use crate::domain::ids::{NodeRun, VaultId};
 use crate::runtime::outbox::Outbox;
+use crate::vault::limit::VaultLimit;
+use crate::vault::refusal::{Limit, Refusal as RequestRefusal};
 use crate::wire::dcp::session::{self, SessionId};
 
 use super::messages::{Outcome, SessionMessage, Side};
-use super::refusal::{NoSession, Refusal};
+use super::refusal::{NoSession, Refusal, rate_limited};
 use super::sequence::SequenceNumbers;
 use super::table::{Context, Effect, reason, send};
 
@@ -28,6 +32,22 @@ pub struct VaultEndpoints {
     /// first.
     by_vault: HashMap<VaultId, Vec<u64>>,
     endpoints: HashMap<SessionId, Endpoint>,
+    limits: Limits,
+}
+
+/// The token bucket of each vault that has had a message, with the bucket's rate. All sessions of a vault on this node
+/// share the bucket, which lasts until the vault's last socket is gone.
+#[derive(Debug, Default)]
+struct Limits(HashMap<VaultId, (NonZeroU32, VaultLimit)>);
+
+impl Limits {
+    /// Takes a token, or returns the time until the next one. After a reload with another rate, the bucket is full.
+    fn take(&mut self, vault: &VaultId, rate: NonZeroU32) -> Result<u32, Duration> {
+        if let Some((_, limit)) = self.0.get_mut(vault).filter(|(known, _)| *known == rate) {
+            return limit.take();
+        }
+        self.0.entry(vault.clone()).insert_entry((rate, VaultLimit::new(rate))).get_mut().1.take()
+    }
 }
 
 /// A socket that is registered or has asked to be.
@@ -101,6 +121,7 @@ impl VaultEndpoints {
             others.retain(|other| *other != socket);
             if others.is_empty() {
                 self.by_vault.remove(&entry.vault);
+                self.limits.0.remove(&entry.vault);
             }
         }
         let Some(epoch) = entry.epoch else { return };
@@ -194,6 +215,7 @@ impl VaultEndpoints {
             .ok_or(NoSession)?;
         let seq = endpoint.sequence.send();
         context.send(&endpoint.agent, SessionMessage::Data { session, to: Side::Agent, seq, frame });
+        context.metrics.vault.session_messages.inc();
         Ok(())
     }
 
@@ -206,7 +228,8 @@ impl VaultEndpoints {
         Ok(())
     }
 
-    /// Handles a message from the agent.
+    /// Passes a message from the agent to the vault, unless the vault's rate limit refuses it. The session stays open
+    /// after a refusal.
     pub fn receive(&mut self, from: &NodeRun, id: SessionId, seq: u64, frame: Utf8Bytes, context: &mut Context<'_>) {
         let Some(endpoint) = self.endpoints.get_mut(&id).filter(|endpoint| endpoint.agent == *from) else {
             return context.close(from, id, Side::Agent, reason::VAULT_GONE);
@@ -214,9 +237,16 @@ impl VaultEndpoints {
         if !endpoint.open || !endpoint.sequence.receive(seq) {
             return self.interrupt(id, context);
         }
-        if let Some(entry) = self.sockets.get(&endpoint.socket) {
-            send(&entry.outbox, frame);
+        let Some(entry) = self.sockets.get(&endpoint.socket) else { return };
+        if let Err(wait) = self.limits.take(&entry.vault, context.rate) {
+            context.metrics.limit_vault_rate(&Limit::VaultRate, None);
+            // The error travels like a message of the vault, so the agent's node may run any release.
+            let frame = rate_limited(id, &RequestRefusal::VaultLimit(entry.vault.clone(), wait), context.metrics);
+            let seq = endpoint.sequence.send();
+            return context.send(from, SessionMessage::Data { session: id, to: Side::Agent, seq, frame });
         }
+        context.metrics.vault.session_messages.inc();
+        send(&entry.outbox, frame);
     }
 
     /// The agent's endpoint has ended.
@@ -305,5 +335,6 @@ impl VaultEndpoints {
         }
         assert!(self.endpoints.values().all(|endpoint| self.sockets.contains_key(&endpoint.socket)));
         assert_eq!(self.by_vault.values().map(Vec::len).sum::<usize>(), self.sockets.len());
+        assert!(self.limits.0.keys().all(|vault| self.by_vault.contains_key(vault)));
     }
 }

@@ -23,7 +23,7 @@ use crate::support::application::Application;
 use crate::support::mailbox::{proof, with};
 use crate::support::{Reply, Socket, http, id};
 
-const SECRET: (&str, &str) = ("RELAY_AUTH_SECRET", "the secret of the application, long enough");
+pub const SECRET: (&str, &str) = ("RELAY_AUTH_SECRET", "the secret of the application, long enough");
 
 /// The claims of a token that is valid for an hour, with these changes.
 fn claims(changes: Value) -> Value {
@@ -55,7 +55,7 @@ async fn check(settings: &[(&str, &str)], input: &str, expected: &[&str]) {
     assert_eq!(output.status.code(), Some(i32::from(expected[0] != "admitted")), "{text}");
 }
 
-fn token(subject: &str) -> String {
+pub fn token(subject: &str) -> String {
     signed_with(SECRET.1, json!({"sub": subject}))
 }
 

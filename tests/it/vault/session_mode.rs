@@ -5,8 +5,11 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 use waystation::observe::metrics::EdgeMetrics;
 
+use crate::admission::{SECRET, token};
 use crate::support::metrics::count;
-use crate::support::{LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, until, within};
+use crate::support::process::Process;
+use crate::support::release::released;
+use crate::support::{LONG_TIMEOUT, Socket, TestAgent, TestNode, TestVault, get, http, until, within};
 
 /// A vault that registers `name` on `path` without a key.
 async fn vault_at(address: SocketAddr, path: &str, name: &str) -> Socket {
@@ -247,15 +250,122 @@ async fn session_mode_can_be_disabled() {
 }
 
 #[tokio::test]
-async fn registered_vaults_and_paired_agents_are_not_idle() {
+async fn an_idle_agent_is_disconnected_although_it_is_paired_and_its_vault_stays() {
     let node = TestNode::start(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
     let (mut vault, mut agent, session) = paired(node.public, node.public, "v").await;
-    let mut idle = Socket::open(node.public, "/", None).await.unwrap();
-    assert_eq!(idle.closed().await, (1000, "Idle timeout".to_owned()));
-    exchange_messages(&mut vault, &mut agent, &session).await;
-    agent.send(&json!({"type": "close"})).await;
     assert_eq!(agent.closed().await, (1000, "Idle timeout".to_owned()));
-    expect_closed(&mut vault, &session, "closed by the agent").await;
+    drop(agent);
+    expect_closed(&mut vault, &session, "the agent has disconnected").await;
+    let mut agent = agent_at(node.public, "/", "v").await;
+    accept(&mut vault, "v").await;
+    assert_eq!(agent.next().await["type"], "paired");
+}
+
+#[tokio::test]
+async fn an_agent_that_only_listens_to_its_vault_is_not_idle() {
+    let node = TestNode::start(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
+    let (mut vault, mut agent, session) = paired(node.public, node.public, "v").await;
+    let message = json!({"type": "message", "session_id": session, "payload": 1});
+    let listening = async {
+        loop {
+            vault.send(&message).await;
+            assert_eq!(agent.next().await, message);
+        }
+    };
+    let mut idle = Socket::open(node.public, "/", None).await.unwrap();
+    tokio::select! {
+        () = listening => {}
+        closed = idle.closed() => assert_eq!(closed, (1000, "Idle timeout".to_owned())),
+    }
+    agent.send(&json!({"type": "message", "payload": 2})).await;
+    assert_eq!(vault.next().await["payload"], 2);
+}
+
+/// The counters and gauges that DCP's relay documents for `/metrics` as JSON.
+async fn json_metrics(node: &TestNode) -> [u64; 5] {
+    let reply = http(node.public, "GET", "/metrics").header("accept", "application/json").send().await;
+    let body = reply.expect(200);
+    ["total_messages", "errors", "rate_limits_hit", "active_connections", "total_connections"]
+        .map(|name| body[name].as_u64().unwrap())
+}
+
+#[tokio::test]
+async fn the_agents_of_a_vault_share_its_rate_on_all_nodes_and_its_node_counts_the_messages() {
+    let nodes = TestNode::cluster(2, &[("RELAY_VAULT_RATE_LIMIT", "1")]).await;
+    let (mut vault, mut far, session) = paired(nodes[0].public, nodes[1].public, "v").await;
+    let mut near = agent_at(nodes[0].public, "/", "v").await;
+    let near_session = accept(&mut vault, "v").await;
+    assert_eq!(near.next().await["type"], "paired");
+    let message = json!({"type": "message", "payload": 1});
+    far.send(&message).await;
+    assert_eq!(vault.next().await["payload"], 1);
+    for (agent, session) in [(&mut far, &session), (&mut near, &near_session)] {
+        agent.send(&message).await;
+        let error = expect_error(agent, "RELAY_RATE_LIMITED").await;
+        assert!(error["message"].as_str().unwrap().starts_with("Rate limit exceeded for vault v. Try again in "));
+        assert_eq!(error["session_id"], *session);
+        // The session is still open, and the vault's own messages have no limit.
+        vault.send(&json!({"type": "message", "session_id": session, "payload": 2})).await;
+        assert_eq!(agent.next().await["payload"], 2);
+    }
+    let [messages, errors, rate_limits, active, total] = json_metrics(&nodes[0]).await;
+    assert_eq!([messages, errors, rate_limits, active], [3, 2, 2, 2]);
+    assert!(total >= 2 && get(nodes[0].public, "/metrics").await.text.contains("\ndcp_total_messages 3\n"));
+    assert_eq!(json_metrics(&nodes[1]).await[..4], [0, 0, 0, 1]);
+    assert_eq!(count(&nodes[0].node().metrics.vault.rate_limited, "vault"), 2);
+
+    let (mut other_vault, mut other_agent, _) = paired(nodes[0].public, nodes[1].public, "w").await;
+    other_agent.send(&message).await;
+    assert_eq!(other_vault.next().await["payload"], 1);
+}
+
+#[tokio::test]
+#[ignore = "needs the last release"]
+async fn an_agent_at_a_node_of_the_last_release_is_told_of_the_rate_limit() {
+    let new = Process::start(&[("RELAY_VAULT_RATE_LIMIT", "1")]).await;
+    let old = Process::start_binary(&released(), &[("RELAY_CLUSTER_SEEDS", &new.gossip.to_string())]).await;
+    let (mut vault, mut agent, session) = paired(new.public, old.public, "v").await;
+    for number in [1, 2] {
+        agent.send(&json!({"type": "message", "payload": number})).await;
+    }
+    assert_eq!(vault.next().await["payload"], 1);
+    expect_error(&mut agent, "RELAY_RATE_LIMITED").await;
+    vault.send(&json!({"type": "message", "session_id": session, "payload": 3})).await;
+    assert_eq!(agent.next().await["payload"], 3);
+}
+
+#[tokio::test]
+async fn messages_count_against_the_rate_of_the_agents_user() {
+    let node = TestNode::start(&[SECRET, ("RELAY_SUBJECT_MESSAGE_RATE_LIMIT", "1")]).await;
+    let path = |user| format!("/?access_token={}", token(user));
+    let mut vault = vault_at(node.public, &path("vault"), "v").await;
+    let mut agent = agent_at(node.public, &path("agent"), "v").await;
+    accept(&mut vault, "v").await;
+    assert_eq!(agent.next().await["type"], "paired");
+    for number in [1, 2] {
+        agent.send(&json!({"type": "message", "payload": number})).await;
+    }
+    assert_eq!(vault.next().await["payload"], 1);
+    let error = expect_error(&mut agent, "RELAY_RATE_LIMITED").await;
+    assert!(error["message"].as_str().unwrap().contains("your token"), "{error}");
+}
+
+#[tokio::test]
+async fn a_message_above_the_size_limit_reaches_neither_side() {
+    let node = TestNode::start(&[("RELAY_MAX_MESSAGE_SIZE", "4096")]).await;
+    for path in ["/", "/ws-client"] {
+        let mut vault = vault_at(node.public, "/", path).await;
+        let mut agent = agent_at(node.public, path, path).await;
+        let session = accept(&mut vault, path).await;
+        assert_eq!(agent.next().await["type"], "paired");
+        let large = json!({"type": "message", "session_id": session, "payload": "x".repeat(4096)});
+        agent.send(&large).await;
+        assert_eq!(agent.closed().await.0, 1009);
+        drop(agent);
+        expect_closed(&mut vault, &session, "the agent has disconnected").await;
+        vault.send(&large).await;
+        assert_eq!(vault.closed().await.0, 1009);
+    }
 }
 
 /// Number of [`flood`]'s messages that fit into a queue of 64 MiB, even if its reader's task does not run.
