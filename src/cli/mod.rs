@@ -25,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cluster::view::Superseded;
-use crate::config::{Config, ConfigErrors, Sources, table};
+use crate::config::{Config, ConfigErrors, ExplainedErrors, Sources, table};
 use crate::domain::causes::with_causes;
 use crate::node;
 use crate::observe::logs;
@@ -46,6 +46,8 @@ const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 enum Failure {
     #[error(transparent)]
     Config(#[from] ConfigErrors),
+    #[error(transparent)]
+    Explained(#[from] ExplainedErrors),
     #[error("{}", with_causes(.0.as_ref()))]
     Run(#[from] anyhow::Error),
 }
@@ -53,7 +55,7 @@ enum Failure {
 impl Failure {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Config(_) => EXIT_USAGE.into(),
+            Self::Config(_) | Self::Explained(_) => EXIT_USAGE.into(),
             // If it were started again, it would take the id back, and the two would stop each other for ever.
             Self::Run(error) if error.is::<Superseded>() => EXIT_USAGE.into(),
             Self::Run(_) => ExitCode::FAILURE,
@@ -97,7 +99,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     let command = arguments.command.unwrap_or(Command::Serve(arguments.flags));
     match command {
         Command::Serve(flags) => {
-            let config = Config::load(&flags.sources(environment))?;
+            let config = Config::load_explained(&flags.sources(environment))?;
             block_on(async {
                 let _standby = Standby::start(&Handle::current());
                 node::serve(config).await
@@ -105,7 +107,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
         }
         Command::Demo { once } => block_on(demo::demo(once))?,
         Command::CheckConfig(flags) => {
-            let config = Config::load(&flags.sources(environment))?;
+            let config = Config::load_explained(&flags.sources(environment))?;
             for name in &config.unknown_variables {
                 let meant =
                     table::nearest(name).map(|nearest| format!("; did you mean {nearest}?")).unwrap_or_default();

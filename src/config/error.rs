@@ -92,7 +92,10 @@ pub enum ConfigError {
         reason: String,
     },
     /// The send queue is smaller than the largest message.
-    #[error("RELAY_SEND_QUEUE_BYTES ({queue}) must be at least RELAY_MAX_MESSAGE_SIZE plus {margin} ({least})")]
+    #[error(
+        "RELAY_SEND_QUEUE_BYTES ({queue}) must be at least RELAY_MAX_MESSAGE_SIZE plus {margin} ({least}): raise the \
+         first or lower the second"
+    )]
     QueueTooSmall {
         /// The queue, in bytes.
         queue: u64,
@@ -170,7 +173,10 @@ pub enum ConfigError {
     #[error("RELAY_FEDERATION_PINS only works with certificates: set RELAY_FEDERATION_TLS_CERT as well")]
     PinsWithoutTls,
     /// This node would accept blobs and offload them at once.
-    #[error("RELAY_FEDERATION_OFFLOAD_THRESHOLD must be less than RELAY_FEDERATION_OFFLOAD_REFUSE")]
+    #[error(
+        "RELAY_FEDERATION_OFFLOAD_THRESHOLD must be less than RELAY_FEDERATION_OFFLOAD_REFUSE: lower the first or \
+         raise the second"
+    )]
     OffloadRatios,
     /// A file that a setting names cannot be used.
     #[error("{setting} {path}: {reason}; check the path, and the file's permissions and contents")]
@@ -206,7 +212,9 @@ pub enum ConfigError {
     #[error("set RELAY_TURN_TLS_CERT and RELAY_TURN_TLS_KEY together")]
     HalfTurnTls,
     /// The first port is above the last.
-    #[error("RELAY_TURN_PORT_RANGE_START must not be above RELAY_TURN_PORT_RANGE_END")]
+    #[error(
+        "RELAY_TURN_PORT_RANGE_START must not be above RELAY_TURN_PORT_RANGE_END: lower the first or raise the second"
+    )]
     TurnPortRange,
     /// There is a TURN secret, but no address of the TURN server to give to clients.
     #[error("set RELAY_TURN_PUBLIC_HOST: clients that get TURN credentials also need the server's address")]

@@ -20,6 +20,7 @@
 //! ```
 
 mod admin;
+mod as_given;
 mod auth;
 mod auth_values;
 mod check;
@@ -73,6 +74,7 @@ use ipnet::IpNet;
 use rustls::RootCertStore;
 
 pub use admin::AdminConfig;
+pub(crate) use as_given::ExplainedErrors;
 pub use auth::AuthConfig;
 pub(crate) use auth::TokenSettings;
 pub use cluster::ClusterConfig;
@@ -220,9 +222,14 @@ impl Config {
     /// # Errors
     /// All errors of the configuration together.
     pub fn load(sources: &Sources) -> Result<Self, ConfigErrors> {
+        Self::load_explained(sources).map_err(|explained| explained.errors)
+    }
+
+    /// Like [`Config::load`], but the text of an error also has the names that the operator has typed, and the values.
+    pub(crate) fn load_explained(sources: &Sources) -> Result<Self, ExplainedErrors> {
         let mut errors = Vec::new();
         let layers = sources.layers(&mut errors);
-        let mut values = Values::merge(layers, &errors)?;
+        let mut values = Values::merge(layers, &errors).map_err(ConfigErrors::from)?;
         errors.extend(services::apply(&mut values));
         auth::apply_rates(&mut values);
         errors.extend(check::send_queue(&values).err());
@@ -233,12 +240,17 @@ impl Config {
         errors.extend(p2p::check_listen(&values));
         errors.extend(sources.unknown_guards());
         let mut config = match FromFiles::read(&values, sources, cluster_secret, &mut errors) {
-            Some(from_files) if errors.is_empty() => Self::read(&values, from_files, sources)?,
-            _ => return Err(ConfigErrors(errors)),
+            Some(from_files) if errors.is_empty() => {
+                Self::read(&values, from_files, sources).map_err(|error| ExplainedErrors::new(vec![error], &values))?
+            }
+            _ => return Err(ExplainedErrors::new(errors, &values)),
         };
         config.notes.extend(config.open_services());
         config.notes.extend(outbound::unusable_proxy(sources));
         config.notes.extend(auth::notes(&values, config.auth.as_ref()));
+        // The warnings of the layers have the typed names already.
+        let explained = config.notes.iter().map(|note| config.explain(note));
+        config.notes = values.notes.into_iter().chain(explained).collect();
         Ok(config)
     }
 
@@ -382,7 +394,6 @@ impl Config {
             shown: values.redacted(),
             unknown_variables: sources.unknown_variables(),
             notes: [
-                values.notes.clone(),
                 check::without_effect(values),
                 p2p::unusable_external(values),
                 postgres_notes,

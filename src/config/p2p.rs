@@ -5,10 +5,35 @@ use std::net::{IpAddr, SocketAddr};
 use multiaddr::{Multiaddr, Protocol};
 
 use super::error::ConfigError;
+use super::service_set::Service;
+use super::services;
 use super::spelling::unquoted;
 use super::values::Values;
 use super::{check, parse, table};
 use crate::security::peer_key::PeerKey;
+
+/// The variable with which Dusk's relay sets its only port.
+const DUSK_PORT: &str = "DUSK_RELAY_PORT";
+
+/// The client port if [`DUSK_PORT`] takes the usual one. It is the default port of DCP's relay.
+const SPARE_CLIENT_PORT: u16 = 8421;
+
+/// Moves the default client port out of the way of [`DUSK_PORT`]. Dusk's manual gives 8080 as its example, and its users
+/// know of no client port. A client port that the operator has chosen never moves.
+pub(super) fn move_client_port(values: &mut Values) {
+    let Some(origin) = values.origin(&table::P2P_PORT).filter(|origin| origin.name == DUSK_PORT).cloned() else {
+        return;
+    };
+    let Some(port) = values.default_port(&table::LISTEN_ADDR) else { return };
+    let is_served = services::read(values).is_ok_and(|services| services.has(Service::P2p));
+    if is_served && !values.is_given(&table::P2P_LISTEN) && values.integer(&table::P2P_PORT) == Ok(port) {
+        values.replace_port(&table::LISTEN_ADDR, origin, SPARE_CLIENT_PORT);
+        values.notes.push(format!(
+            "{DUSK_PORT}={port} gives the default client port to libp2p, so HTTP and WebSocket clients connect to \
+             port {SPARE_CLIENT_PORT}: set RELAY_LISTEN_ADDR to choose another"
+        ));
+    }
+}
 
 /// Reads the key from its setting or from its file.
 pub(super) fn key(values: &Values) -> Result<Option<PeerKey>, ConfigError> {

@@ -35,8 +35,8 @@ pub(super) fn apply(values: &mut Values) -> Vec<ConfigError> {
             }
             (false, true) => {
                 if origin.layer != LayerKind::Default {
-                    let note =
-                        format!("{}=true has no effect: RELAY_SERVICES leaves out {}", switch.name, service.name());
+                    let (switch, list) = (&origin.name, &list_origin.name);
+                    let note = format!("{switch}=true has no effect: {list} leaves out {}", service.name());
                     values.notes.push(note);
                 }
                 values.replace(switch, list_origin.clone(), "false");
@@ -45,9 +45,13 @@ pub(super) fn apply(values: &mut Values) -> Vec<ConfigError> {
         }
     }
     if listed.has(Service::Turn) && !listed.has(Service::P2p) && is_on(values, &table::TURN_EXTERNAL) {
-        let note = "turn in RELAY_SERVICES has no effect: with RELAY_TURN_EXTERNAL=true this node only gives credentials \
-                    to libp2p peers, and p2p is left out";
-        values.notes.push(note.to_owned());
+        let external = values.origin(&table::TURN_EXTERNAL).map_or(table::TURN_EXTERNAL.name, |origin| &origin.name);
+        let note = format!(
+            "turn in {} has no effect: with {external}=true this node only gives credentials to libp2p peers, and p2p \
+             is left out",
+            list_origin.name
+        );
+        values.notes.push(note);
     }
     errors
 }

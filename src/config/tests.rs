@@ -2,6 +2,7 @@
 
 use super::*;
 
+mod as_given;
 mod messages;
 mod written;
 

@@ -8,10 +8,10 @@ use super::error::ConfigError;
 use super::kind::{Kind, Unit};
 use super::layer::{Layer, host_key, port_key};
 use super::origin::{LayerKind, Origin};
-use super::parse;
 use super::redacted::RedactedValue;
 use super::setting::Setting;
 use super::table::SETTINGS;
+use super::{p2p, parse};
 
 /// The merged values of all layers. Every text was checked when its layer was read.
 pub(super) struct Values {
@@ -30,7 +30,11 @@ impl Values {
         given.retain(|_, (_, text)| !text.is_empty());
         let faulty = errors.iter().filter_map(ConfigError::faulty_setting).collect();
         let empty = layers.iter().flat_map(|layer| &layer.empty).copied().collect();
-        Ok(Self { given, faulty, empty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() })
+        let mut values =
+            Self { given, faulty, empty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() };
+        // Commands that look for the node on this machine must arrive at the same port as the node.
+        p2p::move_client_port(&mut values);
+        Ok(values)
     }
 
     /// The origin of each setting's value; settings without a value are omitted. Keys of the file are spelled as
@@ -48,6 +52,29 @@ impl Values {
     /// The origin of a setting's value. Does not work for socket addresses, which are stored in two parts.
     pub(super) fn origin(&self, setting: &Setting) -> Option<&Origin> {
         self.given.get(&setting.key()).map(|(origin, _)| origin)
+    }
+
+    /// The origins of a setting's value other than the default. A socket address may have two, for host and port.
+    pub(super) fn chosen_origins(&self, setting: &Setting) -> Vec<Origin> {
+        let keys = match setting.kind {
+            Kind::Address => vec![host_key(setting), port_key(setting)],
+            _ => vec![setting.key()],
+        };
+        let origins = keys.iter().filter_map(|key| self.given.get(key)).map(|(origin, _)| origin.clone());
+        let mut origins = Vec::from_iter(origins.filter(|origin| origin.layer != LayerKind::Default));
+        origins.dedup();
+        origins
+    }
+
+    /// The port of a socket address, if no layer but the defaults has set it.
+    pub(super) fn default_port(&self, setting: &Setting) -> Option<u16> {
+        let (origin, text) = self.given.get(&port_key(setting)).filter(|_| !self.is_faulty(setting))?;
+        parse::port(text).filter(|_| origin.layer == LayerKind::Default)
+    }
+
+    /// Gives a socket address a port that follows from another setting, which comes from `origin`.
+    pub(super) fn replace_port(&mut self, setting: &Setting, origin: Origin, port: u16) {
+        self.given.insert(port_key(setting), (origin, port.to_string()));
     }
 
     /// Gives `setting` a value that follows from another setting, which comes from `origin`.

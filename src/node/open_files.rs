@@ -68,14 +68,12 @@ pub fn adjust_limits(config: &mut Config) {
             "open files: their limit, and the connections that it allows"
         );
     }
-    tracing::warn!(
-        limit,
-        clients,
-        peers,
+    let warning = config.explain(
         "too few open files are allowed for RELAY_MAX_CONNECTIONS, RELAY_P2P_MAX_CONNECTIONS and \
          RELAY_TURN_MAX_ALLOCATIONS, so fewer are accepted: raise the hard limit (ulimit -Hn, LimitNOFILE=), or lower \
-         these settings"
+         these settings",
     );
+    tracing::warn!(limit, clients, peers, "{warning}");
 }
 
 /// Returns how many of `limit` files are not reserved.

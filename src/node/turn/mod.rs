@@ -57,7 +57,7 @@ pub async fn start(
         Ok(started) => started,
         Err(error) if taken_ports::may_start(config, server, &error).await => {
             tracing::warn!(
-                error = %StartError::from(error),
+                error = %config.explain(&StartError::from(error).to_string()),
                 "TURN server not started; if another program serves TURN here, set RELAY_TURN_EXTERNAL=true"
             );
             return Ok((None, credentials::of_other_server(config, Advertised::new(config).host(public))));
@@ -80,22 +80,23 @@ fn log_start(config: &Config, server: &TurnServerConfig, started: &TurnServer) {
     if !public.is_empty() {
         tracing::info!(udp, tcp, tls, ?public, "TURN server started");
     } else if let Some(name) = &server.public_name {
-        tracing::warn!(name, "TURN allocations are refused until the name in RELAY_TURN_PUBLIC_IP has an address");
+        let warning = "TURN allocations are refused until the name in RELAY_TURN_PUBLIC_IP has an address";
+        tracing::warn!(name, "{}", config.explain(warning));
     } else if public::is_set_up(&config.turn) {
         tracing::warn!(
-            "this machine has no public address, so TURN allocations are refused until it gets one: behind NAT, set RELAY_TURN_PUBLIC_IP"
+            "this machine has no public address, so TURN allocations are refused until it gets one: behind NAT, set \
+             RELAY_TURN_PUBLIC_IP"
         );
     } else {
         tracing::info!("this machine has no public address, so only STUN is served: set RELAY_TURN_PUBLIC_IP for TURN");
     }
     let is_unreachable = |ip: &&IpAddr| !PeerFilter::new(server).allows(**ip);
     if let Some((name, ip)) = server.public_name.as_ref().zip(public.iter().find(is_unreachable)) {
-        tracing::warn!(
-            name,
-            %ip,
+        let warning = config.explain(
             "the name in RELAY_TURN_PUBLIC_IP has an address that is not public, so peers on the internet cannot reach \
-             allocations: check /etc/hosts and the name server of this machine"
+             allocations: check /etc/hosts and the name server of this machine",
         );
+        tracing::warn!(name, %ip, "{warning}");
     }
 }
 
