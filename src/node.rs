@@ -39,6 +39,7 @@ mod drain;
 mod error;
 mod evacuation;
 mod federation;
+mod greeting;
 mod identity;
 mod last_database;
 mod live_settings;

@@ -7,8 +7,9 @@ use std::time::Duration;
 use nix::libc::{SIGALRM, SIGIO, SIGPROF, SIGUSR1, SIGUSR2, SIGVTALRM, SIGXCPU, SIGXFSZ};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
+use super::greeting::{self, Greeting};
 use super::live_settings::LiveSettings;
-use super::{Node, data_dir, identity, open_files, startup_warnings};
+use super::{Node, StartError, data_dir, identity, open_files, startup_warnings};
 use crate::config::{Config, LogFormat, Service, ServiceSet};
 use crate::edge::admin::Settings;
 use crate::observe::logs;
@@ -117,7 +118,7 @@ pub async fn serve(mut config: Config) -> anyhow::Result<()> {
 async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
     let settings = LiveSettings::new(config);
     let node = tokio::select! {
-        node = Node::open(&settings) => node?,
+        node = Node::open(&settings) => node.map_err(|error| explain(error, config))?,
         () = signals.next(&settings) => {
             tracing::info!("received a signal to stop before the node had started");
             return Ok(());
@@ -128,6 +129,7 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
         tracing::info!(services = %served(&node, config), "clients may use these services");
         startup_warnings::log_admission(config);
         announce(&node, config.log.format).await;
+        greet(&node, config).await;
         std::future::pending::<()>().await;
     };
     tokio::select! {
@@ -151,6 +153,15 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
     drained?;
     print(config.log.format, "DCP Relay stopped".to_owned()).await;
     Ok(())
+}
+
+/// Adds the names under which the operator has given the settings in the error. Callers can still downcast the result.
+fn explain(error: StartError, config: &Config) -> anyhow::Error {
+    let message = error.to_string();
+    match config.explain(&message) {
+        explained if explained == message => error.into(),
+        explained => anyhow::Error::new(error).context(explained),
+    }
 }
 
 /// Waits until the node has failed, and returns the reason.
@@ -186,7 +197,8 @@ fn served(node: &Node, config: &Config) -> ServiceSet {
 async fn announce(node: &Node, format: LogFormat) {
     tracing::info!(
         node = %node.cluster.me.node, nodes = node.membership.view().members.len(), public = %node.public,
-        tls = node.tls.map(tracing::field::display),        gossip = %node.membership.gossip_address(), admin = %node.admin, "serving"
+        tls = node.tls.map(tracing::field::display), gossip = %node.membership.gossip_address(), admin = %node.admin,
+        "serving"
     );
     let mut lines = vec![format!("DCP Relay running on {}", node.public)];
     lines.extend(node.tls.map(|address| format!("TLS on {address}")));
@@ -194,6 +206,19 @@ async fn announce(node: &Node, format: LogFormat) {
     lines.extend(addresses.map(|address| format!("relay address: {address}")));
     lines.push("Press Ctrl+C to stop".to_owned());
     print(format, lines.join("\n")).await;
+}
+
+/// Tells a person at a terminal how to use the node, once the node is ready and the log of its start is written.
+async fn greet(node: &Node, config: &Config) {
+    if !std::io::stdout().is_terminal() {
+        return;
+    }
+    node.readiness.becomes(true).await;
+    // The flush gives up on a log that nobody reads, and has no result.
+    drop(tokio::task::spawn_blocking(|| drop(logs::FlushOnDrop)).await);
+    let program = &greeting::program();
+    let greeting = Greeting { config, public: node.public, tls: node.tls, has_turn: node.turn.is_some(), program };
+    print(config.log.format, greeting.text()).await;
 }
 
 /// Prints text for people. Prints nothing if logs are JSON: the text is no JSON, and the log contains the same.

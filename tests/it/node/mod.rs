@@ -11,5 +11,6 @@ mod process; // output, log, signals and open files
 mod proxies; // the port for clients, behind proxies
 mod services; // nodes that serve only some services
 mod system; // signals, output that nobody reads, and a network without IPv6
+mod terminal; // the last lines of a start on a terminal
 pub mod traces; // spans
 mod welcome; // the page for browsers

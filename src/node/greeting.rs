@@ -1,0 +1,218 @@
+//! The last lines of a start on a terminal: where the node listens, who may use it, and what to type next.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use crate::config::{Config, Service};
+use crate::security::proxy_protocol::Policy;
+
+/// The name of the binary.
+const PROGRAM: &str = "waystation";
+
+/// The address to which `send` and `receive` connect in a terminal without settings.
+const DEFAULT_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 8080);
+
+/// The facts about a running node from which the lines are made.
+pub struct Greeting<'a> {
+    pub config: &'a Config,
+    /// The address of the client port, with the port that the system has chosen.
+    pub public: SocketAddr,
+    /// The address of the TLS port, if there is one.
+    pub tls: Option<SocketAddr>,
+    /// Whether the node runs its own TURN server.
+    pub has_turn: bool,
+    /// The word that runs this binary in a shell; see [`program`].
+    pub program: &'a str,
+}
+
+impl Greeting<'_> {
+    /// Returns the lines. The first is empty, to set them apart from the log.
+    pub fn text(&self) -> String {
+        let mut lines = vec![String::new(), self.addresses()];
+        lines.extend(self.access());
+        lines.extend(self.other_ports());
+        lines.extend(self.next_steps());
+        lines.join("\n")
+    }
+
+    fn addresses(&self) -> String {
+        let place = |address: SocketAddr| match address.ip().is_unspecified() {
+            true => format!("port {} of all addresses of this machine", address.port()),
+            false => address.to_string(),
+        };
+        let tls = self.tls.map(|address| format!(", and with TLS on {}", place(address))).unwrap_or_default();
+        format!("Waystation listens on {}{tls}.", place(self.public))
+    }
+
+    /// Says who may use the mailboxes and vaults; `None` if the node offers neither.
+    fn access(&self) -> Option<String> {
+        let services = [(Service::Mailbox, "mailboxes"), (Service::Vault, "vaults")];
+        let offered = services.into_iter().filter(|(service, _)| self.config.services.has(*service));
+        let (closed, open): (Vec<_>, Vec<_>) = offered.partition(|(service, _)| self.needs_token(*service));
+        let is_local = self.tls.iter().chain([&self.public]).all(|address| address.ip().is_loopback());
+        let users = if is_local { "Only programs on this machine" } else { "Everybody who can reach it" };
+        Some(match (closed.first(), open.first()) {
+            (None, None) => return None,
+            (None, Some(_)) => format!("{users} may use it, without a token."),
+            (Some(_), None) => "Only holders of a token may use it.".to_owned(),
+            (Some((_, closed)), Some((_, open))) => {
+                format!("Only holders of a token may use its {closed}. {users} may use its {open}.")
+            }
+        })
+    }
+
+    /// Mentions the services to which the line about access does not apply.
+    fn other_ports(&self) -> Option<String> {
+        let services = match (self.config.p2p.enabled, self.has_turn) {
+            (true, true) => "The libp2p relay and the TURN server have their",
+            (true, false) => "The libp2p relay has its",
+            (false, true) => "The TURN server has its",
+            (false, false) => return None,
+        };
+        Some(format!("{services} own ports and rules of access."))
+    }
+
+    /// Suggests commands, but only such that work with this node's settings.
+    fn next_steps(&self) -> Vec<String> {
+        let Self { config, program, .. } = self;
+        let address = self.local_address();
+        let is_proxy = config.trusted_proxies.iter().any(|network| network.contains(&address.ip()));
+        if is_proxy && config.proxy_protocol.clients == Policy::Required {
+            return vec!["Connect through your proxy, because the node expects the PROXY protocol.".to_owned()];
+        }
+        if !config.services.has(Service::Mailbox) || config.noise.required {
+            return commands(
+                "To check the node,",
+                [format!("{program} health {}", quote(&format!("http://{address}")))],
+            );
+        }
+        // The other terminal may lack the settings of this one, so the commands do not rely on them.
+        let url = match address {
+            DEFAULT_ADDRESS => String::new(),
+            other => format!(" --url {}", quote(&format!("ws://{other}"))),
+        };
+        let exchange = [
+            format!(r#"echo "Hello, Bob" | {program} send{url} --key alice.key "$({program} id --key bob.key)""#),
+            format!("{program} receive{url} --key bob.key"),
+        ];
+        let Some(auth) = config.auth.as_ref().filter(|_| self.needs_token(Service::Mailbox)) else {
+            return commands("To send a first message,", exchange);
+        };
+        if auth.secret.is_none() {
+            return commands(
+                "To send a first message, put a token of your provider into WAYSTATION_TOKEN and",
+                exchange,
+            );
+        }
+        let file = config.sources.file.as_ref().map(|file| std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+        let file = file.map(|file| format!(" --config {}", quote(&file.to_string_lossy()))).unwrap_or_default();
+        let token = format!(r#"export WAYSTATION_TOKEN="$({program} token{file} --subject me)""#);
+        let needs_variables = config.sources.environment.keys().any(|name| name.starts_with("RELAY_AUTH_"));
+        let introduction = match needs_variables {
+            true => "To send a first message, export this node's RELAY_AUTH_* variables and",
+            false => "To send a first message,",
+        };
+        commands(introduction, [token].into_iter().chain(exchange))
+    }
+
+    fn needs_token(&self, service: Service) -> bool {
+        self.config.auth.as_ref().is_some_and(|auth| auth.services.has(service))
+    }
+
+    /// The address at which a program on this machine reaches the client port.
+    fn local_address(&self) -> SocketAddr {
+        let ip = match self.public.ip() {
+            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
+            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
+            ip => ip,
+        };
+        SocketAddr::new(ip, self.public.port())
+    }
+}
+
+fn commands(introduction: &str, commands: impl IntoIterator<Item = String>) -> Vec<String> {
+    let indented = commands.into_iter().map(|command| format!("  {command}"));
+    [format!("{introduction} type in another terminal:"), String::new()].into_iter().chain(indented).collect()
+}
+
+/// Returns the word that runs this binary in a shell: its name if `PATH` finds this very file, and otherwise its path.
+/// Another program that embeds a node lacks the commands, so the name is returned there too.
+pub fn program() -> String {
+    let own = std::env::current_exe().and_then(std::fs::canonicalize).ok();
+    let Some(own) = own.filter(|own| own.ends_with(PROGRAM)) else { return PROGRAM.to_owned() };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).find_map(|directory| directory.join(PROGRAM).canonicalize().ok());
+    if found.as_ref() == Some(&own) { PROGRAM.to_owned() } else { quote(&own.to_string_lossy()) }
+}
+
+/// Quotes a word if a shell would otherwise split or expand it.
+fn quote(word: &str) -> String {
+    match word.chars().all(|character| character.is_ascii_alphanumeric() || "/.:_-".contains(character)) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECRET: (&str, &str) = ("RELAY_AUTH_SECRET", "the secret of the application, long enough");
+
+    fn text(settings: &[(&str, &str)]) -> String {
+        let config = Config::from_pairs(settings.iter().copied()).unwrap();
+        Greeting { config: &config, public: config.listen, tls: None, has_turn: true, program: PROGRAM }.text()
+    }
+
+    #[test]
+    fn a_node_without_settings_is_open_and_suggests_commands_without_options() {
+        let expected = r#"
+Waystation listens on port 8080 of all addresses of this machine.
+Everybody who can reach it may use it, without a token.
+The libp2p relay and the TURN server have their own ports and rules of access.
+To send a first message, type in another terminal:
+
+  echo "Hello, Bob" | waystation send --key alice.key "$(waystation id --key bob.key)"
+  waystation receive --key bob.key"#;
+        assert_eq!(text(&[]), expected);
+    }
+
+    #[test]
+    fn the_lines_follow_the_settings() {
+        let provider = [("RELAY_AUTH_ISSUER", "https://id.example"), ("RELAY_AUTH_AUDIENCE", "relay")];
+        let proxied = |proxies| [("RELAY_PROXY_PROTOCOL", "clients"), ("RELAY_TRUSTED_PROXIES", proxies)];
+        let cases: [(&[(&str, &str)], &str, &str); 11] = [
+            (&[("HOST", "127.0.0.1")], "on 127.0.0.1:8080.\nOnly programs on this machine", "--url"),
+            (&[("PORT", "9000")], "receive --url ws://127.0.0.1:9000 --key", "TOKEN"),
+            (&[("HOST", "::")], "send --url 'ws://[::1]:8080' --key", "Only"),
+            (&[SECRET], "WAYSTATION_TOKEN=\"$(waystation token --subject me)\"", "Everybody"),
+            (&provider, "a token of your provider", "waystation token"),
+            (
+                &[SECRET, ("RELAY_AUTH_SERVICES", "vault")],
+                "its vaults. Everybody who can reach it may use its mail",
+                "TOKEN",
+            ),
+            (&[("RELAY_SERVICES", "vault")], "waystation health http://127.0.0.1:8080", "send"),
+            (&[("RELAY_SERVICES", "p2p,turn")], "their own ports", "may use"),
+            (&[("RELAY_REQUIRE_NOISE_ENCRYPTION", "true")], "waystation health", "send"),
+            (&proxied("127.0.0.0/8"), "through your proxy", "waystation"),
+            (&proxied("10.0.0.0/8"), "waystation send", "proxy"),
+        ];
+        for (settings, present, absent) in cases {
+            let text = text(settings);
+            assert!(text.contains(present) && !text.contains(absent), "{settings:?}: {text}");
+        }
+    }
+
+    #[test]
+    fn a_public_tls_port_opens_a_node_whose_client_port_is_local() {
+        let config = Config::from_pairs([("HOST", "127.0.0.1")]).unwrap();
+        let tls = Some((Ipv4Addr::UNSPECIFIED, 443).into());
+        let text = Greeting { config: &config, public: config.listen, tls, has_turn: false, program: PROGRAM }.text();
+        assert!(text.contains("with TLS on port 443 of all addresses of this machine.\nEverybody"), "{text}");
+    }
+
+    #[test]
+    fn a_path_with_spaces_and_quotes_stays_one_word() {
+        assert_eq!(quote("/home/o'neil/my bin/waystation"), r"'/home/o'\''neil/my bin/waystation'");
+    }
+}
