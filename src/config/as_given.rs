@@ -36,8 +36,8 @@ impl From<ConfigErrors> for ExplainedErrors {
 impl Config {
     /// Returns `message`, followed by each setting in it that the operator has given under another name.
     pub(crate) fn explain(&self, message: &str) -> String {
-        // `origins` has one origin for an address, although its host and its port may have one each. The file is not read
-        // again, because it may be a pipe.
+        // `origins` has one origin for an address, although its host and its port may have one each. The file is not
+        // read again, because it may be a pipe.
         let without_file = Sources { file: None, ..self.sources.clone() };
         let values = Values::merge(without_file.layers(&mut Vec::new()), &[]).ok();
         append(message, |setting| {

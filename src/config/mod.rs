@@ -229,7 +229,7 @@ impl Config {
     pub(crate) fn load_explained(sources: &Sources) -> Result<Self, ExplainedErrors> {
         let mut errors = Vec::new();
         let layers = sources.layers(&mut errors);
-        let mut values = Values::merge(layers, &errors).map_err(ConfigErrors::from)?;
+        let mut values = merge(layers, &errors).map_err(ConfigErrors::from)?;
         errors.extend(services::apply(&mut values));
         auth::apply_rates(&mut values);
         errors.extend(check::send_queue(&values).err());
@@ -271,7 +271,7 @@ impl Config {
         if !errors.is_empty() {
             return Err(ConfigErrors(errors));
         }
-        let values = Values::merge(layers, &[])?;
+        let values = merge(layers, &[])?;
         match values.optional_address(&table::METRICS_ADDR) {
             // With port 0 the system chooses the port, which another process cannot know.
             Some(address) if address.port() != 0 => Ok(address),
@@ -404,6 +404,13 @@ impl Config {
     }
 }
 
+/// Merges the layers. The commands that look for the local node use this too, so that they arrive at the node's port.
+fn merge(layers: [layer::Layer; 4], errors: &[ConfigError]) -> Result<Values, ConfigError> {
+    let mut values = Values::merge(layers, errors)?;
+    p2p::move_client_port(&mut values);
+    Ok(values)
+}
+
 /// Merges the layers for a command that reads only these settings, and ignores the errors of all others.
 fn values_of(sources: &Sources, settings: &[&str]) -> Result<Values, ConfigErrors> {
     let mut errors = Vec::new();
@@ -411,7 +418,7 @@ fn values_of(sources: &Sources, settings: &[&str]) -> Result<Values, ConfigError
     errors.retain(|error| {
         matches!(error, ConfigError::File { .. }) || error.faulty_setting().is_some_and(|name| settings.contains(&name))
     });
-    if errors.is_empty() { Ok(Values::merge(layers, &[])?) } else { Err(ConfigErrors(errors)) }
+    if errors.is_empty() { Ok(merge(layers, &[])?) } else { Err(ConfigErrors(errors)) }
 }
 
 impl StorageBackend {

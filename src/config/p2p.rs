@@ -18,8 +18,8 @@ const DUSK_PORT: &str = "DUSK_RELAY_PORT";
 /// The client port if [`DUSK_PORT`] takes the usual one. It is the default port of DCP's relay.
 const SPARE_CLIENT_PORT: u16 = 8421;
 
-/// Moves the default client port out of the way of [`DUSK_PORT`]. Dusk's manual gives 8080 as its example, and its users
-/// know of no client port. A client port that the operator has chosen never moves.
+/// Moves the default client port out of the way of [`DUSK_PORT`]. Dusk's manual gives 8080 as its example, and its
+/// users know of no client port. A client port that the operator has chosen never moves.
 pub(super) fn move_client_port(values: &mut Values) {
     let Some(origin) = values.origin(&table::P2P_PORT).filter(|origin| origin.name == DUSK_PORT).cloned() else {
         return;

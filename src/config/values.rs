@@ -8,10 +8,10 @@ use super::error::ConfigError;
 use super::kind::{Kind, Unit};
 use super::layer::{Layer, host_key, port_key};
 use super::origin::{LayerKind, Origin};
+use super::parse;
 use super::redacted::RedactedValue;
 use super::setting::Setting;
 use super::table::SETTINGS;
-use super::{p2p, parse};
 
 /// The merged values of all layers. Every text was checked when its layer was read.
 pub(super) struct Values {
@@ -30,11 +30,7 @@ impl Values {
         given.retain(|_, (_, text)| !text.is_empty());
         let faulty = errors.iter().filter_map(ConfigError::faulty_setting).collect();
         let empty = layers.iter().flat_map(|layer| &layer.empty).copied().collect();
-        let mut values =
-            Self { given, faulty, empty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() };
-        // Commands that look for the node on this machine must arrive at the same port as the node.
-        p2p::move_client_port(&mut values);
-        Ok(values)
+        Ok(Self { given, faulty, empty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() })
     }
 
     /// The origin of each setting's value; settings without a value are omitted. Keys of the file are spelled as
