@@ -1,7 +1,9 @@
-//! What admission and Web Push cost a client that has no subscription: the CPU time of nodes with both features, as a
-//! ratio to that of nodes without them. The two sides take turns, and both store on disk.
+//! Measures the overhead of admission and Web Push for a client that has no push subscription. The result is the CPU
+//! time of nodes with both features, divided by that of nodes without them. The two sides take turns, and both store on
+//! disk.
 //!
-//! `cargo bench --bench admission`. `WAYSTATION_BASE` names another binary for the side without the features.
+//! Run it with `cargo bench --bench admission`. `WAYSTATION_BASE` selects another binary for the side without the
+//! features.
 
 mod servers;
 
@@ -30,10 +32,10 @@ const BINARY: &str = env!("CARGO_BIN_EXE_waystation");
 const SECRET: &str = "the secret of this benchmark, long enough";
 const AUDIENCE: &str = "bench";
 
-/// Runs of each side. The median of their ratios is reported, and the range.
+/// The number of measured rounds. The report gives the median and the range of their ratios.
 const ROUNDS: usize = 9;
 
-/// Handshakes in one run, each with a token of its own, and how many of them run at once.
+/// The number of handshakes in one round, each with its own token. `AT_ONCE` of them run concurrently.
 const HANDSHAKES: usize = 3000;
 const AT_ONCE: usize = 32;
 
@@ -78,7 +80,8 @@ fn cluster(binary: &Path, count: usize, features: &[(&str, &str)]) -> anyhow::Re
     ports.into_iter().map(|port| Server::serve_with(binary, "a node", port, &settings)).collect()
 }
 
-/// Runs a load, which returns the CPU time of one operation in µs, on both sides. Only the second is sent the tokens.
+/// Runs `load` on both sides and prints the ratio. `load` returns the CPU time of one operation in µs. Only the second
+/// side, which has the features, is sent the tokens.
 async fn compare(
     name: &str,
     sides: &[Vec<Server>; 2],
@@ -101,7 +104,7 @@ async fn compare(
     Ok(())
 }
 
-/// Stores nearly every blob into another mailbox, so that nothing is gained by remembering a look-up.
+/// Measures the CPU time of storing a blob. The blobs go to many mailboxes, so that caching a look-up gains nothing.
 async fn stores(nodes: &[Server], queries: &[String]) -> anyhow::Result<f64> {
     let url = format!("{}/{}", nodes[0].address, queries[0]);
     let load = MailboxLoad {
@@ -153,7 +156,7 @@ fn handshake(user: usize, proves: bool) -> anyhow::Result<Vec<u8>> {
         .into())
 }
 
-/// The application's server, with a key for each algorithm.
+/// Issues tokens as an application's server would, with a key for each algorithm.
 struct Issuer {
     rsa: RsaKeyPair,
     ecdsa: EcdsaKeyPair,

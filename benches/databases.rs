@@ -1,10 +1,11 @@
 //! How the work of a cluster spreads over one, two and four PostgreSQL servers.
 //!
-//! Four nodes serve the same [users](spread::users) at the same rate in each layout. A database's *even share* is what
-//! the single one has done, divided by the number of databases.
+//! Four nodes serve the same [users](spread::users) at the same rate in each layout. A database's *even share* is the
+//! work measured with a single database, divided by the number of databases.
 //!
-//! `cargo bench --bench databases`. `DATABASES_BENCH_RATE` sets the sessions a second, `DATABASES_BENCH_SECS` the time
-//! of each measurement, and `DATABASES_BENCH_RELAY` another binary of the relay.
+//! Run it with `cargo bench --bench databases`. `DATABASES_BENCH_RATE` sets the sessions per second,
+//! `DATABASES_BENCH_SECS` sets the length of each measurement, and `DATABASES_BENCH_RELAY` selects another binary of
+//! the relay.
 
 #[allow(dead_code, reason = "the bare statements are for another benchmark")]
 mod database;
@@ -94,7 +95,7 @@ impl Bench {
         Ok(work)
     }
 
-    /// Starts the nodes, which take the databases in turn, and waits until they are linked.
+    /// Starts the nodes, assigns the databases to them round-robin, and waits until the nodes are linked.
     fn cluster(&self, databases: &[Counter]) -> anyhow::Result<Vec<Server>> {
         let ports = (0..NODES).map(|_| free_port()).collect::<Result<Vec<_>, _>>()?;
         let seed = local(ports[0]);

@@ -1,4 +1,4 @@
-//! Tokens of clients, and the JWK Sets of key servers.
+//! Fuzzes the parsing and verification of clients' tokens, and of the JWK Sets that key servers publish.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

@@ -1,4 +1,4 @@
-//! The parts that the measurements of many key bindings share.
+//! Helpers for the benchmarks that measure a store with many key bindings.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -12,10 +12,11 @@ use waystation::runtime::time::now;
 use waystation::store::RocksStore;
 use waystation::store::data_dir::STORE;
 
-/// Bindings that are written at a time.
+/// The number of bindings that are written concurrently.
 const PAGE: usize = 1_000;
 
-/// Writes bindings like those of mailbox clients, whose name is their key in hexadecimal.
+/// Writes `count` key bindings into the store in `directory`. As with mailbox clients, each name is its key in
+/// hexadecimal.
 pub async fn fill(directory: &Path, count: usize) -> anyhow::Result<()> {
     let bindings = Bindings::new(Arc::new(RocksStore::open(&directory.join(STORE))?));
     let bind = async |_| {
@@ -29,7 +30,7 @@ pub async fn fill(directory: &Path, count: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Sums up how long clients have waited. There must be at least one time.
+/// Formats the median and the maximum of these latencies. `times` must not be empty.
 pub fn describe(mut times: Vec<Duration>) -> String {
     times.sort();
     format!("median {:.1?}, longest {:.1?} of {}", times[times.len() / 2], times[times.len() - 1], times.len())

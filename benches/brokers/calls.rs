@@ -25,11 +25,11 @@ const KINDS: [(&str, &[&str]); 7] = [
     ("timers", &["timer:hrtimer_start"]),
 ];
 
-/// A count in progress.
+/// A running `perf stat`.
 pub struct Calls(Child);
 
 impl Calls {
-    /// Returns once `perf` is counting.
+    /// Starts `perf` on these processes, and returns once it is counting.
     pub fn start(pids: impl IntoIterator<Item = u32>) -> anyhow::Result<Self> {
         let pids: Vec<_> = pids.into_iter().map(|pid| pid.to_string()).collect();
         let events = KINDS.map(|(_, events)| events.join(",")).join(",");
@@ -43,7 +43,7 @@ impl Calls {
         Ok(Self(perf))
     }
 
-    /// Ends the count, and describes it for each of so many operations.
+    /// Stops `perf`, and formats each count divided by the number of `operations`.
     pub fn finish(self, operations: f64) -> anyhow::Result<String> {
         kill_process(Pid::from_child(&self.0), Signal::INT)?;
         let report = String::from_utf8(self.0.wait_with_output()?.stderr)?;

@@ -1,4 +1,5 @@
-//! The connection of a client, which is the same for all sides, and the traits for the messages that differ.
+//! The WebSocket client that all sides of the benchmark share, and the traits through which each side supplies its own
+//! protocol.
 
 use anyhow::{bail, ensure};
 use memchr::memmem;
@@ -10,28 +11,29 @@ use tokio_tungstenite::tungstenite::handshake::client::generate_request;
 use super::websocket::{self, BINARY, CLOSE, PING, PONG, TEXT};
 use crate::servers::Server;
 
-/// The least room for one read.
+/// The minimum free space in the buffer for one read.
 const READ_BYTES: usize = 32 << 10;
 
-/// One mask serves all frames. It is not zero, so a server has the work of removing it.
+/// All frames use this WebSocket mask. It is not zero, so that servers cannot skip the work of unmasking.
 const MASK: [u8; 4] = [0x37, 0xfa, 0x21, 0x3d];
 
-/// The protocol of any client.
+/// The way in which a client reacts to the server's messages.
 pub trait Protocol: Send {
-    /// Reads a message, and queues the replies to it. Returns the number of operations for which this client has now
-    /// done its part. A refusal is an error.
+    /// Handles a message, and queues the replies to it. Returns the number of operations that the message completes for
+    /// this client. A refusal by the server is an error.
     fn read(&mut self, message: &[u8], outbox: &mut Outbox) -> anyhow::Result<usize>;
 }
 
 /// The protocol of a client that begins operations: it sends requests, or blobs.
 pub trait Requester: Protocol {
-    /// Queues the request of this number.
+    /// Queues the request with this sequence number.
     fn request(&mut self, number: usize, outbox: &mut Outbox);
 }
 
 pub type Client<P> = (Socket, Box<P>);
 
-/// A client at the first node, and its responder or recipient at the last. Stores have no recipient.
+/// A requester on the first node, and its responder or recipient on the last node. Loads that only store blobs have no
+/// recipient.
 pub struct Pair {
     pub requester: Client<dyn Requester>,
     pub responder: Option<Client<dyn Protocol>>,
@@ -87,8 +89,8 @@ impl Socket {
         Ok(())
     }
 
-    /// Writes what is queued, and passes messages to `read`, which is like [`Protocol::read`], until that has counted
-    /// something. Returns the count.
+    /// Writes the queued frames, and passes incoming messages to `read` until it reports a completed operation, as
+    /// [`Protocol::read`] does. Returns the number of completed operations.
     pub async fn exchange(
         &mut self,
         mut read: impl FnMut(&[u8], &mut Outbox) -> anyhow::Result<usize>,

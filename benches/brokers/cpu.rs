@@ -1,7 +1,8 @@
 //! Measures the CPU time of processes, and how often their threads are woken.
 //!
-//! `/proc/PID/stat` counts in steps of 10 ms, which is too coarse for a short round with one client. So the total comes
-//! from the scheduler, which counts nanoseconds for each thread. The steps only divide it into user and system time.
+//! `/proc/PID/stat` counts in ticks of 10 ms, which is too coarse for a short round with one client. So the total comes
+//! from the scheduler, which counts nanoseconds for each thread. The ticks are used to split that total into user and
+//! system time.
 
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -72,7 +73,8 @@ impl Reading {
         }
         let user_ticks = self.user_ticks - earlier.user_ticks;
         let ticks = user_ticks + self.system_ticks - earlier.system_ticks;
-        // Only the ticks include threads that have ended. Rounding adds at most two of them for each process.
+        // The scheduler's counters miss threads that have ended, so the ticks serve as a lower bound. Rounding can add
+        // up to two ticks for each process.
         let at_least = ticks.saturating_sub(2 * self.processes) as f64 / clock_ticks_per_second() as f64;
         let total = at_least.max(nanoseconds as f64 / 1e9);
         CpuTime { total, user: total * user_ticks as f64 / ticks.max(1) as f64, wake_ups }

@@ -1,4 +1,5 @@
-//! The contents of messages for all sides. They are built before a round, in which only their numbers change.
+//! The message contents that all sides use. Messages are built before a round, so that only their sequence numbers have
+//! to be filled in during the measurement.
 
 use std::sync::LazyLock;
 
@@ -7,21 +8,21 @@ use waystation::bench::frames;
 
 use super::client::unexpected;
 
-/// Stands for the number of a message in a [`Template`].
+/// The placeholder for a message's sequence number in a [`Template`].
 pub const NUMBER: &str = "################";
 
-/// Mailboxes, or subjects, that each storing client writes to in turn.
+/// The number of mailboxes, or NATS subjects, that each storing client writes to in turn.
 const MAILBOXES: usize = 100;
 
-/// Blobs are cut from these bytes. They are far more than a block of a store, so compression gains nothing.
+/// Blobs are random slices of this pool. It is far larger than a block of a store, so compression gains nothing.
 static RANDOM: LazyLock<Vec<u8>> = LazyLock::new(|| rand::random_iter().take(16 << 20).collect());
 
 static REQUEST_ID: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""request_id":""#));
 
-/// A number in hexadecimal. Its width is fixed, so the length of a message is too.
+/// A sequence number in hexadecimal. Its fixed width keeps the length of a message constant.
 pub type Digits = [u8; NUMBER.len()];
 
-/// A text with places for the number of a message.
+/// The text of a message, with placeholders for its sequence number.
 pub struct Template {
     text: Vec<u8>,
     places: Vec<usize>,
@@ -64,7 +65,7 @@ pub fn request(name: &str, bytes: usize) -> String {
     frames::request(name, &id(name), &hex::encode(blob(bytes / 2)))
 }
 
-/// The template of its response.
+/// The template of a response with an encrypted payload of this length.
 pub fn response(name: &str, bytes: usize) -> String {
     frames::response(&id(name), &hex::encode(blob(bytes / 2)))
 }
@@ -91,7 +92,8 @@ pub fn mailboxes(name: &str) -> impl Iterator<Item = String> {
     (0..MAILBOXES).map(move |number| format!("{name}{number:048x}"))
 }
 
-/// Checks that responses come once each and in the order of their requests, on which the latencies rely.
+/// Checks that each response arrives once and in the order of the requests. The latency measurement relies on that
+/// order.
 #[derive(Default)]
 pub struct Responses {
     count: usize,

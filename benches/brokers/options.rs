@@ -1,4 +1,4 @@
-//! Reads the variables that the first comment of `broker.rs` lists.
+//! Reads the benchmark's environment variables, which are documented at the top of `broker.rs`.
 
 use std::env;
 use std::fmt::Display;
@@ -13,7 +13,8 @@ use super::{Kind, Load};
 
 const ROUND: Duration = Duration::from_millis(1500);
 
-/// The longest round takes a minute, because the vaults send no heartbeats.
+/// The allowed factors for the length of a round. A round may last at most a minute, because the benchmark's vaults
+/// send no heartbeats.
 const SHARES: RangeInclusive<f64> = 0.05..=40.0;
 
 const SIDES: [(&str, Kind); 3] = [("nats", Kind::Nats), ("bare", Kind::Bare), ("relay", Kind::Relay)];
@@ -42,7 +43,8 @@ impl Options {
     }
 }
 
-/// Returns the entries that a variable lists, in its order, or all if it is not set.
+/// Returns the entries of `all` that the variable lists, in the variable's order. Returns every entry if the variable
+/// is not set.
 pub fn chosen<T: Copy>(variable: &str, all: &[(&'static str, T)]) -> anyhow::Result<Vec<(&'static str, T)>> {
     let Ok(list) = env::var(variable) else { return Ok(all.to_vec()) };
     let names: Vec<_> = all.iter().map(|(name, _)| *name).collect();

@@ -11,7 +11,7 @@ Ratios are to the first side in the same round, with their range in brackets.";
 
 const HEADINGS: &str = "  side          a second     CPU    user  system  woken  latency  nodes  load  ratio of CPU time    ratio of latency";
 
-/// Takes the name and the rounds of each side.
+/// Prints one line for each side, given its name and rounds. Ratios are relative to the first side.
 pub fn print(sides: &[(&str, Vec<Round>)]) {
     let Some(((name, base), others)) = sides.split_first() else { return };
     println!("{HEADINGS}\n{}", figures(name, base));
@@ -49,7 +49,7 @@ fn sorted(values: impl Iterator<Item = f64>) -> Vec<f64> {
     values
 }
 
-/// There is always at least one round.
+/// Returns the median. `sorted` is never empty, because there is always at least one round.
 fn median(sorted: &[f64]) -> f64 {
     sorted[(sorted.len() - 1) / 2].midpoint(sorted[sorted.len() / 2])
 }

@@ -13,23 +13,24 @@ use super::tasks::{Clients, Until};
 use super::{Broker, Load, Pace, Work};
 use crate::servers::START_TIMEOUT;
 
-/// Longest time for a round, with connecting and the last answers.
+/// The timeout for a round, including the time to connect and to wait for the last answers.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Pairs that connect at the same time. They fit into the backlog of any listener.
+/// The number of pairs that connect concurrently. It is small enough for the accept backlog of any listener.
 const CONNECTING: usize = 32;
 
 /// Nodes are at rest when they use less than `REST_CORES` for this long.
 const REST: Duration = Duration::from_millis(50);
 const REST_CORES: f64 = 0.05;
 
-/// Longest wait for nodes to come to rest, and to delete what was acknowledged.
+/// The timeout for nodes to come to rest, and to delete the acknowledged blobs.
 const REST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Round trips before a row under load: more than the relay keeps answers of, so that it evicts one for each request.
+/// The number of warm-up requests for a row under load. It exceeds the number of responses that the relay retains, so
+/// that each measured request also pays for an eviction.
 const WARM_UP_REQUESTS: usize = 160_000;
 
-/// The warm-up of the other rows.
+/// The length of the warm-up for all other rows.
 const WARM_UP_TIME: Duration = Duration::from_millis(500);
 
 /// The result of one round.
@@ -42,7 +43,7 @@ pub struct Round {
     pub wake_ups: f64,
     /// The median time that an operation took.
     pub latency_us: f64,
-    /// Cores that were busy while the clients were sending.
+    /// The average number of cores that the nodes kept busy while the clients were sending.
     pub node_cores: f64,
     pub generator_cores: f64,
 }
@@ -70,12 +71,13 @@ impl Broker {
     /// Runs one round with new clients. It fails unless every request is answered, and every delivered blob deleted.
     pub async fn run(&self, load: Load, length: Duration) -> anyhow::Result<Round> {
         let round = self.bounded(self.measure(load, length)).await?;
-        // Closing the connections must not take the cores from the next side.
+        // Wait until the connections are closed, so that this work takes no CPU from the next side's round.
         self.await_rest().await?;
         Ok(round)
     }
 
-    /// Runs one more round, and describes the system calls of an operation. Counting them takes CPU time.
+    /// Runs an extra round, and reports the system calls per operation. This needs a round of its own, because counting
+    /// takes CPU time.
     pub async fn count_calls(&self, load: Load, length: Duration) -> anyhow::Result<String> {
         self.bounded(async {
             let mut clients = self.start_clients(load, lead_in(load)).await?;
@@ -88,7 +90,7 @@ impl Broker {
         .await
     }
 
-    /// Waits until a request is answered: nodes have to find each other first.
+    /// Retries a request until it is answered, because new nodes have to find each other first.
     async fn await_answers(&self, load: Load) -> anyhow::Result<()> {
         let (deadline, lone) = (Instant::now() + START_TIMEOUT, Load { clients: 1, ..load });
         while let Err(error) = self.bounded(self.start_clients(lone, Until::EachHasSent(1))).await {
@@ -111,7 +113,7 @@ impl Broker {
         self.prepare(load.work).await?;
         let connecting = stream::iter(0..load.clients).map(|_| self.connect(load));
         let mut clients = Clients::new(connecting.buffer_unordered(CONNECTING).try_collect().await?, load.work);
-        // Subscriptions and registrations reach the other node meanwhile.
+        // This wait also lets subscriptions and registrations reach the other node.
         self.await_rest().await?;
         clients.run(load.pace, until).await?;
         self.await_completion(load.work).await?;
@@ -127,7 +129,7 @@ impl Broker {
         let generator_cores = Reading::of([process::id()])?.since(&generator).total / seconds;
         let node_cores = self.cpu()?.since(&nodes).total / seconds;
 
-        // Work that a server puts off, such as a deletion or a compaction, belongs to the round.
+        // Work that a server defers, such as a deletion or a compaction, counts towards the round.
         let (cpu, operations) = (self.await_completion(load.work).await?.since(&nodes), latencies.len());
         Ok(Round {
             per_second: operations as f64 / seconds,
@@ -154,8 +156,8 @@ impl Broker {
         }
     }
 
-    /// Returns the CPU time of the nodes once they are at rest and have deleted all that was acknowledged. It is read
-    /// before they are asked for the last time.
+    /// Returns the CPU time of the nodes once they are at rest and have deleted all acknowledged blobs. The time is
+    /// read before the final query for remaining blobs, so that it does not include that query.
     async fn await_completion(&self, work: Work) -> anyhow::Result<Reading> {
         let deadline = Instant::now() + REST_TIMEOUT;
         loop {
@@ -173,12 +175,14 @@ impl Broker {
     }
 }
 
-/// The start of a round, which is not measured because the rows are about clients that stay connected.
+/// Returns the length of the unmeasured start of a round. The rows describe clients that stay connected, so the extra
+/// costs of a new connection are left out.
 fn lead_in(load: Load) -> Until {
     match load {
         // The relay looks for a tombstone of each blob that is stored in the first second of a recipient's connection.
         Load { work: Work::Deliveries, .. } => Until::Elapsed(Duration::from_millis(1100)),
-        // NATS pings each client after a good two seconds, and one with a schedule answers up to a second later.
+        // NATS pings each client after a little over two seconds. A client that sends on a schedule answers up to a
+        // second later.
         Load { clients: 1000.., .. } => Until::Elapsed(Duration::from_millis(3500)),
         _ => Until::EachHasSent(1),
     }

@@ -29,8 +29,8 @@ impl Until {
     }
 }
 
-/// Has a permit for each blob that a recipient has acknowledged. JetStream does not tell a sender of that, so the
-/// senders of all sides learn it here.
+/// A semaphore that gains a permit for each blob that the recipient acknowledges. JetStream does not report
+/// acknowledgments to the sender, so the senders of all sides wait on this semaphore instead.
 type Acknowledged = Option<Arc<Semaphore>>;
 
 /// The clients of a round. They stay connected until this is dropped, so that closing is not measured.
@@ -79,13 +79,13 @@ impl Clients {
     }
 }
 
-/// Sends the requests of one client, and times them. All servers answer them in order.
+/// Sends the requests of one client, and measures their latencies. All servers answer requests in order.
 struct Driver {
     socket: Socket,
     protocol: Box<dyn Requester>,
     acknowledged: Acknowledged,
     next_number: usize,
-    /// The times at which the requests without an answer were sent.
+    /// The send times of the requests that are still unanswered.
     pending: VecDeque<Instant>,
     latencies: Vec<Duration>,
 }
@@ -104,7 +104,8 @@ impl Driver {
         }
     }
 
-    /// Sends the first request at `due` after `begun`. It fails rather than let a slow server thin out the load.
+    /// Sends one request every `interval`, starting `due` after `begun`. Fails if an answer is too late for that
+    /// schedule, because a slow server would otherwise get a lighter load.
     async fn send_every(
         mut self,
         interval: Duration,

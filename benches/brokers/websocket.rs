@@ -1,6 +1,6 @@
 //! Writes and reads WebSocket frames (RFC 6455, section 5.2) in the caller's buffers.
 //!
-//! A library would allocate for each message and check its text, and that time would be taken from the servers.
+//! A library would allocate for each message and validate its UTF-8, which would take CPU time away from the servers.
 
 use anyhow::ensure;
 
@@ -10,11 +10,11 @@ pub const CLOSE: u8 = 8;
 pub const PING: u8 = 9;
 pub const PONG: u8 = 10;
 
-/// Bits of the first byte and of the second.
+/// The FIN bit of a frame's first byte, and the MASK bit of its second byte.
 const FINAL: u8 = 0x80;
 const MASKED: u8 = 0x80;
 
-/// These lengths mean that the real one follows, in two bytes or in eight.
+/// These values of the length field mean that the real length follows, in two or eight bytes.
 const LENGTH_16: u8 = 126;
 const LENGTH_64: u8 = 127;
 
@@ -24,7 +24,7 @@ const MAX_PAYLOAD_BYTES: usize = 1 << 20;
 pub struct Frame<'a> {
     pub opcode: u8,
     pub payload: &'a [u8],
-    /// The length with the header.
+    /// The length of the whole frame, including its header.
     pub bytes: usize,
 }
 

@@ -1,7 +1,7 @@
-//! A TCP proxy that stands for the network between two regions.
+//! A TCP proxy that simulates the latency and bandwidth of the network between two regions, here called the *line*.
 //!
-//! All connections share its rate in each direction, and a new one costs a round trip. It loses nothing, has no slow
-//! start and counts no packet headers, so a real line is slower.
+//! All connections share the bandwidth in each direction, and opening a connection costs a round trip. The proxy has no
+//! packet loss or slow start, and does not count packet headers, so a real network is slower.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -18,13 +18,13 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::brokers::options::number;
 
-/// A connection takes the line for at most this long at a time.
+/// The longest time for which one connection occupies the line before another gets a turn.
 const TURN: Duration = Duration::from_millis(2);
 
-/// A connection books the line this far ahead, so that a late timer leaves no gap.
+/// A connection reserves the line this far in advance, so that a late timer does not leave the line idle.
 const LEAD: Duration = Duration::from_millis(20);
 
-/// Reads of one connection that may be under way. Only a receiver that has stopped reading makes them so many.
+/// The maximum number of chunks in flight on one connection. It is reached only if the receiver has stopped reading.
 const MAX_UNDER_WAY: usize = 16 << 10;
 
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ pub struct Shape {
 }
 
 impl Shape {
-    /// Reads the variables that change the line.
+    /// Reads the round-trip time and the bandwidth from the environment.
     pub fn read(default_mbit: f64) -> anyhow::Result<Self> {
         Ok(Self {
             round_trip: Duration::from_millis(number("REGION_BENCH_TRIP_MS", 150, 10..=1000)?),
@@ -42,7 +42,7 @@ impl Shape {
         })
     }
 
-    /// The time for which so many bytes occupy one direction.
+    /// The time that it takes to transmit this many bytes in one direction.
     pub fn time_for(self, bytes: usize) -> Duration {
         Duration::from_secs_f64(bytes as f64 / self.bytes_per_second())
     }
@@ -63,9 +63,9 @@ pub struct Line {
     pub shape: Shape,
     /// The servers of the two regions listen on these ports.
     pub ends: [u16; 2],
-    /// Each of these ports leads over the line to the end with the same index.
+    /// The proxy's ports. A connection to `entrances[i]` crosses the line and arrives at `ends[i]`.
     pub entrances: [u16; 2],
-    /// Each direction leads away from the end with the same index.
+    /// `directions[i]` carries the bytes that the region at `ends[i]` sends.
     directions: [Arc<Direction>; 2],
     _listeners: JoinSet<()>,
 }
@@ -91,7 +91,7 @@ impl Line {
     }
 }
 
-/// Counts time and bytes from the moment at which it was made.
+/// Measures the time that has passed, and the bytes that have crossed the line, since the meter was created.
 pub struct Meter<'a> {
     line: &'a Line,
     begun: Instant,
@@ -116,7 +116,7 @@ impl Meter<'_> {
 async fn accept(listener: TcpListener, port: u16, there: Arc<Direction>, back: Arc<Direction>) {
     let mut connections = JoinSet::new();
     while let Ok((caller, _)) = listener.accept().await {
-        // A connection that fails is closed, and the servers deal with that as on any network.
+        // Errors are ignored: a failed connection is simply closed, and the servers handle that as on any network.
         while connections.try_join_next().is_some() {}
         connections.spawn(join(caller, port, there.clone(), back.clone()));
     }
@@ -147,7 +147,7 @@ impl Direction {
         Self { shape, bookings: Mutex::new(Bookings { until: Instant::now(), bytes: 0 }) }
     }
 
-    /// Returns the time at which the last of these bytes has been sent.
+    /// Reserves the line for this many bytes, and returns the time at which the last byte will have been sent.
     fn book(&self, bytes: usize) -> Instant {
         let mut bookings = self.bookings.lock();
         bookings.bytes += bytes;
@@ -182,7 +182,7 @@ impl Direction {
     }
 }
 
-/// A timer may take a millisecond even if its time has passed.
+/// Sleeps until `time`. Skips the timer if that time has passed, because even an expired timer may take a millisecond.
 async fn wait_until(time: Instant) {
     if time > Instant::now() {
         sleep_until(time).await;

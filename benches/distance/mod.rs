@@ -1,6 +1,8 @@
-//! Two regions of one node each, with a delayed and narrow `line` between them. Clients are next to their node.
+//! Benchmarks of two single-node regions, joined by a `line` with high latency and limited bandwidth. Clients reach
+//! their own region's node without delay.
 //!
-//! `regions` starts the servers, and `work` has what their clients do. `table` and `new_region` are the measurements.
+//! `regions` starts the servers, and `work` contains the clients' workloads. `table` and `new_region` are the
+//! measurements.
 
 mod line;
 pub mod new_region;

@@ -1,4 +1,5 @@
-//! A new region copies the key bindings of an established one, while clients use both and the line between them.
+//! Measures how a new region copies the key bindings of an established region, while clients use both regions and the
+//! line between them.
 
 use std::time::{Duration, Instant};
 
@@ -18,20 +19,21 @@ use crate::servers::{Server, free_port};
 
 const MBIT: f64 = 10.0;
 
-/// Longest wait for the next binding, and for the answers to clients.
+/// The timeout for the copy to make progress, and for a client to get its answer.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Pause between two turns of the clients. The progress of the copy is read once in each turn.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Turns of the clients after the copy, for comparison.
+/// The number of turns that the clients take after the copy, as a baseline.
 const QUIET_TURNS: usize = 20;
 
-/// The line is watched at rest for one interval of the capacity reports, after the last client's news has crossed it.
+/// Idle traffic is measured for one interval of the capacity reports. `SETTLING` first lets the frames about the last
+/// client cross the line.
 const AT_REST: Duration = Duration::from_secs(60);
 const SETTLING: Duration = Duration::from_secs(5);
 
-/// The sender and one visitor bind their keys in the established region, so these are copied too.
+/// The sender and one visitor bind their keys in the established region, so their two bindings are copied too.
 const BINDINGS_OF_CLIENTS: usize = 2;
 
 /// A turn of the clients has these steps.
@@ -93,8 +95,8 @@ async fn serve_until_copied(clients: &mut Clients<'_>, new: &Server, count: usiz
     Ok(turns)
 }
 
-/// A visitor in each region, and a sender whose blobs cross the line in the direction of the bindings. All keep their
-/// keys, so that the number of bindings is known.
+/// A visitor in each region, which only performs handshakes, and a sender whose blobs cross the line in the same
+/// direction as the bindings. The clients reuse their keys, so that the number of bindings is known.
 struct Clients<'a> {
     visitors: [(&'a Server, Ed25519KeyPair); 2],
     pair: Pair,

@@ -14,7 +14,7 @@ use crate::servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
 
 const NAMES: [&str; 2] = ["eu", "us"];
 
-/// Longest wait for two regions to meet, which includes an election of JetStream.
+/// The timeout for two regions to link up, which includes JetStream's leader election.
 const LINK_TIMEOUT: Duration = Duration::from_secs(90);
 
 #[derive(Clone, Copy)]
@@ -34,7 +34,7 @@ pub struct Regions {
 }
 
 impl Regions {
-    /// Returns when the regions are linked.
+    /// Starts both regions, and returns when they are linked.
     pub async fn start(side: Side, shape: Shape) -> anyhow::Result<Self> {
         let line = Line::open(shape, [free_port()?, free_port()?]).await?;
         let (name, first, second) = match side {
@@ -54,7 +54,7 @@ impl Regions {
         Ok(Self { side, name, first, second, line })
     }
 
-    /// Waits until the news of earlier work has crossed the line, so that it does not count towards the next.
+    /// Waits until the traffic of earlier work has crossed the line, so that it is not counted in the next measurement.
     pub async fn rest(&self) {
         sleep(Duration::from_secs(1) + 4 * self.line.shape.round_trip).await;
     }
@@ -103,7 +103,8 @@ pub async fn await_links(relays: [&Server; 2]) -> anyhow::Result<()> {
     .await
 }
 
-/// Starts the NATS server at one end. It advertises the entrance of the line, or the other would dial it directly.
+/// Starts the NATS server at one end. It advertises the proxy's port, because the other server would otherwise bypass
+/// the line and dial it directly.
 fn gateway(nats: &Nats, line: &Line, end: usize) -> anyhow::Result<Server> {
     let (name, region, route) = (server_name(end), NAMES[end], free_port()?);
     let own = format!("listen: {:?}, advertise: {:?}", local(line.ends[end]), local(line.entrances[end]));

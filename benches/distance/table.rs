@@ -1,4 +1,5 @@
-//! Measures each kind of work on both sides in alternating rounds, and prints what it takes of the line.
+//! Measures each workload on the relay and on NATS in alternating rounds, and prints its duration and its traffic on
+//! the line.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The work of clients across the line. Each measurement has new clients, and the line to itself.
+//! The workloads that clients run across the line. Each measurement uses new clients, and has the line to itself.
 
 use std::time::Duration;
 
@@ -18,14 +18,14 @@ use crate::brokers::relay::blobs::{self, Recipient, handshake_with_proof};
 use crate::brokers::websocket::BINARY;
 use crate::brokers::{nats, relay};
 
-/// Blobs that a sender of a backlog has without an answer.
+/// The maximum number of unanswered blobs while a sender builds up a backlog.
 const WINDOW: usize = 50;
 
 #[derive(Clone, Copy)]
 pub enum Work {
-    /// A request to a vault that has had this many before, until the agent has the response.
+    /// A request to a vault, timed until the agent has the response. The vault has answered `earlier` requests before.
     Request { earlier: usize },
-    /// A blob, from its sending until a connected recipient has it.
+    /// A blob, timed from sending until a connected recipient has it.
     Blob,
     /// A recipient connects, and reads and acknowledges this many blobs from the other region.
     Backlog { blobs: usize },
@@ -68,7 +68,8 @@ impl Regions {
         Ok(reading)
     }
 
-    /// The recipient has been here before, so its key is bound. The time ends with `CaughtUp`.
+    /// Times how long the relay takes to deliver a backlog, up to `CaughtUp`. The recipient connects once beforehand,
+    /// so that its key is already bound.
     async fn backlog_in_mailbox(&self, name: &str, count: usize, bytes: usize) -> anyhow::Result<Reading> {
         let key = Ed25519KeyPair::generate()?;
         blobs::connect(&self.second, "/", &handshake_with_proof(&key), "CaughtUp").await?;
@@ -95,7 +96,8 @@ impl Regions {
         Ok(reading)
     }
 
-    /// The consumer exists already, and one pull asks for all messages, because that takes the fewest round trips.
+    /// Times how long JetStream takes to deliver a backlog. The consumer already exists, and a single pull asks for all
+    /// messages, because that takes the fewest round trips.
     async fn backlog_in_stream(&self, name: &str, count: usize, bytes: usize) -> anyhow::Result<Reading> {
         let (mailbox, inbox) = (name.repeat(4), format!("_INBOX.{name}"));
         let subject = format!("mailbox.{mailbox}");
@@ -150,7 +152,7 @@ async fn store(mut sender: Client<dyn Requester>, count: usize) -> anyhow::Resul
     Ok(())
 }
 
-/// Runs a client until it has done its part of so many operations.
+/// Runs a client until it has completed its part of `count` operations.
 async fn complete<P: Protocol + ?Sized>((socket, protocol): &mut Client<P>, count: usize) -> anyhow::Result<()> {
     let mut done = 0;
     while done < count {

@@ -1,4 +1,5 @@
-//! What many key bindings cost: the bytes on each node, and the time in which a new node catches up.
+//! Measures the cost of many key bindings: the memory and disk space on a node, and the time that a new node needs to
+//! catch up.
 
 use std::fs;
 use std::path::Path;
@@ -16,10 +17,10 @@ use crate::bindings::{describe, fill};
 
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Pause between two visits to the nodes that serve meanwhile.
+/// The pause between two client visits to the existing nodes.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Has two nodes with `count` bindings serve, and a third one join them. Prints what that takes.
+/// Starts two nodes with `count` bindings, lets a third node join while they serve clients, and prints the results.
 pub async fn measure(binary: &Path, count: usize) -> anyhow::Result<()> {
     let directories = [tempfile::tempdir()?, tempfile::tempdir()?, tempfile::tempdir()?];
     fill(directories[0].path(), count).await?;
@@ -39,7 +40,7 @@ pub async fn measure(binary: &Path, count: usize) -> anyhow::Result<()> {
         for (most, node) in most_memory.iter_mut().zip(&cluster.nodes) {
             *most = usage(node.server.child.id())?.resident_bytes.max(*most);
         }
-        // The node serves no metrics before it has joined. Its count includes the names of the visitors.
+        // The new node serves no metrics before it has joined. Its count also includes the visitors' bindings.
         Ok(cluster.is_settled().unwrap_or(false) && received(&cluster.nodes[2])? >= count as f64)
     };
     let busy = visit_until(&cluster.nodes[..2], has_all).await?;
@@ -47,7 +48,7 @@ pub async fn measure(binary: &Path, count: usize) -> anyhow::Result<()> {
     println!("  most memory of the three nodes, MiB: {:?}", most_memory.map(|bytes| bytes >> 20));
     println!("  first visits to the others before: {}; meanwhile: {}", describe(quiet), describe(busy));
 
-    // A clean start writes the log to tables.
+    // Reopening the store flushes RocksDB's write-ahead log into tables, which are the files that should be measured.
     drop(cluster);
     let store = directories[2].path().join(STORE);
     drop(RocksStore::open(&store)?);
@@ -61,13 +62,13 @@ fn received(node: &Node) -> anyhow::Result<f64> {
     node.server.metric("waystation_bindings_received_total")
 }
 
-/// Has new keys visit these nodes in turn. Returns the time of each visit.
+/// Connects clients with new keys to these nodes in turn, until `is_done`. Returns the duration of each visit.
 async fn visit_until(
     nodes: &[Node],
     mut is_done: impl FnMut() -> anyhow::Result<bool>,
 ) -> anyhow::Result<Vec<Duration>> {
     let mut times = Vec::new();
-    // Reading the metrics takes the nodes more time than a visit.
+    // `is_done` is called only after every tenth visit, because reading the metrics costs the nodes more than a visit.
     while times.is_empty() || times.len() % 10 != 0 || !is_done()? {
         let key = SigningKey::from_seed(&rand::random()).ok().context("cannot make a key")?;
         let begun = Instant::now();

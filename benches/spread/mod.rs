@@ -1,4 +1,4 @@
-//! The load and the meter of the benchmark for several databases.
+//! The simulated users and the statement counter for the benchmark `databases`.
 
 pub mod statements;
 pub mod users;

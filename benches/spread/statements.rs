@@ -1,4 +1,4 @@
-//! Counts statements on their way to a server, which would spend CPU time on counting them itself.
+//! Counts SQL statements in a proxy. Letting PostgreSQL count them would add to the CPU time that is being measured.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,9 +13,9 @@ use tokio::net::{TcpListener, TcpStream};
 /// Numbers of statements by the function or table that they use.
 pub type Statements = BTreeMap<String, f64>;
 
-/// A proxy before one server.
+/// A counting proxy in front of one PostgreSQL server.
 pub struct Counter {
-    /// The URL that leads through it.
+    /// The database URL that connects through the proxy.
     pub url: String,
     counts: Arc<Mutex<Statements>>,
 }
@@ -35,7 +35,7 @@ impl Counter {
         Ok(this)
     }
 
-    /// Returns the statements since the last call.
+    /// Returns the counts since the last call, and resets them.
     pub fn take(&self) -> Statements {
         std::mem::take(&mut self.counts.lock())
     }
@@ -53,7 +53,8 @@ async fn forward(mut client: TcpStream, server: String, counts: Arc<Mutex<Statem
 }
 
 async fn count(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, counts: &Mutex<Statements>) -> io::Result<()> {
-    // Each message but the first begins with its type, so that one is given a type here.
+    // Every message except the startup message begins with a type byte. A dummy byte in front lets the loop parse the
+    // startup message like the others.
     let (mut pending, mut buffer) = (vec![0], vec![0; 64 << 10]);
     while let length @ 1.. = from.read(&mut buffer).await? {
         to.write_all(&buffer[..length]).await?;
@@ -61,7 +62,7 @@ async fn count(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>, counts: &Mutex<Sta
         while let Some(&[kind, a, b, c, d]) = pending.first_chunk()
             && let Some(body) = pending.get(5..=u32::from_be_bytes([a, b, c, d]) as usize)
         {
-            // `Parse` and `Query`. Nodes prepare no statements, so each is one of these.
+            // Nodes reuse no prepared statements, so each statement arrives as a `Parse` or a `Query` message.
             if matches!(kind, b'P' | b'Q') {
                 *counts.lock().entry(name_of(&String::from_utf8_lossy(body))).or_default() += 1.0;
             }

@@ -1,8 +1,8 @@
 //! Users who come online in turn, at a fixed rate.
 //!
-//! Each connects to any node, proves its key, and reads its backlog. It sends two blobs to any users and one to a user
-//! who is online, acknowledges all that arrives, and leaves. Senders get their receipts. The choices are the same in
-//! every run.
+//! Each user connects to a random node, proves its key, and reads its backlog. It then sends two blobs to random users
+//! and one to a user who is online, acknowledges every blob that arrives, and leaves. Senders get their receipts. The
+//! random choices are seeded, so they are the same in every run.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use waystation::security::ed25519::SigningKey;
 /// The time in which every user comes online once.
 pub const CYCLE: Duration = Duration::from_secs(6);
 
-/// A user acts at this interval after its backlog: three times it sends, then it pings.
+/// The interval between a user's actions once it has read its backlog. It sends three blobs and then a ping.
 const STEP: Duration = Duration::from_millis(400);
 
 const SESSION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -50,7 +50,8 @@ pub struct Counts {
 }
 
 impl Counts {
-    /// Whether the machine has fallen behind. Statements then wait and share batches, which flatters the databases.
+    /// Whether the machine could not keep up. Statements then queue up and are batched, which makes the databases look
+    /// more efficient than they are.
     pub fn is_overloaded(&self) -> bool {
         self.catching_up > self.sessions * STEP
     }
@@ -81,7 +82,7 @@ impl Users {
         tokio::spawn(async move {
             let mut due = Instant::now();
             for number in 0.. {
-                // Users do not know of each other, so they come at random times.
+                // Users are independent of each other, so their arrivals form a Poisson process.
                 due += Duration::from_secs_f64(-(1.0 - random.random::<f64>()).ln() / f64::from(rate));
                 sleep_until(due).await;
                 let users = users.clone();
@@ -96,7 +97,7 @@ impl Users {
         Ok(this)
     }
 
-    /// Returns what has happened since the last call. Fails if any session has.
+    /// Returns the counts since the last call, and resets them. Fails if any session has failed.
     pub fn take_counts(&self) -> anyhow::Result<Counts> {
         let mut counts = std::mem::take(&mut *self.counts.lock());
         counts.error.take().map_or(Ok(counts), Err)

@@ -1,4 +1,4 @@
-//! The mailbox client of a new application: it asks for the extensions `answers` and `raw`.
+//! A mailbox client for tests that behaves like a new application: it asks for the extensions `answers` and `raw`.
 
 use std::net::SocketAddr;
 
@@ -12,12 +12,13 @@ use waystation::wire::vauchi::frame::NOISE_MAGIC;
 use super::mailbox::{frame, with};
 use super::{Socket, get};
 
-/// A handshake without a proof. Senders get no receipts from this client, so that they see answers only.
+/// Builds a handshake without a key proof. It suppresses delivery receipts, so that senders see only the answers to
+/// their own messages.
 pub fn handshake(client: &str) -> Value {
     json!({"type": "Handshake", "client_id": client, "suppress_presence": true})
 }
 
-/// A blob for `recipient` whose contents follow the JSON.
+/// Builds the JSON of a blob for `recipient`. The blob's contents follow the JSON as raw bytes.
 pub fn update(recipient: &str) -> Value {
     json!({"type": "EncryptedUpdate", "recipient_id": recipient, "sender_id": "S"})
 }
@@ -34,35 +35,36 @@ pub async fn start_noise(address: SocketAddr) -> (Socket, Transport) {
     (socket, initiator.finish(&answer[3..]).unwrap())
 }
 
-/// A frame of the relay.
+/// A frame that the relay has sent.
 pub struct Frame {
-    /// The id in its envelope.
+    /// The `message_id` of the envelope.
     pub id: String,
-    /// Its payload.
+    /// The `payload` of the envelope.
     pub payload: Value,
-    /// The bytes behind its JSON.
+    /// The raw bytes that follow the JSON.
     pub contents: Vec<u8>,
 }
 
-/// One connection.
+/// One connection of a mailbox client, with or without Noise.
 pub struct Application {
-    /// Its WebSocket.
+    /// The WebSocket, for tests that send invalid frames or expect a close.
     pub socket: Socket,
     noise: Option<Transport>,
 }
 
 impl Application {
-    /// Connects, and sends this handshake under the id `h`. It asks for both extensions, unless it has `features`.
+    /// Connects and sends `handshake` with the message id `h`, without waiting for the answer. The client asks for both
+    /// extensions, unless the handshake has its own `features`.
     pub async fn attempt(address: SocketAddr, handshake: Value) -> Self {
         Self::attempt_on(Socket::open(address, "/", None).await.unwrap(), handshake).await
     }
 
-    /// The same on a socket that is open.
+    /// Like [`Self::attempt`], but uses a socket that is already open.
     pub async fn attempt_on(socket: Socket, handshake: Value) -> Self {
         Self { socket, noise: None }.greet(handshake).await
     }
 
-    /// The same over Noise.
+    /// Like [`Self::attempt`], but encrypts the connection with Noise.
     pub async fn attempt_over_noise(address: SocketAddr, handshake: Value) -> Self {
         let (socket, transport) = start_noise(address).await;
         Self { socket, noise: Some(transport) }.greet(handshake).await
@@ -80,14 +82,14 @@ impl Application {
         this
     }
 
-    /// The same for a client whose mailbox is empty: also reads `CaughtUp`.
+    /// Like [`Self::open`], but also expects `CaughtUp` as the next frame, so the mailbox must be empty.
     pub async fn idle(address: SocketAddr, handshake: Value) -> Self {
         let mut this = Self::open(address, handshake).await;
         this.expect("CaughtUp").await;
         this
     }
 
-    /// Sends a message with these contents behind its JSON.
+    /// Sends a message, with `contents` as raw bytes after its JSON.
     pub async fn send(&mut self, id: &str, payload: &Value, contents: &[u8]) {
         let mut frame = [&frame(id, payload), contents].concat();
         if let Some(noise) = &mut self.noise {
@@ -96,7 +98,7 @@ impl Application {
         self.socket.send_raw(Message::Binary(frame.into())).await;
     }
 
-    /// The next frame.
+    /// Waits for the next frame.
     pub async fn next(&mut self) -> Frame {
         let mut frame = self.socket.next_binary().await;
         if let Some(noise) = &mut self.noise {
@@ -109,7 +111,7 @@ impl Application {
         Frame { id, payload: message["payload"].take(), contents: contents.to_vec() }
     }
 
-    /// The next frame, which must be of this type.
+    /// Waits for the next frame, and checks its type.
     pub async fn expect(&mut self, kind: &str) -> Frame {
         let frame = self.next().await;
         assert_eq!(frame.payload["type"], kind, "{}", frame.payload);
@@ -122,19 +124,19 @@ impl Application {
         self.expect_stored(id).await;
     }
 
-    /// The next frame must say that this message is stored.
+    /// Expects the next frame to confirm that the message `id` is stored.
     pub async fn expect_stored(&mut self, id: &str) {
         assert_eq!(self.next().await.payload, json!({"type": "Acknowledgment", "message_id": id, "status": "Stored"}));
     }
 
-    /// The next frame must deliver these contents as raw bytes.
+    /// Expects the next frame to deliver a blob with these contents as raw bytes.
     pub async fn expect_blob(&mut self, contents: &[u8]) -> Frame {
         let frame = self.expect("EncryptedUpdate").await;
         assert!(frame.contents == contents && frame.payload.get("ciphertext").is_none());
         frame
     }
 
-    /// The next frame must refuse this message for this reason. Returns its payload.
+    /// Expects the next frame to refuse the message `id` for this reason. Returns the payload of the refusal.
     pub async fn expect_refusal(&mut self, id: &str, reason: &str) -> Value {
         let payload = self.expect("Acknowledgment").await.payload;
         assert_eq!([&payload["message_id"], &payload["status"], &payload["reason"]], [id, "Failed", reason]);
@@ -148,7 +150,8 @@ impl Application {
         self.expect_refusal("refused", reason).await
     }
 
-    /// Reads up to `CaughtUp`. Returns the contents of the blobs before it, and `complete` or the reason that it gives.
+    /// Reads the backlog up to `CaughtUp`. Returns the contents of the blobs, and either `complete` or the reason why
+    /// the backlog is incomplete.
     pub async fn backlog(&mut self) -> (Vec<Vec<u8>>, String) {
         let mut blobs = Vec::new();
         loop {
@@ -161,7 +164,8 @@ impl Application {
         }
     }
 
-    /// Proves that the relay has handled all messages so far, and has nothing else to send.
+    /// Sends a ping and expects the pong as the next frame. This shows that the relay has handled all earlier messages,
+    /// and had nothing else to send.
     pub async fn ping(&mut self) {
         self.send("ping", &json!({"type": "Ping"}), b"").await;
         assert_eq!(self.expect("Pong").await.id, "ping");

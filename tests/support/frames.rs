@@ -1,7 +1,7 @@
 //! Counts every frame between the nodes of a cluster, by its kind.
 //!
-//! If a node answers half a second late, all nodes are asked for a moment. So `scripts/test.sh` lists the tests that
-//! count frames, and runs them while no others run.
+//! If a node answers half a second late, look-ups briefly fall back to asking all nodes, which takes extra frames. So
+//! `scripts/test.sh` lists the tests that count frames, and runs them while no other tests run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,13 +13,14 @@ use super::cluster::{all_settle, others_know};
 use super::intercept;
 use super::{TestNode, until};
 
-/// The most frames of each kind that one operation may cause. A request and its reply count as two of its kind.
+/// The maximum number of frames of each kind that one operation may cause. A request and its reply count as two frames
+/// of the request's kind.
 pub type Cost<'a> = &'a [(&'static str, usize)];
 
-/// Compares the frames that nodes receive with what the operations of a test may cost.
+/// Checks that the nodes receive no more frames than the operations of a test are allowed to cost.
 ///
-/// Some frames leave after the client has had its answer. So the counts and the budgets both add up over the whole
-/// test, and it does not matter when such a frame arrives.
+/// Some frames are sent after the client has received its answer. The counts and the budgets therefore accumulate over
+/// the whole test, so that it does not matter when such a frame arrives.
 pub struct FrameBudget {
     received: Arc<Mutex<BTreeMap<String, usize>>>,
     allowed: BTreeMap<&'static str, usize>,
@@ -41,8 +42,8 @@ impl FrameBudget {
             for service in services.filter(|service| service.is_filled()) {
                 let received = received.clone();
                 intercept::watch(node, service, move |body, is_request| {
-                    // An `IndexReply` is counted with its update. Replicated tables are copied over each new link, in the
-                    // background, and no client causes that.
+                    // An `IndexReply` is counted together with its `IndexUpdate`. The pulls are left out because no
+                    // client causes them: they copy the replicated tables over each new link, in the background.
                     if !matches!(body, Body::IndexReply(_) | Body::DirectoryPull(_) | Body::RendezvousPull(_)) {
                         let has_reply = is_request || matches!(body, Body::IndexUpdate(_));
                         *received.lock().entry(kind(body)).or_default() += 1 + usize::from(has_reply);
@@ -50,12 +51,13 @@ impl FrameBudget {
                 });
             }
         }
-        // A node that has had to wait for the CPU during its start pings the others at its first look-up of a message.
+        // A node that was starved of CPU during its start takes that for a process pause. It then pings every other
+        // node with a `MailHolds` when it first looks up a message, so the budget allows for those pings.
         let paused = nodes.iter().filter(|node| node.node().metrics.cluster.pauses.get() > 0).count();
         Self { received, allowed: BTreeMap::from([("MailHolds", paused * 2 * (nodes.len() - 1))]) }
     }
 
-    /// Adds the cost of an operation that was done so many `times` to the budget, and checks that no kind exceeds it.
+    /// Adds `cost` to the budget `times` times, and checks that the frames received so far are within the budget.
     #[track_caller]
     pub fn charge(&mut self, operation: &str, times: usize, cost: Cost<'_>) {
         for (kind, frames) in cost {

@@ -1,4 +1,4 @@
-//! A proxy for `HTTPS_PROXY`, which leads every tunnel to one server and records what it was asked for.
+//! A proxy for `HTTPS_PROXY` that connects every tunnel to one fixed server, and records the `CONNECT` requests.
 
 use std::net::SocketAddr;
 
@@ -6,7 +6,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
-/// Listens on loopback until the test ends. Returns its address, and the head of each request.
+/// Listens on loopback until the test ends. Returns the proxy's address, and a channel with the head of each request.
 pub async fn start(server: SocketAddr) -> (String, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -1,4 +1,5 @@
-//! A server that nodes call over TLS, as they call a key server or a push service. The test decides each answer.
+//! An HTTPS server that plays a key server or a push service for the nodes. The test decides how to answer each
+//! request.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,25 +19,25 @@ use tokio::sync::{mpsc, oneshot};
 use super::in_time;
 use super::tls::Authority;
 
-/// Listens on loopback until the test ends.
+/// A running server, which listens on loopback until the test ends.
 pub struct HttpsServer {
-    /// Where it listens.
+    /// The address on which the server listens.
     pub address: SocketAddr,
     calls: mpsc::UnboundedReceiver<Call>,
     connections: Arc<AtomicUsize>,
 }
 
-/// A request that waits for its answer. Dropping it cuts its connection.
+/// A request that waits for the test to answer it. Dropping the request unanswered closes its connection.
 pub struct Call {
-    /// Its method, path and headers.
+    /// The method, path and headers of the request.
     pub head: Parts,
-    /// Its body.
+    /// The complete body of the request.
     pub body: Bytes,
     answer: oneshot::Sender<Response<Full<Bytes>>>,
 }
 
 impl HttpsServer {
-    /// Listens at a loopback address, with a certificate for that.
+    /// Starts a server on the loopback address `ip`, with a certificate that `authority` issues for that address.
     pub async fn start(authority: &Authority, ip: &str) -> Self {
         let listener = TcpListener::bind((ip, 0)).await.unwrap();
         let (sender, calls) = mpsc::unbounded_channel();
@@ -55,22 +56,22 @@ impl HttpsServer {
         this
     }
 
-    /// The URL of a path.
+    /// Returns the URL of `path` on this server.
     pub fn url(&self, path: &str) -> String {
         format!("https://{}{path}", self.address)
     }
 
-    /// The next request.
+    /// Waits for the next request.
     pub async fn next(&mut self) -> Call {
         in_time("a node calls the server", self.calls.recv()).await.unwrap()
     }
 
-    /// Whether the test has taken all requests so far.
+    /// Whether no request is waiting for the test to take it with [`Self::next`].
     pub fn is_idle(&self) -> bool {
         self.calls.is_empty()
     }
 
-    /// The number of TCP connections so far.
+    /// The number of TCP connections that the server has accepted so far.
     pub fn connections(&self) -> usize {
         self.connections.load(Ordering::Relaxed)
     }
@@ -87,7 +88,7 @@ async fn pass_on(
 }
 
 impl Call {
-    /// Answers it, unless the node has given up.
+    /// Sends the response. Nothing happens if the node has already given up on the request.
     pub fn answer(self, status: u16, headers: &[(&str, &str)], body: impl Into<Bytes>) {
         let head =
             headers.iter().fold(Response::builder().status(status), |head, (name, value)| head.header(*name, *value));

@@ -1,4 +1,4 @@
-//! Stands between a node's links and its services, to lose, change or answer what other nodes ask.
+//! Intercepts the frames between a node's links and its services, so that a test can watch, drop or answer them.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use waystation::runtime::time::now;
 
 use super::TestNode;
 
-/// What becomes of a frame.
+/// The decision about an intercepted frame.
 pub enum Verdict {
-    /// The service gets it.
+    /// The frame is passed on to the service.
     Pass,
-    /// It is lost.
+    /// The frame is dropped, as if the network had lost it.
     Lose,
-    /// It gets this reply, and the service does not see it.
+    /// The sender gets this reply, and the service never sees the frame.
     Reply(reply::Body),
 }
 
@@ -30,12 +30,12 @@ struct Frames<F> {
     judge: F,
 }
 
-/// Has `judge` decide about each frame for the mailbox service of a node.
+/// Lets `judge` decide about each frame that arrives for the mailbox service of `node`.
 pub fn mailbox_frames(node: &TestNode, judge: impl Fn(&NodeRun, &Body) -> Verdict + Send + Sync + 'static) {
     frames(node, &node.node().cluster.services.mailbox, judge);
 }
 
-/// The same for any service.
+/// Lets `judge` decide about each frame that arrives for the service in `slot`.
 pub fn frames(
     node: &TestNode,
     slot: &Slot<dyn FrameHandler>,
@@ -44,7 +44,7 @@ pub fn frames(
     install(node, slot, move |from, _, body| judge(from, body));
 }
 
-/// Shows `observer` each frame for a service, and whether its sender expects a reply.
+/// Calls `observer` with each frame for the service in `slot`, and with whether the frame's sender expects a reply.
 pub fn watch(node: &TestNode, slot: &Slot<dyn FrameHandler>, observer: impl Fn(&Body, bool) + Send + Sync + 'static) {
     install(node, slot, move |_, ask, body| {
         observer(body, ask != 0);
@@ -61,7 +61,8 @@ fn install(
     slot.replace(frames);
 }
 
-/// Has a node tell others that its clock is ahead by so many seconds, and whether it runs an older release.
+/// Simulates clock skew: when another node asks for the time, `node` reports a clock that is `ahead` seconds fast. With
+/// `is_older`, it answers as an older release does.
 pub fn tell_time(node: &TestNode, ahead: i64, is_older: bool) {
     mailbox_frames(node, move |_, body| match body {
         Body::MailPurge(query) if query.mailbox.is_empty() && query.devices_of.is_empty() => {
@@ -97,7 +98,8 @@ impl<F: Fn(&NodeRun, u64, &Body) -> Verdict + Send + Sync> FrameHandler for Fram
     }
 }
 
-/// Replaces the handler for the pages and the moved blobs of a node, which keeps its other mailbox services.
+/// Replaces the handler that serves pages of blobs and stores moved blobs. The node keeps its frame handlers for the
+/// cluster and mailbox services.
 pub fn replace_mailbox_handler(node: &TestNode, handler: Arc<dyn MailboxHandler>) {
     let cluster = &node.node().cluster;
     let kept = [&cluster.services.cluster, &cluster.services.mailbox].map(|slot| (slot, slot.get().unwrap()));
@@ -114,7 +116,8 @@ struct Pages {
     is_older: bool,
 }
 
-/// Has a node await `before` for each page that it is asked for. `is_older`: its pages are those of an older release.
+/// Makes a node await `before` each time before it serves a page of blobs. With `is_older`, the pages lack the fields
+/// that an older release does not send.
 pub fn pages(
     node: &TestNode,
     is_older: bool,

@@ -1,4 +1,4 @@
-//! A real nginx that ends TLS in front of a client port, set up as the manual says for clients.
+//! A real nginx that terminates TLS in front of a client port, configured as the manual recommends.
 
 use std::net::SocketAddr;
 use std::process::Stdio;
@@ -8,16 +8,16 @@ use tokio::process::{Child, Command};
 use super::tls::{Authority, TlsFiles};
 use super::{free_address, is_open};
 
-/// A running proxy; killed when dropped.
+/// A running nginx, which is killed when this value is dropped.
 pub struct Nginx {
-    /// Its address, as clients write it. It also serves the node below `/relay`.
+    /// The `wss://` URL for clients. The proxy also serves the node under the path `/relay`.
     pub url: String,
     _process: Child,
     _files: TlsFiles,
 }
 
 impl Nginx {
-    /// Starts one with a certificate of `authority`.
+    /// Starts nginx in front of `node`, with a certificate that `authority` issues.
     pub async fn start(authority: &Authority, node: SocketAddr) -> Self {
         let files = TlsFiles::with(&authority.certify("127.0.0.1"), &authority.pem());
         let address = free_address();

@@ -1,4 +1,4 @@
-//! What a node says of its health: its problems, and whether it is ready.
+//! Helpers that read a node's health, or wait for it to change: the problems that it lists, and its readiness.
 
 use waystation::edge::admin::proto::{ListProblemsRequest, Problem};
 use waystation::observe::problems::Kind;
@@ -29,7 +29,7 @@ pub async fn ends(node: &TestNode, kind: Kind) {
     until_async(&format!("{} has ended", kind.name()), is_over).await;
 }
 
-/// Repeats `attempt` until the node lists `work` as failing there, and returns the detail of that problem.
+/// Repeats `attempt` until the node reports that its own `work` keeps failing, and returns the detail of that problem.
 pub async fn keeps_failing(node: &TestNode, work: Work, mut attempt: impl AsyncFnMut()) -> String {
     let mut found = None;
     until_async(&format!("{} keep failing", work.name()), async || {
@@ -47,7 +47,7 @@ pub async fn is_ready(node: &TestNode) -> bool {
     get(node.public, "/ready").await.status == 200
 }
 
-/// Waits until a node is ready, or until it is not.
+/// Waits until the node's readiness equals `wanted`.
 pub async fn becomes_ready(node: &TestNode, wanted: bool) {
     until_async(&format!("ready is {wanted}"), async || is_ready(node).await == wanted).await;
 }

@@ -8,7 +8,7 @@ use super::federation::{federated_clusters_by_proxy, federation_settings, is_fed
 use super::vault::key;
 use super::{TcpProxy, TestNode, until_async};
 
-/// The nodes of each region. Other regions call the first of them.
+/// Federated clusters, indexed by region and then by node. Other regions connect to the first node of each region.
 pub struct Regions {
     nodes: Vec<Vec<TestNode>>,
     proxies: Vec<TcpProxy>,
@@ -31,7 +31,7 @@ impl Regions {
         this
     }
 
-    /// Starts two regions of one node that list each other, and do not meet before [`Regions::heal`].
+    /// Starts two single-node regions that list each other, but cannot connect until [`Regions::heal`] is called.
     pub async fn apart(settings: &[(&str, &str)]) -> Self {
         let proxies = vec![TcpProxy::start(&[]).await, TcpProxy::start(&[]).await];
         let mut nodes = Vec::new();
@@ -48,7 +48,7 @@ impl Regions {
         self.nodes.iter().flatten()
     }
 
-    /// Breaks all links, and waits until the nodes know.
+    /// Breaks all links between the regions, and waits until every node has noticed.
     pub async fn split(&self) {
         self.proxies.iter().for_each(TcpProxy::disconnect);
         for node in self.nodes() {
@@ -56,7 +56,7 @@ impl Regions {
         }
     }
 
-    /// Waits until all links are up again.
+    /// Restores the links between the regions, and waits until all of them are up.
     pub async fn heal(&self) {
         for (proxy, nodes) in self.proxies.iter().zip(&self.nodes) {
             proxy.forward_to(&[nodes[0].node().federated.unwrap()]);
@@ -66,7 +66,7 @@ impl Regions {
         }
     }
 
-    /// Waits until every region has once sent all its rows to every other.
+    /// Waits until every region has finished its initial copy of key bindings and records to every other region.
     pub async fn have_compared(&self) {
         for cluster in self.nodes().map(|node| &node.node().cluster) {
             for other in cluster.federation.linked_clusters() {
@@ -76,7 +76,7 @@ impl Regions {
     }
 }
 
-/// Waits until these nodes bind a name to the key of this seed.
+/// Waits until each of these nodes has a key binding from `name` to the key with this seed.
 pub async fn is_bound(nodes: impl IntoIterator<Item = &TestNode>, name: &Principal, seed: u8) {
     let wanted = Some(key(seed).public_key().0.to_vec().into());
     for node in nodes {

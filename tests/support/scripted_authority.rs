@@ -1,5 +1,5 @@
-//! A certificate authority that behaves as a test tells it to, in the ways in which real ones differ from Pebble. It
-//! speaks ACME without TLS, and checks neither signatures nor challenges.
+//! A scripted ACME certificate authority, which imitates the ways in which real authorities differ from Pebble. It uses
+//! plain HTTP, and verifies neither signatures nor challenges.
 
 use std::sync::Arc;
 
@@ -22,26 +22,27 @@ use x509_parser::prelude::{FromDer, X509CertificationRequest};
 
 use super::tls_client::TlsClient;
 
-/// The kinds of challenge that it offers.
+/// The challenge types that the authority offers.
 pub const CHALLENGES: [&str; 2] = ["tls-alpn-01", "http-01"];
 
-/// How an authority reports a failed validation.
+/// The way in which the authority reports a failed validation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// In its answer to the challenge. The authorization and the order end too.
+    /// The response to the challenge reports the failure, and the authorization and the order become invalid too.
     AtOnce,
-    /// As step-ca if another server answers: only the challenge ends.
+    /// Only the challenge becomes invalid. step-ca does this when the wrong server answers.
     OnlyChallenge,
-    /// As step-ca if no server answers: the challenge has an error, and all stays pending.
+    /// The challenge carries an error, but everything stays pending. step-ca does this when no server answers.
     StaysPending,
-    /// Not at all: the challenge stays "processing", with a `Retry-After` of a day.
+    /// The failure is never reported: the challenge stays "processing", with a `Retry-After` of a day.
     PutsOff,
 }
 
-/// Gets the path of a request and the number of its account. May return a status and a problem to answer with.
+/// Decides from a request's path and account number whether to refuse it. Returns the HTTP status and the problem
+/// document of the refusal, or `None` to serve the request.
 type Refusal = dyn Fn(&str, Option<usize>) -> Option<(u16, Value)> + Send;
 
-/// What a test sets, and what the authority has seen.
+/// The behaviour that a test has chosen for the authority, and a record of the requests so far.
 pub struct Script {
     pub manner: Manner,
     /// The kinds of challenge that succeed.
@@ -49,9 +50,9 @@ pub struct Script {
     pub refusal: Box<Refusal>,
     /// The year in which new certificates expire.
     pub last_year: i32,
-    /// The id of the external account of each account.
+    /// For each account that was created, the key id of its external account binding, or null.
     pub accounts: Vec<Value>,
-    /// The kind of each challenge that was validated.
+    /// The type of each challenge that a node has asked the authority to validate, in order.
     pub validations: Vec<String>,
     pub issued: u64,
     orders: Vec<Order>,
@@ -72,13 +73,13 @@ pub struct ScriptedAuthority {
     _task: AbortOnDropHandle<std::io::Result<()>>,
 }
 
-/// A problem of ACME with this type.
+/// Builds an ACME problem document with this error type.
 pub fn problem(kind: &str, detail: &str) -> Value {
     json!({"type": format!("urn:ietf:params:acme:error:{kind}"), "detail": detail})
 }
 
 impl ScriptedAuthority {
-    /// Starts one at which these kinds of challenge succeed.
+    /// Starts an authority at which the challenge types in `passing` succeed, and the others fail in this `manner`.
     pub async fn start(manner: Manner, passing: &[&'static str]) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -105,12 +106,13 @@ impl ScriptedAuthority {
         }
     }
 
-    /// Its script, which holds its answers up while a test has it.
+    /// Locks the script. The authority answers no request while the test holds the guard.
     pub fn script(&self) -> MutexGuard<'_, Script> {
         self.script.lock()
     }
 
-    /// The settings of a node that orders `names` here, and more that win over them.
+    /// Returns the settings of a node that orders certificates for `names` from this authority. The settings in `more`
+    /// override them.
     pub fn settings<'a>(&'a self, names: &'a str, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let own = [
             ("RELAY_TLS_DOMAINS", names),
@@ -120,7 +122,7 @@ impl ScriptedAuthority {
         [&own, more].concat()
     }
 
-    /// A client that accepts its certificates for `name`.
+    /// Returns a TLS client that connects to `name` and trusts this authority.
     pub fn client(&self, name: &str) -> TlsClient {
         TlsClient::new(&self.script().issuer.pem(), name)
     }

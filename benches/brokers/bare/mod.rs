@@ -1,7 +1,8 @@
 //! A server that makes the system calls that the relay's protocols need, and does next to nothing else.
 //!
-//! One thread reads each socket that is ready once, syncs its log if that has grown, and then writes all that waits for
-//! a socket with one call. `router` decides what is written. Two nodes share one TCP connection without TLS.
+//! A single thread runs an event loop. It reads once from each ready socket, syncs the log if there are new blobs, and
+//! then writes each socket's pending output with one call. `router` decides what is written. Two nodes share one TCP
+//! connection without TLS.
 
 mod router;
 
@@ -22,16 +23,16 @@ use super::{Broker, Kind, Work, websocket};
 use crate::servers::{Server, local};
 use router::{Address, Router};
 
-/// The argument with which the benchmark runs as this server.
+/// The command-line argument that makes the benchmark's binary run as the bare server.
 pub const COMMAND: &str = "bare";
 
 /// A handshake blocks the thread, which does no harm because clients connect before a round.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The least room for one read.
+/// The minimum free space in the buffer for one read.
 const READ_BYTES: usize = 64 << 10;
 
-/// Most sockets that are read before the next writes.
+/// The maximum number of sockets that are read before the pending output is written.
 const EVENTS: usize = 1024;
 
 impl Broker {
@@ -45,7 +46,7 @@ impl Broker {
     }
 }
 
-/// Serves on this port of loopback. The second node gets the address of the first.
+/// Runs the server on this loopback port. The second node of a pair is given `first_node`, and connects to it.
 pub fn serve(port: u16, first_node: Option<&str>) -> anyhow::Result<()> {
     let epoll = Epoll::new(EpollCreateFlags::empty())?;
     let mut node = Node { epoll, connections: HashMap::default(), router: Router::new()? };
@@ -97,7 +98,7 @@ impl Node {
         let is_websocket = accept_hdr(&tcp, ReadAddress(&mut address)).is_ok();
         match address {
             Some(address) if is_websocket => self.add(tcp, address),
-            // The check whether the port is open sends no handshake.
+            // The benchmark's probe for an open port connects without sending a handshake.
             _ => Ok(()),
         }
     }
@@ -141,14 +142,14 @@ struct Connection {
     tcp: TcpStream,
     address: Address,
     interest: EpollFlags,
-    /// Its first `filled` bytes have been read, and not routed yet.
+    /// The first `filled` bytes have been read but not yet routed.
     buffer: Vec<u8>,
     filled: usize,
     messages: usize,
 }
 
 impl Connection {
-    /// Passes on the messages that a read of this length has completed.
+    /// Accounts for `bytes` newly read bytes, and passes every complete message to the router.
     fn route(&mut self, bytes: usize, router: &mut Router) -> anyhow::Result<()> {
         let (mut start, end) = (0, self.filled + bytes);
         while let Some(frame) = websocket::read(&mut self.buffer[start..end])? {
@@ -165,7 +166,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Writes once, and returns the number of bytes that are done with. If some are left, an event will follow.
+    /// Makes one write call, and returns how many bytes the caller may discard. If some are left, epoll will report
+    /// when the socket is writable again.
     fn write(&mut self, bytes: &[u8], epoll: &Epoll) -> anyhow::Result<usize> {
         let written = match self.tcp.write(bytes) {
             Ok(written) => written,

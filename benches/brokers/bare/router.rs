@@ -1,5 +1,6 @@
-//! Decides what the bare server writes. It passes messages on as they are, and its own answers are constants of about
-//! the length of the relay's. Its queues are bounded by what the clients have in flight.
+//! Decides what the bare server writes. Messages are forwarded unchanged, and the server's own answers are constants
+//! about as long as the relay's answers. The queues need no limit, because clients have a bounded number of messages in
+//! flight.
 
 use std::fs::File;
 use std::io::{Seek, Write};
@@ -18,20 +19,20 @@ const ACK: &str = concat!(
     r#""timestamp":"2026-01-02T03:04:06.010Z"}"#,
 );
 
-/// A receipt up to its status. The clients of the benchmark do not read the length in front.
+/// The start of a receipt, up to its status. The length prefix is zero, because the benchmark's clients ignore it.
 const RECEIPT: &str = concat!(
     "\0\0\0\0",
     r#"{"version":1,"message_id":"00112233-4455-6677-8899-aabbccddeeff","timestamp":1771000000,"payload":"#,
     r#"{"type":"Acknowledgment","message_id":"req_00112233445566778899aabbccddeeff","status":"#,
 );
 
-/// Has the words that mailbox clients wait for after their handshake.
+/// The answer to a mailbox handshake. It contains just the words that the clients search for.
 const WELCOME: &[u8] = b"HandshakeAck CaughtUp";
 
 /// Tells the sender's node that a blob was delivered. Any other message for a sender is an acknowledgment.
 const DELIVERED: &[u8] = b"delivered";
 
-/// A client is busy if its messages are less than this time apart.
+/// A client counts as busy if the interval between its messages is shorter than this.
 const BUSY: Duration = Duration::from_millis(50);
 
 /// The log is emptied at this length, so that it does not fill the disk.
@@ -46,7 +47,7 @@ enum Role {
     Link,
 }
 
-/// The paths of clients, in the order of their roles.
+/// The URL path of each client role. The order must match `Role`, because the link encodes a role as its index.
 const PATHS: [(&str, Role); 4] =
     [("/ws-client", Role::Agent), ("/ws", Role::Vault), ("/sender", Role::Sender), ("/recipient", Role::Recipient)];
 
@@ -67,7 +68,7 @@ impl Address {
         Some(Self { role, pair: u64::from_str_radix(url.query()?, 16).ok()? })
     }
 
-    /// Splits a message of the other node into its destination and the rest.
+    /// Splits a message from the other node into its destination address and its payload.
     fn split_from(message: &[u8]) -> Option<(Self, &[u8])> {
         let ([role, pair @ ..], rest) = message.split_first_chunk::<9>()?;
         let (_, role) = *PATHS.get(usize::from(*role))?;
@@ -78,7 +79,7 @@ impl Address {
 struct Route {
     token: Token,
     unwritten: Vec<u8>,
-    /// Acknowledgments that wait for the next message.
+    /// Acknowledgments that are held back to be written together with the client's next message.
     held: Vec<u8>,
     busy_until: Instant,
 }
@@ -107,7 +108,7 @@ impl Router {
         self.routes.remove(&address);
     }
 
-    /// Takes the first message of a connection, which for most roles is a registration or a handshake.
+    /// Handles the first message of a connection, which for most roles is a registration or a handshake.
     pub fn receive_first(&mut self, from: Address, message: &[u8]) -> anyhow::Result<()> {
         match from.role {
             Role::Vault => self.queue(from, &[ACK.as_bytes()]),
@@ -141,8 +142,9 @@ impl Router {
         Ok(())
     }
 
-    /// A busy client gets its acknowledgment with its next message, which saves a write. There is no timer for the last
-    /// one of a round, because no client waits for it.
+    /// Acknowledges a client's message. For a busy client, the acknowledgment is held back until the next message to
+    /// that client, which saves a write. No timer flushes the last acknowledgment of a round, because no client waits
+    /// for it.
     fn acknowledge(&mut self, client: Address) {
         let Some(route) = self.routes.get_mut(&client) else { return };
         let now = Instant::now();
@@ -176,7 +178,8 @@ impl Router {
         }
     }
 
-    /// Drops a message for an address that is not connected, such as a recipient in the rows of stores.
+    /// Queues a message for a client or the link. The message is dropped if the address is not connected, as with the
+    /// offline recipients in the rows that measure only storing.
     fn queue(&mut self, to: Address, parts: &[&[u8]]) {
         let Some(route) = self.routes.get_mut(&to) else { return };
         if route.unwritten.is_empty() {
@@ -187,7 +190,8 @@ impl Router {
         websocket::write(&mut route.unwritten, opcode, None, parts);
     }
 
-    /// Syncs the log, and then passes the bytes for each socket to `write`, which returns how many it has taken.
+    /// Syncs the log, and then passes each socket's pending bytes to `write`, which returns how many bytes it has
+    /// written.
     pub fn flush(&mut self, mut write: impl FnMut(Token, &[u8]) -> anyhow::Result<usize>) -> anyhow::Result<()> {
         if !self.unsynced.is_empty() {
             self.sync().context("cannot write blobs.log")?;

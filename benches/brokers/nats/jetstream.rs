@@ -15,18 +15,19 @@ use crate::brokers::messages::{self, NUMBER, Template, blob, digits};
 use crate::brokers::websocket::BINARY;
 use crate::servers::Server;
 
-/// A cluster does not answer calls that come before it has elected a leader.
+/// Calls need a timeout, because a cluster never answers a call that arrives before it has elected a leader.
 const API_TIMEOUT: Duration = Duration::from_secs(4);
 
 static REFUSALS: LazyLock<[Finder; 2]> = LazyLock::new(|| [r#""error""#, r#""duplicate""#].map(Finder::new));
 
-/// Creates a stream that keeps its messages, which changes nothing if it exists.
+/// Creates a stream that retains its messages. Does nothing if the stream already exists.
 pub async fn prepare_stream(node: &Server) -> anyhow::Result<()> {
     let config = json!({"name": "blobs", "subjects": ["mailbox.*"], "storage": "file"});
     call(node, "STREAM.CREATE.blobs", Some(config)).await.map(drop)
 }
 
-/// Makes sure of a work queue on the first node, and deletes the consumers of earlier rounds, which would slow it down.
+/// Creates a work-queue stream on the first node if necessary. Also deletes the consumers of earlier rounds, which
+/// would slow the stream down.
 pub async fn prepare_work_queue(node: &Server) -> anyhow::Result<()> {
     let config = json!({
         "name": "blobs",
@@ -108,7 +109,7 @@ pub async fn publisher(
 
 struct Publisher {
     reader: Reader,
-    /// A message up to its payload, for each mailbox.
+    /// For each mailbox, the part of a message that precedes the payload.
     heads: Vec<Template>,
     bytes: usize,
 }
@@ -129,7 +130,7 @@ impl Protocol for Publisher {
     }
 }
 
-/// Acknowledges messages, which must have this many bytes.
+/// A consumer that checks that each message is `bytes` long, and acknowledges it.
 pub struct Consumer {
     pub reader: Reader,
     pub bytes: usize,

@@ -1,4 +1,4 @@
-//! The side of NATS: its servers, and the clients of request-reply and of JetStream.
+//! The NATS side of the benchmark: its servers, and its clients for request-reply and JetStream.
 
 pub mod jetstream;
 pub mod protocol;
@@ -66,7 +66,7 @@ impl Nats {
         format!("tls {{ cert_file: {certificate:?}, ca_file: {certificate:?}, key_file: {key:?} }}")
     }
 
-    /// Starts a server with these further settings.
+    /// Starts a server, with `further` appended to its configuration file.
     pub fn serve(&self, further: &str) -> anyhow::Result<Server> {
         let (port, plain) = (free_port()?, local(free_port()?));
         let (path, websocket) = (self.files.path().join(format!("{port}.conf")), local(port));

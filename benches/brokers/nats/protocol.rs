@@ -18,7 +18,7 @@ pub struct Message<'a> {
     pub payload: &'a [u8],
 }
 
-/// Splits what a server sends into operations, which need not end where WebSocket frames end.
+/// Splits the server's byte stream into NATS operations, whose boundaries need not match those of WebSocket frames.
 #[derive(Default)]
 pub struct Reader {
     unread: Vec<u8>,
@@ -58,14 +58,14 @@ impl Reader {
     }
 }
 
-/// Takes the message that `line` announces from the bytes after it, if it is complete.
+/// Takes the message that `line` announces from the front of `after`. Returns `None` if the message is incomplete.
 fn take_message<'a>(line: &'a [u8], after: &mut &'a [u8]) -> anyhow::Result<Option<Message<'a>>> {
     let mut words = line.rsplit(|byte| *byte == b' ');
     let mut length = || anyhow::Ok(str::from_utf8(words.next().unwrap_or_default())?.parse::<usize>()?);
     let total_bytes = length()?;
     let header_bytes = if line.starts_with(b"HMSG") { length()? } else { 0 };
     let Some(body) = after.split_off(..total_bytes + 2) else { return Ok(None) };
-    // Only refusals have headers and nothing else.
+    // A message with headers but no payload is a refusal.
     ensure!(header_bytes < total_bytes, unexpected(body));
     Ok(Some(Message { reply_to: words.next().unwrap_or_default(), payload: &body[header_bytes..total_bytes] }))
 }
@@ -82,7 +82,7 @@ pub async fn subscribe(node: &Server, subject: &str) -> anyhow::Result<(Socket, 
     Ok((socket, reader))
 }
 
-/// The part of a `PUB` after its subjects.
+/// Formats the part of a `PUB` that follows the subjects: the length and the payload.
 pub fn body(payload: &str) -> String {
     format!(" {}\r\n{payload}\r\n", payload.len())
 }

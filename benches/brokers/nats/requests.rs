@@ -1,4 +1,4 @@
-//! The clients of request-reply. Their payloads are the frames of agents and vaults.
+//! The NATS clients for request-reply. They carry the same frames as the relay's agents and vaults.
 
 use super::protocol::{Reader, body, subscribe};
 use crate::brokers::client::{Outbox, Pair, Protocol, Requester};

@@ -16,7 +16,8 @@ use crate::servers::Server;
 static MESSAGE_ID: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""message_id":""#));
 static STATUS: LazyLock<Finder> = LazyLock::new(|| Finder::new(r#""status":""#));
 
-/// Blobs that a sender without `raw` has ready as arrays. The number is prime, so each mailbox gets them all in turn.
+/// The number of blobs that a sender without the `raw` extension encodes as JSON arrays in advance. The number is
+/// prime, so that each mailbox cycles through all of them.
 const ARRAYS: usize = 251;
 
 /// Connects a sender without extensions, whose recipients are offline.
@@ -52,7 +53,7 @@ pub async fn sender_to(
     Ok((socket, Box::new(Sender { heads: vec![head], contents: Contents::Raw { bytes } })))
 }
 
-/// Proves a key and asks for both extensions, as the JavaScript library does.
+/// Builds a handshake that proves `key` and asks for both extensions, as the JavaScript library does.
 pub fn handshake_with_proof(key: &Ed25519KeyPair) -> Value {
     let (nonce, now) = (rand::random::<[u8; 32]>(), Timestamp::now().as_second());
     let id = hex::encode(key.public_key());
@@ -105,7 +106,7 @@ enum Contents {
 }
 
 struct Sender {
-    /// There is one for each mailbox.
+    /// For each mailbox, the JSON that precedes a blob's contents.
     heads: Vec<Template>,
     contents: Contents,
 }
@@ -141,7 +142,7 @@ pub struct Recipient {
 }
 
 impl Recipient {
-    /// Acknowledges blobs, which must have this many bytes.
+    /// Creates a recipient that checks that each blob is `bytes` long, and acknowledges it.
     pub fn new(name: &str, bytes: usize) -> Self {
         let head = Template::new(envelope_head(&messages::id(name)) + r#"{"type":"Acknowledgment","message_id":""#);
         Self { head, received: 0, bytes }

@@ -1,6 +1,7 @@
 //! The relay's side: its nodes, and the clients of vaults and mailboxes.
 //!
-//! Each client has the name of its pair in the query of its URL. The relay ignores it; the bare server routes by it.
+//! Each client puts the name of its pair into its URL's query. The relay ignores the query, but the bare server needs
+//! it for routing.
 
 pub mod blobs;
 pub mod requests;

@@ -9,7 +9,7 @@ use crate::brokers::messages::{self, Responses, Template, digits, number_of};
 use crate::brokers::websocket::TEXT;
 use crate::servers::Server;
 
-/// The relay writes the type of a frame first.
+/// The relay writes the type of a frame first, so a prefix is enough to recognize the frame.
 const ACK: &[u8] = br#"{"type":"ack""#;
 const REQUEST: &[u8] = br#"{"type":"request""#;
 const RESPONSE: &[u8] = br#"{"type":"response""#;
