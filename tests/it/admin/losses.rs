@@ -73,7 +73,7 @@ impl Machine {
         TestMailbox::plain(self.public(), &id('a')).await.store(message, &id('b'), &[7; 1000]).await;
     }
 
-    /// Waits until the ledger on this node's disk has the last run of `other`.
+    /// Waits until the ledger on this node's disk has an entry for the latest run of `other`.
     async fn has_judged(&self, other: &Self) {
         let entry = format!("\n{} run {} ", other.name(), fs::read_to_string(other.path("generation")).unwrap());
         self.ledger_has(&entry).await;
@@ -88,22 +88,23 @@ impl Machine {
         AdminClient::new(channel(self.admin).await).list_problems(ListProblemsRequest {}).await.unwrap().into_inner()
     }
 
-    /// Waits until the node lists exactly these losses, each a kind and a node.
+    /// Waits until the node lists exactly these losses. Each is given as its kind and the id of the affected node.
     async fn losses_are(&self, expected: &[(&str, &str)]) {
         let what = format!("{} lists the losses {expected:?}", self.name());
         until_async(&what, async || named(&self.list().await.losses) == expected).await;
     }
 
-    /// The same for its problems.
+    /// Waits until the node lists exactly these problems. Each is given as its kind and its subject.
     async fn problems_are(&self, expected: &[(&str, &str)]) {
         let what = format!("{} lists the problems {expected:?}", self.name());
         until_async(&what, async || named(&self.list().await.problems) == expected).await;
     }
 
-    /// The node must list no loss once it has compared the last run of `other` with the earlier ones.
+    /// Checks that this node finds no data loss when it compares the latest run of `other` with that node's earlier
+    /// runs.
     async fn finds_no_loss_of(&self, other: &Self) {
         self.has_judged(other).await;
-        // A dismissal reads gossip anew, and is refused only if the live node has lost nothing.
+        // `dismiss` rereads the gossip state first, and refuses a live node only if that node has lost no data.
         let refused = run(self.admin, &["dismiss", other.name()]).await;
         assert!(String::from_utf8_lossy(&refused.stderr).contains("has lost no data"), "{refused:?}");
     }
@@ -241,7 +242,7 @@ async fn a_node_that_an_earlier_release_has_run_does_not_miss_nodes_that_may_hav
     let [mut rolled, mut gone] = Machine::cluster().await;
     rolled.end(Process::sigkill).await;
     gone.end(Process::sigkill).await;
-    // An earlier release opens the store, and leaves the mark as it is.
+    // Imitate a run of an earlier release, which opens the store but does not update the sync mark.
     let mark = fs::read(rolled.path("store/SYNC_MARK")).unwrap();
     drop(RocksStore::open(&rolled.path("store")).unwrap());
     fs::write(rolled.path("store/SYNC_MARK"), mark).unwrap();
@@ -265,7 +266,7 @@ async fn a_log_that_was_cut_is_listed_over_restarts_until_it_is_dismissed_at_any
     damaged.end(Process::sigterm).await;
     damaged.start().await;
     damaged.losses_are(&damage).await;
-    // Gossip takes a moment, and a node refuses to dismiss a loss of which it has not heard.
+    // Wait for gossip, because a node refuses to dismiss a loss that it has not heard of yet.
     other.losses_are(&damage).await;
 
     printed(other.admin, &["dismiss", "node-1"]).await;

@@ -1,4 +1,4 @@
-//! Counts that a node cannot read are unknown, in `waystation admin` and in the metrics. They are not zero.
+//! When a node cannot read its store, `waystation admin` and the metrics report its counts as unknown, not as zero.
 
 use std::net::SocketAddr;
 
@@ -17,7 +17,7 @@ async fn json(node: &TestNode, arguments: &[&str]) -> Value {
     serde_json::from_slice(&output.stdout).unwrap()
 }
 
-/// Waits until the node exports just so many of these gauges.
+/// Waits until the node exports exactly `count` of these gauges.
 async fn exports(address: SocketAddr, gauges: &[&str], count: usize) {
     until_async(&format!("{count} of {gauges:?} are exported"), async || {
         let text = get(address, "/metrics?format=prometheus").await.text;

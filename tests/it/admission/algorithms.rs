@@ -1,4 +1,4 @@
-//! Algorithms and keys as other libraries write them.
+//! Tokens are accepted with the signature algorithms and key encodings that other JWT libraries use.
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::signature::{self, EcdsaKeyPair, KeyPair, RsaKeyPair};

@@ -40,7 +40,8 @@ pub fn token_of(number: u8) -> String {
     signed_by(number, Some(number.to_string()), json!({}))
 }
 
-/// Waits until `changing` gets this verdict, while `lasting` is admitted all the time.
+/// Waits until the token `changing` gets the verdict `wanted`, and checks that the token `lasting` is admitted
+/// throughout.
 async fn await_verdict(node: &TestNode, changing: &str, wanted: &str, lasting: &str) {
     until_async("the node reloads its keys", async || {
         assert_eq!(verdict(node.public, lasting).await, "Stored");
@@ -70,7 +71,8 @@ async fn the_secret_is_replaced_without_a_restart_or_a_refusal() {
     let files = [("RELAY_AUTH_SECRET_FILE", first.as_str()), ("RELAY_AUTH_SECONDARY_SECRET_FILE", &second)];
     let node = TestNode::start(&[files[0], files[1], ANY_RATE, ANY_BLOBS]).await;
     let (old, new) = (token("first"), signed_with(NEW, json!({})));
-    // HMAC pads its key with zeros, so this is the signature of the empty secret.
+    // HMAC pads its key with zeros, so this token is signed with the empty secret, which the empty file must not
+    // enable.
     assert_eq!(verdict(node.public, &signed_with("\0", json!({}))).await, "token_signature");
     fs::write(&second, NEW).unwrap();
     await_verdict(&node, &new, "Stored", &old).await;

@@ -1,4 +1,4 @@
-//! Rates and quotas count for a subject, whatever keys and addresses it uses.
+//! Rate limits and quotas apply to a token's subject, whichever keys and addresses the subject uses.
 
 use super::{SECRET, call, expect_close, mailbox, socket, token, verdict};
 use crate::support::admin::printed;
@@ -54,7 +54,8 @@ async fn the_rates_of_an_address_do_not_apply_to_the_holder_of_a_token() {
     let rate = ("RELAY_ADDRESS_RATE_LIMIT", "2");
     for settings in [&[rate][..], &[rate, SECRET]] {
         let node = TestNode::start(settings).await;
-        // The first route charges the address itself, and the second has a budget of its own.
+        // Both ways of limiting are covered: the first route charges the address's rate limit itself, and the second
+        // route has a separate limit.
         for (method, path) in [("POST", "/relay/request"), ("GET", "/v1/mobile/pairings/invite/status")] {
             for is_limited in [false, false, !settings.contains(&SECRET)] {
                 let status = call(node.public, method, path, &token("first")).await.status;
@@ -72,7 +73,7 @@ async fn a_subject_stores_up_to_its_quota_and_again_once_blobs_have_gone() {
     client.store("1", &id('a'), &[0; 1000]).await;
     client.store("2", &id('b'), &[0; 1000]).await;
     mailbox(node.public, &token("first"), 2).await.is_refused(&update(&id('c')), b"x", "sender_share").await;
-    // A repeat needs no room.
+    // Repeating a stored message succeeds although the quota is full, because it takes no more space.
     client.store("2", &id('b'), &[0; 1000]).await;
     assert_eq!(verdict(node.public, &token("second")).await, "Stored");
     printed(node.node().admin, &["purge", "--routing-id", &id('a')]).await;

@@ -44,7 +44,8 @@ fn jwt(header: &Value, changes: Value, sign: impl Fn(&[u8]) -> Vec<u8>) -> Strin
     format!("{message}.{}", base64url(sign(message.as_bytes())))
 }
 
-/// Runs `waystation token check`, which must print all these texts. It must succeed only if the first is `admitted`.
+/// Runs `waystation token check` on `input`, and checks that it prints all `expected` texts. The command must succeed
+/// if the first text is `admitted`, and fail otherwise.
 async fn check(settings: &[(&str, &str)], input: &str, expected: &[&str]) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(input.as_bytes()).and_then(|()| file.rewind()).unwrap();
@@ -73,7 +74,7 @@ async fn socket(address: SocketAddr, path: &str, token: &str) -> Socket {
     Socket::open(address, &format!("{path}?access_token={token}"), None).await.unwrap()
 }
 
-/// Opens the empty mailbox of the key with this seed.
+/// Connects with a token and a proof of the key with this seed. The key's mailbox must be empty.
 async fn mailbox(address: SocketAddr, token: &str, seed: u8) -> Application {
     let mut client = Application::attempt_on(socket(address, "/", token).await, proof(seed)).await;
     assert!(client.expect("HandshakeAck").await.payload["features"].as_array().unwrap().contains(&json!("token")));

@@ -1,4 +1,4 @@
-//! Posts belong to their subject, for retries and for rates.
+//! With admission, the idempotency keys and rate limits of HTTP posts are scoped to the token's subject.
 
 use std::net::SocketAddr;
 
@@ -9,7 +9,7 @@ use crate::support::mailbox::{proof, proven_id};
 use crate::support::release::released;
 use crate::support::{Process, TestNode, http, on_disk};
 
-/// Posts the user's name, always with the same names and key.
+/// Posts a blob with the user's name as its body. All users use the same recipient, sender id and idempotency key.
 async fn post(address: SocketAddr, user: &'static str) {
     let request = http(address, "POST", &format!("/v1/mailboxes/{}?sender_id={}", proven_id(1), proven_id(2)));
     let request =
@@ -17,7 +17,7 @@ async fn post(address: SocketAddr, user: &'static str) {
     request.body(user).send().await.expect(201);
 }
 
-/// Posts twice for a shop and for a carrier, and expects one blob of each.
+/// Posts twice as each of two users, and expects the recipient to get one blob from each user.
 async fn expect_one_of_each(address: SocketAddr) {
     for user in ["shop", "carrier", "shop", "carrier"] {
         post(address, user).await;

@@ -1,4 +1,5 @@
-//! OpenID providers: discovery, several issuers and audiences, outages, and the way to their keys.
+//! OpenID providers: discovery, several issuers and audiences, outages, and fetching keys through redirects and
+//! proxies.
 
 use std::collections::HashMap;
 use std::io::Write;
@@ -25,7 +26,7 @@ use crate::support::{TestNode, free_address, http_proxy, on_disk, problems, unti
 
 const CONFIGURATION: &str = "/realm/.well-known/openid-configuration";
 
-/// A provider on loopback without TLS. It answers 503 for what it lacks, and redirects `/to/PATH` to `/PATH`.
+/// A mock provider on loopback, without TLS. It answers 503 for unknown paths, and redirects `/to/PATH` to `/PATH`.
 struct Provider {
     issuer: String,
     documents: Arc<Mutex<HashMap<&'static str, Vec<u8>>>>,
@@ -68,7 +69,7 @@ impl Provider {
     }
 }
 
-/// Waits until the node's store has a set other than that of the version `before`, and returns its version.
+/// Waits until the node has saved a JWK Set whose version differs from `before`, and returns the new version.
 async fn saved(node: &TestNode, before: u64) -> u64 {
     let mut version = before;
     until_async("the set is saved", async || {
@@ -177,7 +178,7 @@ async fn redirects_and_gzip_are_taken_within_their_limits() {
 #[tokio::test]
 async fn plain_http_reaches_only_loopback_and_the_listed_networks() {
     let provider = Provider::start(1).await;
-    // This address leads to the provider on this machine, and yet is not one of loopback.
+    // Connections to 0.0.0.0 reach the provider on this machine, although it is not a loopback address.
     provider.publish(&provider.issuer.replace("127.0.0.1", "0.0.0.0").replace("realm/", "keys"), jwk_set(&[1]));
     for (networks, expected) in [("", "RELAY_AUTH_HTTP_NETWORKS"), ("0.0.0.0/8", "admitted")] {
         let settings = [provider.settings(), vec![("RELAY_AUTH_HTTP_NETWORKS", networks)]].concat();

@@ -1,4 +1,4 @@
-//! No way in serves a stranger, and a token opens them all.
+//! Every protected route refuses a client without a token, and accepts a client with one.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ const OPEN: [&str; 4] = ["/health", "/up", "/ready", "/metrics"];
 
 const CREDENTIALS: &str = "/v1/turn-credentials";
 
-/// Every path that the sources of the routes name, so that a new route is tried without a change here.
+/// Collects the paths from the source files of the routes, so that a new route is tested without a change to this file.
 fn all_paths() -> BTreeSet<String> {
     let mut paths = BTreeSet::from(["/any/other".to_owned(), "//relay//poll/".to_owned()]);
     for file in std::fs::read_dir("src/edge/routes").unwrap() {
@@ -33,7 +33,8 @@ fn all_paths() -> BTreeSet<String> {
     paths
 }
 
-/// Tries all paths without a token. Returns the requests that were asked for one.
+/// Requests every path without a token, and checks that none is served. Returns the methods and paths that answered
+/// 401.
 async fn walk(address: SocketAddr) -> Vec<(&'static str, String)> {
     let mut guarded = Vec::new();
     for path in all_paths() {

@@ -1,4 +1,5 @@
-//! What a token must say, how long it admits a connection, and that it stays secret.
+//! The claims that a token needs, its expiry and renewal on an open connection, and its absence from logs, traces and
+//! metrics.
 
 use serde_json::json;
 use tokio::process::Command;

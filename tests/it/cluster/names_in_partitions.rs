@@ -1,6 +1,6 @@
-//! A proven name stays its owner's in a split and while nodes are down, and half a failure stops no client.
+//! A name stays bound to its key during a partition and while nodes are down, and a single broken link stops no client.
 //!
-//! All tests are about stores that differ between nodes, which a shared store rules out.
+//! All these tests depend on nodes having different stores, so they do not run with a shared database.
 
 use std::fs;
 use std::net::{SocketAddr, UdpSocket};
@@ -14,7 +14,8 @@ use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::metrics::counter_is;
 use crate::support::{TestMailbox, TestNode, TestVault, id, on_disk, registration, until, until_async};
 
-/// So many names that some have both their owners, and the node of their proof, among any two nodes of five.
+/// This many names make it likely that, for any two nodes out of five, some name has both its owner nodes and the node
+/// that bound it among those two.
 const NAMES: u8 = 40;
 
 /// The seed of a key that owns no name.
@@ -24,7 +25,8 @@ fn vault(seed: u8) -> String {
     format!("vault_{seed}")
 }
 
-/// Proves a key for a vault and for a mailbox, at all nodes in turn, and waits until all stores have the bindings.
+/// Binds a vault id and a mailbox id to each key, using the nodes in turn. Waits until all stores have the key
+/// bindings.
 async fn bind_names(nodes: &[TestNode]) {
     for (seed, node) in (1..=NAMES).zip(nodes.iter().cycle()) {
         TestVault::registered(node.public, &vault(seed), seed).await.close().await;
@@ -149,7 +151,7 @@ async fn sessions_lose_a_name_that_was_first_bound_in_the_other_half_when_the_sp
     for stranger in &mut strangers[..2] {
         assert_eq!(stranger.purge().await, 0);
     }
-    // The node of the strangers may be the first of its half to hear of the older key.
+    // The strangers' node may have heard of the older key before the other node on its side, so wait for all nodes.
     let name = Principal::mailbox_token(&format!("{:064x}", 1));
     for node in &nodes {
         let key = async || node.node().cluster.claims.key_here(&name).await.unwrap().map(hex::encode);
@@ -163,7 +165,7 @@ async fn all_kinds_of_client_are_served_while_a_link_is_cut() {
     let nodes = TestNode::cluster(3, &[]).await;
     let mut sender = TestMailbox::quiet(nodes[0].public, &id('a')).await;
     sender.store("m", &id('b'), b"x").await;
-    // Gossip passes through the third node, so the two stay in each other's view.
+    // Gossip still passes through the third node, so the first two nodes stay in each other's view.
     nodes[0].block(&nodes[1]);
     let (links, other) = (&nodes[0].node().cluster.links, &nodes[1].node().cluster.me);
     until("the node counts as silent", || links.is_silent(other)).await;

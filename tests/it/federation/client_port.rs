@@ -1,4 +1,4 @@
-//! Clusters that call each other at their client ports, also through a proxy that ends TLS.
+//! Clusters that federate through their client ports, directly or behind a proxy that terminates TLS.
 
 use std::net::SocketAddr;
 
@@ -21,7 +21,8 @@ async fn node(region: &str, listen: SocketAddr, peers: &str, more: &[(&str, &str
     TestNode::start(&[&federation_settings(region, "127.0.0.1:0", peers)[..], &own, more].concat()).await
 }
 
-/// Blobs cross in both directions, more than a proxy accepts as the body of a request, and so does a vault request.
+/// Checks that a vault request crosses between the clusters, and that blobs do so in both directions. Together, the
+/// blobs exceed a proxy's limit for a request body.
 async fn work_together(one: &TestNode, other: &TestNode) {
     for (from, to, recipient) in [(one, other, id('b')), (other, one, id('c'))] {
         is_federated(to, 1).await;

@@ -1,4 +1,5 @@
-//! Lists of clusters as people write them: the same everywhere, with two URLs of one region, or with a region missing.
+//! Lists of federated clusters as operators really write them: identical in every region, with two URLs for one region,
+//! or with a region missing.
 
 use waystation::config::PeerUrl;
 use waystation::federation::{Federation, Role};

@@ -6,7 +6,8 @@ use crate::support::cluster::{LONG_GRACE, expect_requests};
 use crate::support::regions::Regions;
 use crate::support::{SEED, TestAgent, TestVault, VAULT, exchange};
 
-/// Has an agent at every node send a request, which this socket gets and does not answer.
+/// Sends a request from an agent on every node, and checks that `vault` receives it. Returns the agents with the ids of
+/// their requests, which are still unanswered.
 async fn ask_everywhere(regions: &Regions, vault: &mut TestVault) -> Vec<(TestAgent, String)> {
     let mut agents = Vec::new();
     for (number, node) in regions.nodes().enumerate() {
@@ -18,7 +19,7 @@ async fn ask_everywhere(regions: &Regions, vault: &mut TestVault) -> Vec<(TestAg
     agents
 }
 
-/// This socket gets those requests, and later ones.
+/// Checks that `vault` receives the agents' pending requests and can answer them, and that it gets later requests too.
 async fn takes_over(vault: &mut TestVault, mut agents: Vec<(TestAgent, String)>) {
     for id in expect_requests(vault, agents.len()).await {
         vault.respond(&id, "EjRW").await;

@@ -1,4 +1,4 @@
-//! Key bindings are copied between regions, so that a name has one owner whatever the links do.
+//! Key bindings are copied between regions, so that a name keeps belonging to one key even when links fail.
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -43,7 +43,7 @@ async fn bind(node: &TestNode, seed: u8) -> (TestVault, TestMailbox) {
     })
 }
 
-/// Binds a name as a region with a wrong clock would.
+/// Binds a name with a timestamp far in the past, as a region with a wrong clock would.
 async fn backdate(node: &TestNode, name: Principal, seed: u8) {
     bind_at(node, name, seed, Epoch(1)).await;
 }
@@ -121,7 +121,7 @@ async fn a_node_that_is_cut_off_from_its_cluster_sends_new_bindings_although_one
         frames(node, &node.node().cluster.services.cluster, |_, _| Verdict::Lose);
     }
     let claims = &cut_off.node().cluster.claims;
-    // The node has to catch up before it can settle a dispute.
+    // A node must catch up before it can settle a dispute. This node cannot, so the dispute stays open.
     claims.distrust().await;
     let [disputed, later] = names();
     backdate(us, disputed.clone(), OWNER).await;
@@ -138,7 +138,7 @@ async fn a_region_cannot_take_a_name_that_it_knew_by_backdating_another_key() {
     let (mut owner, _) = bind(eu, OWNER).await;
     let cluster = &eu.node().cluster;
     let bound_by = Some(cluster.claims.next_epoch(Epoch::default()));
-    // A watermark only rises for a binding, and has to pass that epoch.
+    // The watermark must pass `bound_by`, and it advances only when a binding is confirmed, so bind another name.
     TestVault::registered(eu.public, "vault_later", OWNER).await;
     let is_confirmed = async || cluster.copies.watermark(&other_region(eu)).await.unwrap() > bound_by;
     until_async("the other region confirms the bindings", is_confirmed).await;

@@ -1,4 +1,4 @@
-//! What an operator sees of other regions: their problems, and the settings on which they disagree.
+//! An operator sees the problems of other regions, and the settings on which the regions disagree.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;

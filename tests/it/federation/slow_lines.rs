@@ -1,4 +1,5 @@
-//! Lines that are slow, stall or die: progress is waited for, and small things overtake large ones.
+//! Connections between regions that are slow, stall or die. A transfer does not time out while it makes progress, and
+//! small frames and pages overtake large ones.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ const LARGE: char = 'b';
 const SMALL: char = 'c';
 const LARGE_BYTES: usize = 600_000;
 
-/// A node that calls another through a proxy.
+/// Two federated nodes, with a proxy between them that a test can throttle or stall.
 struct Line {
     caller: TestNode,
     called: TestNode,

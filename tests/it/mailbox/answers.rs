@@ -1,4 +1,4 @@
-//! The extension `answers`: every refusal has its reason.
+//! The extension `answers`, with which the relay tells a client the reason for every refusal.
 
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -21,7 +21,8 @@ fn revocation(recipient: &str, bytes: usize) -> Value {
     json!({"type": "AccountRevoked", "sender_id": "S", "recipient_id": recipient, "timestamp": 1, "signature": signature})
 }
 
-/// The handshake must be refused by a frame with the relay's time, and then by a close with the same reason.
+/// Expects the relay to refuse the handshake with a frame that includes the relay's time, and then to close the
+/// connection with the same reason.
 async fn expect_rejection(node: &TestNode, handshake: Value, code: u16, reason: &str) {
     let before = now().0;
     let mut client = Application::attempt(node.public, handshake).await;
@@ -244,6 +245,6 @@ async fn a_flood_of_refusals_closes_the_connection() {
     for _ in 0..600 {
         client.expect_refusal("", "malformed").await;
     }
-    // The budget has grown a little meanwhile.
+    // The allowance for refusals has refilled a little meanwhile, so a few more may arrive before the close.
     assert_eq!(client.socket.closed_eventually().await, (4429, "too_many_refusals".to_owned()));
 }

@@ -13,7 +13,7 @@ use crate::support::frames::{Cost, FrameBudget};
 use crate::support::intercept::{Verdict, mailbox_frames};
 use crate::support::{TestMailbox, TestNode, id, until};
 
-/// How long a test sends blobs until one is quick enough for a shortcut.
+/// The time for which a test keeps sending blobs until one is fast enough to take the fast path.
 const WARM_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// For this long after a session has begun, its node also looks for tombstones of each blob.
@@ -35,7 +35,7 @@ impl Pair {
         Self { sender, recipient, mailbox: mailbox.to_owned(), blobs: 0 }
     }
 
-    /// Connects, and sends blobs until one has come attached.
+    /// Connects, and sends blobs until one has arrived attached to its announcement.
     async fn caught_up(nodes: &[TestNode]) -> Self {
         let (mut pair, begun) = (Self::connect(nodes, &id('a'), &id('b')).await, Instant::now());
         while nodes[1].node().metrics.mailbox.attached.get() == 0 {
@@ -45,7 +45,8 @@ impl Pair {
         pair
     }
 
-    /// Takes a blob from its store to its deletion. A recipient that `is_slow` acknowledges only after the first receipt.
+    /// Runs a blob through its whole life: it is stored, delivered and acknowledged. With `is_slow`, the recipient
+    /// acknowledges only after the sender has received the `Delivered` receipt.
     async fn life(&mut self, is_slow: bool) {
         self.blobs += 1;
         let message = self.blobs.to_string();
@@ -68,7 +69,7 @@ async fn cluster(count: usize) -> Vec<TestNode> {
     TestNode::cluster(count, &rates.map(|rate| (rate, "10000000"))).await
 }
 
-/// Keeps the next frame of a kind from a node's mailbox service. The future resolves to that frame.
+/// Withholds the next frame that matches `is_it` from a node's mailbox service. The future resolves to that frame.
 fn withhold(node: &TestNode, is_it: fn(&Body) -> bool) -> impl Future<Output = Body> + use<> {
     let withheld = Arc::new(Mutex::new(None));
     let slot = withheld.clone();
@@ -86,7 +87,7 @@ fn withhold(node: &TestNode, is_it: fn(&Body) -> bool) -> impl Future<Output = B
     }
 }
 
-/// Counts the frames of a kind that a node's mailbox service gets.
+/// Counts the frames for a node's mailbox service that match `is_it`.
 fn count(node: &TestNode, is_it: fn(&Body) -> bool) -> Arc<AtomicUsize> {
     let frames = Arc::new(AtomicUsize::default());
     let counted = frames.clone();
@@ -151,7 +152,7 @@ async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
     let copies = count(&nodes[1], has_blob);
     let mut devices = Vec::new();
     for (node, expected) in nodes[2..].iter().zip([1, 1, 0]) {
-        // A device gets a blob only after its session has been listed in the index.
+        // Receiving a first blob shows that the device's session has been listed in the index.
         let mut device = TestMailbox::plain(node.public, &id('b')).await;
         pair.sender.update(&format!("first for {}", devices.len()), &id('b'), b"first").await;
         device.expect_blob(b"first").await;
@@ -176,7 +177,7 @@ async fn a_blob_is_attached_for_three_nodes_and_not_for_four() {
 async fn receipts_keep_their_order_when_the_acknowledgment_follows_the_mark_at_once() {
     let nodes = cluster(2).await;
     for round in 0..25 {
-        // Only the first marks of a prompt recipient are sent at all.
+        // Each round needs a new recipient, because delivery marks stop once a recipient has acknowledged promptly.
         let mut pair = Pair::connect(&nodes, &format!("a{round:063x}"), &format!("b{round:063x}")).await;
         for _ in 0..4 {
             pair.life(false).await;
@@ -233,7 +234,8 @@ async fn a_sender_that_connects_to_a_further_node_gets_receipts_at_both() {
     let mut pair = Pair::connect(&nodes, &id('a'), &id('b')).await;
     pair.life(true).await;
     let mut further = TestMailbox::plain(nodes[2].public, &id('a')).await;
-    // A session gets blobs only after its look-up, which also reports it.
+    // A session gets blobs only after its look-up, which also lists it in the index. So a delivery shows that the new
+    // session can be found.
     TestMailbox::plain(nodes[2].public, &id('c')).await.store("m", &id('a'), b"hello").await;
     further.expect_blob(b"hello").await;
     pair.sender.expect_blob(b"hello").await;

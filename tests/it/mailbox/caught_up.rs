@@ -1,4 +1,5 @@
-//! `CaughtUp` follows the backlog, and calls it complete only if every store that may hold a part of it was read.
+//! `CaughtUp` follows the backlog. It reports the backlog as complete only if every store that may hold a part of it
+//! was read.
 
 use futures::FutureExt;
 use waystation::edge::admin::proto::DrainRequest;
@@ -18,13 +19,15 @@ async fn store_at(nodes: impl IntoIterator<Item = &TestNode>) {
     }
 }
 
-/// Connects the recipient. Returns how many blobs come before `CaughtUp`, and what that says.
+/// Connects the recipient. Returns the number of blobs before `CaughtUp`, and either `complete` or the reason for the
+/// gap.
 async fn visit(node: &TestNode) -> (usize, String) {
     let (blobs, verdict) = Application::open(node.public, proof(1)).await.backlog().await;
     (blobs.len(), verdict)
 }
 
-/// Visits until the backlog is complete, which it is not while links are new. Then it must have all blobs.
+/// Reconnects until the backlog is reported as complete, which does not happen while links are new. A complete backlog
+/// must have exactly this many blobs.
 async fn becomes_complete(node: &TestNode, blobs: usize) {
     until_async("the backlog is complete", async || {
         let (count, verdict) = visit(node).await;

@@ -1,4 +1,4 @@
-//! Proofs of a key that are valid on one connection only.
+//! Challenge-response proofs of a key, which are valid on one connection only and so cannot be replayed.
 
 use serde_json::{Value, json};
 use waystation::runtime::time::now;
@@ -24,7 +24,7 @@ fn request(timestamp: u64) -> Value {
     with(proof, json!({"nonce": hex::encode_upper(nonce), "timestamp": timestamp}))
 }
 
-/// Returns a connection that has got its challenge, and the right response.
+/// Connects and asks for a challenge. Returns the connection and the correct response, which has not been sent yet.
 async fn challenged(node: &TestNode, timestamp: u64) -> (Application, Value) {
     let mut client = Application::attempt(node.public, request(timestamp)).await;
     let challenge = hex::decode(client.expect("Challenge").await.payload["challenge"].as_str().unwrap()).unwrap();

@@ -20,7 +20,7 @@ async fn store(sender: &mut TestMailbox, numbers: std::ops::Range<u8>) -> Vec<Ve
     numbers.map(|number| vec![number]).collect()
 }
 
-/// Has a node lose the announcements of blobs that have moved.
+/// Drops the announcements of moved blobs that arrive at this node.
 fn lose_announcements(node: &TestNode) {
     mailbox_frames(node, |_, body| match body {
         Body::MailWaiting(waiting) if waiting.late => Verdict::Lose,
@@ -28,11 +28,12 @@ fn lose_announcements(node: &TestNode) {
     });
 }
 
-/// Three nodes: that of the recipient, which takes no blobs, the one that takes them, and the one that is evacuated.
+/// Starts three nodes. The first serves the recipient and refuses moved blobs, the second accepts them, and the third
+/// is to be evacuated.
 async fn three_nodes() -> Vec<TestNode> {
     let nodes = TestNode::cluster(3, &[]).await;
     all_settle(&nodes).await;
-    // The node refuses blobs because it does not tell its time.
+    // Blobs are moved only to a node whose clock is known, so failing the query for its time rules this node out.
     mailbox_frames(&nodes[0], |_, body| match body {
         Body::MailPurge(_) => Verdict::Reply(reply::Body::Failed("as the test wants it".to_owned())),
         _ => Verdict::Pass,
@@ -40,7 +41,8 @@ async fn three_nodes() -> Vec<TestNode> {
     nodes
 }
 
-/// Has all blobs move after the recipient's first page. The second page has only newer ones.
+/// Moves all blobs after the recipient has read its first page, so that the second page of the evacuated node has only
+/// newer blobs. The recipient must still get all blobs in order.
 async fn read_during_an_evacuation(is_older: bool) {
     let nodes = three_nodes().await;
     let mut sender = TestMailbox::plain(nodes[2].public, &id('a')).await;
@@ -87,7 +89,7 @@ async fn a_recipient_that_connects_during_an_evacuation_gets_the_moved_blobs_fir
     let mut bodies = store(&mut sender, 0..3).await;
     assert_eq!(nodes[2].node().mailbox.evacuate(|_| {}).await.unwrap(), 0);
     bodies.extend(store(&mut sender, 3..6).await);
-    // The new holder answers as it would have done a moment before the move.
+    // The node that now holds the blobs claims to have none, as it would have a moment before the move.
     lose_announcements(&nodes[0]);
     mailbox_frames(&nodes[1], |_, body| match body {
         Body::MailHolds(_) => Verdict::Reply(reply::Body::MailHeld(MailHeld::default())),

@@ -1,4 +1,5 @@
-//! One frame for many mailboxes, and chains that keep blobs in order.
+//! Multicasts, which store a blob in many mailboxes with one frame, and chains, which keep blobs in order after a
+//! refusal.
 
 use serde_json::{Value, json};
 
@@ -18,7 +19,7 @@ fn multicast(name: &str, members: usize, chain: Option<&str>) -> Value {
     json!({"type": "MulticastUpdate", "recipients": Vec::from_iter((0..members).map(copy))})
 }
 
-/// Reads one answer for each of these ids, and returns `Stored` or its reason.
+/// Reads one answer for each of the space-separated `ids`. Returns their statuses or refusal reasons, joined by spaces.
 async fn answers(sender: &mut Application, ids: &str) -> String {
     let mut results = Vec::new();
     for id in ids.split(' ') {
@@ -75,7 +76,7 @@ async fn a_frame_counts_once_for_its_client_and_each_copy_counts_for_the_address
     sender.send("frame", &multicast("c", 1, Some("continue")), b"x").await;
     assert_eq!(answers(&mut sender, "c0").await, "out_of_order");
 
-    // A group that is larger than the rate still makes progress.
+    // A multicast with more recipients than the rate limit allows is stored in part, so that the sender makes progress.
     let node = TestNode::start(&settings).await;
     let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
     sender.send("frame", &multicast("", 6, None), b"x").await;

@@ -1,4 +1,4 @@
-//! Blobs with a lifetime of their own. `push/waking.rs` has those that wake nobody.
+//! Blobs with their own lifetime (`ttl_secs`). Blobs that cause no push are tested in `push/waking.rs`.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ async fn store_for(sender: &mut Application, text: &str, seconds: u64) {
     sender.expect_stored(text).await;
 }
 
-/// Waits until the blobs that were stored so far have outlived this many seconds.
+/// Waits until all blobs that were stored so far are more than `seconds` old.
 async fn outlive(seconds: u64) {
     let end = now().plus(Duration::from_secs(seconds));
     until("the lifetime is over", || now() > end).await;

@@ -1,7 +1,7 @@
-//! Purges that a store has missed: other nodes bring them, and their time is converted to that store's clock.
+//! Purges that a store has missed. Other nodes pass them on, and the cutoff time is converted to that store's clock.
 //!
-//! All nodes here have one clock, and some only tell another time. A blob of a node that claims to be 20 seconds behind
-//! then counts as stored 20 seconds later than it was.
+//! All nodes in these tests share one real clock, and clock skew is simulated by having a node report a different time.
+//! If a node claims to be 20 seconds behind, its blobs count as stored 20 seconds later than they really were.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -27,14 +27,14 @@ async fn store(node: &TestNode, body: &str) {
     TestMailbox::plain(node.public, &id('a')).await.store(body, &id('b'), body.as_bytes()).await;
 }
 
-/// Purges the mailbox of `b`, and returns once the clock has moved on.
+/// Purges the mailbox of `b`, and waits for the clock to advance, so that the next blob is newer than the purge.
 async fn purge(node: &TestNode) {
     node.node().mailbox.purge_everywhere(MailboxKey::blobs(&id('b'))).await.unwrap();
     let purged = now();
     until("the clock moves on", || now() > purged).await;
 }
 
-/// Three nodes. The third gets no purge from the first.
+/// Starts three nodes, and drops every purge that the first node sends to the third.
 async fn with_a_cut() -> Vec<TestNode> {
     let nodes = TestNode::cluster(3, &[]).await;
     let first = nodes[0].node().cluster.me.clone();
@@ -45,7 +45,7 @@ async fn with_a_cut() -> Vec<TestNode> {
     nodes
 }
 
-/// The same, and the second does not pass purges on.
+/// Like [`with_a_cut`], but the second node does not pass purges on either, so the third node misses them.
 async fn without_a_relay() -> Vec<TestNode> {
     let nodes = with_a_cut().await;
     mailbox_frames(&nodes[1], |_, body| match body {
@@ -106,7 +106,8 @@ async fn a_node_that_knows_a_purge_of_devices_delivers_no_purged_message() {
 async fn a_node_that_knows_a_purge_delivers_no_purged_blob_of_another_cluster() {
     let (us, eu) = two_clusters(&[], [&[], &[]]).await;
     store(&eu, "purged").await;
-    // Only the first form of a purge has the receiver's cutoff, and it is repeated until it is confirmed.
+    // Make the other cluster miss the purge by dropping the requests that carry the receiver's cutoff. Only the
+    // original purge has that field, and the node keeps retrying the original while it waits for a confirmation.
     let federation = FakeFederation::transparent(&us);
     federation.ask_only(|body| !matches!(body, Body::MailPurge(purge) if purge.your_until_ms > 0));
     purge(&us).await;
@@ -117,7 +118,7 @@ async fn a_node_that_knows_a_purge_delivers_no_purged_blob_of_another_cluster() 
 #[tokio::test]
 async fn a_blob_that_is_later_than_a_purge_is_delivered_without_further_frames() {
     let nodes = TestNode::cluster(2, &[]).await;
-    // The blob must be later by more than a pull can take.
+    // Backdate the purge, because the blob must be newer than the purge by more than the duration of a pull.
     let until_ms = now().shifted(-60_000).0;
     let purge = MailPurge { mailbox: MailboxKey::blobs(&id('b')).0.to_vec().into(), until_ms, ..MailPurge::default() };
     store(&nodes[1], "first").await;
@@ -135,7 +136,8 @@ async fn a_blob_that_is_later_than_a_purge_is_delivered_without_further_frames()
     assert_eq!(frames.load(Ordering::Relaxed), 0);
 }
 
-/// Two nodes, of which the second is 20 seconds behind. Its blob is later than a purge that it has missed.
+/// Starts two nodes, and puts the second node's clock 20 seconds behind. That node misses a purge during a partition,
+/// and holds a blob that counts as newer than the purge.
 async fn behind_with_a_later_blob(is_older: bool) -> Vec<TestNode> {
     let nodes = TestNode::cluster(2, &[]).await;
     tell_time(&nodes[0], 20, false);
@@ -144,7 +146,8 @@ async fn behind_with_a_later_blob(is_older: bool) -> Vec<TestNode> {
     store(&nodes[1], "later").await;
     purge(&nodes[0]).await;
     heal(&nodes).await;
-    // A node reads from another only when that has confirmed its purges.
+    // A node reads from another node only after that node has confirmed its purges, so this delivery shows that the
+    // purge has arrived.
     TestMailbox::quiet(nodes[0].public, &id('b')).await.expect_blob(b"later").await;
     nodes
 }

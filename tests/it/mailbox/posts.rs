@@ -1,4 +1,4 @@
-//! `POST /v1/mailboxes/ID`.
+//! Storing blobs over HTTP with `POST /v1/mailboxes/ID`: delivery, idempotency keys, limits and invalid requests.
 
 use std::net::SocketAddr;
 
@@ -97,7 +97,7 @@ async fn posts_share_the_rates_of_websockets() {
         assert!(seconds.contains(&wait), "{wait}");
     };
     expect_wait('a', 31..=60).await;
-    // That refusal has cost the neighbours nothing, so the address has one post left.
+    // The refused post was not charged to the address, so the address has one post left.
     by('c').send().await.expect(201);
     expect_wait('d', 1..=30).await;
 }

@@ -1,4 +1,4 @@
-//! The extension `raw`: contents as plain bytes.
+//! The extension `raw`, with which a blob's contents travel as plain bytes instead of a JSON array.
 
 use serde_json::json;
 use tokio_tungstenite::tungstenite::Message;
@@ -13,7 +13,8 @@ fn all_values(bytes: usize) -> Vec<u8> {
     (0..=255).cycle().take(bytes).collect()
 }
 
-/// A new client at one node and one of Vauchi's at the other exchange blobs, up to the largest, and device sync.
+/// Exchanges blobs of up to the maximum size, and device sync messages, between a `raw` client on `here` and a Vauchi
+/// client on `there`.
 async fn exchange(here: &TestNode, there: &TestNode) {
     let (a, b, phone, laptop) = (id('a'), id('b'), id('1'), id('2'));
     let mut new = Application::idle(here.public, with(handshake(&a), json!({"device_id": phone}))).await;

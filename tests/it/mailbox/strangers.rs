@@ -1,4 +1,5 @@
-//! Purges and acknowledgments of a client without a proof, whose name a key has bound where its node could not see it.
+//! A client without a key proof must not delete the blobs of a bound name by a purge or an acknowledgment, even if its
+//! own node has not seen the key binding yet.
 
 use prost::Message;
 use serde_json::json;
@@ -15,8 +16,8 @@ use crate::support::mailbox::{proof, proven_id, with};
 use crate::support::offload::{HUGE_STORAGE, STORAGE, ZERO_THRESHOLD, blobs};
 use crate::support::{TIMEOUT, TestMailbox, TestNode, id, until, until_async};
 
-/// Two nodes that are split. The second has a blob and the key of its recipient. Returns a stranger at the first, which
-/// has received that blob before, and the blob's id.
+/// Partitions two nodes. The second node holds a blob, and binds the recipient's name during the partition. Returns the
+/// nodes, a client without a proof on the first node that received the blob earlier, and the blob's id.
 async fn bound_in_a_split() -> (Vec<TestNode>, TestMailbox, String) {
     let nodes = TestNode::cluster(2, &[]).await;
     TestMailbox::plain(nodes[1].public, &id('a')).await.store("m", &proven_id(1), b"x").await;

@@ -1,4 +1,4 @@
-//! What is deleted leaves the files, and an erased user leaves only its key bindings.
+//! Deleted data disappears from the files on disk, and erasing a user leaves nothing but that user's key bindings.
 
 use std::path::Path;
 
@@ -12,7 +12,8 @@ use crate::support::mailbox::{device_message, proof, proven_id, with};
 use crate::support::regions::Regions;
 use crate::support::{TestMailbox, TestNode, id, on_disk, until, until_async};
 
-/// Whether a file has these bytes. One that vanishes meanwhile may have passed them on.
+/// Whether any file under `path` contains these bytes. A file that vanishes during the search counts as a match,
+/// because a compaction may have copied its contents to a new file.
 fn is_in_files(path: &Path, bytes: &[u8]) -> bool {
     match std::fs::read_dir(path) {
         Ok(entries) => entries.flatten().any(|entry| is_in_files(&entry.path(), bytes)),

@@ -1,4 +1,5 @@
-//! Large transfers wait for the memory budget, small messages pass, and stalled clients give way.
+//! Large transfers wait for the memory budget while small messages pass, and stalled clients are disconnected to free
+//! it.
 
 use futures::future::join_all;
 use serde_json::{Value, json};
@@ -17,7 +18,7 @@ use crate::support::{TestAgent, TestNode, TestVault, id, until};
 const BUDGET: (&str, &str) = ("RELAY_TRANSIT_BYTES", "4MiB");
 const PHOTO_BYTES: usize = 1_000_000;
 
-/// Only the budget may end a stalled transfer in these tests.
+/// Settings with long timeouts, so that only the memory budget can end a stalled transfer.
 const PATIENT: [(&str, &str); 3] =
     [BUDGET, ("RELAY_WRITE_TIMEOUT_SECS", "300"), ("RELAY_HANDSHAKE_TIMEOUT_SECS", "300")];
 
@@ -72,7 +73,8 @@ async fn readers_that_stall_lose_their_connections_and_not_their_blobs() {
 async fn large_responses_wait_at_the_node_of_their_vault_for_slow_agents_at_another() {
     let nodes = TestNode::cluster(2, &PATIENT).await;
     let (transit, photo) = (&nodes[0].node().metrics.transit, "A".repeat(PHOTO_BYTES));
-    // All clients share one task. Writing or parsing JSON during the transfers would stall the agents on a busy machine.
+    // All clients share one task. Writing or parsing JSON during the transfers would stall the agents on a busy
+    // machine.
     let sent = frame("response", response("photo", &photo)).to_string();
     let exchange = async |number| {
         let name = format!("vault_{number}");

@@ -1,4 +1,5 @@
-//! No client can spoil a node for the others, and its operator can deal with one that tries.
+//! Noisy neighbours: one client cannot degrade a node for the other clients, and the operator can stop a client that
+//! tries.
 
 mod erasure;
 mod incidents;
@@ -19,7 +20,7 @@ fn home(number: u8) -> IpAddr {
     IpAddr::from([127, 0, 0, number])
 }
 
-/// Posts a blob from an address to a mailbox that nobody reads, and returns the status.
+/// Posts a blob from the address `127.0.0.FROM` to a random mailbox, and returns the HTTP status.
 async fn post(node: &TestNode, from: u8, bytes: usize) -> u16 {
     let path = format!("/v1/mailboxes/{:064x}", rand::random::<u128>());
     http(node.public, "POST", &path).from(home(from)).body(vec![0; bytes]).send().await.status.as_u16()

@@ -1,4 +1,4 @@
-//! When something runs short, the heaviest user is refused first.
+//! Fair sharing: when storage, connections or a rate limit run short, the heaviest user is refused first.
 
 use serde_json::json;
 use waystation::observe::problems::Kind;
@@ -13,7 +13,7 @@ use crate::support::{TestNode, http, id, until_async};
 
 const STORE: (&str, &str) = ("RELAY_MAX_STORAGE_BYTES", "2000000");
 
-/// A blob that is charged a fortieth of that store.
+/// With its overhead of 512 bytes, a blob of this size takes a fortieth of the capacity in `STORE`.
 const BLOB_BYTES: usize = 50_000 - 512;
 
 #[apply(on_both_backends)]

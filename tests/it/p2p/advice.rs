@@ -1,4 +1,4 @@
-//! What the operator is told of settings with which peers fail.
+//! The warnings and problems that tell an operator about settings that make libp2p peers fail.
 
 use futures::AsyncWriteExt;
 use libp2p::multiaddr::Protocol;

@@ -1,4 +1,4 @@
-//! Nodes that share a peer id, behind a load balancer that deals connections out in turn.
+//! Nodes that share a peer id, behind a round-robin load balancer.
 
 use std::net::SocketAddr;
 
@@ -41,7 +41,7 @@ impl Balanced {
         Self { address: relay(&nodes[0]), id: relay_id(&nodes[0]), nodes, balancer }
     }
 
-    /// Starts a peer with a reservation at the next node.
+    /// Starts a peer with a reservation on the node that the balancer picks next.
     async fn reserved(&self) -> TestPeer {
         let peer = TestPeer::start();
         peer.reserve(&self.address).await.unwrap();
@@ -93,7 +93,7 @@ async fn circuits_rendezvous_and_the_directory_work_across_nodes_with_one_id() {
         assert!(source.echoed(target, 1000).await);
     }
 
-    // A peer that has reconnected takes the next node for the same one, and shows it the cookie of the first.
+    // A peer that reconnects cannot tell the nodes apart, so one node must accept the rendezvous cookie of another.
     let (first, cookie) = peers[0].discover(*id, Some("x"), None, Some(2)).await.unwrap();
     let (rest, _) = peers[1].discover(*id, Some("x"), cookie, None).await.unwrap();
     assert!(peers.iter().all(|peer| first.contains(&peer.id) || rest.contains(&peer.id)), "{first:?} {rest:?}");
@@ -134,7 +134,7 @@ async fn a_draining_node_refuses_nobody_and_disconnects_all_peers_without_a_circ
     let _late = cluster.reserved().await;
     until("only the peers with a circuit stay", || metrics.connections.get() == 2).await;
 
-    // These two cannot go to the other node, because they are connected to its peer id.
+    // `source` and `busy` cannot move to the other node, because they are already connected to the shared peer id.
     cluster.send_to(1);
     source.dial_through(address, elsewhere.id).await.unwrap();
     idle.dial_through(address, busy.id).await.unwrap();

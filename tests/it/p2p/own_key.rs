@@ -46,7 +46,7 @@ async fn id_with(settings: &[(&str, &str)]) -> PeerId {
 async fn a_relay_keeps_its_id_with_any_kind_of_key() {
     let [secp256k1, ecdsa] =
         [Keypair::generate_secp256k1(), Keypair::generate_ecdsa()].map(|key| key.to_protobuf_encoding().unwrap());
-    // The second file is one that the node copies.
+    // A file named `keypair` is the Dusk relay's key, which the node copies to `p2p_keypair`.
     for (key, file) in
         [(rsa_key(), "p2p_keypair"), (rsa_key(), "keypair"), (secp256k1, "p2p_keypair"), (ecdsa, "keypair")]
     {

@@ -1,4 +1,4 @@
-//! The database has one name with two addresses.
+//! A database whose host name resolves to two addresses, of which the first is unresponsive or a former primary.
 
 use std::net::SocketAddr;
 
@@ -28,7 +28,8 @@ impl Name {
         Self { hosts, first: proxy(1, first).await, _second: proxy(3, second).await }
     }
 
-    /// Starts a node that would wait for a silent address for longer than any test.
+    /// Starts a node whose connect timeout is longer than any test, so that it cannot pass by waiting out a silent
+    /// address.
     async fn start(&self, machine: &Machine) -> Process {
         let url =
             format!("postgres://{NAME}:{PASSWORD}@db.test:{}/{NAME}?connect_timeout=600", self.first.address.port());
@@ -57,7 +58,7 @@ async fn a_former_primary_at_the_first_address_of_a_name_is_passed_over_and_list
     fail_over_without_fencing(&old, &new, &machine).await;
     kill(node).await;
 
-    // This node knows nothing of the failover, and no other tells it.
+    // This node has an empty data directory and no other node to ask, so it knows nothing of the failover.
     let diskless = Machine::new();
     store(&name.start(&diskless).await, "diskless").await;
     assert_eq!(blobs(&old), "1");

@@ -1,4 +1,4 @@
-//! Nodes keep to one copy of their store, when a second server has it too and accepts writes.
+//! Split brain: when two servers have a copy of the store and both accept writes, all nodes keep using the same copy.
 
 use super::machine::{Machine, answer, blobs, has, kill, store};
 use super::manual::reassign;
@@ -7,7 +7,8 @@ use crate::support::postgres::{Server, url_of};
 const LEFT: &str = "a copy of the store that the cluster has left";
 const ELSEWHERE: &str = "another copy of the store than the one to which the node";
 
-/// Promotes `new` once it has the one blob of `old`, and brings `old` back when the node has followed.
+/// Fails over to `new` once it has replicated the single blob of `old`. After the node has switched, restarts `old`, so
+/// that both servers are primaries.
 pub async fn fail_over_without_fencing(old: &Server, new: &Server, machine: &Machine) {
     new.wait_for("SELECT to_regclass('waystation.blobs') IS NOT NULL", "t");
     new.wait_for("SELECT count(*) FROM waystation.blobs", "1");
@@ -17,7 +18,7 @@ pub async fn fail_over_without_fencing(old: &Server, new: &Server, machine: &Mac
     old.restart();
 }
 
-/// Returns a promoted standby with all that `primary` has now.
+/// Returns a promoted standby that has all the current data of `primary`.
 fn promoted_standby(primary: &Server) -> Server {
     let standby = primary.standby();
     standby.promote();
@@ -36,14 +37,14 @@ async fn no_node_goes_back_to_a_former_primary() {
     fail_over_without_fencing(&old, &new, &machine).await;
     machine.lists("database_split", &format!(":{}", old.port())).await;
 
-    // A running node that finds only the former primary waits for the right one.
+    // A running node that can reach only the former primary refuses writes until the new primary is back.
     new.stop();
     machine.lists("database_away", LEFT).await;
     assert_eq!(answer(node.public, "refused").await, "Failed");
     new.restart();
     store(&node, "running").await;
 
-    // A new node hears of the failover from the other.
+    // A new node learns of the failover from the running node.
     let newcomer = Machine::new();
     let misled = newcomer.join(&old.url(), &node).await;
     assert_eq!(answer(misled.public, "refused").await, "Failed");
@@ -51,7 +52,7 @@ async fn no_node_goes_back_to_a_former_primary() {
     kill(misled).await;
     kill(node).await;
 
-    // A single node remembers it, or finds it in the database.
+    // A node that starts alone learns of the failover from its data directory, or else from the database.
     machine.says(&old.url(), &[], LEFT).await;
     store(&machine.start(&both, &[]).await, "restarted").await;
     let diskless = Machine::new();
@@ -65,7 +66,8 @@ async fn no_node_goes_back_to_a_former_primary() {
     has(&machine.start(&both, &[]).await, &["before"]).await;
 }
 
-/// The copy accepts writes while the original is in use.
+/// Makes a writable copy of a server that is in use, and checks that nodes that join the cluster do not write to the
+/// copy.
 async fn a_second_primary_is_not_used(copy: fn(&Server) -> Server) {
     let (original, first, second) = (Server::start(&[]), Machine::new(), Machine::new());
     let node = first.start(&original.url(), &[]).await;

@@ -1,4 +1,4 @@
-//! A node's data directory, on which processes start with changing settings.
+//! A fixture for one machine: a data directory on which tests start successive nodes with different settings.
 
 use std::net::SocketAddr;
 
@@ -22,7 +22,8 @@ impl Machine {
         Self { directory: tempfile::tempdir().unwrap(), admin: free_address().to_string() }
     }
 
-    /// Another machine with what this one remembers of its database.
+    /// Returns a new machine with a copy of this machine's `last_database` file, in which a node remembers its
+    /// database.
     pub fn cloned(&self) -> Self {
         let clone = Self::new();
         let [from, to] = [self, &clone].map(|machine| machine.directory.path().join("last_database"));
@@ -44,7 +45,7 @@ impl Machine {
         Process::start(&self.settings(url, more)).await
     }
 
-    /// Starts a node of the cluster of `other`.
+    /// Starts a node that joins the cluster of `other`.
     pub async fn join(&self, url: &str, other: &Process) -> Process {
         self.start(url, &[("RELAY_CLUSTER_SEEDS", &other.gossip.to_string())]).await
     }
@@ -63,7 +64,8 @@ impl Machine {
         panic!("the node has ended without saying {words:?}: {log}");
     }
 
-    /// Waits until the node has chosen this run of `server`, and has written that down.
+    /// Waits until the node has chosen the currently running instance of `server`, and has recorded it in
+    /// `last_database`.
     pub async fn has_chosen(&self, server: &Server) {
         let started = "SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint";
         let started: i64 = block_in_place(|| server.sql(started)).parse().unwrap();
@@ -91,14 +93,14 @@ pub async fn kill(mut process: Process) {
     process.ended().await;
 }
 
-/// Sends the blob `label` to `b`, and returns the answer.
+/// Sends the blob `label` to the mailbox of `b`, and returns the status of the answer.
 pub async fn answer(node: SocketAddr, label: &str) -> String {
     let mut sender = TestMailbox::plain(node, &id('a')).await;
     sender.update(label, &id('b'), label.as_bytes()).await;
     sender.expect_type("Acknowledgment").await["payload"]["status"].as_str().unwrap().to_owned()
 }
 
-/// Repeats the blob `label` until it is stored.
+/// Retries sending the blob `label` until it is stored.
 pub async fn store(node: &Process, label: &str) {
     until_async("a blob is stored", async || answer(node.public, label).await == "Stored").await;
 }

@@ -1,4 +1,4 @@
-//! The commands of `docs/postgres.md`, read from the page and typed into a shell.
+//! Tests the commands in `docs/postgres.md` by extracting them from the page and running them in a shell.
 
 use std::path::Path;
 use std::process::Command;
@@ -11,7 +11,7 @@ const PAGE: &str = include_str!("../../../docs/postgres.md");
 /// A role that may not create tables.
 const PLAIN: &str = "plain";
 
-/// A shell of the database's owner.
+/// A shell with the variables that the page's commands expect, connecting as the database's owner.
 struct Shell<'a> {
     folder: &'a Path,
     owner_url: &'a str,
@@ -20,7 +20,7 @@ struct Shell<'a> {
 }
 
 impl Shell<'_> {
-    /// Runs the first block of commands that has `words`.
+    /// Runs the page's first block of commands that contains `words`, and checks that it succeeds.
     fn types(&self, words: &str) {
         let mut blocks = PAGE.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
         let commands = blocks.find(|block| block.contains(words)).unwrap();
@@ -102,7 +102,8 @@ async fn staging_runs_on_a_copy_beside_production() {
     Machine::new().says(&original.url(), &[("RELAY_CLUSTER_ID", "mistaken")], "belongs to").await;
     at_original.types("pg_dump");
 
-    // A cluster that was refused at the original may be waiting at a URL to which production moves.
+    // The cluster `mistaken` was refused at the original database. It might be waiting at a URL to which production is
+    // about to move, so it may use the copy only after an explicit reassignment.
     for (cluster, needs_reassigning) in [("staging", false), ("mistaken", true)] {
         let (staging, settings) = (Machine::new(), [("RELAY_CLUSTER_ID", cluster)]);
         at_copy.types("pg_restore");

@@ -1,4 +1,5 @@
-//! A schema belongs to one cluster, and a node to one store.
+//! A schema belongs to one cluster and refuses other clusters, and a node refuses a store other than the one it used
+//! before.
 
 use super::machine::{Machine, blobs, has, kill, store};
 use super::manual::reassign;
@@ -37,7 +38,8 @@ async fn the_schema_follows_a_secret_that_is_replaced_in_steps() {
     let steps = [[OLD, ""], [OLD, NEW], [NEW, OLD], [NEW, ""]];
     let mut before = None;
     for (step, [first, second]) in steps.into_iter().enumerate() {
-        // A new data directory proves nothing, and the node of the step before still runs.
+        // With a new data directory, only the secret can show that the node belongs to the cluster. The node of the
+        // previous step is still running.
         let machine = Machine::new();
         let node = machine.start(&url, &[(SECRET, first), (SECONDARY, second)]).await;
         machine.has_chosen(&server).await;
@@ -83,7 +85,7 @@ async fn a_node_does_not_restart_on_an_empty_schema_or_another_store_unless_that
     machine.says(&url, &[(SCHEMA, "typo")], "the schema typo holds the store").await;
 
     reassign(&url, "fresh");
-    // The second node finds a schema that the first has already taken.
+    // In the second iteration, the first node has already claimed the schema.
     for machine in [machine.cloned(), machine] {
         let node = machine.start(&url, &[(SCHEMA, "fresh")]).await;
         store(&node, "new").await;

@@ -1,4 +1,5 @@
-//! What a node sees of servers that are hardened, have subscribers, or serve other applications too.
+//! A node works with, and reports correctly on, servers that are hardened, have logical subscribers, or also serve
+//! other applications.
 
 use waystation::config::{Config, PostgresConfig};
 use waystation::observe::metrics::Metrics;
@@ -12,13 +13,13 @@ fn config(url: &str) -> PostgresConfig {
     Config::from_pairs([("RELAY_STORAGE_BACKEND", "postgres"), ("RELAY_POSTGRES_URL", url)]).unwrap().postgres.unwrap()
 }
 
-/// The durability that a node would find now.
+/// Opens a store on the server, and returns the durability that the store detects.
 async fn durability(server: &Server) -> Durability {
     let store = PostgresStore::open(&config(&server.url()), Metrics::new().postgres.clone()).await.unwrap();
     store.status().borrow().durability
 }
 
-/// How the superuser connects to a database.
+/// Returns the connection string with which the superuser connects to `database`.
 fn as_superuser(server: &Server, database: &str) -> String {
     format!("host={} port={} user=postgres dbname={database}", server.socket_folder().display(), server.port())
 }

@@ -1,4 +1,4 @@
-//! A database that passes the node's own check and fails its work, or that only some nodes can use.
+//! A database that passes a node's health check but fails its real statements, or that only some nodes can use.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ use crate::support::postgres::{PASSWORD, Server};
 use crate::support::problems::{becomes_ready, ends, is_ready, keeps_failing, listed, problems};
 use crate::support::{TestMailbox, TestNode, TestVault, get, id, registration, until_async};
 
-/// The error of a fault that the relay knows nothing about.
+/// The message of an injected error, for which the relay has no special handling.
 const VETO: &str = "the auditors forbid it";
 
 /// A server with the roles `relay` and `second`, and the data directories of its nodes.
@@ -58,8 +58,9 @@ impl Database {
         nodes
     }
 
-    /// Has every statement of these roles fail that uses `table`. The planner calls an immutable function, also if
-    /// there is no row. The node's check is spared: it runs outside the functions, which set the search path.
+    /// Makes every statement of these roles that uses `table` fail. The policy's function is immutable, so the planner
+    /// calls it even if the table is empty. The node's health check still passes, because it runs outside the schema's
+    /// functions, which set the search path that the policy looks for.
     fn forbid(&self, table: &str, roles: &str) {
         self.sql(&format!(
             "CREATE OR REPLACE FUNCTION waystation.audit() RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN \
@@ -123,7 +124,7 @@ async fn each_kind_of_work_that_needs_the_store_reports_its_last_error() {
 
     database.forbid("records", "relay");
     let _unproven = TestMailbox::plain(node.public, &id('d')).await;
-    // A registration fails only after ten seconds of attempts, so they have to overlap.
+    // A registration fails only after ten seconds of retries, so start one every second without waiting for the result.
     let (mut vaults, begun) = (Vec::new(), Instant::now());
     let register = async || {
         if vaults.len() as u64 <= begun.elapsed().as_secs() {

@@ -1,4 +1,5 @@
-//! Subscriptions and the VAPID key outlive processes, disks, nodes and regions.
+//! Push subscriptions and the VAPID key survive restarts, restores from backups, and the evacuation of a node or
+//! region.
 
 use tempfile::TempDir;
 
@@ -18,7 +19,7 @@ impl Setup {
         TestNode::named("node", "pushing", "", &self.with(&[&on_disk(data.path()), more].concat())).await
     }
 
-    /// Checks that the node still offers this key, and wakes the device with it.
+    /// Checks that the node still offers this VAPID key, and still uses it to push to the subscribed device.
     async fn expect_kept(&mut self, node: &TestNode, key: &str) {
         assert_eq!(self.wake(node, 1).await, key);
         assert_eq!(connect(node, proof(2)).await.1, key);

@@ -31,7 +31,8 @@ impl Setup {
         Self { service: HttpsServer::start(&authority, "127.0.0.3").await, roots: authority.file(), authority }
     }
 
-    /// Pushes come at once, unless `more` says otherwise. The address 127.0.0.1 stays private.
+    /// Returns the settings of a node that pushes without delay, unless `more` overrides that. 127.0.0.1 is left out of
+    /// the allowed networks, so that tests can use it as a forbidden private address.
     fn with<'a>(&'a self, more: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
         let own = [
             ("RELAY_WEB_PUSH_CONTACT", "operator@relay.example"),
@@ -43,12 +44,13 @@ impl Setup {
         [&own, more].concat()
     }
 
-    /// Subscribes the mailbox of the key with this seed, at the path `/SEED`, and leaves. Returns the VAPID key.
+    /// Subscribes the mailbox of the key with this seed to the endpoint `/SEED`, and disconnects. Returns the VAPID
+    /// key.
     async fn subscribe(&self, node: &TestNode, seed: u8) -> String {
         subscribe_at(node, seed, &self.service.url(&format!("/{seed}"))).await
     }
 
-    /// Accepts the next push, which must be for this seed. Returns the VAPID key that it names.
+    /// Accepts the next push, which must be for this seed. Returns the VAPID key in its `Authorization` header.
     async fn expect_push(&mut self, seed: u8) -> String {
         let call = self.service.next().await;
         assert_eq!(call.head.uri.path(), format!("/{seed}"));
@@ -65,7 +67,7 @@ impl Setup {
         key
     }
 
-    /// Waits until the node has dealt with all its blobs, which must not have caused a push.
+    /// Waits until the node has no pending pushes, and checks that the push service has received no further request.
     async fn expect_no_push(&self, node: &TestNode) {
         counter_is(|| node.node().metrics.mailbox.pushes_waiting.get(), 0).await;
         assert!(self.service.is_idle());
@@ -102,7 +104,7 @@ async fn store(node: &TestNode, seed: u8) {
     http(node.public, "POST", &format!("/v1/mailboxes/{}", proven_id(seed))).body("x").send().await.expect(201);
 }
 
-/// Waits until the node has heard from all others which mailboxes have a subscription.
+/// Waits until the node's filter of subscribed mailboxes is complete, which needs the lists of all other nodes.
 async fn has_filter(node: &TestNode) {
     until("the filter is complete", || !node.node().cluster.records.may_be_subscribed(MailboxKey([255; 32]))).await;
 }

@@ -1,4 +1,4 @@
-//! A subscription holds in every region, and ends in all of them.
+//! A push subscription takes effect in every region, and so does its cancellation.
 
 use serde_json::json;
 use waystation::cluster::replicated_records::SUBSCRIPTION;
@@ -11,9 +11,10 @@ use crate::support::mailbox::{proof, proven_id};
 use crate::support::regions::Regions;
 use crate::support::{TestNode, until_async};
 
-/// Waits until a node finds the subscription of this seed, or its end.
+/// Waits until the node has the subscription of this seed, or its tombstone if `wanted` is false.
 async fn is_subscribed(node: &TestNode, seed: u8, wanted: bool) {
-    // An incomplete filter lets every mailbox pass, and may become complete before it has this one.
+    // An incomplete filter matches every mailbox, and may become complete before it contains this mailbox. So the check
+    // below means something only once the filter is complete.
     has_filter(node).await;
     let (records, mailbox) = (&node.node().cluster.records, MailboxKey::blobs(&proven_id(seed)));
     until_async("the subscription is copied", async || {

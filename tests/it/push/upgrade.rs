@@ -1,4 +1,4 @@
-//! Web Push beside a node of the last release that does not push.
+//! Web Push in a mixed cluster, in which a node of the last release sends no pushes itself.
 
 use super::Setup;
 use crate::support::cluster::live_nodes_are;

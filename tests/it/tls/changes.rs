@@ -45,7 +45,8 @@ async fn change_authority(is_reachable: bool) {
     old.port_443.resume();
     shared_certificate(&old.client(NAME), &nodes, None).await;
 
-    // A load balancer takes a node out before it stops. Here it gets clients again before it has met the others.
+    // A node's write lock stands for the load balancer taking it out of service for a restart. The node gets clients
+    // again even before it has met the other nodes.
     let in_service = [(); 3].map(RwLock::new);
     let client = TlsClient::new(&format!("{}\n{}", old.root, new.root), NAME);
     let done = CancellationToken::new();
@@ -64,7 +65,8 @@ async fn change_authority(is_reachable: bool) {
     let restarts = async {
         for (at, in_service) in in_service.iter().enumerate() {
             let is_open = is_reachable || at == 2;
-            // The authority checks three times, so each node answers once, whichever authority it has.
+            // The authority validates three times, so each node answers once, whichever authority that node is
+            // configured for.
             new.port_443.forward_to(if is_open { &tls } else { &[] });
             new.port_443.silence();
             let out = in_service.write().await;
@@ -113,7 +115,8 @@ async fn of_several_former_authorities_the_one_that_was_in_effect_last_is_kept()
         for authority in order {
             let node = start(authority).await;
             shared_certificate(&authority.client(NAME), from_ref(&node), None).await;
-            // The task takes the second request after a step in which it has recorded the authority.
+            // Renew twice: the renewal task accepts the second request only after a step that has recorded the
+            // authority.
             for _ in 0..2 {
                 assert!(run(node.node().admin, &["certificates", "--renew"]).await.status.success());
             }

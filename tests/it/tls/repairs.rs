@@ -20,7 +20,7 @@ async fn start(authority: &ScriptedAuthority, folder: &Path, more: &[(&str, &str
     TestNode::named("node", "repairs", "", &authority.settings(NAME, &[&on_disk(folder), more].concat())).await
 }
 
-/// Waits until no order is under way, and the last one has failed.
+/// Waits until the last order has failed and no new order is under way. Returns the certificate's status.
 async fn failure(node: &TestNode) -> Certificate {
     listed(node, |listed| !listed.error.is_empty() && listed.ordering_node_id.is_empty()).await
 }
@@ -33,7 +33,7 @@ async fn renew(node: &TestNode) {
     printed(node.node().admin, &["certificates", "--renew"]).await;
 }
 
-/// Returns what a renewal that fails has printed.
+/// Requests a renewal that must fail, and returns the command's error output.
 async fn fail_to_renew(node: &TestNode) -> String {
     let output = run(node.node().admin, &["certificates", "--renew"]).await;
     assert!(!output.status.success(), "{output:?}");

@@ -12,7 +12,8 @@ use crate::support::problems::{ends, keeps_failing};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
 use crate::support::{TestNode, until};
 
-/// A node takes no address for public that is reserved for documentation. These exist only in the namespace.
+/// A node does not treat the ranges reserved for documentation as public, so the tests need real public addresses.
+/// These addresses exist only inside the namespace.
 const FIRST: IpAddr = IpAddr::V4(Ipv4Addr::new(11, 0, 1, 1));
 const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(11, 0, 2, 1));
 
@@ -20,8 +21,8 @@ const SECOND: IpAddr = IpAddr::V4(Ipv4Addr::new(11, 0, 2, 1));
 const SERVING: (&str, &str) = ("RELAY_TURN_EXTERNAL", "false");
 const SERVER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 3478);
 
-/// Runs a test of this file again in a new namespace. Returns true there, where a network card without an address is
-/// plugged in.
+/// Reruns a test of this file in a new network namespace, checks that it passes, and returns false. Inside the
+/// namespace, adds a network interface without an address and returns true.
 fn is_in_own_network(test: &str) -> bool {
     const MARK: &str = "WAYSTATION_TEST_HAS_NETWORK";
     if std::env::var_os(MARK).is_some() {
@@ -40,7 +41,7 @@ fn ip(line: &str) {
     assert!(Command::new("ip").args(line.split(' ')).status().unwrap().success(), "ip {line}");
 }
 
-/// Replaces the address of the card and the default route, as DHCP does.
+/// Replaces the interface's address and the default route, as DHCP does.
 fn lease(address: Option<IpAddr>) {
     ip("-4 address flush dev card");
     if let Some(address) = address {

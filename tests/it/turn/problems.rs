@@ -1,4 +1,4 @@
-//! Allocations that keep failing are a problem of the node, unless the client is the cause.
+//! A node reports a problem when TURN allocations keep failing, unless the client is at fault.
 
 use waystation::observe::problems::Kind;
 use waystation::observe::work::Work;
@@ -24,7 +24,8 @@ async fn a_lack_of_ports_is_a_problem_until_one_is_free_and_refused_clients_are_
     let mut alice = TurnClient::with(ports.clients, "alice", "rabbit").await;
     let mut stranger = TurnClient::with(ports.clients, "alice", "guess").await;
     holder.allocate().await.unwrap();
-    // If the refusals after the first one counted, one of them would be the last error.
+    // Only the first refusal is the node's fault. If the other three counted, one of them would be the problem's last
+    // error.
     let detail = keeps_failing(&node, Work::Allocations, async || {
         for (client, code) in [(&mut alice, 508), (&mut greedy, 486), (&mut stranger, 401), (&mut holder, 437)] {
             assert_eq!(client.allocate().await, Err(code));

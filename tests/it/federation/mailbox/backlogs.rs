@@ -1,4 +1,5 @@
-//! Backlogs in another region come in few pages, and neither marks, acknowledgments nor slow clients hold anybody up.
+//! A backlog in another region is fetched in few pages. Delivery marks, acknowledgments and slow clients do not delay
+//! other work.
 
 use std::collections::HashSet;
 
@@ -41,11 +42,12 @@ async fn large_blobs_of_two_nodes_come_in_few_pulls_and_in_order() {
         fill(&regions.far[part % 2], part * 24..(part + 1) * 24, 62_500).await;
     }
     expect_backlog(&mut regions.recipient().await, 0..96, 62_500).await;
-    // Pages of the size that is used within a cluster would take 32.
+    // With the page size that is used within a cluster, this backlog would take 32 pulls.
     assert!(regions.take_pulls() <= 8);
 }
 
-/// Acknowledges 500 distant blobs, and stores one of its own before any is confirmed. Returns the number of requests.
+/// The recipient acknowledges 500 blobs of the other region, and stores a blob of its own while a gate holds back the
+/// frames that `selects` picks. Returns the number of those frames.
 async fn acknowledge_behind(selects: fn(&mut Body) -> bool) -> usize {
     let regions = Regions::start().await;
     fill(&regions.far[1], 0..500, 1).await;

@@ -1,4 +1,5 @@
-//! A recipient's region and a distant one with two nodes, at whose answering node a test counts and holds requests.
+//! A fixture with two regions: the recipient's, and a distant region of two nodes. Tests can count and hold back the
+//! requests between them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,19 +23,20 @@ const WIDE: [(&str, &str); 5] = [
     ("RELAY_ADDRESS_RATE_LIMIT", "10000000"),
     ("RELAY_CONNECTION_RATE_LIMIT", "10000000"),
     ("RELAY_MAX_SENDER_SHARE", "1"),
-    // Some tests leave a client unread for as long as others need on a busy machine.
+    // Some tests do not read from one client while they serve others, which can take long on a busy machine.
     ("RELAY_WRITE_TIMEOUT_SECS", "3600"),
 ];
 
 pub struct Regions {
     pub near: TestNode,
-    /// The first of these answers for its region.
+    /// The nodes of the distant region. The first node answers the requests of the recipient's region.
     pub far: Vec<TestNode>,
     pulls: Arc<AtomicUsize>,
 }
 
 impl Regions {
-    /// Returns once the links are no longer new, so that no resync reports blobs.
+    /// Starts the regions, and waits until the resync of the new links is over, so that it cannot announce a test's
+    /// blobs.
     pub async fn start() -> Self {
         let mut regions = federated_clusters(&[1, 2], &WIDE).await;
         let this = Self { far: regions.remove(1), near: regions.remove(0).remove(0), pulls: Arc::default() };
@@ -97,17 +99,18 @@ pub async fn acknowledge(recipient: &mut Application, blob: &str) {
 
 type Delivery = Box<dyn FnOnce() + Send>;
 
-/// Stands before the mailbox service of a node, and holds frames of other regions back until it is opened.
+/// Intercepts the frames that a node's mailbox service gets from other regions, and holds selected frames back until
+/// the gate is opened.
 pub struct Gate {
     service: Arc<dyn FederationHandler>,
     selects: fn(&mut Body) -> bool,
     selected: AtomicUsize,
-    /// `None` once the gate is open.
+    /// The frames that are held back, or `None` once the gate is open.
     held: Mutex<Option<Vec<Delivery>>>,
 }
 
 impl Gate {
-    /// `selects` says which frames are counted and held, and may change any frame.
+    /// Installs a closed gate. `selects` decides which frames are counted and held back, and may also modify any frame.
     pub fn install(node: &TestNode, selects: fn(&mut Body) -> bool) -> Arc<Self> {
         let slot = &node.node().cluster.federation.mailbox;
         let held = Mutex::new(Some(Vec::new()));

@@ -1,4 +1,5 @@
-//! Blobs that reach another region with their announcement, or with the answer to a new session.
+//! Blobs that reach another region without a pull, because they are attached to their announcement or to the reply to a
+//! new session.
 
 use serde_json::json;
 use waystation::cluster::proto::frame::Body;
@@ -128,7 +129,7 @@ async fn a_local_blob_sends_nothing_to_another_region() {
     let blob = recipient.expect_blob(&body(0, 1)).await;
     acknowledge(&mut recipient, &blob.id).await;
     until("it is deleted", || regions.near.node().metrics.mailbox.acknowledged.get() == 1).await;
-    // The answers to these sessions follow all earlier frames on both links.
+    // Opening a session in each region flushes both links, because its reply is queued behind all earlier frames.
     fill(&regions.near, 1..1, 0).await;
     fill(&regions.far[0], 2..2, 0).await;
     assert_eq!((frames.count(), regions.take_pulls()), (0, 0));

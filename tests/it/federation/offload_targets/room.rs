@@ -1,4 +1,4 @@
-//! Offered blobs go to the nodes of a cluster that have room, whichever node answers.
+//! Blobs that a cluster is offered go to its nodes that have free space, whichever node receives the offer.
 
 use waystation::cluster::proto::{MailStandings, frame::Body, reply};
 use waystation::mailbox::Goal;
@@ -11,11 +11,11 @@ use crate::support::intercept::{Verdict, mailbox_frames};
 use crate::support::offload::{BLOBS_KEPT, BODY, STORAGE, THRESHOLD, blobs, fill, knows_of};
 use crate::support::{TestNode, id, until, until_async};
 
-/// The blobs by which a full node exceeds its threshold.
+/// The number of blobs by which a full node exceeds its offload threshold.
 const EXCESS: i64 = 4;
 const FULL: u8 = (BLOBS_KEPT + EXCESS) as u8;
 
-/// Has a node answer like an older release, which does not tell its room.
+/// Makes a node answer like an older release, which does not report its free space.
 pub fn hide(node: &TestNode) {
     mailbox_frames(node, |_, body| match body {
         Body::MailCopies(asked) if asked.messages.is_empty() => {
@@ -25,7 +25,8 @@ pub fn hide(node: &TestNode) {
     });
 }
 
-/// Two regions whose answering nodes become full at the same moment. Each has an empty node, which `prepare` gets.
+/// Starts two regions whose first nodes, which receive the offers, become full at the same moment. Each region also has
+/// an empty node, which is passed to `prepare`.
 async fn full_regions(prepare: fn(&TestNode)) -> Vec<Vec<TestNode>> {
     let regions = federated_clusters(&[2, 2], &[STORAGE, THRESHOLD]).await;
     let mut federations = Vec::new();

@@ -1,4 +1,4 @@
-//! Every database has every key binding.
+//! In a cluster on several databases, every key binding is copied to every database.
 
 use futures::future::join_all;
 use tokio::task::block_in_place;

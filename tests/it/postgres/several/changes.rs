@@ -14,7 +14,8 @@ use crate::support::{TestVault, VAULT, registration, until};
 
 const EVACUATE: &[&str] = &["drain", "--evacuate", "--stay", "--watch"];
 
-/// Starts on one database with bound names, and adds a second one under traffic.
+/// Starts a cluster on the database `old` and binds some names. Then adds nodes on the database `new` while traffic
+/// flows.
 async fn grown(old: &str, new: &str) -> (Layout, Traffic) {
     let mut layout = Layout::of(&[old.to_owned()]).await;
     TestVault::registered(layout.node("a1").public, VAULT, 1).await.close().await;
@@ -41,7 +42,8 @@ async fn evacuate(layout: &Layout, traffic: &Traffic, name: &str) {
     printed(leaving.node().admin, EVACUATE).await;
 }
 
-/// Checks that the database that stays has all that the other had, and that nobody misses that.
+/// Checks that the remaining database has all blobs and key bindings of the retired database, and that the cluster
+/// reports no gap or problem.
 async fn nothing_is_missing(layout: &Layout, traffic: Traffic) {
     traffic.goes_on().await;
     traffic.finish().await;

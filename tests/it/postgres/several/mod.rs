@@ -31,7 +31,7 @@ fn server() -> Server {
 }
 
 impl Layout {
-    /// Two nodes on each of these URLs: `a1` and `a2`, then `b1` and `b2`.
+    /// Starts two nodes on each of these databases: `a1` and `a2` on the first, `b1` and `b2` on the second.
     async fn of(urls: &[String]) -> Self {
         let mut this = Self::default();
         for (url, group) in urls.iter().zip('a'..) {
@@ -44,7 +44,7 @@ impl Layout {
         this
     }
 
-    /// Starts a node, with the data directory that it had before, if any.
+    /// Starts a node. If a node of this name has run before, its data directory is reused.
     async fn start(&mut self, name: &str, url: &str) {
         let directory = self.directories.entry(name.to_owned()).or_insert_with(|| tempfile::tempdir().unwrap());
         let settings = [
@@ -84,19 +84,20 @@ impl Layout {
         Application::open(self.node(node).public, with(proof(seed), json!({"suppress_presence": true}))).await
     }
 
-    /// Stores a blob for that client through a node.
+    /// Stores a blob through `node` for the client with the key of `seed`.
     async fn store(&self, node: &str, seed: u8, body: &str) {
         let mut sender = TestMailbox::plain(self.node(node).public, &id('a')).await;
         sender.store(body, &proven_id(seed), body.as_bytes()).await;
     }
 
-    /// Waits until that client gets these blobs, and this report. A busy machine may make a database look stalled.
+    /// Reconnects the client of `seed` until its backlog has these blobs and `CaughtUp` gives this report. Retries are
+    /// needed because a busy machine can make a database look stalled.
     async fn backlog_is(&self, node: &str, seed: u8, blobs: &[&str], report: &str) {
         let expected = (bodies(blobs), report.to_owned());
         until_async(&format!("{expected:?}"), async || self.reader(node, seed).await.backlog().await == expected).await;
     }
 
-    /// Waits until every database has the binding of that client.
+    /// Waits until every database has the key binding of the client of `seed`.
     async fn all_know(&self, seed: u8) {
         let name = Principal::mailbox_client(&proven_id(seed));
         for node in &self.nodes {

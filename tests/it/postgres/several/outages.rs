@@ -1,4 +1,5 @@
-//! While one database is down, readers get the blobs of the other at once, and the rest when it is back.
+//! While one database is down, readers get the blobs of the other database at once. They get the rest when the failed
+//! database is back.
 
 use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
@@ -16,10 +17,11 @@ use crate::support::postgres::Server;
 use crate::support::problems::{becomes_ready, ends, listed};
 use crate::support::{TcpProxy, TestMailbox, id, until, until_async};
 
-/// So many clients that most pairs of nodes own the name of one.
+/// With this many clients, most pairs of nodes are the owner nodes of some client's name.
 const READERS: u8 = 6;
 
-/// The machine may be busy, so one of so many outages has to meet the time. All have to deliver the same.
+/// The machine may be busy, so only one of this many outages has to meet the time limit. Every attempt must deliver the
+/// right blobs.
 const ATTEMPTS: u8 = 4;
 
 async fn outages(begin: fn(&Server), end: fn(&Server)) {
@@ -41,7 +43,8 @@ async fn outages(begin: fn(&Server), end: fn(&Server)) {
     panic!("readers waited for {times:?}");
 }
 
-/// Returns how long the slowest reader has waited before the outage, which depends on the machine, and in it.
+/// Runs one outage, and returns how long the slowest reader waited before it and during it. The first time is a
+/// baseline for this machine's speed.
 async fn outage(layout: &Layout, first: u8, begin: impl Fn(), end: impl Fn()) -> (Duration, Duration) {
     let (seeds, unproven) = (first..first + READERS, format!("{first:064x}"));
     for seed in seeds.clone() {
@@ -149,7 +152,7 @@ async fn a_database_whose_answers_take_longer_than_a_stall_is_still_read() {
     let body = "x".repeat(4000);
     TestMailbox::plain(layout.node("b1").public, &id('a')).await.store("m", &proven_id(1), body.as_bytes()).await;
     layout.backlog_is("a1", 1, &[&body], "complete").await;
-    // The page alone takes half a second.
+    // At this rate, transferring the page alone takes half a second.
     proxy.throttle(8000);
     layout.backlog_is("a1", 1, &[&body], "complete").await;
 }
@@ -163,7 +166,7 @@ async fn a_database_without_nodes_is_a_gap_and_a_problem_until_it_is_back_or_dis
     layout.store("b1", 1, "left").await;
     layout.stop("b1").await;
     layout.stop("b2").await;
-    // A node that has never met those of the database knows it too.
+    // A node that has never met the nodes of the second database must still know that the database is missing.
     layout.start("a3", &kept.url()).await;
     assert_eq!(listed(layout.node("a3"), Kind::NodeLost).await.subject, store);
     layout.backlog_is("a3", 1, &[], "unavailable").await;

@@ -16,13 +16,13 @@ use crate::support::{id, until};
 /// The seeds of the keys of the readers.
 pub const READERS: [u8; 3] = [1, 2, 3];
 
-/// This reader comes only when it is called, so that it has a backlog.
+/// The seed of a reader that connects only after `call_late_reader`, so that it has a backlog.
 const LATE: u8 = 3;
 
-/// The blobs that one connection sends, or reads, before it moves to the next node.
+/// The number of blobs that a client sends or reads on one connection before it moves to the next node.
 const PER_CONNECTION: u32 = 45;
 
-/// A blob: its reader, the connection that has sent it, and its number there.
+/// Identifies a blob by its reader's seed, the connection that sent it, and its sequence number on that connection.
 type Blob = (u8, u32, u32);
 
 #[derive(Default)]
@@ -32,7 +32,8 @@ struct State {
     connections: u32,
     stored: BTreeSet<Blob>,
     received: BTreeSet<Blob>,
-    /// The latest number that each reader has got from each connection, and the blobs that came after a later one.
+    /// The highest sequence number that each reader has received from each connection. A blob that first arrives after
+    /// a higher number is added to `overtaken`.
     latest: BTreeMap<(u8, u32), u32>,
     overtaken: Vec<Blob>,
 }
@@ -93,7 +94,7 @@ impl Traffic {
         self.state.lock().nodes = nodes;
     }
 
-    /// Waits until the senders have gone through some more connections.
+    /// Waits until the senders have stored four more connections' worth of blobs.
     pub async fn goes_on(&self) {
         let before = self.state.lock().stored.len();
         until("more blobs are stored", || self.state.lock().stored.len() > before + 4 * PER_CONNECTION as usize).await;
