@@ -15,10 +15,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use servers::{START_TIMEOUT, Server, free_port, local};
-use waystation::bench::client::{AgentClient, ConnectOptions, VaultClient};
+use waystation::bench::client::{AgentClient, VaultClient};
 use waystation::bench::frames::Head;
 use waystation::bench::identity::VaultIdentity;
-use waystation::bench::target::RelayUrl;
+use waystation::client::socket::ConnectOptions;
+use waystation::client::url::RelayUrl;
 
 /// Vaults; each has one agent.
 const VAULTS: usize = 24;

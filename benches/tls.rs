@@ -24,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
 use waystation::bench::idle::Idle;
 use waystation::bench::process::require_open_files;
-use waystation::bench::target::RelayUrl;
+use waystation::client::url::RelayUrl;
 
 use rounds::{LOADS, compare};
 use servers::{Server, free_port, local};

@@ -15,6 +15,8 @@ pub mod acme;
 pub mod bench;
 pub mod cli;
 #[doc(hidden)]
+pub mod client;
+#[doc(hidden)]
 pub mod cluster;
 pub mod config;
 #[doc(hidden)]

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use std::{env, io};
 
 use anyhow::{Context, bail};
-use waystation::bench::target::RelayUrl;
+use waystation::client::url::RelayUrl;
 
 /// Longest wait for a program to accept connections, and for two nodes to find each other.
 pub const START_TIMEOUT: Duration = Duration::from_secs(15);

@@ -7,13 +7,14 @@ use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
-use super::client::{AgentClient, ConnectOptions};
+use super::client::AgentClient;
 use super::counters::{Counters, Event};
-use super::error::ClientError;
 use super::frames::Head;
 use super::in_flight::{InFlight, REFILL_INTERVAL};
-use super::target::RelayUrl;
 use super::vault::reconnect_with_backoff;
+use crate::client::error::ClientError;
+use crate::client::socket::ConnectOptions;
+use crate::client::url::RelayUrl;
 
 /// Time-out of a request, as in shipped DCP agents.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,8 +10,9 @@ use super::error::BenchError;
 use super::floor::Floor;
 use super::idle::{Idle, MAX_CONNECTIONS};
 use super::load::{Load, MAX_IN_FLIGHT, MAX_VAULTS};
-use super::mailbox::{ANSWER_TIMEOUT, MAX_CLIENTS, MAX_MAILBOXES, MAX_PAYLOAD_BYTES, MailboxLoad, MailboxUrl};
-use super::target::RelayUrl;
+use super::mailbox::{ANSWER_TIMEOUT, MAX_CLIENTS, MAX_MAILBOXES, MAX_PAYLOAD_BYTES, MailboxLoad};
+use crate::client::mailbox_url::MailboxUrl;
+use crate::client::url::RelayUrl;
 
 /// The arguments of `waystation bench`.
 #[derive(Debug, Clone, Args)]
@@ -286,7 +287,7 @@ mod tests {
         for line in [
             "bench vault --in-flight 0",
             "bench vault --in-flight 1025",
-            "bench vault --agent-url wss://a",
+            "bench vault --agent-url ftp://a",
             "bench idle --connections 0",
             "bench idle --source-addresses 127.0.0.x",
             "bench floor --listen nowhere",

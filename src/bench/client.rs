@@ -1,51 +1,21 @@
 //! A client of the DCP relay protocol: a vault that registers with a proof and sends heartbeats, and an agent that
 //! sends requests.
 
-use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
-
 use futures::{SinkExt, StreamExt};
-use tokio::net::{TcpSocket, TcpStream, lookup_host};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
-use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
-use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
-use super::error::ClientError;
 use super::frames::{self, Head};
 use super::identity::VaultIdentity;
-use super::target::RelayUrl;
+use crate::client::error::ClientError;
+use crate::client::socket::{Access, ConnectOptions, OPEN_TIMEOUT, WebSocket, close, in_time, open};
+use crate::client::url::RelayUrl;
 use crate::domain::limits::HEARTBEAT_INTERVAL;
-
-/// Time-out for opening a connection, and again for the answer to a registration.
-pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Time-out for the relay's half of the closing handshake.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How to open a connection.
-#[derive(Debug, Clone, Copy)]
-pub struct ConnectOptions {
-    /// The local address to connect from; `None` lets the system choose.
-    pub source: Option<IpAddr>,
-    /// Size of the read buffer, allocated for the lifetime of the connection.
-    pub read_buffer_bytes: usize,
-}
-
-impl ConnectOptions {
-    /// For a connection with much traffic: the buffer holds several messages.
-    pub const BUSY: Self = Self { source: None, read_buffer_bytes: 16 * 1024 };
-    /// For a connection that receives only short answers, one at a time. The buffer is small because it is cleared
-    /// before every read.
-    pub const ANSWERED: Self = Self { source: None, read_buffer_bytes: 1024 };
-    /// For one of very many connections: the buffer uses little memory.
-    pub const IDLE: Self = Self { source: None, read_buffer_bytes: 2 * 1024 };
-}
 
 /// The connection of a vault that is registered with a relay.
 #[derive(Debug)]
 pub struct VaultClient {
-    socket: WebSocketStream<TcpStream>,
+    socket: WebSocket,
     vault_id: Box<str>,
     heartbeats: Interval,
 }
@@ -61,7 +31,7 @@ impl VaultClient {
         identity: &VaultIdentity,
         options: ConnectOptions,
     ) -> Result<Self, ClientError> {
-        let mut socket = open(url, &url.vault(), options).await?;
+        let mut socket = open(url, &url.vault(), options, &Access::default()).await?;
         send(&mut socket, identity.register_frame(&frames::now_text(), &rand::random())).await?;
         in_time(OPEN_TIMEOUT, registered(&mut socket)).await?;
         let mut heartbeats = interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
@@ -100,7 +70,7 @@ impl VaultClient {
 /// An agent's connection.
 #[derive(Debug)]
 pub struct AgentClient {
-    socket: WebSocketStream<TcpStream>,
+    socket: WebSocket,
 }
 
 impl AgentClient {
@@ -109,7 +79,7 @@ impl AgentClient {
     /// # Errors
     /// Any error while the connection opens.
     pub async fn connect(url: &RelayUrl, options: ConnectOptions) -> Result<Self, ClientError> {
-        Ok(Self { socket: open(url, &url.agent(), options).await? })
+        Ok(Self { socket: open(url, &url.agent(), options, &Access::default()).await? })
     }
 
     /// Receives the next frame from the relay. Cancel-safe: dropping the future loses no frame.
@@ -134,44 +104,8 @@ impl AgentClient {
     }
 }
 
-pub(super) async fn open(
-    url: &RelayUrl,
-    websocket_url: &str,
-    options: ConnectOptions,
-) -> Result<WebSocketStream<TcpStream>, ClientError> {
-    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(0);
-    in_time(OPEN_TIMEOUT, async {
-        let tcp = connect_tcp(&url.authority(), options.source).await?;
-        Ok(client_async_with_config(websocket_url, tcp, Some(config)).await?.0)
-    })
-    .await
-}
-
-async fn connect_tcp(authority: &str, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {
-    let unresolved = |cause| ClientError::Resolve { authority: authority.into(), cause };
-    let mut last = None;
-    for address in lookup_host(authority).await.map_err(unresolved)? {
-        match connect_address(address, source).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = Some(error),
-        }
-    }
-    Err(last.unwrap_or_else(|| unresolved(std::io::ErrorKind::NotFound.into())))
-}
-
-async fn connect_address(address: SocketAddr, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {
-    let failed = |cause| ClientError::Connect { address, cause };
-    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.map_err(failed)?;
-    if let Some(own) = source {
-        socket.bind((own, 0).into()).map_err(|cause| ClientError::Bind { address: own, cause })?;
-    }
-    let stream = socket.connect(address).await.map_err(failed)?;
-    stream.set_nodelay(true).map_err(failed)?;
-    Ok(stream)
-}
-
 /// Waits for the `ack` of a registration, and skips frames of other kinds that may precede it.
-async fn registered(socket: &mut WebSocketStream<TcpStream>) -> Result<(), ClientError> {
+async fn registered(socket: &mut WebSocket) -> Result<(), ClientError> {
     loop {
         let text = next_text(socket).await?;
         match Head::read(&text) {
@@ -185,7 +119,7 @@ async fn registered(socket: &mut WebSocketStream<TcpStream>) -> Result<(), Clien
     }
 }
 
-async fn next_text(socket: &mut WebSocketStream<TcpStream>) -> Result<Utf8Bytes, ClientError> {
+async fn next_text(socket: &mut WebSocket) -> Result<Utf8Bytes, ClientError> {
     loop {
         match socket.next().await {
             Some(Ok(Message::Text(text))) => return Ok(text),
@@ -197,23 +131,6 @@ async fn next_text(socket: &mut WebSocketStream<TcpStream>) -> Result<Utf8Bytes,
     }
 }
 
-async fn send(socket: &mut WebSocketStream<TcpStream>, text: String) -> Result<(), ClientError> {
+async fn send(socket: &mut WebSocket, text: String) -> Result<(), ClientError> {
     Ok(socket.send(Message::Text(text.into())).await?)
-}
-
-pub(super) async fn close(mut socket: WebSocketStream<TcpStream>) {
-    let farewell = async {
-        if socket.close(None).await.is_ok() {
-            while let Some(Ok(_)) = socket.next().await {}
-        }
-    };
-    // If the relay does not close its side in time, dropping the socket ends the connection.
-    timeout(CLOSE_TIMEOUT, farewell).await.unwrap_or_default();
-}
-
-pub(super) async fn in_time<T>(
-    limit: Duration,
-    work: impl Future<Output = Result<T, ClientError>>,
-) -> Result<T, ClientError> {
-    timeout(limit, work).await.unwrap_or(Err(ClientError::TimedOut { seconds: limit.as_secs() }))
 }

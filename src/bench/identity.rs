@@ -6,7 +6,7 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::error::ClientError;
+use crate::client::error::ClientError;
 use crate::domain::limits::MIN_NONCE_BYTES;
 
 /// Length of an Ed25519 seed, in bytes.

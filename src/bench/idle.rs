@@ -10,14 +10,16 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::client::{ConnectOptions, VaultClient};
+use super::client::VaultClient;
 use super::counters::{Counters, Event};
-use super::error::{BenchError, ClientError};
+use super::error::BenchError;
 use super::frames::Head;
 use super::identity::VaultIdentity;
 use super::process::{require_open_files, usage_of_all};
 use super::report::{IdleReport, ProcessCost};
-use super::target::RelayUrl;
+use crate::client::error::ClientError;
+use crate::client::socket::ConnectOptions;
+use crate::client::url::RelayUrl;
 
 /// Connections opened in parallel.
 const PARALLEL_CONNECTS: usize = 64;

@@ -9,15 +9,17 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::agent::Agent;
-use super::client::{AgentClient, ConnectOptions, VaultClient};
+use super::client::{AgentClient, VaultClient};
 use super::counters::{Counters, Event};
-use super::error::{BenchError, ClientError};
+use super::error::BenchError;
 use super::identity::VaultIdentity;
 use super::in_flight::InFlight;
 use super::process::require_open_files;
 use super::report::{Latency, LoadReport};
-use super::target::RelayUrl;
 use super::vault::Vault;
+use crate::client::error::ClientError;
+use crate::client::socket::ConnectOptions;
+use crate::client::url::RelayUrl;
 
 /// Warm-up before the measurement, so that caches, allocators and the scheduler settle.
 pub const WARM_UP: Duration = Duration::from_secs(1);

@@ -22,7 +22,6 @@ pub mod load;
 pub mod mailbox;
 pub mod process;
 pub mod report;
-pub mod target;
 
 mod agent;
 mod in_flight;

@@ -7,12 +7,13 @@ use std::time::Duration;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::client::{ConnectOptions, VaultClient};
+use super::client::VaultClient;
 use super::counters::{Counters, Event};
-use super::error::ClientError;
 use super::frames::Head;
 use super::identity::VaultIdentity;
-use super::target::RelayUrl;
+use crate::client::error::ClientError;
+use crate::client::socket::ConnectOptions;
+use crate::client::url::RelayUrl;
 
 /// First delay before a reconnection; it doubles with every failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use waystation::bench::client::{AgentClient, ConnectOptions, VaultClient};
-use waystation::bench::error::ClientError;
+use waystation::bench::client::{AgentClient, VaultClient};
 use waystation::bench::frames::{Head, error_of};
 use waystation::bench::identity::VaultIdentity;
-use waystation::bench::target::RelayUrl;
+use waystation::client::error::ClientError;
+use waystation::client::socket::ConnectOptions;
+use waystation::client::url::RelayUrl;
 
 use super::agent::envelope;
 use super::http::{Http, Reply, http};

@@ -12,11 +12,12 @@ use futures::stream::FuturesUnordered;
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use waystation::bench::client::{AgentClient, ConnectOptions, VaultClient};
-use waystation::bench::error::ClientError;
+use waystation::bench::client::{AgentClient, VaultClient};
 use waystation::bench::frames::{Head, error_of};
 use waystation::bench::identity::VaultIdentity;
-use waystation::bench::target::RelayUrl;
+use waystation::client::error::ClientError;
+use waystation::client::socket::ConnectOptions;
+use waystation::client::url::RelayUrl;
 
 use super::LONG_TIMEOUT;
 

@@ -4,13 +4,11 @@
 //! relay's key. With [`MailboxLoad::deliver`] each client writes to one connected recipient, which acknowledges.
 //! Otherwise it writes in turn to mailboxes that nobody opens, so that the quota of one mailbox is not soon reached.
 
-pub(crate) mod client;
 mod recipient;
 mod report;
 mod sender;
 #[cfg(test)]
 mod tests;
-mod url;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,11 +21,11 @@ use super::error::BenchError;
 use super::load::finish;
 use super::process::require_open_files;
 use super::report::Latency;
+use crate::client::mailbox_url::MailboxUrl;
 use recipient::Recipient;
 use sender::Sender;
 
 pub use report::MailboxReport;
-pub use url::{MailboxUrl, NotAMailboxUrl};
 
 /// Limit of clients of one run.
 pub const MAX_CLIENTS: usize = 10_000;

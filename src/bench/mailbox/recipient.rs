@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use super::client::{MailboxClient, uuid};
-use super::url::MailboxUrl;
-use crate::bench::client::ConnectOptions;
 use crate::bench::counters::{Counters, Event};
-use crate::bench::error::ClientError;
 use crate::bench::vault::reconnect_with_backoff;
+use crate::client::connection::{MailboxClient, uuid};
+use crate::client::error::ClientError;
+use crate::client::mailbox_url::MailboxUrl;
+use crate::client::socket::ConnectOptions;
 use crate::wire::vauchi::incoming::Incoming;
 use crate::wire::vauchi::payload::{Acknowledgment, ClientPayload, Status};
 

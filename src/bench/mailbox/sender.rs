@@ -8,13 +8,13 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::MailboxLoad;
-use super::client::MailboxClient;
-use super::url::MailboxUrl;
-use crate::bench::client::ConnectOptions;
 use crate::bench::counters::{Counters, Event};
-use crate::bench::error::ClientError;
 use crate::bench::in_flight::{InFlight, REFILL_INTERVAL};
 use crate::bench::vault::reconnect_with_backoff;
+use crate::client::connection::MailboxClient;
+use crate::client::error::ClientError;
+use crate::client::mailbox_url::MailboxUrl;
+use crate::client::socket::ConnectOptions;
 use crate::wire::vauchi::incoming::Incoming;
 use crate::wire::vauchi::payload::{ClientPayload, EncryptedUpdate, Status};
 

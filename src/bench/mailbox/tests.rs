@@ -10,7 +10,7 @@ use tokio_tungstenite::accept_async;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::*;
-use crate::bench::mailbox::client::uuid;
+use crate::client::connection::uuid;
 use crate::domain::clock::Millis;
 use crate::security::noise::{Responder, StaticKey};
 use crate::wire::vauchi::frame::{NOISE_MAGIC, starts_noise};

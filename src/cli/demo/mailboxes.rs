@@ -4,8 +4,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::session::{Entrance, Session, payload};
-use crate::bench::client::ConnectOptions;
-use crate::bench::mailbox::client::{MailboxClient, uuid};
+use crate::client::connection::{MailboxClient, uuid};
+use crate::client::socket::ConnectOptions;
 use crate::wire::vauchi::incoming::Incoming;
 use crate::wire::vauchi::payload::{Acknowledgment, ClientPayload, EncryptedUpdate, Status};
 

@@ -28,9 +28,10 @@ use self::cluster::{DemoCluster, NODES};
 use self::session::Entrance;
 use super::admin::Target;
 use super::console;
-use crate::bench::client::{AgentClient, ConnectOptions, VaultClient};
+use crate::bench::client::{AgentClient, VaultClient};
 use crate::bench::frames::Head;
 use crate::bench::identity::VaultIdentity;
+use crate::client::socket::ConnectOptions;
 use crate::platform;
 
 /// Timeout for each step.

@@ -13,6 +13,7 @@ mod resolver;
 mod verifier;
 
 use std::error::Error;
+use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,9 +23,11 @@ use http::{HeaderMap, Uri};
 use http_body_util::Full;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tower::{BoxError, ServiceExt};
 
 use crate::domain::causes::with_causes;
 use crate::domain::clock::Millis;
@@ -70,11 +73,27 @@ impl Outbound {
     /// # Errors
     /// Like [`Outbound::client`].
     pub fn restricted_client(&self, resolver: Resolver, connecting: Duration) -> Result<OutboundClient, rustls::Error> {
-        let tls = Arc::new(tls(self.roots.clone())?);
-        let connector = Connector { resolver, proxy: self.proxy.clone(), tls, timeout: connecting };
-        Ok(Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .build(connector.with_tls(connector.clone())))
+        let connector = self.connector(resolver, connecting)?;
+        Ok(Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector))
+    }
+
+    /// Opens a TLS connection to `host:port`, for a protocol that the HTTP client cannot carry, such as WebSocket.
+    ///
+    /// # Errors
+    /// When the server or the proxy cannot be reached, or the server's certificate is not trusted.
+    pub async fn connect_tls(
+        &self,
+        authority: &str,
+        connecting: Duration,
+    ) -> Result<impl AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + use<>, BoxError> {
+        let connector = self.connector(Resolver::unrestricted(), connecting)?;
+        Ok(TokioIo::new(connector.oneshot(format!("https://{authority}").parse()?).await?))
+    }
+
+    fn connector(&self, resolver: Resolver, timeout: Duration) -> Result<HttpsConnector<Connector>, rustls::Error> {
+        let connector =
+            Connector { resolver, proxy: self.proxy.clone(), tls: tls(self.roots.clone())?.into(), timeout };
+        Ok(connector.with_tls(connector.clone()))
     }
 
     /// Describes a failed call for the operator, and mentions the relevant settings. The URL's path is left out,
@@ -87,6 +106,12 @@ impl Outbound {
             if cause.contains("UnknownIssuer") { " (add its authority to RELAY_OUTBOUND_CA_FILE)" } else { "" };
         format!("cannot call {}{way}: {cause}{advice}", url.host().unwrap_or_default())
     }
+}
+
+/// Returns the certificate authorities of Mozilla's root programme.
+#[must_use]
+pub fn public_roots() -> RootCertStore {
+    RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() }
 }
 
 /// Returns the TLS settings for calls to servers whose certificates come from `roots`.

@@ -14,8 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_util::sync::CancellationToken;
-use waystation::bench::client::{AgentClient, ConnectOptions};
+use waystation::bench::client::AgentClient;
 use waystation::bench::frames::{Head, error_of};
+use waystation::client::socket::ConnectOptions;
 use waystation::security::noise::{Initiator, KEY_BYTES};
 use waystation::wire::vauchi::frame::NOISE_MAGIC;
 

@@ -27,12 +27,18 @@ const LAYERS: [&[&str]; 9] = [
 const TOOLS: [&str; 5] = ["runtime", "observe", "security", "config", "platform"];
 
 /// Pairs beyond that: the first may use the second.
-const ALSO: [(&str, &str); 11] = [
+const ALSO: [(&str, &str); 17] = [
     ("cli", "bench"),
+    ("cli", "client"),
+    ("bench", "client"),
     ("bench", "domain"),
     ("bench", "wire"),
     ("bench", "security"),
     ("bench", "platform"),
+    ("client", "domain"),
+    ("client", "wire"),
+    ("client", "security"),
+    ("client", "runtime"),
     ("runtime", "observe"),
     ("runtime", "platform"),
     ("observe", "platform"),

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-use crate::bench::target::{NotAUrl, RelayUrl};
+use super::url::{NotAUrl, RelayUrl};
 use crate::security::noise::KEY_BYTES;
 
 /// Why a text is not such a URL.
@@ -22,8 +22,8 @@ pub enum NotAMailboxUrl {
 /// The URL of a relay, with its Noise key if clients use Noise: `ws://host:port#key`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MailboxUrl {
-    pub(super) relay: RelayUrl,
-    pub(super) key: Option<[u8; KEY_BYTES]>,
+    pub(crate) relay: RelayUrl,
+    pub(crate) key: Option<[u8; KEY_BYTES]>,
 }
 
 impl FromStr for MailboxUrl {
@@ -60,6 +60,6 @@ mod tests {
         for bad in ["ws://h:1#", "ws://h:1#y", &format!("ws://h:1#{}", "A".repeat(44))] {
             assert_eq!(bad.parse::<MailboxUrl>(), Err(NotAMailboxUrl::Key), "{bad}");
         }
-        assert_eq!("wss://h".parse::<MailboxUrl>(), Err(NotAMailboxUrl::Url(NotAUrl::Tls)));
+        assert_eq!("ftp://h".parse::<MailboxUrl>(), Err(NotAMailboxUrl::Url(NotAUrl::Scheme)));
     }
 }

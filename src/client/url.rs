@@ -6,20 +6,24 @@ use std::str::FromStr;
 /// Why a text is not the URL of a relay.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotAUrl {
-    /// The URL asks for TLS, which the load generator does not speak.
-    #[error("the benchmark speaks plain ws:// or http:// only: name the port behind the TLS proxy")]
-    Tls,
     /// The scheme is missing or unknown.
-    #[error("must begin with ws:// or http://")]
+    #[error("must begin with ws://, wss://, http:// or https://")]
     Scheme,
     /// The host is missing.
     #[error("must name a host, as in ws://127.0.0.1:8080")]
     Host,
+    /// The URL has a user name or a password, which no relay asks for.
+    #[error("must not have a user name or password")]
+    Credentials,
+    /// The port is no number from 0 to 65535.
+    #[error("has a port that is no number up to 65535")]
+    Port,
 }
 
 /// The base URL of a relay, with a path prefix if it has one; ends in neither `/` nor `/ws`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RelayUrl {
+    is_tls: bool,
     authority: String,
     prefix: String,
     /// The query with the token for a relay that asks for one. Reports leave it out.
@@ -45,20 +49,30 @@ impl RelayUrl {
         format!("{self}/{}", self.query)
     }
 
-    /// `host:port` of the TCP connection; the port defaults to 80.
+    /// Whether the URL begins with `wss://` or `https://`.
+    #[must_use]
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    /// `host:port` of the TCP connection; the port defaults to 80, or to 443 with TLS.
     #[must_use]
     pub fn authority(&self) -> String {
-        let after_host = self.authority.rfind(']').unwrap_or(0);
-        match self.authority[after_host..].contains(':') {
-            true => self.authority.clone(),
-            false => format!("{}:80", self.authority),
+        match port_of(&self.authority) {
+            Some(_) => self.authority.clone(),
+            None => format!("{}:{}", self.authority, if self.is_tls { 443 } else { 80 }),
         }
     }
 }
 
+/// Returns the text behind the host. The colons before a bracket belong to an IPv6 address.
+fn port_of(authority: &str) -> Option<&str> {
+    authority.rsplit(']').next()?.split_once(':').map(|(_, port)| port)
+}
+
 impl fmt::Display for RelayUrl {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ws://{}{}", self.authority, self.prefix)
+        write!(f, "{}://{}{}", if self.is_tls { "wss" } else { "ws" }, self.authority, self.prefix)
     }
 }
 
@@ -67,11 +81,11 @@ impl FromStr for RelayUrl {
 
     fn from_str(text: &str) -> Result<Self, NotAUrl> {
         let (scheme, rest) = text.split_once("://").ok_or(NotAUrl::Scheme)?;
-        match scheme.to_ascii_lowercase().as_str() {
-            "ws" | "http" => {}
-            "wss" | "https" => return Err(NotAUrl::Tls),
+        let is_tls = match scheme.to_ascii_lowercase().as_str() {
+            "ws" | "http" => false,
+            "wss" | "https" => true,
             _ => return Err(NotAUrl::Scheme),
-        }
+        };
         let token = rest.split(['?', '&', '#']).skip(1).find(|pair| pair.starts_with("access_token="));
         let query = token.map(|pair| format!("?{pair}")).unwrap_or_default();
         let rest = rest.split(['?', '#']).next().unwrap_or(rest);
@@ -79,9 +93,15 @@ impl FromStr for RelayUrl {
         if authority.is_empty() || authority.starts_with(':') {
             return Err(NotAUrl::Host);
         }
+        if authority.contains('@') {
+            return Err(NotAUrl::Credentials);
+        }
+        if port_of(authority).is_some_and(|port| port.parse::<u16>().is_err()) {
+            return Err(NotAUrl::Port);
+        }
         let path = path.trim_end_matches('/');
         let path = path.strip_suffix("/ws-client").or_else(|| path.strip_suffix("/ws")).unwrap_or(path);
-        Ok(Self { authority: authority.into(), prefix: path.trim_end_matches('/').into(), query })
+        Ok(Self { is_tls, authority: authority.into(), prefix: path.trim_end_matches('/').into(), query })
     }
 }
 
@@ -108,21 +128,23 @@ mod tests {
 
     #[test]
     fn a_path_prefix_is_kept() {
-        let url: RelayUrl = "https://relay.example/dcp/ws".replace("https", "http").parse().unwrap();
-        assert_eq!(url.agent(), "ws://relay.example/dcp/ws-client");
+        let url: RelayUrl = "https://relay.example/dcp/ws".parse().unwrap();
+        assert_eq!(url.agent(), "wss://relay.example/dcp/ws-client");
     }
 
     #[test]
-    fn the_port_defaults_to_80_also_for_ipv6() {
+    fn the_port_defaults_to_that_of_the_scheme_also_for_ipv6() {
         let authority = |text: &str| text.parse::<RelayUrl>().unwrap().authority();
         assert_eq!(authority("ws://h"), "h:80");
+        assert_eq!(authority("https://h"), "h:443");
         assert_eq!(authority("ws://[::1]"), "[::1]:80");
         assert_eq!(authority("ws://[::1]:9"), "[::1]:9");
     }
 
     #[test]
     fn unsupported_urls_are_refused_with_the_reason() {
-        assert_eq!("wss://h".parse::<RelayUrl>(), Err(NotAUrl::Tls));
+        assert_eq!("wss://user:pass@h".parse::<RelayUrl>(), Err(NotAUrl::Credentials));
+        assert_eq!("ws://h:65536".parse::<RelayUrl>(), Err(NotAUrl::Port));
         assert_eq!("h:1".parse::<RelayUrl>(), Err(NotAUrl::Scheme));
         assert_eq!("ftp://h".parse::<RelayUrl>(), Err(NotAUrl::Scheme));
         assert_eq!("ws:///ws".parse::<RelayUrl>(), Err(NotAUrl::Host));

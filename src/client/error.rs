@@ -1,0 +1,101 @@
+//! The ways in which a client's connection to a relay can fail, worded for the person who runs the client.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use tokio_tungstenite::tungstenite;
+
+use crate::security::noise::NoiseError;
+
+/// An error of one connection.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientError {
+    /// The host name does not resolve.
+    #[error("cannot resolve {authority}: {cause}; check the host name in the URL")]
+    Resolve {
+        /// `host:port` as given.
+        authority: String,
+        /// The resolver's error.
+        cause: io::Error,
+    },
+    /// The source address cannot be used on this machine.
+    #[error("cannot bind the source address {address}: {cause}; choose one that this machine has")]
+    Bind {
+        /// The source address.
+        address: IpAddr,
+        /// The operating system's error.
+        cause: io::Error,
+    },
+    /// The relay does not accept TCP connections there.
+    #[error("cannot connect to {address}: {cause}; is the relay running?")]
+    Connect {
+        /// The relay's address.
+        address: SocketAddr,
+        /// The operating system's error.
+        cause: io::Error,
+    },
+    /// No TLS connection could be opened, whether TCP, the proxy or the certificate is at fault.
+    #[error("cannot connect with TLS: {0}")]
+    Tls(String),
+    /// The WebSocket handshake failed, or the connection broke later.
+    #[error("WebSocket: {0}")]
+    WebSocket(Box<tungstenite::Error>),
+    /// The relay closed the connection.
+    #[error("the relay closed the connection")]
+    Closed,
+    /// The relay closed the connection with a close frame.
+    #[error("the relay closed the connection with code {code} ({reason})")]
+    ClosedWith {
+        /// The close code.
+        code: u16,
+        /// The reason, made safe for a terminal.
+        reason: String,
+    },
+    /// The relay answered the registration with an error.
+    #[error("registration refused: {code} {message}")]
+    Refused {
+        /// The relay's code, for instance `RELAY_UNAUTHORIZED`.
+        code: String,
+        /// The relay's text.
+        message: String,
+    },
+    /// The relay did not answer within the timeout.
+    #[error("no answer from the relay within {seconds} s; is it overloaded or stopped?")]
+    TimedOut {
+        /// The timeout, in seconds.
+        seconds: u64,
+    },
+    /// The relay's Noise key is not the one in its URL, or a frame is too long for a Noise message.
+    #[error(transparent)]
+    Noise(#[from] NoiseError),
+    /// The seed is not a valid Ed25519 key, or key generation failed.
+    #[error("cannot make a signing key from this seed")]
+    Key,
+}
+
+impl From<tungstenite::Error> for ClientError {
+    fn from(error: tungstenite::Error) -> Self {
+        match error {
+            tungstenite::Error::ConnectionClosed | tungstenite::Error::AlreadyClosed => Self::Closed,
+            other => Self::WebSocket(Box::new(other)),
+        }
+    }
+}
+
+impl ClientError {
+    /// The code under which the reports of benchmarks count this error.
+    #[must_use]
+    pub fn code(&self) -> &str {
+        match self {
+            Self::Resolve { .. } => "RESOLVE_FAILED",
+            Self::Bind { .. } => "BIND_FAILED",
+            Self::Connect { .. } | Self::Tls(_) => "CONNECT_FAILED",
+            Self::WebSocket(error) if matches!(**error, tungstenite::Error::Http(_)) => "HANDSHAKE_REFUSED",
+            Self::WebSocket(_) | Self::Closed | Self::ClosedWith { .. } => "CONNECTION_LOST",
+            Self::Refused { code, .. } => code,
+            Self::TimedOut { .. } => "NO_ANSWER",
+            Self::Noise(_) => "NOISE_FAILED",
+            Self::Key => "BAD_KEY",
+        }
+    }
+}

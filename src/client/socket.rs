@@ -1,0 +1,137 @@
+//! Opens and closes a client's WebSocket to a relay, over TCP or TLS.
+
+use std::fmt::Debug;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use futures::StreamExt;
+use http::HeaderValue;
+use http::header::{AUTHORIZATION, USER_AGENT};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpSocket, TcpStream, lookup_host};
+use tokio::time::timeout;
+use tokio_tungstenite::tungstenite::client::IntoClientRequest;
+use tokio_tungstenite::tungstenite::protocol::WebSocketConfig;
+use tokio_tungstenite::{WebSocketStream, client_async_with_config};
+
+use super::error::ClientError;
+use super::url::RelayUrl;
+use crate::domain::causes::with_causes;
+use crate::security::outbound::{self, Outbound};
+
+/// Timeout for opening a connection, and again for the answer to its handshake or registration.
+pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for the relay's half of the closing handshake.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How to open a connection.
+#[derive(Debug, Clone, Copy)]
+pub struct ConnectOptions {
+    /// The local address to connect from; `None` lets the system choose.
+    pub source: Option<IpAddr>,
+    /// Size of the read buffer, allocated for the lifetime of the connection.
+    pub read_buffer_bytes: usize,
+}
+
+impl ConnectOptions {
+    /// For a connection with much traffic: the buffer holds several messages.
+    pub const BUSY: Self = Self { source: None, read_buffer_bytes: 16 * 1024 };
+    /// For a connection that receives only short answers, one at a time. The buffer is small because it is cleared
+    /// before every read.
+    pub const ANSWERED: Self = Self { source: None, read_buffer_bytes: 1024 };
+    /// For one of very many connections: the buffer uses little memory.
+    pub const IDLE: Self = Self { source: None, read_buffer_bytes: 2 * 1024 };
+}
+
+/// Everything beyond the URL that a client needs to get into a relay.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Access {
+    /// The certificate authorities and the proxy for `wss://` URLs.
+    pub outbound: Outbound,
+    /// The value of the header `Authorization`, for a relay that requires a token.
+    pub authorization: Option<HeaderValue>,
+}
+
+/// The default trusts the public certificate authorities, and has neither a proxy nor a token.
+impl Default for Access {
+    fn default() -> Self {
+        static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| Outbound::direct(outbound::public_roots()));
+        Self { outbound: PUBLIC.clone(), authorization: None }
+    }
+}
+
+/// A TCP connection, with or without TLS.
+pub(crate) trait Transport: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Transport for T {}
+
+/// A client's side of a WebSocket.
+pub(crate) type WebSocket = WebSocketStream<Box<dyn Transport>>;
+
+/// Connects to the relay at `url`, and opens a WebSocket to `websocket_url`, which is one of that relay's routes.
+pub(crate) async fn open(
+    url: &RelayUrl,
+    websocket_url: &str,
+    options: ConnectOptions,
+    access: &Access,
+) -> Result<WebSocket, ClientError> {
+    let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(0);
+    let mut request = websocket_url.into_client_request()?;
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(outbound::USER_AGENT));
+    request.headers_mut().extend(access.authorization.clone().map(|value| (AUTHORIZATION, value)));
+    in_time(OPEN_TIMEOUT, async {
+        let transport: Box<dyn Transport> = if url.is_tls() {
+            let connected = access.outbound.connect_tls(&url.authority(), OPEN_TIMEOUT).await;
+            Box::new(connected.map_err(|error| ClientError::Tls(with_causes(&*error)))?)
+        } else {
+            Box::new(connect_tcp(&url.authority(), options.source).await?)
+        };
+        Ok(client_async_with_config(request, transport, Some(config)).await?.0)
+    })
+    .await
+}
+
+async fn connect_tcp(authority: &str, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {
+    let unresolved = |cause| ClientError::Resolve { authority: authority.into(), cause };
+    let mut last = None;
+    for address in lookup_host(authority).await.map_err(unresolved)? {
+        match connect_address(address, source).await {
+            Ok(stream) => return Ok(stream),
+            Err(error) => last = Some(error),
+        }
+    }
+    Err(last.unwrap_or_else(|| unresolved(std::io::ErrorKind::NotFound.into())))
+}
+
+async fn connect_address(address: SocketAddr, source: Option<IpAddr>) -> Result<TcpStream, ClientError> {
+    let failed = |cause| ClientError::Connect { address, cause };
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }.map_err(failed)?;
+    if let Some(own) = source {
+        socket.bind((own, 0).into()).map_err(|cause| ClientError::Bind { address: own, cause })?;
+    }
+    let stream = socket.connect(address).await.map_err(failed)?;
+    stream.set_nodelay(true).map_err(failed)?;
+    Ok(stream)
+}
+
+/// Closes the WebSocket, and waits a second at most for the relay to close its side.
+pub(crate) async fn close(mut socket: WebSocket) {
+    let farewell = async {
+        if socket.close(None).await.is_ok() {
+            while let Some(Ok(_)) = socket.next().await {}
+        }
+    };
+    // If the relay does not close its side in time, dropping the socket ends the connection.
+    timeout(CLOSE_TIMEOUT, farewell).await.unwrap_or_default();
+}
+
+/// Runs `work`, and fails with [`ClientError::TimedOut`] if it takes longer than `limit`.
+pub(crate) async fn in_time<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, ClientError>>,
+) -> Result<T, ClientError> {
+    timeout(limit, work).await.unwrap_or(Err(ClientError::TimedOut { seconds: limit.as_secs() }))
+}
