@@ -9,6 +9,7 @@ pub mod cluster_secret;
 pub mod ed25519;
 pub mod federation_tls;
 pub mod file;
+pub mod identity;
 pub mod jwk;
 pub mod jwk_set;
 pub mod limiter;

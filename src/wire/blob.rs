@@ -1,0 +1,272 @@
+//! The encrypted blobs that clients exchange through mailboxes, as `clients/js/FORMATS.md` specifies them. Only clients
+//! use this module, because a node never looks into a blob.
+//!
+//! Each blob is one chunk of a message, and is authenticated by itself. Format 1 has the chunk's data in a box between
+//! sender and recipient. Format 2 has only the key and the hash of a body in that box, so that several recipients can
+//! share one upload of the body. They all learn its key, so the hash keeps them from changing it for each other.
+
+use std::fmt;
+
+use bytes::{Buf, Bytes};
+use sha2::{Digest, Sha256};
+
+use crate::security::ed25519::PUBLIC_KEY_BYTES;
+use crate::security::identity::{BoxKey, ClientId, Identity, KEY_BYTES, KeyError, NONCE_BYTES, TAG_BYTES};
+
+/// The largest message, in bytes.
+pub const MAX_MESSAGE_BYTES: usize = 100_000_000;
+
+/// The version, the sender's id and the nonce, which precede the box.
+const ENVELOPE_BYTES: usize = 1 + PUBLIC_KEY_BYTES + NONCE_BYTES;
+
+/// The ids of sender and recipient, the message id, the message's size and the chunk's offset, inside the box.
+const HEADER_BYTES: usize = 2 * PUBLIC_KEY_BYTES + 16 + 8 + 4 + 4;
+
+/// A blob of format 1 is this much larger than its data.
+pub const OVERHEAD_BYTES: usize = ENVELOPE_BYTES + TAG_BYTES + HEADER_BYTES;
+
+/// Length of the part of a blob of format 2 that differs between recipients. Its box adds the kind, the body's key and
+/// the body's SHA-256 to the header.
+pub const PREFIX_BYTES: usize = OVERHEAD_BYTES + 1 + KEY_BYTES + 32;
+
+/// A blob of format 2 is this much larger than its data.
+pub const SHARED_OVERHEAD_BYTES: usize = PREFIX_BYTES + TAG_BYTES;
+
+/// The kind of a blob of format 2 that carries a message. The library's receipts are of another kind.
+const MESSAGE_KIND: u8 = 0;
+
+/// Every body has a key of its own, so a constant nonce is safe.
+const BODY_NONCE: [u8; NONCE_BYTES] = [0; NONCE_BYTES];
+
+/// JavaScript counts exactly only below this number.
+const SEQUENCE_LIMIT: u64 = 1 << 53;
+
+/// The id of a message, which is unique for its sender.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct MessageId {
+    /// Random bytes that a sender keeps for one recipient while the sender runs.
+    pub stream: [u8; 16],
+    /// The number of the message. A stream starts at the sender's time in microseconds, and counts up by one.
+    pub sequence: u64,
+}
+
+/// Writes the id as the JavaScript library does.
+impl fmt::Display for MessageId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", hex::encode(self.stream), self.sequence)
+    }
+}
+
+/// A part of a message. Chunks may arrive in any order, and may overlap.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chunk {
+    /// The message that the chunk belongs to.
+    pub id: MessageId,
+    /// The size of the whole message, at most [`MAX_MESSAGE_BYTES`].
+    pub total: usize,
+    /// The position of `data` in the message.
+    pub offset: usize,
+    /// The chunk's part of the message.
+    pub data: Bytes,
+}
+
+impl Chunk {
+    /// Whether the chunk says that its sender has given the message up, so that the other chunks can be deleted.
+    #[must_use]
+    pub fn is_withdrawal(&self) -> bool {
+        self.data.is_empty() && self.total > 0
+    }
+}
+
+/// The data of a chunk, encrypted once for all its recipients.
+#[derive(Debug)]
+pub struct SharedBody {
+    ciphertext: Vec<u8>,
+    key: BoxKey,
+    hash: [u8; 32],
+}
+
+impl SharedBody {
+    /// Encrypts `data` with a new random key.
+    #[must_use]
+    pub fn seal(data: &[u8]) -> Self {
+        let key = BoxKey(rand::random());
+        let mut ciphertext = Vec::with_capacity(TAG_BYTES + data.len());
+        key.seal_into(&mut ciphertext, &BODY_NONCE, &[data]);
+        Self { hash: Sha256::digest(&ciphertext).into(), ciphertext, key }
+    }
+
+    /// Returns the bytes that follow the prefix in each recipient's blob.
+    #[must_use]
+    pub fn ciphertext(&self) -> &[u8] {
+        &self.ciphertext
+    }
+}
+
+/// Makes the blobs of one sender for one recipient.
+#[derive(Debug)]
+pub struct Sealer {
+    from: ClientId,
+    to: ClientId,
+    key: BoxKey,
+}
+
+impl Sealer {
+    /// Agrees on the key with the recipient.
+    ///
+    /// # Errors
+    /// [`KeyError::NotOnCurve`] if `to` is no public key.
+    pub fn new(from: &Identity, to: ClientId) -> Result<Self, KeyError> {
+        Ok(Self { from: from.id(), to, key: from.shared_key(to)? })
+    }
+
+    /// Returns the recipient's id.
+    #[must_use]
+    pub fn recipient(&self) -> ClientId {
+        self.to
+    }
+
+    /// Returns a blob of format 1.
+    #[must_use]
+    pub fn seal(&self, chunk: &Chunk) -> Vec<u8> {
+        self.envelope(1, &[&self.header(chunk), &chunk.data])
+    }
+
+    /// Returns the first [`PREFIX_BYTES`] of a blob of format 2. `body` must have been made from the chunk's data.
+    #[must_use]
+    pub fn seal_prefix(&self, chunk: &Chunk, body: &SharedBody) -> Vec<u8> {
+        self.envelope(2, &[&[MESSAGE_KIND], &self.header(chunk), &body.key.0, &body.hash])
+    }
+
+    fn header(&self, Chunk { id, total, offset, .. }: &Chunk) -> Vec<u8> {
+        let [total, offset] = [total, offset].map(|size| u32::try_from(*size).unwrap_or(u32::MAX).to_be_bytes());
+        [&self.from.0[..], &self.to.0, &id.stream, &id.sequence.to_be_bytes(), &total, &offset].concat()
+    }
+
+    fn envelope(&self, version: u8, plaintext: &[&[u8]]) -> Vec<u8> {
+        let nonce: [u8; NONCE_BYTES] = rand::random();
+        let mut blob = [&[version][..], &self.from.0, &nonce].concat();
+        self.key.seal_into(&mut blob, &nonce, plaintext);
+        blob
+    }
+}
+
+/// Why a blob holds no chunk for this recipient.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Unreadable {
+    /// The version or the kind is unknown, or the blob is too short.
+    #[error("it is not a message in a format that this version knows")]
+    Format,
+    /// The box or the body does not open, or the box names another sender or recipient.
+    #[error("it was not encrypted for this key, or has been altered")]
+    Authentication,
+    /// The sender has written impossible numbers into the header.
+    #[error("its number, size or offset is out of range")]
+    Range,
+}
+
+/// Decrypts a blob, and returns its authenticated sender and its chunk.
+///
+/// # Errors
+/// [`Unreadable`] unless the blob is a valid chunk that its sender has sealed for `recipient`.
+pub fn open(recipient: &Identity, blob: &[u8]) -> Result<(ClientId, Chunk), Unreadable> {
+    let (version, (envelope, body)) = match blob.first() {
+        Some(1) if blob.len() >= OVERHEAD_BYTES => (1, blob.split_at(blob.len())),
+        Some(2) if blob.len() >= SHARED_OVERHEAD_BYTES => (2, blob.split_at(PREFIX_BYTES)),
+        _ => return Err(Unreadable::Format),
+    };
+    // The lengths above guarantee that the envelope and the plaintext have all the fields that are taken from them.
+    let mut envelope = &envelope[1..];
+    let (from, nonce) = (ClientId(take(&mut envelope)), take(&mut envelope));
+    let opened = recipient.shared_key(from).ok().and_then(|key| key.open(&nonce, envelope));
+    let mut plaintext = Bytes::from(opened.ok_or(Unreadable::Authentication)?);
+    if version == 2 && plaintext.get_u8() != MESSAGE_KIND {
+        return Err(Unreadable::Format);
+    }
+    // Both directions have the same key, so without this check a blob could be reflected to its sender.
+    if [take(&mut plaintext), take(&mut plaintext)] != [from.0, recipient.id().0] {
+        return Err(Unreadable::Authentication);
+    }
+    let id = MessageId { stream: take(&mut plaintext), sequence: plaintext.get_u64() };
+    let (total, offset) = (plaintext.get_u32() as usize, plaintext.get_u32() as usize);
+    let data = if version == 1 { plaintext } else { open_body(plaintext, body).ok_or(Unreadable::Authentication)? };
+    if id.sequence >= SEQUENCE_LIMIT || total > MAX_MESSAGE_BYTES || offset.saturating_add(data.len()) > total {
+        return Err(Unreadable::Range);
+    }
+    Ok((from, Chunk { id, total, offset, data }))
+}
+
+fn open_body(mut key_and_hash: Bytes, body: &[u8]) -> Option<Bytes> {
+    let key = BoxKey(take(&mut key_and_hash));
+    (Sha256::digest(body)[..] == key_and_hash[..]).then(|| key.open(&BODY_NONCE, body))?.map(Bytes::from)
+}
+
+fn take<const N: usize>(bytes: &mut impl Buf) -> [u8; N] {
+    let mut field = [0; N];
+    bytes.copy_to_slice(&mut field);
+    field
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn identity(number: u8) -> Identity {
+        Identity::from_seed([number; 32]).unwrap()
+    }
+
+    fn chunk() -> Chunk {
+        Chunk { id: MessageId { stream: [3; 16], sequence: 4 }, total: 20, offset: 15, data: "Hello".into() }
+    }
+
+    fn in_both_formats(sealer: &Sealer, chunk: &Chunk) -> [Vec<u8>; 2] {
+        let body = SharedBody::seal(&chunk.data);
+        [sealer.seal(chunk), [sealer.seal_prefix(chunk, &body), body.ciphertext].concat()]
+    }
+
+    #[test]
+    fn only_the_recipient_opens_a_blob_and_only_if_it_is_unchanged() {
+        let (alice, bob) = (identity(1), identity(2));
+        let blobs = in_both_formats(&Sealer::new(&alice, bob.id()).unwrap(), &chunk());
+        assert_eq!(blobs.each_ref().map(Vec::len), [169 + 5, 234 + 16 + 5]);
+        for blob in blobs {
+            assert_eq!(open(&bob, &blob), Ok((alice.id(), chunk())));
+            assert_eq!(open(&identity(3), &blob), Err(Unreadable::Authentication));
+            for at in 0..blob.len() {
+                let mut altered = blob.clone();
+                altered[at] ^= 3;
+                assert!(open(&bob, &altered).is_err() && open(&bob, &blob[..at]).is_err(), "byte {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_blob_cannot_be_reflected_to_its_sender() {
+        let (alice, bob) = (identity(1), identity(2));
+        for mut blob in in_both_formats(&Sealer::new(&alice, bob.id()).unwrap(), &chunk()) {
+            blob[1..33].copy_from_slice(&bob.id().0);
+            assert_eq!(open(&alice, &blob), Err(Unreadable::Authentication));
+        }
+    }
+
+    #[test]
+    fn one_member_of_a_group_cannot_replace_the_body_for_another() {
+        let (alice, bob) = (identity(1), identity(2));
+        let body = SharedBody::seal(&chunk().data);
+        let mut forged = Sealer::new(&alice, bob.id()).unwrap().seal_prefix(&chunk(), &body);
+        body.key.seal_into(&mut forged, &BODY_NONCE, &[b"Adieu"]);
+        assert_eq!(open(&bob, &forged), Err(Unreadable::Authentication));
+    }
+
+    #[test]
+    fn numbers_out_of_range_are_refused() {
+        let (alice, bob) = (identity(1), identity(2));
+        let sealer = Sealer::new(&alice, bob.id()).unwrap();
+        let id = MessageId { sequence: SEQUENCE_LIMIT, ..chunk().id };
+        let total = MAX_MESSAGE_BYTES + 1;
+        for wrong in [Chunk { offset: 16, ..chunk() }, Chunk { total, ..chunk() }, Chunk { id, ..chunk() }] {
+            assert_eq!(open(&bob, &sealer.seal(&wrong)), Err(Unreadable::Range));
+        }
+    }
+}
