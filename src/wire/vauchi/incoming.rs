@@ -79,6 +79,18 @@ impl<'a> Incoming<'a> {
         let head = Head { version: self.version, message_id: &self.message_id, timestamp: self.timestamp };
         head.frame(None, |writer| self.payload.write(writer))
     }
+
+    /// Writes the frame for a connection with the extension `raw`: the contents of a blob follow its JSON.
+    #[must_use]
+    pub fn encode_raw(&self) -> Bytes {
+        let contents = match &self.payload {
+            ClientPayload::EncryptedUpdate(update) => Some(&update.ciphertext[..]),
+            ClientPayload::MulticastUpdate(update) => Some(&update.ciphertext[..]),
+            _ => None,
+        };
+        let head = Head { version: self.version, message_id: &self.message_id, timestamp: self.timestamp };
+        head.frame(contents, |writer| self.payload.write(writer))
+    }
 }
 
 /// What can be read of a frame that is refused, so that its sender can be told.

@@ -4,7 +4,8 @@
 //! in which byte strings are arrays of integers. [`incoming`] reads the messages of clients, [`outgoing`] writes those
 //! of the relay, and [`payload`] defines the content of both. The bytes of a blob are written once when it is received,
 //! into a buffer of their own, and once when it is delivered, into the frame ([`mod@array`]).
-//! New clients may ask for [`extensions`], one of which does without the arrays.
+//! New clients may ask for [`extensions`], one of which does without the arrays. Such a client reads the
+//! relay's messages with [`reply`].
 //!
 //! The reader stands in for serde, which takes seven times as long for arrays of bytes. Tests compare the two.
 
@@ -19,6 +20,7 @@ pub mod multicast;
 pub mod outgoing;
 pub mod payload;
 pub mod proof;
+pub mod reply;
 mod table;
 #[cfg(test)]
 mod tests;

@@ -97,6 +97,19 @@ impl Proof {
         Self { key: key.public_key(), nonce, timestamp, signature }
     }
 
+    /// Signs a proof that asks for a challenge, as clients do. The mark replaces the first bytes of `nonce`.
+    #[must_use]
+    pub fn ask_for_challenge(key: &SigningKey, mut nonce: [u8; NONCE_BYTES], timestamp: u64) -> Self {
+        nonce[..CHALLENGE_MARK.len()].copy_from_slice(CHALLENGE_MARK);
+        Self::sign(key, nonce, timestamp)
+    }
+
+    /// Returns the signature with which a client responds to a challenge.
+    #[must_use]
+    pub fn sign_response(key: &SigningKey, challenge: &[u8; NONCE_BYTES]) -> [u8; SIGNATURE_BYTES] {
+        key.sign(&[CHALLENGE_CONTEXT, challenge].concat())
+    }
+
     /// Returns the signed bytes: the nonce, then the time as eight bytes, big-endian.
     #[must_use]
     pub fn signed_bytes(&self) -> [u8; NONCE_BYTES + 8] {
