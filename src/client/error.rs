@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio_tungstenite::tungstenite;
 
+use super::reasons::explain;
 use crate::security::noise::NoiseError;
 
 /// An error of one connection.
@@ -59,6 +60,15 @@ pub enum ClientError {
         /// The relay's text.
         message: String,
     },
+    /// The relay has refused the token or the handshake of a mailbox client, or a request that another node may serve.
+    #[error("{}", explain(.0))]
+    Denied(String),
+    /// The token cannot be read from its file.
+    #[error("{0}")]
+    Token(String),
+    /// The server has sent a frame that is not part of the mailbox protocol.
+    #[error("the server does not follow the mailbox protocol; is this the URL of a relay?")]
+    Protocol,
     /// The relay did not answer within the timeout.
     #[error("no answer from the relay within {seconds} s; is it overloaded or stopped?")]
     TimedOut {
@@ -92,6 +102,8 @@ impl ClientError {
             Self::Connect { .. } | Self::Tls(_) => "CONNECT_FAILED",
             Self::WebSocket(error) if matches!(**error, tungstenite::Error::Http(_)) => "HANDSHAKE_REFUSED",
             Self::WebSocket(_) | Self::Closed | Self::ClosedWith { .. } => "CONNECTION_LOST",
+            Self::Denied(_) | Self::Token(_) => "HANDSHAKE_REFUSED",
+            Self::Protocol => "UNREADABLE_FRAME",
             Self::Refused { code, .. } => code,
             Self::TimedOut { .. } => "NO_ANSWER",
             Self::Noise(_) => "NOISE_FAILED",

@@ -6,10 +6,33 @@
 //! | [`url`], [`mailbox_url`] | the address of a relay |
 //! | [`socket`] | opens a WebSocket, with TLS and a token if necessary |
 //! | `connection` | writes and reads the frames of the mailbox protocol |
-//! | [`error`] | why a connection fails |
+//! | `session` | proves the key, and notices when a node stops answering |
+//! | [`dialer`] | picks a node, and decides when to try again and when to give up |
+//! | [`outbox`], `upload` | send messages, and choose the next chunk |
+//! | [`inbox`], [`assembly`], `parts` | receive messages, and join their chunks and the parts of each blob |
+//! | `acknowledgments` | has handled blobs deleted, and repeats that after a reconnect |
+//! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
 
+mod acknowledgments;
+pub mod assembly;
 pub(crate) mod connection;
+pub mod dialer;
 pub mod error;
+pub mod inbox;
 pub mod mailbox_url;
+pub mod outbox;
+mod parts;
+pub mod reasons;
+mod session;
 pub mod socket;
+mod upload;
 pub mod url;
+
+/// Shows the user how sending or receiving is going.
+pub trait Observer: Send + Sync {
+    /// Reports that `done` of `total` bytes of a message have been transferred.
+    fn progress(&self, done: usize, total: usize);
+
+    /// Reports an obstacle that the client is trying to get past. The text is safe for a terminal.
+    fn warn(&self, text: &str);
+}

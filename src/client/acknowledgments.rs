@@ -1,0 +1,75 @@
+//! Acknowledges blobs, so that the relay deletes them, and makes sure that the acknowledgments arrive.
+//!
+//! The relay does not answer an acknowledgment, so a `Ping` follows, whose `Pong` confirms all earlier ones.
+//! Unconfirmed acknowledgments are repeated on the next connection.
+
+use std::collections::VecDeque;
+
+use super::error::ClientError;
+use super::session::Session;
+use crate::domain::mailbox::BlobId;
+use crate::wire::vauchi::payload::{Acknowledgment, ClientPayload, Ping, Status};
+
+/// Number of sent acknowledgments that are remembered until they are confirmed. If an older one gets lost, its blob is
+/// delivered again.
+const MAX_UNCONFIRMED: usize = 100_000;
+
+/// The message id of the `Ping` that follows acknowledgments.
+const CONFIRMATION_ID: &str = "confirm";
+
+/// The blobs whose deletion the relay has not confirmed.
+#[derive(Debug, Default)]
+pub(super) struct Acknowledgments {
+    /// The blobs, oldest first.
+    blobs: VecDeque<BlobId>,
+    /// How many of the oldest blobs the current session has acknowledged.
+    sent: usize,
+    /// How many of the oldest blobs the unanswered `Ping` confirms, if there is such a ping.
+    confirming: Option<usize>,
+}
+
+impl Acknowledgments {
+    /// Adds blobs, which the next call of [`Acknowledgments::send`] acknowledges.
+    pub(super) fn add(&mut self, blobs: impl IntoIterator<Item = BlobId>) {
+        self.forget(self.sent.saturating_sub(MAX_UNCONFIRMED));
+        self.blobs.extend(blobs);
+    }
+
+    /// Queues the acknowledgments that this session has not sent yet, and a `Ping` unless one is unanswered.
+    pub(super) fn send(&mut self, session: &mut Session) -> Result<(), ClientError> {
+        for blob in self.blobs.range(self.sent..) {
+            let acknowledgment =
+                Acknowledgment { message_id: blob.to_string().into(), status: Status::ReceivedByRecipient };
+            session.send("ack", ClientPayload::Acknowledgment(acknowledgment))?;
+        }
+        self.sent = self.blobs.len();
+        if self.sent > 0 && self.confirming.is_none() {
+            self.confirming = Some(self.sent);
+            session.send(CONFIRMATION_ID, ClientPayload::Ping(Ping {}))?;
+        }
+        Ok(())
+    }
+
+    /// Forgets the blobs that the `Pong` with this id confirms, if any.
+    pub(super) fn confirm(&mut self, pong_id: &str) {
+        if let Some(count) = self.confirming.take_if(|_| pong_id == CONFIRMATION_ID) {
+            self.forget(count);
+        }
+    }
+
+    /// Prepares for a new session, which has to send all unconfirmed acknowledgments again.
+    pub(super) fn repeat_unconfirmed(&mut self) {
+        (self.sent, self.confirming) = (0, None);
+    }
+
+    /// Lists the blobs whose deletion is not confirmed.
+    pub(super) fn unconfirmed(&self) -> impl Iterator<Item = BlobId> {
+        self.blobs.iter().copied()
+    }
+
+    fn forget(&mut self, count: usize) {
+        self.blobs.drain(..count);
+        self.sent -= count;
+        self.confirming = self.confirming.map(|confirming| confirming.saturating_sub(count));
+    }
+}

@@ -1,0 +1,191 @@
+//! Picks the node of a relay that a client connects to, and decides when to try again and when to give up.
+//!
+//! The nodes are tried in turn. The client gives up when every node refuses it for good, or when it has made no progress
+//! for the time that its user allows. By default it also gives up if no node can be reached at the start, because a
+//! wrong URL is then more likely than an outage.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode};
+use tokio::time::{Instant, sleep};
+use tokio_tungstenite::tungstenite;
+
+use super::Observer;
+use super::error::ClientError;
+use super::mailbox_url::MailboxUrl;
+use super::reasons;
+use super::session::Session;
+use super::socket::Access;
+use crate::runtime::backoff::Backoff;
+use crate::security::identity::Identity;
+use crate::security::outbound::Outbound;
+use crate::wire::vauchi::handshake::Handshake;
+
+/// The bounds of the backoff between connections.
+const FIRST_BACKOFF: Duration = Duration::from_millis(500);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(5);
+
+/// The close code with which a node that serves no mailboxes ends a new connection.
+const POLICY_VIOLATION: u16 = 1008;
+
+/// Returns the header `Authorization`, if there is a token. It is called for each connection, so that an expired token
+/// can be replaced while the client runs.
+pub type TokenSource = Box<dyn Fn() -> Result<Option<HeaderValue>, String> + Send + Sync>;
+
+/// A relay, and how a client gets into it.
+pub struct Relay {
+    /// The nodes, in the order in which they are tried. There is at least one.
+    pub urls: Vec<MailboxUrl>,
+    /// The certificate authorities and the proxy.
+    pub outbound: Outbound,
+    /// The client's token.
+    pub token: TokenSource,
+    /// How long the client keeps trying without making progress.
+    pub retry_for: Duration,
+    /// Whether the client also keeps trying if no node can be reached at the start.
+    pub retries_at_start: bool,
+}
+
+/// The client has given up on the relay. The error has the last failure of each node that was tried.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
+pub struct GaveUp(Vec<String>);
+
+/// The chance that another attempt succeeds after a connection has failed to open, from worst to best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Outlook {
+    /// The node refuses this key or token for good.
+    Hopeless,
+    /// No relay answers at the URL, which is either wrong or belongs to a node that is down.
+    Unreachable,
+    /// A relay is there, but is busy, starting or draining.
+    Temporary,
+}
+
+/// Opens one session after another for a client.
+pub struct Dialer {
+    relay: Relay,
+    pub(super) identity: Identity,
+    pub(super) observer: Arc<dyn Observer>,
+    /// The index of the node that is in use, or that is tried next.
+    current: usize,
+    backoff: Backoff,
+    /// The time of the first failure since the client last made progress.
+    failing_since: Option<Instant>,
+    has_connected: bool,
+    /// The last warning about each node, which is not repeated until the client has made progress.
+    warnings: Vec<String>,
+}
+
+impl Dialer {
+    /// Returns a dialer that has not connected yet.
+    #[must_use]
+    pub fn new(relay: Relay, identity: Identity, observer: Arc<dyn Observer>) -> Self {
+        let warnings = vec![String::new(); relay.urls.len()];
+        let backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
+        Self { relay, identity, observer, current: 0, backoff, failing_since: None, has_connected: false, warnings }
+    }
+
+    /// Returns how long the client keeps trying without making progress.
+    pub(super) fn retry_for(&self) -> Duration {
+        self.relay.retry_for
+    }
+
+    /// Tries the nodes in turn, with a backoff between the rounds, until one accepts the handshake.
+    pub(super) async fn connect(&mut self, wishes: &Handshake<'_>) -> Result<Session, GaveUp> {
+        loop {
+            if self.failing_since.is_some() {
+                sleep(self.backoff.next(rand::random())).await;
+            }
+            let mut failures = Vec::new();
+            let mut outlook = Outlook::Hopeless;
+            let mut session = None;
+            while session.is_none() && failures.len() < self.relay.urls.len() {
+                match self.open(wishes).await {
+                    Ok(opened) => session = Some(opened),
+                    Err(error) => {
+                        outlook = outlook.max(outlook_of(&error));
+                        failures.push(self.move_on(&error));
+                    }
+                }
+            }
+            let waits_for_outage = self.has_connected || self.relay.retries_at_start;
+            let needed = if waits_for_outage { Outlook::Unreachable } else { Outlook::Temporary };
+            if session.is_none() && (outlook < needed || self.is_out_of_time()) {
+                return Err(GaveUp(failures.into_iter().map(|(_, text)| text).collect()));
+            }
+            failures.into_iter().for_each(|(node, text)| self.warn(node, text));
+            if let Some(session) = session {
+                self.has_connected = true;
+                return Ok(session);
+            }
+        }
+    }
+
+    /// Records that the current session has failed, so that the next one goes to the next node.
+    pub(super) fn lost(&mut self, error: &ClientError) -> Result<(), GaveUp> {
+        let (node, text) = self.move_on(error);
+        if self.is_out_of_time() {
+            return Err(GaveUp(vec![text]));
+        }
+        self.warn(node, text);
+        Ok(())
+    }
+
+    /// Records that the client has made progress, which restarts the backoff and the time allowed for retries.
+    pub(super) fn progressed(&mut self) {
+        if self.failing_since.take().is_some() {
+            self.backoff.reset();
+            self.warnings.iter_mut().for_each(String::clear);
+        }
+    }
+
+    async fn open(&self, wishes: &Handshake<'_>) -> Result<Session, ClientError> {
+        let authorization = (self.relay.token)().map_err(ClientError::Token)?;
+        let access = Access { outbound: self.relay.outbound.clone(), authorization };
+        Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await
+    }
+
+    /// Turns to the next node. Returns the index of the node that has failed, and a description of the failure.
+    fn move_on(&mut self, error: &ClientError) -> (usize, String) {
+        let failed = self.current;
+        self.current = (failed + 1) % self.relay.urls.len();
+        let is_untrusted = matches!(error, ClientError::Tls(cause) if cause.contains("UnknownIssuer"));
+        let advice = if is_untrusted { "; pass the certificate of its authority with --ca" } else { "" };
+        (failed, format!("{}: {error}{advice}", self.relay.urls[failed].relay))
+    }
+
+    fn is_out_of_time(&mut self) -> bool {
+        self.failing_since.get_or_insert_with(Instant::now).elapsed() >= self.relay.retry_for
+    }
+
+    fn warn(&mut self, node: usize, text: String) {
+        if self.warnings[node] != text {
+            self.observer.warn(&text);
+            self.warnings[node] = text;
+        }
+    }
+}
+
+impl fmt::Debug for Dialer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Dialer").field("identity", &self.identity).finish_non_exhaustive()
+    }
+}
+
+fn outlook_of(error: &ClientError) -> Outlook {
+    let is_busy = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
+    match error {
+        ClientError::Denied(reason) if reasons::is_final(reason) => Outlook::Hopeless,
+        ClientError::Denied(reason) if reason.starts_with("token_") => Outlook::Unreachable,
+        ClientError::ClosedWith { code: POLICY_VIOLATION, .. } => Outlook::Unreachable,
+        ClientError::Denied(_) | ClientError::ClosedWith { .. } | ClientError::TimedOut { .. } => Outlook::Temporary,
+        ClientError::WebSocket(error) => match &**error {
+            tungstenite::Error::Http(response) if is_busy(response.status()) => Outlook::Temporary,
+            _ => Outlook::Unreachable,
+        },
+        _ => Outlook::Unreachable,
+    }
+}

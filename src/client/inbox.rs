@@ -1,0 +1,215 @@
+//! Fetches and decrypts the messages in a mailbox, through reconnects.
+//!
+//! A blob stays at the relay until the caller acknowledges its whole message, so the client needs no storage of its own,
+//! and can be killed at any time without losing anything.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::acknowledgments::Acknowledgments;
+use super::assembly::{Added, Assembler, Incomplete, Message};
+use super::dialer::{Dialer, GaveUp};
+use super::error::ClientError;
+use super::parts::Parts;
+use super::session::Session;
+use crate::domain::mailbox::BlobId;
+use crate::security::identity::ClientId;
+use crate::wire::blob::{self, Unreadable};
+use crate::wire::vauchi::handshake::Handshake;
+use crate::wire::vauchi::reply::Reply;
+
+/// The number of blobs that a handshake can list as held.
+const MAX_HELD: usize = 256;
+
+/// The least time between two fresh starts because incomplete messages have used up their memory.
+const REFETCH_INTERVAL: Duration = Duration::from_secs(600);
+
+/// Something that the caller of [`Inbox::next`] has to deal with.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Event {
+    /// A message has arrived. It is delivered again until it is passed to [`Inbox::acknowledge`].
+    Message(Message),
+    /// A blob cannot be decrypted. It stays at the relay unless it is passed to [`Inbox::delete`].
+    Unreadable(BlobId, Unreadable),
+    /// A chunk stays at the relay for now, because incomplete messages have used up their memory.
+    NoRoom,
+    /// Everything that was waiting when the connection opened has been delivered.
+    CaughtUp {
+        /// The relay's reason why some messages may be missing.
+        gap: Option<String>,
+    },
+}
+
+/// The receiving side of one mailbox.
+#[derive(Debug)]
+pub struct Inbox {
+    dialer: Dialer,
+    session: Option<Session>,
+    /// The senders whose messages are wanted. If the list is empty, all are.
+    senders: Vec<ClientId>,
+    parts: Parts,
+    assembler: Assembler,
+    acknowledgments: Acknowledgments,
+    /// Whether a chunk has been dropped for lack of memory since the last fresh start.
+    has_dropped_chunk: bool,
+    last_fresh_start: Instant,
+}
+
+impl Inbox {
+    /// Returns an inbox that connects at the first call of [`Inbox::next`]. Unless `senders` is empty, the messages of
+    /// all others are left at the relay.
+    #[must_use]
+    pub fn new(dialer: Dialer, senders: Vec<ClientId>) -> Self {
+        Self {
+            dialer,
+            session: None,
+            senders,
+            parts: Parts::default(),
+            assembler: Assembler::default(),
+            acknowledgments: Acknowledgments::default(),
+            has_dropped_chunk: false,
+            last_fresh_start: Instant::now(),
+        }
+    }
+
+    /// Waits for the next event. Cancel-safe: dropping the future loses no message.
+    ///
+    /// # Errors
+    /// [`GaveUp`] if the relay refuses the client, or stays unreachable for too long.
+    pub async fn next(&mut self) -> Result<Event, GaveUp> {
+        loop {
+            self.start_afresh_if_due();
+            match self.next_reply().await? {
+                Reply::Delivery(delivery) => {
+                    let blob = delivery.blob;
+                    match self.parts.add(delivery) {
+                        Ok(whole) => {
+                            self.dialer.progressed();
+                            if let Some(event) = whole.and_then(|bytes| self.open(blob, &bytes)) {
+                                return Ok(event);
+                            }
+                        }
+                        Err(error) => self.disconnect(&error)?,
+                    }
+                }
+                Reply::CaughtUp { gap } => {
+                    self.dialer.progressed();
+                    return Ok(Event::CaughtUp { gap });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Has the relay delete a message that the caller has handled.
+    pub fn acknowledge(&mut self, message: Message) {
+        self.assembler.mark_handled(message.from, message.id);
+        self.acknowledgments.add(message.blobs);
+    }
+
+    /// Has the relay delete an unreadable blob.
+    pub fn delete(&mut self, blob: BlobId) {
+        self.acknowledgments.add([blob]);
+    }
+
+    /// Lists the messages of which only some chunks have arrived.
+    pub fn incomplete(&self) -> impl Iterator<Item = Incomplete> {
+        self.assembler.incomplete()
+    }
+
+    /// Has the relay delete the chunks of all incomplete messages.
+    pub fn delete_incomplete(&mut self) {
+        self.acknowledgments.add(self.assembler.clear());
+    }
+
+    /// Waits until the relay has confirmed all acknowledgments, and closes the connection. Blobs that arrive meanwhile
+    /// stay at the relay.
+    ///
+    /// # Errors
+    /// Like [`Inbox::next`]. Handled messages may then be delivered again.
+    pub async fn close(mut self) -> Result<(), GaveUp> {
+        while self.acknowledgments.unconfirmed().next().is_some() {
+            self.next_reply().await?;
+        }
+        if let Some(session) = self.session {
+            session.close().await;
+        }
+        Ok(())
+    }
+
+    /// Waits for the next message of any node, and keeps the acknowledgments moving meanwhile.
+    async fn next_reply(&mut self) -> Result<Reply, GaveUp> {
+        loop {
+            let session = match &mut self.session {
+                Some(session) => session,
+                None => {
+                    self.acknowledgments.repeat_unconfirmed();
+                    let wishes = self.wishes();
+                    self.session.insert(self.dialer.connect(&wishes).await?)
+                }
+            };
+            let reply = match self.acknowledgments.send(session) {
+                Ok(()) => session.next().await,
+                Err(error) => Err(error),
+            };
+            match reply {
+                Ok(Reply::Answer { refusal: Some(refusal), .. }) => {
+                    self.disconnect(&ClientError::Denied(refusal.reason))?
+                }
+                Ok(reply) => {
+                    if let Reply::Pong(id) = &reply {
+                        self.acknowledgments.confirm(id);
+                    }
+                    return Ok(reply);
+                }
+                Err(error) => self.disconnect(&error)?,
+            }
+        }
+    }
+
+    /// Returns the members of a handshake that keep a new connection from delivering what the client has already.
+    fn wishes(&mut self) -> Handshake<'static> {
+        let held = self.assembler.held_blobs().chain(self.acknowledgments.unconfirmed()).take(MAX_HELD).collect();
+        let (resume_id, resume_offset) =
+            self.parts.resume().map(|(blob, offset)| (blob.to_string().into(), offset as u64)).unzip();
+        Handshake { held, parts: true, resume_id, resume_offset, ..Handshake::default() }
+    }
+
+    fn disconnect(&mut self, error: &ClientError) -> Result<(), GaveUp> {
+        self.session = None;
+        self.dialer.lost(error)
+    }
+
+    /// Forgets the incomplete messages and reconnects if their memory has run out. Some of them may have expired at the
+    /// relay long ago, and a node delivers a dropped chunk again only on a new connection.
+    fn start_afresh_if_due(&mut self) {
+        if self.has_dropped_chunk && self.last_fresh_start.elapsed() >= REFETCH_INTERVAL {
+            self.assembler.clear();
+            self.session = None;
+            (self.has_dropped_chunk, self.last_fresh_start) = (false, Instant::now());
+        }
+    }
+
+    fn open(&mut self, blob: BlobId, bytes: &Bytes) -> Option<Event> {
+        let (from, chunk) = match blob::open(&self.dialer.identity, bytes) {
+            Ok(opened) => opened,
+            Err(cause) => return Some(Event::Unreadable(blob, cause)),
+        };
+        if !self.senders.is_empty() && !self.senders.contains(&from) {
+            return None;
+        }
+        match self.assembler.add(blob, from, chunk) {
+            Added::Complete(message) => return Some(Event::Message(message)),
+            Added::Incomplete(Incomplete { received, total, .. }) => self.dialer.observer.progress(received, total),
+            Added::Obsolete(blobs) => self.acknowledgments.add(blobs),
+            Added::NoRoom => {
+                self.has_dropped_chunk = true;
+                return Some(Event::NoRoom);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,287 @@
+//! Encrypts messages and stores them at the relay, through reconnects, rate limits and full mailboxes.
+//!
+//! Messages are sent one after another, so that they arrive in order. Each chunk keeps its id when it is sent again, so
+//! the relay stores it once. If a message is given up halfway, its recipients get a withdrawal, which lets them delete
+//! the chunks that would otherwise fill their mailboxes.
+
+use std::num::NonZeroU64;
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until, timeout};
+use tokio_util::sync::CancellationToken;
+
+use super::dialer::{Dialer, GaveUp};
+use super::error::ClientError;
+use super::reasons::explain;
+use super::session::Session;
+use super::upload::{Cut, Frame, Upload};
+use crate::runtime::time;
+use crate::security::identity::{ClientId, KeyError};
+use crate::wire::blob::{Chunk, MessageId, PREFIX_BYTES, Sealer, SharedBody};
+use crate::wire::vauchi::handshake::Handshake;
+use crate::wire::vauchi::multicast;
+use crate::wire::vauchi::payload::{ClientPayload, EncryptedUpdate, MulticastUpdate};
+use crate::wire::vauchi::reply::{Refusal, Reply};
+
+/// The time that is spent on withdrawing a message, including a new connection.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// What became of a message for one recipient.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The recipient.
+    pub to: ClientId,
+    /// The id under which the recipient gets the message.
+    pub id: MessageId,
+    /// `None` if the relay has stored the whole message. A message that has failed may still arrive if only the relay's
+    /// last answer was lost.
+    pub failure: Option<String>,
+}
+
+/// Sends messages to a fixed list of recipients.
+#[derive(Debug)]
+pub struct Outbox {
+    dialer: Dialer,
+    session: Option<Session>,
+    recipients: Vec<Recipient>,
+    /// The earliest time for the next frame, once the relay's rate limit has been reached.
+    paced_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Recipient {
+    sealer: Sealer,
+    /// The id of the message that is being sent, or of the next one.
+    id: MessageId,
+    /// Whether an earlier message has failed. Later ones are then not sent, so that the recipient sees no gap.
+    has_failed: bool,
+    /// Whether the user has been told that the mailbox is full.
+    has_warned: bool,
+}
+
+/// A message, or its withdrawal.
+struct Contents {
+    /// The bytes to send, which are none for a withdrawal.
+    data: Bytes,
+    /// The size of the message.
+    total: usize,
+    /// The time at which all chunks expire at the relay.
+    expires_at: Option<Instant>,
+}
+
+impl Outbox {
+    /// Agrees on a key with each recipient. The first message opens the connection.
+    ///
+    /// # Errors
+    /// [`KeyError`] if a recipient's id is no public key.
+    pub fn new(dialer: Dialer, recipients: &[ClientId]) -> Result<Self, KeyError> {
+        let recipient = |to: &ClientId| {
+            let id = MessageId { stream: rand::random(), sequence: time::now().0.saturating_mul(1000) };
+            Ok(Recipient { sealer: Sealer::new(&dialer.identity, *to)?, id, has_failed: false, has_warned: false })
+        };
+        let recipients = recipients.iter().map(recipient).collect::<Result<_, KeyError>>()?;
+        Ok(Self { dialer, session: None, recipients, paced_until: None })
+    }
+
+    /// Sends one message of at most [`MAX_MESSAGE_BYTES`](crate::wire::blob::MAX_MESSAGE_BYTES) to all recipients, and
+    /// returns when it is stored or has failed for each of them. `stop` makes it fail.
+    pub async fn send(&mut self, data: Bytes, lifetime: Option<Duration>, stop: &CancellationToken) -> Vec<Outcome> {
+        let total = data.len();
+        let expires_at = lifetime.map(|lifetime| Instant::now() + lifetime);
+        let mut upload = Upload::new(total, self.recipients.len());
+        for (index, _) in self.recipients.iter().enumerate().filter(|(_, recipient)| recipient.has_failed) {
+            upload.fail(index, "it was not sent, because an earlier message has failed");
+        }
+        let sent = stop.run_until_cancelled(self.transmit(&mut upload, &Contents { data, total, expires_at })).await;
+        match sent {
+            Some(Ok(())) => {}
+            Some(Err(gave_up)) => upload.fail_all(&gave_up.to_string()),
+            None => upload.fail_all("the command was interrupted"),
+        }
+        if upload.oldest_frame().is_some() {
+            // The frames that are still queued or unanswered would delay everything that follows.
+            self.session = None;
+        }
+        self.withdraw(&upload, Contents { data: Bytes::new(), total, expires_at }).await;
+        let outcomes = self.recipients.iter_mut().enumerate().map(|(index, recipient)| {
+            let failure = upload.failure(index).map(str::to_owned);
+            let outcome = Outcome { to: recipient.sealer.recipient(), id: recipient.id, failure };
+            recipient.id.sequence += 1;
+            recipient.has_failed = outcome.failure.is_some();
+            outcome
+        });
+        outcomes.collect()
+    }
+
+    /// Closes the connection.
+    pub async fn close(self) {
+        if let Some(session) = self.session {
+            session.close().await;
+        }
+    }
+
+    /// Tells the recipients who have only a part of the message to delete it, if the relay can be reached in time.
+    async fn withdraw(&mut self, failed: &Upload, contents: Contents) {
+        let mut upload = Upload::new(0, self.recipients.len());
+        for index in (0..self.recipients.len()).filter(|index| !failed.needs_withdrawal(*index)) {
+            upload.fail(index, "there is nothing to withdraw");
+        }
+        // A failure needs no report of its own: the message has failed already, and its chunks expire at the relay.
+        drop(timeout(WITHDRAWAL_TIMEOUT, self.transmit(&mut upload, &contents)).await);
+    }
+
+    /// Opens one session after another until the upload is over.
+    async fn transmit(&mut self, upload: &mut Upload, contents: &Contents) -> Result<(), GaveUp> {
+        while !upload.is_over() {
+            let mut session = match self.session.take() {
+                Some(session) => session,
+                None => self.dialer.connect(&Handshake { send_only: true, ..Handshake::default() }).await?,
+            };
+            match self.exchange(&mut session, upload, contents).await {
+                Ok(()) => self.session = Some(session),
+                Err(error) => {
+                    upload.disconnected();
+                    self.paced_until = None;
+                    self.dialer.lost(&error)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends frames and reads their answers until the upload is over or the session fails.
+    async fn exchange(
+        &mut self,
+        session: &mut Session,
+        upload: &mut Upload,
+        what: &Contents,
+    ) -> Result<(), ClientError> {
+        let cut = Cut::new(&session.terms, self.recipients.len());
+        let frame_interval = Duration::from_secs(60) / session.terms.messages_per_minute.unwrap_or(u32::MAX).max(1);
+        if let Err(cause) = cut.check_fits(what.data.len(), &session.terms) {
+            upload.fail_all(&cause);
+        }
+        if what.expires_at.is_some() && !session.terms.offers("ttl") {
+            upload.fail_all("the node is too old for messages with a lifetime");
+        }
+        while !upload.is_over() {
+            let now = Instant::now();
+            if what.expires_at.is_some_and(|expires_at| expires_at <= now) {
+                upload.fail_all("its lifetime has passed before the relay could store it");
+                break;
+            }
+            while self.paced_until.is_none_or(|until| until <= now)
+                && let Some(frame) = upload.next_frame(cut, now)
+            {
+                session.send(&self.frame_id(&frame), self.payload(&frame, what, now))?;
+                self.paced_until = self.paced_until.map(|_| now + frame_interval);
+            }
+            let timers = [upload.next_retry(now), self.paced_until.filter(|until| *until > now), what.expires_at];
+            let wake_at = timers.into_iter().flatten().min();
+            tokio::select! {
+                reply = session.next() => if let Reply::Answer { message_id, refusal } = reply? {
+                    self.answered(upload, &message_id, refusal)?;
+                    self.dialer.observer.progress(upload.stored_bytes(), what.data.len());
+                },
+                () = sleep_until(wake_at.unwrap_or(now)), if wake_at.is_some() => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies an answer to the oldest frame. Fails if the node is in trouble, so that the next node is tried.
+    fn answered(&mut self, upload: &mut Upload, message_id: &str, refusal: Option<Refusal>) -> Result<(), ClientError> {
+        let Some(frame) = upload.oldest_frame() else { return Ok(()) };
+        let is_for_copy = message_id == self.copy_id(frame.recipients[0], &frame.range);
+        let Some(refusal) = refusal else {
+            if is_for_copy {
+                upload.stored();
+                self.dialer.progressed();
+            }
+            return Ok(());
+        };
+        if matches!(refusal.reason.as_str(), "node_full" | "unavailable") {
+            return Err(ClientError::Denied(refusal.reason));
+        }
+        // A frame for a group can be refused as a whole, and a frame that the node cannot read has an empty id.
+        let is_for_frame = message_id.is_empty() || message_id == self.frame_id(frame);
+        let copies = if is_for_frame { frame.recipients.len() } else { usize::from(is_for_copy) };
+        (0..copies).for_each(|_| self.refused(upload, &refusal));
+        Ok(())
+    }
+
+    /// Schedules the retry of the oldest copy, or gives up on its recipient.
+    fn refused(&mut self, upload: &mut Upload, Refusal { reason, retry_after }: &Refusal) {
+        let now = Instant::now();
+        let Some((index, refused_for)) = upload.refused(*retry_after, now) else { return };
+        let is_full = matches!(reason.as_str(), "mailbox_full" | "sender_share");
+        let recipient = &mut self.recipients[index];
+        if !(is_full || retry_after.is_some()) || refused_for >= self.dialer.retry_for() {
+            upload.fail(index, &explain(reason));
+        } else if reason == "rate_limited" {
+            if self.paced_until.replace(now + retry_after.unwrap_or_default()).is_none() {
+                self.dialer.observer.warn(&format!("{}, so the rest is sent more slowly", explain(reason)));
+            }
+        } else if !std::mem::replace(&mut recipient.has_warned, true) {
+            self.dialer.observer.warn(&format!("waiting for {}: {}", recipient.sealer.recipient(), explain(reason)));
+        }
+    }
+
+    /// Returns the id by which the relay recognises a repeated chunk, in whichever format it comes.
+    fn copy_id(&self, recipient: usize, range: &Range<usize>) -> String {
+        format!("{}-{}-{}", self.recipients[recipient].id, range.start, range.len())
+    }
+
+    fn frame_id(&self, frame: &Frame) -> String {
+        let suffix = if frame.recipients.len() > 1 { "-group" } else { "" };
+        self.copy_id(frame.recipients[0], &frame.range) + suffix
+    }
+
+    /// Encrypts a chunk: in format 1 for a single recipient, and in format 2 for several.
+    fn payload(
+        &self,
+        Frame { range, recipients }: &Frame,
+        contents: &Contents,
+        now: Instant,
+    ) -> ClientPayload<'static> {
+        let data = contents.data.slice(range.clone());
+        let chunk =
+            |to: &Recipient| Chunk { id: to.id, total: contents.total, offset: range.start, data: data.clone() };
+        let seconds_left = |expires_at: Instant| (expires_at - now).as_secs_f64().ceil() as u64;
+        let ttl_secs = contents.expires_at.and_then(|expires_at| NonZeroU64::new(seconds_left(expires_at)));
+        // A withdrawal is not worth waking the recipient's device.
+        let wake = (contents.data.len() < contents.total).then_some(false);
+        if recipients.len() == 1 {
+            let to = &self.recipients[recipients[0]];
+            let (recipient_id, ciphertext) =
+                (to.sealer.recipient().to_string().into(), to.sealer.seal(&chunk(to)).into());
+            let update = EncryptedUpdate { recipient_id, ciphertext, ttl_secs, wake, ..EncryptedUpdate::default() };
+            return ClientPayload::EncryptedUpdate(update);
+        }
+        let body = SharedBody::seal(&data);
+        let mut ciphertext = Vec::with_capacity(recipients.len() * PREFIX_BYTES + body.ciphertext().len());
+        let mut copies = Vec::new();
+        for index in recipients {
+            let to = &self.recipients[*index];
+            ciphertext.extend(to.sealer.seal_prefix(&chunk(to), &body));
+            let (recipient_id, message_id) = (to.sealer.recipient().to_string(), self.copy_id(*index, range));
+            copies.push(multicast::Recipient {
+                recipient_id: recipient_id.into(),
+                message_id: message_id.into(),
+                chain: None,
+            });
+        }
+        ciphertext.extend_from_slice(body.ciphertext());
+        ClientPayload::MulticastUpdate(MulticastUpdate {
+            recipients: copies,
+            prefix_bytes: Some(PREFIX_BYTES as u64),
+            ciphertext: ciphertext.into(),
+            sender_id: None,
+            ttl_secs,
+            wake,
+        })
+    }
+}

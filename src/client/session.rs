@@ -1,0 +1,162 @@
+//! A mailbox connection that has proven its key and uses the extensions `answers` and `raw`.
+//!
+//! The session also tells a frozen node from a slow line. It sends the protocol's `Ping` every few seconds, and fails if
+//! nothing at all arrives while that ping is unanswered. Large transfers in either direction produce signs of life
+//! every 32 KiB: the node delivers a blob in parts, and the session uploads one in fragments with a WebSocket ping
+//! after each.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep_until};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
+
+use super::connection::{MailboxClient, Received, envelope};
+use super::error::ClientError;
+use super::mailbox_url::MailboxUrl;
+use super::reasons::OUTDATED_NODE;
+use super::socket::{Access, ConnectOptions, OPEN_TIMEOUT, in_time};
+use crate::runtime::time;
+use crate::security::identity::Identity;
+use crate::wire::vauchi::extensions::Extensions;
+use crate::wire::vauchi::handshake::Handshake;
+use crate::wire::vauchi::payload::{ClientPayload, Ping};
+use crate::wire::vauchi::proof::Proof;
+use crate::wire::vauchi::reply::{Reply, Terms};
+
+/// Interval between heartbeats, unless the relay's idle timeout needs a shorter one.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The session fails after this long without a sign of life since a heartbeat.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The size of an upload's fragments. With [`SILENCE_TIMEOUT`], this allows for lines down to 18 kbit/s.
+const FRAGMENT_BYTES: usize = 32 * 1024;
+
+/// The message id of every heartbeat.
+const HEARTBEAT_ID: &str = "heartbeat";
+
+/// The close codes that carry a reason of admission or of the handshake.
+const CODES_WITH_REASON: [u16; 5] = [1013, 4400, 4401, 4403, 4429];
+
+/// A connection whose handshake is complete.
+#[derive(Debug)]
+pub(super) struct Session {
+    client: MailboxClient,
+    /// The features and limits of the node.
+    pub(super) terms: Terms,
+    heartbeat: Heartbeat,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Heartbeat {
+    /// The next heartbeat is due at this time.
+    DueAt(Instant),
+    /// A heartbeat is unanswered, and the session fails at this time unless something arrives.
+    UnansweredUntil(Instant),
+}
+
+impl Session {
+    /// Connects and proves the key. `wishes` has the members of the handshake that differ between sender and recipient.
+    pub(super) async fn open(
+        url: &MailboxUrl,
+        access: &Access,
+        identity: &Identity,
+        wishes: Handshake<'_>,
+    ) -> Result<Self, ClientError> {
+        let client = MailboxClient::open(url, ConnectOptions::BUSY, access).await.map_err(with_reason)?;
+        let mut session = Self { client, terms: Terms::default(), heartbeat: Heartbeat::DueAt(Instant::now()) };
+        session.terms = in_time(OPEN_TIMEOUT, session.shake_hands(identity, wishes)).await?;
+        session.heartbeat = Heartbeat::DueAt(Instant::now() + session.heartbeat_interval());
+        Ok(session)
+    }
+
+    /// Queues a request, which is written during the following calls of [`Session::next`].
+    pub(super) fn send(&mut self, message_id: &str, payload: ClientPayload<'_>) -> Result<(), ClientError> {
+        let mut rest = self.client.encrypt(envelope(message_id, payload).encode_raw())?;
+        let mut opcode = OpCode::Data(Data::Binary);
+        while rest.len() > FRAGMENT_BYTES {
+            self.client.enqueue(Message::Frame(Frame::message(rest.split_to(FRAGMENT_BYTES), opcode, false)));
+            self.client.enqueue(Message::Ping(Bytes::new()));
+            opcode = OpCode::Data(Data::Continue);
+        }
+        self.client.enqueue(Message::Frame(Frame::message(rest, opcode, true)));
+        Ok(())
+    }
+
+    /// Waits for the next message, and sends heartbeats meanwhile. Cancel-safe: dropping the future loses no message.
+    pub(super) async fn next(&mut self) -> Result<Reply, ClientError> {
+        loop {
+            if matches!(self.heartbeat, Heartbeat::DueAt(due) if due <= Instant::now()) {
+                self.send(HEARTBEAT_ID, ClientPayload::Ping(Ping {}))?;
+                self.heartbeat = Heartbeat::UnansweredUntil(Instant::now() + SILENCE_TIMEOUT);
+            }
+            let (Heartbeat::DueAt(deadline) | Heartbeat::UnansweredUntil(deadline)) = self.heartbeat;
+            let is_unanswered = matches!(self.heartbeat, Heartbeat::UnansweredUntil(_));
+            // Reading goes first, because the answer may have arrived while the caller was busy.
+            tokio::select! {
+                biased;
+                reply = self.read() => {
+                    if matches!(&reply, Ok(Reply::Pong(id)) if id == HEARTBEAT_ID) {
+                        self.heartbeat = Heartbeat::DueAt(Instant::now() + self.heartbeat_interval());
+                    } else if is_unanswered {
+                        self.heartbeat = Heartbeat::UnansweredUntil(Instant::now() + SILENCE_TIMEOUT);
+                    }
+                    return reply;
+                }
+                () = sleep_until(deadline) => if is_unanswered {
+                    return Err(ClientError::TimedOut { seconds: SILENCE_TIMEOUT.as_secs() });
+                }
+            }
+        }
+    }
+
+    /// Closes the connection, and waits a second at most for the node to close its side.
+    pub(super) async fn close(self) {
+        self.client.close().await;
+    }
+
+    /// Asks for a challenge and responds to it. A node that knows no challenges accepts the first proof.
+    async fn shake_hands(&mut self, identity: &Identity, wishes: Handshake<'_>) -> Result<Terms, ClientError> {
+        let key = identity.signing_key();
+        let client_id = identity.id().to_string().into();
+        // The relay's receipts would tell any sender when this client is online.
+        let handshake = Handshake { client_id, features: Extensions::ALL, suppress_presence: true, ..wishes };
+        let proof = Proof::ask_for_challenge(key, rand::random(), time::now().0 / 1000);
+        self.send("handshake", ClientPayload::Handshake(handshake.clone().with_proof(&proof)))?;
+        let mut reply = self.read().await?;
+        if let Reply::Challenge(challenge) = reply {
+            let signature = Some(hex::encode(Proof::sign_response(key, &challenge)).into());
+            self.send("response", ClientPayload::Handshake(Handshake { signature, ..handshake }))?;
+            reply = self.read().await?;
+        }
+        match reply {
+            Reply::Welcome(terms) if terms.offers("answers") && terms.offers("raw") => Ok(terms),
+            Reply::Welcome(_) => Err(ClientError::Denied(OUTDATED_NODE.to_owned())),
+            Reply::Answer { refusal: Some(refusal), .. } => Err(ClientError::Denied(refusal.reason)),
+            _ => Err(ClientError::Protocol),
+        }
+    }
+
+    async fn read(&mut self) -> Result<Reply, ClientError> {
+        match self.client.receive().await.map_err(with_reason)? {
+            Received::Frame(frame) => Reply::decode(&frame).map_err(|_| ClientError::Protocol),
+            Received::Pong => Ok(Reply::Other),
+        }
+    }
+
+    fn heartbeat_interval(&self) -> Duration {
+        let idle_timeout = Duration::from_millis(self.terms.idle_timeout_ms.unwrap_or(u64::MAX).max(1000));
+        HEARTBEAT_INTERVAL.min(idle_timeout / 3)
+    }
+}
+
+/// Turns a close frame that carries one of the relay's reasons into the error that explains the reason.
+fn with_reason(error: ClientError) -> ClientError {
+    match error {
+        ClientError::ClosedWith { code, reason } if CODES_WITH_REASON.contains(&code) => ClientError::Denied(reason),
+        other => other,
+    }
+}

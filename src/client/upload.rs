@@ -1,0 +1,320 @@
+//! The state of one message on its way to several mailboxes: which bytes each recipient still lacks, and which frames
+//! the node has yet to answer. It does no I/O.
+//!
+//! Recipients who lack the same chunk share one frame. A recipient can join chunks in any order, so a refused or
+//! unanswered chunk simply goes back to the recipient's list of missing ranges.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::runtime::backoff::Backoff;
+use crate::wire::blob::{OVERHEAD_BYTES, PREFIX_BYTES, SHARED_OVERHEAD_BYTES};
+use crate::wire::vauchi::multicast::MAX_RECIPIENTS;
+use crate::wire::vauchi::reply::Terms;
+
+/// The largest chunk. At this size, the 25 MB that a sender may store by default need less than the default burst of 60
+/// messages.
+const MAX_CHUNK_BYTES: usize = 512 * 1024;
+
+/// No further frame is sent while this many bytes, or this many blobs, are unanswered.
+const WINDOW_BYTES: usize = 4 * MAX_CHUNK_BYTES;
+const WINDOW_BLOBS: usize = 128;
+
+/// The room in a frame for a message id that is longer than the UUID which the node assumes, and for a lifetime.
+const SPARE_BYTES: usize = 128;
+
+/// The room that one recipient takes in a frame for a group: the prefix, and less than 200 bytes of JSON.
+const COPY_BYTES: usize = PREFIX_BYTES + 200;
+
+/// The relay counts each blob with this many bytes beyond its size against a mailbox's quota.
+const QUOTA_OVERHEAD_BYTES: usize = 512;
+
+/// The bounds of the backoff for a mailbox that has no room. Every retry uploads a whole chunk.
+const FIRST_BACKOFF: Duration = Duration::from_secs(1);
+const LONGEST_BACKOFF: Duration = Duration::from_secs(15);
+
+/// How a message is cut into frames for one node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Cut {
+    chunk_bytes: usize,
+    copies_per_frame: usize,
+}
+
+impl Cut {
+    /// Chooses the largest chunks that the node takes. For a group, a chunk leaves a quarter of the frame to recipients.
+    pub(super) fn new(terms: &Terms, recipients: usize) -> Self {
+        let frame_bytes = terms.blob_bytes.unwrap_or(usize::MAX).saturating_sub(SPARE_BYTES);
+        let shared_bytes = MAX_CHUNK_BYTES.min(frame_bytes / 4 * 3);
+        let copies_per_frame = MAX_RECIPIENTS.min((frame_bytes - shared_bytes) / COPY_BYTES);
+        if recipients > 1 && copies_per_frame > 1 && terms.offers("multicast") {
+            return Self { chunk_bytes: shared_bytes, copies_per_frame };
+        }
+        Self { chunk_bytes: frame_bytes.saturating_sub(OVERHEAD_BYTES).clamp(1, MAX_CHUNK_BYTES), copies_per_frame: 1 }
+    }
+
+    /// Checks that a message fits into a sender's share of an empty mailbox. Otherwise it could never be completed,
+    /// because the recipient deletes no chunk before it has the whole message.
+    pub(super) fn check_fits(self, total: usize, terms: &Terms) -> Result<(), String> {
+        let lowest = |limits: [Option<usize>; 2]| limits.into_iter().flatten().min().unwrap_or(usize::MAX);
+        let bytes = lowest([terms.sender_bytes, terms.mailbox_bytes]);
+        let blobs = lowest([terms.sender_blobs, terms.mailbox_blobs]);
+        let chunks = total.div_ceil(self.chunk_bytes).max(1);
+        let overhead = if self.copies_per_frame > 1 { SHARED_OVERHEAD_BYTES } else { OVERHEAD_BYTES };
+        let needed = total.saturating_add(chunks.saturating_mul(overhead + QUOTA_OVERHEAD_BYTES));
+        let (needed, limit, unit, setting) = match (needed > bytes, chunks > blobs) {
+            (true, _) => (needed, bytes, "bytes", "RELAY_MAX_STORAGE_PER_USER"),
+            (_, true) => (chunks, blobs, "blobs", "RELAY_MAX_BLOBS_PER_USER"),
+            _ => return Ok(()),
+        };
+        Err(format!(
+            "the message takes {needed} {unit}, but the relay lets a sender store only {limit} in a mailbox: split the \
+             message, or ask the operator to raise {setting}"
+        ))
+    }
+}
+
+/// One chunk for one or several recipients, who are identified by their positions in the upload.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Frame {
+    pub(super) range: Range<usize>,
+    /// The recipients whose copies are unanswered, in the order in which the node answers.
+    pub(super) recipients: VecDeque<usize>,
+}
+
+/// The message for one recipient.
+#[derive(Debug)]
+struct Transfer {
+    /// The ranges that are neither stored nor in flight, in ascending order.
+    missing: VecDeque<Range<usize>>,
+    in_flight: usize,
+    stored_bytes: usize,
+    /// Whether the relay may have some chunks of the message, which are of no use without the others.
+    is_partly_sent: bool,
+    /// The time of the first refusal since a chunk was stored, and the time of the next attempt.
+    refused: Option<(Instant, Instant)>,
+    backoff: Backoff,
+    failure: Option<String>,
+}
+
+impl Transfer {
+    fn is_stored(&self) -> bool {
+        self.missing.is_empty() && self.in_flight == 0
+    }
+
+    /// Returns the next chunk, if one may be sent. After a refusal, a single chunk probes for room.
+    fn next_chunk(&self, cut: Cut, now: Instant) -> Option<Range<usize>> {
+        let may_send = self.refused.is_none_or(|(_, retry_at)| retry_at <= now && self.in_flight == 0);
+        let range = self.missing.front().filter(|_| may_send && self.failure.is_none())?;
+        Some(range.start..range.end.min(range.start + cut.chunk_bytes))
+    }
+
+    fn put_back(&mut self, range: Range<usize>) {
+        self.in_flight -= 1;
+        self.missing.insert(self.missing.partition_point(|other| other.start < range.start), range);
+    }
+}
+
+/// The transfers of one message.
+#[derive(Debug)]
+pub(super) struct Upload {
+    transfers: Vec<Transfer>,
+    in_flight: VecDeque<Frame>,
+    bytes: usize,
+}
+
+impl Upload {
+    /// Starts to send `bytes` to each of `recipients`. An upload of zero bytes sends one empty chunk.
+    pub(super) fn new(bytes: usize, recipients: usize) -> Self {
+        let transfer = |_| Transfer {
+            missing: std::iter::once(0..bytes).collect(),
+            in_flight: 0,
+            stored_bytes: 0,
+            is_partly_sent: false,
+            refused: None,
+            backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF),
+            failure: None,
+        };
+        Self { transfers: (0..recipients).map(transfer).collect(), in_flight: VecDeque::new(), bytes }
+    }
+
+    /// Returns the frame to send now, if the window has room, and counts it as in flight. The chunk with the lowest offset
+    /// goes first, so that recipients who have fallen behind catch up and share frames again.
+    pub(super) fn next_frame(&mut self, cut: Cut, now: Instant) -> Option<Frame> {
+        let in_flight = |size: fn(&Frame) -> usize| self.in_flight.iter().map(size).sum::<usize>();
+        if in_flight(|frame| frame.range.len()) >= WINDOW_BYTES || in_flight(|f| f.recipients.len()) >= WINDOW_BLOBS {
+            return None;
+        }
+        let range = self.transfers.iter().filter_map(|each| each.next_chunk(cut, now)).min_by_key(|next| next.start)?;
+        let mut recipients = VecDeque::new();
+        for (recipient, transfer) in self.transfers.iter_mut().enumerate() {
+            if recipients.len() < cut.copies_per_frame && transfer.next_chunk(cut, now).as_ref() == Some(&range) {
+                let rest = transfer.missing.pop_front().map(|first| range.end..first.end);
+                rest.into_iter().filter(|rest| !rest.is_empty()).for_each(|rest| transfer.missing.push_front(rest));
+                transfer.in_flight += 1;
+                transfer.is_partly_sent |= range.len() < self.bytes;
+                recipients.push_back(recipient);
+            }
+        }
+        self.in_flight.push_back(Frame { range, recipients });
+        self.in_flight.back().cloned()
+    }
+
+    /// Returns the frame that the node answers next.
+    pub(super) fn oldest_frame(&self) -> Option<&Frame> {
+        self.in_flight.front()
+    }
+
+    /// Records that the node has stored the oldest unanswered copy.
+    pub(super) fn stored(&mut self) {
+        let Some((recipient, range)) = self.take_oldest_copy() else { return };
+        let transfer = &mut self.transfers[recipient];
+        transfer.in_flight -= 1;
+        transfer.stored_bytes += range.len();
+        transfer.refused = None;
+        transfer.backoff.reset();
+    }
+
+    /// Records that the node has refused the oldest unanswered copy, which is sent again after `retry_after` or else
+    /// after a backoff. Returns the recipient, and for how long its copies have been refused without a success.
+    pub(super) fn refused(&mut self, retry_after: Option<Duration>, now: Instant) -> Option<(usize, Duration)> {
+        let (recipient, range) = self.take_oldest_copy()?;
+        let transfer = &mut self.transfers[recipient];
+        transfer.put_back(range);
+        let since = transfer.refused.map_or(now, |(since, _)| since);
+        // The refusals of the chunks that were in flight together count as one attempt.
+        let backoff = || if transfer.in_flight == 0 { transfer.backoff.next(1.0) } else { FIRST_BACKOFF };
+        transfer.refused = Some((since, now + retry_after.unwrap_or_else(backoff)));
+        Some((recipient, now - since))
+    }
+
+    /// Takes back all unanswered frames, after the connection has ended.
+    pub(super) fn disconnected(&mut self) {
+        while let Some((recipient, range)) = self.take_oldest_copy() {
+            self.transfers[recipient].put_back(range);
+        }
+    }
+
+    /// Gives up on one recipient, unless its message is stored or has failed already.
+    pub(super) fn fail(&mut self, recipient: usize, cause: &str) {
+        let transfer = &mut self.transfers[recipient];
+        if !transfer.is_stored() {
+            transfer.failure.get_or_insert_with(|| cause.to_owned());
+        }
+    }
+
+    /// Gives up on all recipients whose message is not stored.
+    pub(super) fn fail_all(&mut self, cause: &str) {
+        (0..self.transfers.len()).for_each(|recipient| self.fail(recipient, cause));
+    }
+
+    /// Whether the message is stored or has failed for every recipient.
+    pub(super) fn is_over(&self) -> bool {
+        self.transfers.iter().all(|transfer| transfer.is_stored() || transfer.failure.is_some())
+    }
+
+    /// Returns the next time after `now` at which a refused recipient may be tried again.
+    pub(super) fn next_retry(&self, now: Instant) -> Option<Instant> {
+        self.transfers.iter().filter_map(|transfer| Some(transfer.refused?.1)).filter(|at| *at > now).min()
+    }
+
+    /// Returns the bytes that are stored, as an average over the recipients who have not failed.
+    pub(super) fn stored_bytes(&self) -> usize {
+        let live = || self.transfers.iter().filter(|transfer| transfer.failure.is_none());
+        live().map(|transfer| transfer.stored_bytes).sum::<usize>() / live().count().max(1)
+    }
+
+    /// Returns the cause if the message has failed for this recipient.
+    pub(super) fn failure(&self, recipient: usize) -> Option<&str> {
+        let transfer = &self.transfers[recipient];
+        transfer.failure.as_deref().filter(|_| !transfer.is_stored())
+    }
+
+    /// Whether this recipient's mailbox may hold chunks of a message that will never be complete.
+    pub(super) fn needs_withdrawal(&self, recipient: usize) -> bool {
+        self.failure(recipient).is_some() && self.transfers[recipient].is_partly_sent
+    }
+
+    fn take_oldest_copy(&mut self) -> Option<(usize, Range<usize>)> {
+        let frame = self.in_flight.front_mut()?;
+        let copy = (frame.recipients.pop_front()?, frame.range.clone());
+        if frame.recipients.is_empty() {
+            self.in_flight.pop_front();
+        }
+        Some(copy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PAIRS: Cut = Cut { chunk_bytes: 10, copies_per_frame: 2 };
+
+    fn frames(upload: &mut Upload, cut: Cut, now: Instant) -> Vec<(Range<usize>, Vec<usize>)> {
+        std::iter::from_fn(|| upload.next_frame(cut, now)).map(|frame| (frame.range, frame.recipients.into())).collect()
+    }
+
+    #[test]
+    fn recipients_share_frames_as_far_as_a_frame_has_room() {
+        let sent = frames(&mut Upload::new(15, 3), PAIRS, Instant::now());
+        assert_eq!(sent, [(0..10, vec![0, 1]), (0..10, vec![2]), (10..15, vec![0, 1]), (10..15, vec![2])]);
+    }
+
+    #[test]
+    fn the_window_limits_both_bytes_and_blobs() {
+        let large = Cut { chunk_bytes: MAX_CHUNK_BYTES, copies_per_frame: 1 };
+        assert_eq!(frames(&mut Upload::new(20_000_000, 1), large, Instant::now()).len(), 4);
+        assert_eq!(frames(&mut Upload::new(1, 1000), PAIRS, Instant::now()).len(), WINDOW_BLOBS / 2);
+    }
+
+    #[test]
+    fn a_full_mailbox_delays_nobody_else_and_is_probed_with_one_chunk() {
+        let (mut upload, now) = (Upload::new(20, 2), Instant::now());
+        for _ in frames(&mut upload, PAIRS, now) {
+            assert_eq!(upload.refused(None, now), Some((0, Duration::ZERO)));
+            upload.stored();
+        }
+        assert!(frames(&mut upload, PAIRS, now).is_empty() && !upload.is_over());
+
+        let later = upload.next_retry(now).unwrap();
+        assert_eq!(frames(&mut upload, PAIRS, later), [(0..10, vec![0])]);
+        assert_eq!(upload.refused(None, later), Some((0, FIRST_BACKOFF)));
+        upload.fail_all("full");
+        assert_eq!([upload.failure(0), upload.failure(1)], [Some("full"), None]);
+        assert_eq!([upload.needs_withdrawal(0), upload.needs_withdrawal(1)], [true, false]);
+    }
+
+    proptest! {
+        #[test]
+        fn an_upload_ends_only_when_every_recipient_has_every_byte(
+            bytes in 0..60_usize,
+            steps in prop::collection::vec((0..4_u8, 1..20_usize), 0..60),
+        ) {
+            let (mut upload, mut now) = (Upload::new(bytes, 3), Instant::now());
+            let mut stored = vec![None::<Vec<bool>>; 3];
+            // Each step may be at a node with another chunk size. After the faults, every copy is stored.
+            let mut steps = steps.into_iter().chain(std::iter::repeat_n((0, 7), 200));
+            while !upload.is_over() {
+                let (fault, chunk_bytes) = steps.next().unwrap();
+                now += LONGEST_BACKOFF;
+                frames(&mut upload, Cut { chunk_bytes, copies_per_frame: 2 }, now);
+                let Frame { range, recipients } = upload.oldest_frame().unwrap().clone();
+                match fault {
+                    2 => drop(upload.refused(None, now)),
+                    3 => upload.disconnected(),
+                    _ => {
+                        stored[recipients[0]].get_or_insert(vec![false; bytes])[range].fill(true);
+                        upload.stored();
+                    }
+                }
+            }
+            prop_assert_eq!(stored, vec![Some(vec![true; bytes]); 3]);
+            prop_assert_eq!(upload.stored_bytes(), bytes);
+        }
+    }
+}
