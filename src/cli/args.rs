@@ -50,6 +50,19 @@ pub(super) enum Command {
     /// Run a node (the default command).
     #[command(after_help = table::help())]
     Serve(SettingFlags),
+    /// Print the id of a key, to which others can send messages. The key is created if its file does not exist.
+    Id(crate::cli::messages::KeyArgs),
+    /// Send standard input or files to other keys, end-to-end encrypted.
+    ///
+    /// Exits with code 0 once the relay has stored everything for every recipient. The key is created if its file does
+    /// not exist.
+    Send(crate::cli::messages::SendArgs),
+    /// Print the messages that are waiting for a key.
+    ///
+    /// The relay deletes a message only after it has been written. A terminal shows each text with its sender, and a
+    /// file or pipe gets the exact bytes of one message after another. Exits with code 75 if more messages may be
+    /// waiting, for example on a node that is down.
+    Receive(crate::cli::messages::ReceiveArgs),
     /// Run a three-node cluster on this machine, with a little traffic and the console.
     Demo {
         /// Send one request and exit, with an error if anything went wrong.

@@ -11,6 +11,7 @@ mod backup;
 mod console;
 mod demo;
 mod health;
+mod messages;
 mod token;
 mod url;
 
@@ -37,7 +38,10 @@ use health::Probe;
 /// The exit code for a wrong command line or configuration: `EX_USAGE` of BSD's `sysexits.h`.
 pub const EXIT_USAGE: u8 = 64;
 
-/// Time-out for blocking threads to end after the command: a lookup at a name server that does not answer would delay
+/// The exit code of `receive` when a message may still be waiting: `EX_TEMPFAIL` of BSD's `sysexits.h`.
+const EXIT_PARTIAL: u8 = 75;
+
+/// Timeout for blocking threads to end after the command: a lookup at a name server that does not answer would delay
 /// the exit for half a minute.
 const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -50,12 +54,19 @@ enum Failure {
     Explained(#[from] ExplainedErrors),
     #[error("{}", with_causes(.0.as_ref()))]
     Run(#[from] anyhow::Error),
+    /// The command line is wrong in a way that clap does not check.
+    #[error("{}", with_causes(.0.as_ref()))]
+    Usage(anyhow::Error),
+    /// The command has done what it could, and a later run may do the rest.
+    #[error("{0}")]
+    Partial(String),
 }
 
 impl Failure {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Config(_) | Self::Explained(_) => EXIT_USAGE.into(),
+            Self::Config(_) | Self::Explained(_) | Self::Usage(_) => EXIT_USAGE.into(),
+            Self::Partial(_) => EXIT_PARTIAL.into(),
             // If it were started again, it would take the id back, and the two would stop each other for ever.
             Self::Run(error) if error.is::<Superseded>() => EXIT_USAGE.into(),
             Self::Run(_) => ExitCode::FAILURE,
@@ -66,7 +77,8 @@ impl Failure {
 /// Runs the command in `arguments` (the program's name first) with the variables of `environment`.
 ///
 /// Exit codes: 0 for success, [`EXIT_USAGE`] for a wrong command line or configuration (before any port opens) and for
-/// a node whose id another process has taken, 1 for everything else. Reasons are printed to standard error.
+/// a node whose id another process has taken, 75 if `receive` may have left messages at the relay, and 1 for everything
+/// else. Reasons are printed to standard error.
 pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: BTreeMap<String, OsString>) -> ExitCode {
     let arguments = match Arguments::read(arguments) {
         Ok(arguments) => arguments,
@@ -125,6 +137,9 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
             let probe = if ready { Probe::Ready } else { Probe::Health };
             say!("{}", block_on(health::check_all(&urls, probe, wait))?.join("\n"));
         }
+        Command::Id(arguments) => messages::id(&arguments)?,
+        Command::Send(arguments) => messages::send(arguments, environment)?,
+        Command::Receive(arguments) => messages::receive(arguments, environment)?,
         Command::Token(arguments) => arguments.run(environment)?,
         Command::Admin(arguments) => block_on(admin::run(arguments))?,
         Command::Console(arguments) => block_on(console::run(arguments))?,

@@ -19,11 +19,11 @@ use crate::observe::refusals::Refusal;
 use crate::runtime::time;
 use crate::security::file;
 
-/// The longest lifetime of a token, in seconds: a hundred years.
+/// The longest lifetime of a token or a message, in seconds: a hundred years.
 const MAX_TTL_SECS: u64 = 36_500 * 86_400;
 
-/// Most bytes that are read from standard input, which is far more than a token may have.
-const MAX_INPUT_BYTES: u64 = 1 << 20;
+/// Most bytes that are read for a token, which is far more than a token may have.
+pub(super) const MAX_INPUT_BYTES: u64 = 1 << 20;
 
 /// The arguments of `waystation token`.
 #[derive(Debug, Args)]
@@ -100,20 +100,24 @@ fn check(sources: &Sources) -> Result<(), Failure> {
     }
 }
 
-/// Reads a token as people paste it: in quotes, wrapped into lines, or as the whole header of a request.
 fn read_token() -> anyhow::Result<String> {
     if std::io::stdin().is_terminal() {
         eprintln!("Paste the token, then press Enter and Ctrl-D.");
     }
     let mut bytes = Vec::new();
     std::io::stdin().take(MAX_INPUT_BYTES).read_to_end(&mut bytes).context("cannot read standard input")?;
+    let token = as_pasted(bytes);
+    ensure!(!token.is_empty(), "there is no token on standard input");
+    Ok(token)
+}
+
+/// Returns the token in a text as people paste it: in quotes, wrapped into lines, or as the whole header of a request.
+pub(super) fn as_pasted(bytes: Vec<u8>) -> String {
     let input = String::from_utf8_lossy(&file::in_utf8(bytes)).into_owned();
     let text = unquoted(&input);
     let header = text.split_once(':').filter(|(name, _)| name.eq_ignore_ascii_case("authorization"));
     let credentials = header.map_or(text, |(_, value)| value.trim());
-    let token: String = bearer(credentials).unwrap_or(credentials).split_whitespace().collect();
-    ensure!(!token.is_empty(), "there is no token on standard input");
-    Ok(token)
+    bearer(credentials).unwrap_or(credentials).split_whitespace().collect()
 }
 
 fn subject(text: &str) -> Result<String, String> {
@@ -121,7 +125,8 @@ fn subject(text: &str) -> Result<String, String> {
     fits.then(|| text.to_owned()).ok_or_else(|| format!("give a name of 1 to {MAX_SUBJECT_BYTES} bytes"))
 }
 
-fn ttl(text: &str) -> Result<u64, &'static str> {
+/// Parses the lifetime of a token or a message, in seconds.
+pub(super) fn ttl(text: &str) -> Result<u64, &'static str> {
     let ttl = seconds(text).filter(|ttl| (1..=MAX_TTL_SECS).contains(ttl));
     ttl.ok_or("give a time from 1s to 36500d, such as 15m, 12h or 30d")
 }

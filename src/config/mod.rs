@@ -87,6 +87,7 @@ pub use kind::{Kind, Unit};
 pub(crate) use layer::has_invalid_port;
 pub use log_format::LogFormat;
 pub use origin::{LayerKind, Origin};
+pub(crate) use outbound::client_outbound;
 pub use parse::{MIN_SECRET_BYTES, Pins};
 pub use peer_url::PeerUrl;
 pub use postgres::PostgresConfig;
@@ -277,6 +278,11 @@ impl Config {
             Some(address) if address.port() != 0 => Ok(address),
             _ => Ok(values.address(&table::LISTEN_ADDR)?),
         }
+    }
+
+    /// Reads the address of the client port. Other settings may be missing or invalid.
+    pub(crate) fn client_address(sources: &Sources) -> Result<SocketAddr, ConfigErrors> {
+        Ok(values_of(sources, &[table::LISTEN_ADDR.name])?.address(&table::LISTEN_ADDR)?)
     }
 
     /// Reads the name of the schema in PostgreSQL. Other settings may be missing or invalid.

@@ -11,7 +11,7 @@ use super::sources::Sources;
 use super::spelling::unquoted;
 use super::table::OUTBOUND_CA_FILE;
 use super::values::Values;
-use crate::security::outbound::Proxy;
+use crate::security::outbound::{Outbound, Proxy, public_roots};
 use crate::security::{file, pem};
 
 /// Limit of the size of the operator's bundle, in bytes. The public authorities take a quarter of that, so a longer
@@ -20,11 +20,18 @@ const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
 /// Reads the authorities: Mozilla's root programme, and every certificate in the operator's bundle.
 pub(super) fn roots(values: &Values) -> Result<Arc<RootCertStore>, ConfigError> {
-    let mut roots = RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() };
+    let mut roots = public_roots();
     if let Some(path) = values.optional(&OUTBOUND_CA_FILE, parse::path)? {
         add(&mut roots, &path).map_err(|reason| ConfigError::named_file(OUTBOUND_CA_FILE.name, &path, reason))?;
     }
     Ok(Arc::new(roots))
+}
+
+/// Returns the rules for a command that connects to a relay: the public authorities, those in `bundle`, and the proxy.
+pub(crate) fn client_outbound(sources: &Sources, bundle: Option<&Path>) -> Result<Outbound, String> {
+    let mut roots = public_roots();
+    bundle.map(|bundle| add(&mut roots, bundle)).transpose()?;
+    Ok(Outbound { roots: Arc::new(roots), proxy: proxy(sources) })
 }
 
 fn add(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String> {

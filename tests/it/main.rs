@@ -27,6 +27,7 @@ mod protos;
 mod push;
 mod released_api;
 mod settings_table;
+mod shell;
 mod stored;
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,0 +1,173 @@
+//! The command lines of `waystation id`, `send` and `receive`. `--help` prints the doc comments here.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::num::NonZeroU64;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use clap::{Args, ValueEnum};
+use http::HeaderValue;
+
+use crate::cli::Failure;
+use crate::cli::token::{MAX_INPUT_BYTES, as_pasted, ttl};
+use crate::client::dialer::{Relay, TokenSource};
+use crate::client::mailbox_url::MailboxUrl;
+use crate::config::{Config, Sources, client_outbound, seconds, shown_path, shown_url, unquoted};
+use crate::runtime::loopback::reached_from_here;
+use crate::security::file;
+use crate::security::identity::{ClientId, KeyError};
+
+/// The variable with the token. It has no flag, because other users of a machine can read a command line.
+const TOKEN_VARIABLE: &str = "WAYSTATION_TOKEN";
+
+/// How long a command keeps trying without progress, unless `--retry-for` is given.
+const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(60);
+
+/// The argument that all three commands have.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct KeyArgs {
+    /// The file with your secret key
+    #[arg(long, env = "WAYSTATION_KEY_FILE", hide_env_values = true, value_name = "FILE", value_parser = path)]
+    pub(super) key: PathBuf,
+}
+
+/// The arguments that say where the relay is and how to get in.
+#[derive(Debug, Args)]
+pub(super) struct RelayArgs {
+    /// The relay, such as wss://relay.example. Repeat it or use commas for several nodes of a cluster [default: the
+    /// node on this machine]
+    #[arg(long = "url", env = "WAYSTATION_URL", hide_env_values = true, value_name = "URL")]
+    urls: Vec<String>,
+    /// A file with your token, if the relay requires one. WAYSTATION_TOKEN can hold the token itself instead
+    #[arg(long, env = "WAYSTATION_TOKEN_FILE", hide_env_values = true, value_name = "FILE", value_parser = path)]
+    token_file: Option<PathBuf>,
+    /// Also trust the certificate authorities in this PEM file
+    #[arg(long, env = "WAYSTATION_CA_FILE", hide_env_values = true, value_name = "FILE", value_parser = path)]
+    ca: Option<PathBuf>,
+    /// Give up after this long without progress, such as 30s or 2h. With this option, a relay that is down at the start
+    /// is waited for too [default: 1m, or forever with --follow]
+    #[arg(long, value_name = "TIME", value_parser = retry_for)]
+    retry_for: Option<Duration>,
+}
+
+/// The arguments of `waystation send`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct SendArgs {
+    #[command(flatten)]
+    pub(super) key: KeyArgs,
+    /// The ids of the recipients, as `waystation id` prints them
+    #[arg(value_name = "RECIPIENT", required = true, value_parser = recipient)]
+    pub(super) recipients: Vec<ClientId>,
+    /// Send this file instead of standard input. Repeat it to send several files, each as a message
+    #[arg(long = "file", value_name = "FILE")]
+    pub(super) files: Vec<PathBuf>,
+    /// Have the relay delete the message if it is not fetched within this time, such as 30s, 15m or 7d
+    #[arg(long, value_name = "TIME", value_parser = ttl)]
+    pub(super) ttl: Option<u64>,
+    /// Print one line of JSON for each message and recipient
+    #[arg(long)]
+    pub(super) json: bool,
+    #[command(flatten)]
+    pub(super) relay: RelayArgs,
+}
+
+/// The arguments of `waystation receive`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct ReceiveArgs {
+    #[command(flatten)]
+    pub(super) key: KeyArgs,
+    /// Stay connected, and print messages as they arrive
+    #[arg(long, short)]
+    pub(super) follow: bool,
+    /// Exit after this many messages
+    #[arg(long, value_name = "NUMBER")]
+    pub(super) count: Option<NonZeroU64>,
+    /// Take only the messages of this sender, and leave others at the relay. Repeat it for several senders
+    #[arg(long = "from", value_name = "ID", value_parser = |text: &str| unquoted(text).parse::<ClientId>())]
+    pub(super) senders: Vec<ClientId>,
+    /// Save each message as a file in this directory, and print the file's path
+    #[arg(long, value_name = "DIRECTORY")]
+    pub(super) output: Option<PathBuf>,
+    /// Print one line of JSON for each message
+    #[arg(long)]
+    pub(super) json: bool,
+    /// Delete what cannot be written, instead of leaving it at the relay
+    #[arg(long, value_name = "KIND", value_delimiter = ',')]
+    pub(super) discard: Vec<Discard>,
+    #[command(flatten)]
+    pub(super) relay: RelayArgs,
+}
+
+/// The kinds of blobs that `receive` can delete without writing them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Discard {
+    /// Blobs that cannot be decrypted
+    Unreadable,
+    /// Files of which chunks are missing when the backlog ends, even if they are still being sent
+    Incomplete,
+}
+
+impl RelayArgs {
+    /// Reads the files that the arguments name. A client that `follows` its mailbox keeps trying forever by default.
+    pub(super) fn relay(self, environment: BTreeMap<String, OsString>, follows: bool) -> Result<Relay, Failure> {
+        let sources = Sources::new(None, environment, BTreeMap::new());
+        let given = self.urls.iter().flat_map(|list| unquoted(list).split([',', ' ', '\n']));
+        let mut urls = given.map(unquoted).filter(|text| !text.is_empty()).map(url).collect::<Result<Vec<_>, _>>()?;
+        if urls.is_empty() {
+            urls.push(url(&format!("ws://{}", reached_from_here(Config::client_address(&sources)?)))?);
+        }
+        let ca = self.ca.filter(|path| !path.as_os_str().is_empty());
+        let outbound = client_outbound(&sources, ca.as_deref()).map_err(|reason| {
+            anyhow!("cannot use {} as certificate authorities: {reason}", shown_path(&ca.unwrap_or_default()).display())
+        })?;
+        let variable = sources.environment.get(TOKEN_VARIABLE).map(|token| token.as_encoded_bytes().to_vec());
+        let token = token_source(self.token_file.filter(|path| !path.as_os_str().is_empty()), variable);
+        // A wrong file is reported once here, instead of once for each node.
+        token().map_err(anyhow::Error::msg)?;
+        let retry_for = self.retry_for.unwrap_or(if follows { Duration::MAX } else { DEFAULT_RETRY_FOR });
+        Ok(Relay { urls, outbound, token, retry_for, retries_at_start: follows || self.retry_for.is_some() })
+    }
+}
+
+/// Takes the token from the file if there is one, and otherwise from the variable, which may be empty.
+fn token_source(path: Option<PathBuf>, variable: Option<Vec<u8>>) -> TokenSource {
+    let header = |token: String| {
+        let mut header = HeaderValue::try_from(format!("Bearer {token}")).ok().filter(|_| !token.is_empty())?;
+        header.set_sensitive(true);
+        Some(header)
+    };
+    Box::new(move || match &path {
+        Some(path) => file::read(path, MAX_INPUT_BYTES)
+            .and_then(|bytes| header(as_pasted(bytes)).ok_or_else(|| "the file holds no token".to_owned()))
+            .map(Some)
+            .map_err(|reason| format!("cannot read the token from {}: {reason}", shown_path(path).display())),
+        None => match variable.clone().map(as_pasted).filter(|token| !token.is_empty()) {
+            Some(token) => header(token).map(Some).ok_or_else(|| format!("{TOKEN_VARIABLE} holds no token")),
+            None => Ok(None),
+        },
+    })
+}
+
+/// Parses a URL here instead of in clap, whose message would show a token in the URL.
+fn url(text: &str) -> Result<MailboxUrl, Failure> {
+    let context = || format!("the relay's URL {:?} (--url or WAYSTATION_URL) is wrong", shown_url(text));
+    text.parse().with_context(context).map_err(Failure::Usage)
+}
+
+/// Removes the quotes that `docker run --env-file` and systemd pass on.
+fn path(text: &str) -> Result<PathBuf, std::convert::Infallible> {
+    Ok(unquoted(text).into())
+}
+
+fn recipient(text: &str) -> Result<ClientId, String> {
+    unquoted(text).parse().map_err(|error| match error {
+        KeyError::IdForm => format!("{error}. The message itself comes from standard input or from --file"),
+        other => other.to_string(),
+    })
+}
+
+fn retry_for(text: &str) -> Result<Duration, &'static str> {
+    seconds(text).map(Duration::from_secs).ok_or("give a time such as 0, 30s or 2h")
+}

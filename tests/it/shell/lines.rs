@@ -1,0 +1,101 @@
+//! Transfers over lines that are slow, break or freeze, and files that are given up halfway.
+
+use rustix::process::{Signal, kill_process};
+
+use super::{Shell, ended, interrupted};
+use crate::support::node::TestNode;
+use crate::support::process::pid;
+use crate::support::tcp_proxy::TcpProxy;
+use crate::support::until;
+
+const SEND: &str = "exec waystation send --key alice.key --file photo $BOB";
+
+/// Starts a node behind a proxy, and a shell with a photo of six chunks that connects through the proxy.
+async fn behind_proxy() -> (TestNode, TcpProxy, Shell, Vec<u8>) {
+    let node = TestNode::start(&[]).await;
+    let proxy = TcpProxy::start(&[node.public]).await;
+    let shell = Shell::new(proxy.address).await;
+    let photo = shell.random_file("photo", 3_000_000);
+    (node, proxy, shell, photo)
+}
+
+/// Starts to send the photo, and returns when its first two chunks are stored and the line carries no more.
+async fn start_stalled_upload(node: &TestNode, proxy: &TcpProxy, shell: &Shell) -> tokio::process::Child {
+    proxy.stall_after(1_200_000);
+    let sender = shell.start(SEND);
+    until("two chunks are stored", || proxy.has_stalled() && node.count_blobs() == 2).await;
+    sender
+}
+
+#[tokio::test]
+async fn an_upload_and_a_download_go_on_where_their_connection_broke() {
+    let (node, proxy, shell, photo) = behind_proxy().await;
+    let sender = start_stalled_upload(&node, &proxy, &shell).await;
+    // No connection carries enough for the whole photo.
+    proxy.stall_after(2_600_000);
+    proxy.cut();
+    assert_eq!((ended(sender).await.code, node.count_blobs()), (Some(0), 6));
+
+    let proxy = TcpProxy::start(&[node.public]).await;
+    proxy.stall_after(1_900_000);
+    let receiver = shell.start(&format!("waystation receive --key bob.key --url ws://{}", proxy.address));
+    until("the download stalls", || proxy.has_stalled()).await;
+    proxy.cut();
+    assert!(ended(receiver).await.stdout == photo);
+    assert_eq!(node.count_blobs(), 0);
+}
+
+#[tokio::test]
+async fn a_frozen_node_is_left_for_the_next() {
+    let (node, proxy, mut shell, photo) = behind_proxy().await;
+    shell.set("WAYSTATION_URL", &format!("ws://{},ws://{}", proxy.address, node.public));
+    let sent = ended(start_stalled_upload(&node, &proxy, &shell).await).await;
+    assert!(sent.code == Some(0) && sent.stderr.contains("no answer from the relay"), "{}", sent.stderr);
+    assert!(shell.run(&format!("waystation receive --key bob.key --url ws://{}", node.public)).await.stdout == photo);
+}
+
+#[tokio::test]
+async fn a_slow_line_is_not_taken_for_a_frozen_node() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    let photo = shell.random_file("photo", 500_000);
+    shell.succeeds(&format!("{SEND} --url ws://{}", node.public)).await;
+    // The one chunk takes 25 seconds in either direction, which is longer than a silent node is waited for.
+    proxy.throttle(20_000);
+    let (sent, received) = tokio::join!(shell.run(SEND), shell.run("waystation receive --key bob.key --count 1"));
+    assert_eq!((sent.code, sent.stderr + &received.stderr), (Some(0), String::new()));
+    assert!(received.stdout == photo);
+}
+
+#[tokio::test]
+async fn an_interrupted_file_is_withdrawn() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    let sent = interrupted(start_stalled_upload(&node, &proxy, &shell).await).await;
+    assert!(sent.code == Some(1) && sent.stderr.contains("interrupted"), "{}", sent.stderr);
+    let received = shell.run(&format!("waystation receive --key bob.key --url ws://{}", node.public)).await;
+    assert_eq!((received.code, received.stdout.len(), &received.stderr[..]), (Some(0), 0, ""));
+    assert_eq!(node.count_blobs(), 0);
+}
+
+#[tokio::test]
+async fn the_chunks_of_a_killed_sender_stay_until_they_are_discarded() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    let sender = start_stalled_upload(&node, &proxy, &shell).await;
+    kill_process(pid(&sender), Signal::KILL).unwrap();
+    let receive = format!("waystation receive --key bob.key --url ws://{}", node.public);
+    let received = shell.run(&receive).await;
+    assert!(received.stderr.contains("is incomplete (1.05 MB of 3.00 MB)"), "{}", received.stderr);
+    assert_eq!((received.code, received.stdout.len(), node.count_blobs()), (Some(0), 0, 2));
+    shell.succeeds(&format!("{receive} --discard incomplete")).await;
+    assert_eq!(node.count_blobs(), 0);
+}
+
+#[tokio::test]
+async fn a_sender_gives_up_when_the_relay_stays_away() {
+    let (node, proxy, shell, _) = behind_proxy().await;
+    proxy.stall_after(1_200_000);
+    let sender = shell.start(&format!("{SEND} --retry-for 1s"));
+    until("the upload stalls", || proxy.has_stalled()).await;
+    drop((node, proxy));
+    let sent = ended(sender).await;
+    assert!(sent.code == Some(1) && sent.stderr.contains("cannot send photo: ws://"), "{}", sent.stderr);
+}
