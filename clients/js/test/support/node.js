@@ -29,9 +29,9 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
   let log = "";
   child.stdout.resume();
   child.stderr.on("data", (text) => (log += text));
-  const [, port, gossip] = await until(() => {
+  const [, port, tlsPort, gossip] = await until(() => {
     assert.equal(child.exitCode, null, log);
-    return /public=127\.0\.0\.1:(\d+) .*gossip=(\S+) /.exec(log);
+    return /public=127\.0\.0\.1:(\d+) (?:tls=127\.0\.0\.1:(\d+) )?.*gossip=(\S+) /.exec(log);
   });
 
   async function post(to, body, { query = "", headers } = {}) {
@@ -39,5 +39,5 @@ export async function startNode(t, settings = {}, binary = process.env.BINARY) {
     const response = await fetch(url, { method: "POST", body, headers });
     assert.equal(response.status, 201, await response.text());
   }
-  return { url: `ws://127.0.0.1:${port}`, port: Number(port), gossip, signal, kill, post };
+  return { url: `ws://127.0.0.1:${port}`, port: Number(port), tlsPort: Number(tlsPort), gossip, signal, kill, post };
 }

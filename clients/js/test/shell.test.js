@@ -1,0 +1,108 @@
+/** The library exchanges messages with `waystation send` and `receive`, over TLS with a token and across two nodes. */
+
+import assert from "node:assert/strict";
+import { execFile, execFileSync } from "node:child_process";
+import { randomBytes } from "node:crypto";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { Identity } from "waystation-client";
+import WebSocket from "ws";
+import { newDirectory, startNode } from "./support/node.js";
+import { startProxy } from "./support/proxy.js";
+import { ADMISSION, sign } from "./support/tokens.js";
+import { until } from "./support/until.js";
+import { startUser } from "./support/user.js";
+
+const MB = 1_000_000;
+const TEXT = "Grüße, Bob\n";
+
+/** Starts two nodes with their blobs on disk. The first is behind a slow proxy, and can be restarted. */
+async function startRelay(t) {
+  const cwd = newDirectory();
+  const request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout tls.key -out tls.crt";
+  const name = "-subj /CN=relay -addext subjectAltName=IP:127.0.0.1";
+  execFileSync("openssl", `${request} ${name}`.split(" "), { cwd, stdio: "ignore" });
+  const shared = {
+    ...ADMISSION,
+    RELAY_STORAGE_BACKEND: "rocksdb",
+    RELAY_TLS_CERT: join(cwd, "tls.crt"),
+    RELAY_TLS_KEY: join(cwd, "tls.key"),
+    RELAY_TLS_LISTEN_ADDR: "127.0.0.1:0",
+  };
+  const steady = await startNode(t, shared);
+  const settings = { ...shared, RELAY_CLUSTER_SEEDS: steady.gossip, RELAY_DATA_DIR: newDirectory() };
+  const first = await startNode(t, settings);
+  const proxy = await startProxy(t, { port: first.tlsPort });
+  proxy.up.bytesPerMs = proxy.down.bytesPerMs = 2000;
+  const nodes = [proxy.url.replace("ws:", "wss:"), `wss://127.0.0.1:${steady.tlsPort}`].map((url) => ({ url }));
+
+  const token = await sign();
+  const env = { WAYSTATION_TOKEN: token, WAYSTATION_CA_FILE: "tls.crt", WAYSTATION_KEY_FILE: "key" };
+  const ca = readFileSync(shared.RELAY_TLS_CERT);
+  class TrustingWebSocket extends WebSocket {
+    constructor(url) {
+      super(url, { ca });
+    }
+  }
+
+  return {
+    cwd,
+    nodes,
+    /** Kills the first node once it has passed a part of a file in this direction, and starts it again. */
+    async restartDuring(direction) {
+      await until(() => proxy[direction].bytes > 4 * MB);
+      await first.kill();
+      await startNode(t, settings);
+    },
+    startUser: (through, options) => startUser(t, through, { token, WebSocket: TrustingWebSocket, ...options }),
+    async run(through, line, input = "") {
+      const WAYSTATION_URL = through.map(({ url }) => url).join();
+      const options = { cwd, env: { ...env, WAYSTATION_URL }, maxBuffer: 50 * MB, signal: t.signal };
+      const running = promisify(execFile)(process.env.BINARY, line.split(" "), options);
+      running.child.stdin.end(input);
+      return (await running).stdout;
+    },
+  };
+}
+
+test("the library gets text and 20 MB from the command, whose node restarts during the upload", async (t) => {
+  const { cwd, nodes, run, ...relay } = await startRelay(t);
+  const [bob, carol, file] = [relay.startUser(nodes[1]), relay.startUser(nodes[1]), randomBytes(20 * MB)];
+  const alice = (await run(nodes, "id")).trim();
+  assert.equal(Identity.importSecret(readFileSync(join(cwd, "key"), "utf8")).id, alice);
+
+  const sent = JSON.parse(await run(nodes, `send --json ${bob.id}`, TEXT));
+  const [text] = await bob.received(1);
+  assert.deepEqual([text.from, text.id, text.text()], [alice, sent.id, TEXT]);
+
+  await Promise.all([run(nodes, `send ${bob.id}`, file), relay.restartDuring("up")]);
+  assert.ok(file.equals((await bob.received(2))[1].data));
+
+  // Several recipients get the other blob format.
+  await run(nodes, `send ${bob.id} ${carol.id}`, file.subarray(0, MB));
+  assert.ok(file.subarray(0, MB).equals((await bob.received(3))[2].data));
+  assert.ok(file.subarray(0, MB).equals((await carol.received(1))[0].data));
+  assert.deepEqual([bob.messages.length, bob.errors.includes("unreadable")], [3, false]);
+});
+
+test("the command gets text and 20 MB from the library, and its node restarts during the download", async (t) => {
+  const { cwd, nodes, run, ...relay } = await startRelay(t);
+  const [bob, file] = [Identity.generate(), randomBytes(20 * MB)];
+  writeFileSync(join(cwd, "key"), bob.exportSecret());
+  const alice = relay.startUser(nodes[1]);
+  const { id } = await alice.send(bob.id, TEXT);
+  await alice.send(bob.id, file);
+  await alice.sendToMany([bob.id, Identity.generate().id], file.subarray(0, MB));
+
+  const [output] = await Promise.all([run(nodes, "receive --json --follow --count 3"), relay.restartDuring("down")]);
+  const [text, large, shared] = output.trim().split("\n").map((line) => JSON.parse(line));
+  assert.deepEqual(text, { id, from: alice.id, size: Buffer.byteLength(TEXT), text: TEXT });
+  assert.ok(file.equals(Buffer.from(large.base64, "base64")));
+  assert.ok(file.subarray(0, MB).equals(Buffer.from(shared.base64, "base64")));
+
+  // The command has acknowledged everything, so the next message is the first that another run gets.
+  await alice.send(bob.id, "last");
+  assert.equal(await run(nodes, "receive --follow --count 1"), "last");
+});
