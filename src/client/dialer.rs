@@ -152,8 +152,13 @@ impl Dialer {
     fn move_on(&mut self, error: &ClientError) -> (usize, String) {
         let failed = self.current;
         self.current = (failed + 1) % self.relay.urls.len();
-        let is_untrusted = matches!(error, ClientError::Tls(cause) if cause.contains("UnknownIssuer"));
-        let advice = if is_untrusted { "; pass the certificate of its authority with --ca" } else { "" };
+        let advice = match error {
+            ClientError::Tls(cause) if cause.contains("UnknownIssuer") => {
+                "; pass its authority's certificate with --ca"
+            }
+            ClientError::Tls(cause) if cause.contains("InvalidContentType") => "; for a port without TLS, use ws://",
+            _ => "",
+        };
         (failed, format!("{}: {error}{advice}", self.relay.urls[failed].relay))
     }
 

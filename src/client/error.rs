@@ -36,7 +36,7 @@ pub enum ClientError {
         cause: io::Error,
     },
     /// No TLS connection could be opened, whether TCP, the proxy or the certificate is at fault.
-    #[error("cannot connect with TLS: {0}")]
+    #[error("cannot connect: {0}")]
     Tls(String),
     /// The WebSocket handshake failed, or the connection broke later.
     #[error("WebSocket: {0}")]

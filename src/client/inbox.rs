@@ -17,11 +17,8 @@ use super::session::Session;
 use crate::domain::mailbox::BlobId;
 use crate::security::identity::ClientId;
 use crate::wire::blob::{self, Unreadable};
-use crate::wire::vauchi::handshake::Handshake;
+use crate::wire::vauchi::handshake::{Handshake, MAX_HELD};
 use crate::wire::vauchi::reply::Reply;
-
-/// The number of blobs that a handshake can list as held.
-const MAX_HELD: usize = 256;
 
 /// The least time between two fresh starts because incomplete messages have used up their memory.
 const REFETCH_INTERVAL: Duration = Duration::from_secs(600);

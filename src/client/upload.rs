@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::domain::mailbox::BLOB_OVERHEAD_BYTES;
 use crate::runtime::backoff::Backoff;
 use crate::wire::blob::{OVERHEAD_BYTES, PREFIX_BYTES, SHARED_OVERHEAD_BYTES};
 use crate::wire::vauchi::multicast::MAX_RECIPIENTS;
@@ -28,9 +29,6 @@ const SPARE_BYTES: usize = 128;
 
 /// The room that one recipient takes in a frame for a group: the prefix, and less than 200 bytes of JSON.
 const COPY_BYTES: usize = PREFIX_BYTES + 200;
-
-/// The relay counts each blob with this many bytes beyond its size against a mailbox's quota.
-const QUOTA_OVERHEAD_BYTES: usize = 512;
 
 /// The bounds of the backoff for a mailbox that has no room. Every retry uploads a whole chunk.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
@@ -63,7 +61,7 @@ impl Cut {
         let blobs = lowest([terms.sender_blobs, terms.mailbox_blobs]);
         let chunks = total.div_ceil(self.chunk_bytes).max(1);
         let overhead = if self.copies_per_frame > 1 { SHARED_OVERHEAD_BYTES } else { OVERHEAD_BYTES };
-        let needed = total.saturating_add(chunks.saturating_mul(overhead + QUOTA_OVERHEAD_BYTES));
+        let needed = total.saturating_add(chunks.saturating_mul(overhead + BLOB_OVERHEAD_BYTES as usize));
         let (needed, limit, unit, setting) = match (needed > bytes, chunks > blobs) {
             (true, _) => (needed, bytes, "bytes", "RELAY_MAX_STORAGE_PER_USER"),
             (_, true) => (chunks, blobs, "blobs", "RELAY_MAX_BLOBS_PER_USER"),

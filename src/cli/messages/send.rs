@@ -25,9 +25,10 @@ const MAX_RECIPIENTS: usize = 1000;
 
 /// A message that is yet to be sent.
 enum Input {
-    /// Standard input, which has been read already.
-    Standard(Bytes),
-    /// A file, which is read when its turn comes, so that only one message is in memory.
+    /// Standard input or another stream, with its path if it has one. A stream is read before the command connects,
+    /// because its writer may take any time.
+    Stream(Bytes, Option<PathBuf>),
+    /// A regular file. It is read when its turn comes, so that only one file is in memory.
     File(PathBuf),
 }
 
@@ -50,7 +51,7 @@ pub(in crate::cli) fn send(arguments: SendArgs, environment: BTreeMap<String, Os
         let mut failures = Vec::new();
         for input in inputs {
             let (data, file) = match input {
-                Input::Standard(data) => (data, None),
+                Input::Stream(data, path) => (data, path),
                 Input::File(path) => (read_file(&path)?, Some(path)),
             };
             let size = data.len();
@@ -71,29 +72,34 @@ pub(in crate::cli) fn send(arguments: SendArgs, environment: BTreeMap<String, Os
     })?)
 }
 
-/// Reads standard input if it is needed, and checks all files, so that a typing error stops the command before it sends
-/// anything.
-fn inputs(mut files: Vec<PathBuf>) -> anyhow::Result<Vec<Input>> {
-    if files.is_empty() {
-        files.push("-".into());
+/// Reads the streams and checks the files, so that a typing error stops the command before it sends anything.
+fn inputs(mut paths: Vec<PathBuf>) -> anyhow::Result<Vec<Input>> {
+    if paths.is_empty() {
+        paths.push("-".into());
     }
-    let input = |path: PathBuf| {
-        if path.as_os_str() == "-" {
-            if stdin().is_terminal() {
-                note("Type the message, then press Enter and Ctrl-D.");
-            }
-            return read_message(stdin()).map(Input::Standard).context("cannot send standard input");
-        }
-        check_file(&path).with_context(|| format!("cannot send {}", path.display()))?;
-        Ok(Input::File(path))
+    let input = |path: PathBuf| match path.as_os_str() == "-" {
+        true => standard_input().context("cannot send standard input"),
+        false => file_input(&path).with_context(|| format!("cannot send {}", path.display())),
     };
-    files.into_iter().map(input).collect()
+    paths.into_iter().map(input).collect()
 }
 
-fn check_file(path: &Path) -> anyhow::Result<()> {
-    let metadata = path.metadata()?;
+fn standard_input() -> anyhow::Result<Input> {
+    if stdin().is_terminal() {
+        note("Type the message, then press Enter and Ctrl-D.");
+    }
+    Ok(Input::Stream(read_message(stdin())?, None))
+}
+
+fn file_input(path: &Path) -> anyhow::Result<Input> {
+    let file = File::open(path)?;
+    let metadata = file.metadata()?;
     ensure!(!metadata.is_dir(), "it is a directory: pack it into one file first, for example with tar");
-    check_size(metadata.len())
+    if !metadata.is_file() {
+        return Ok(Input::Stream(read_message(file)?, Some(path.to_owned())));
+    }
+    check_size(metadata.len())?;
+    Ok(Input::File(path.to_owned()))
 }
 
 fn check_size(bytes: u64) -> anyhow::Result<()> {

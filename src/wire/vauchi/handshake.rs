@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use super::extensions::Extensions;
 pub use super::payload::Handshake;
 use super::proof::{NONCE_BYTES, Proof, ProofError};
+pub use super::values::MAX_HELD;
 use crate::domain::clock::Millis;
 
 /// Length of an id: 32 bytes in hexadecimal.

@@ -9,7 +9,7 @@ use super::cursor::Text;
 use crate::domain::mailbox::BlobId;
 
 /// Most blobs that a handshake can list as held. Further ones are delivered again.
-const MAX_HELD: usize = 256;
+pub const MAX_HELD: usize = 256;
 
 /// The delivery status of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]

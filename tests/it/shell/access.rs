@@ -21,6 +21,7 @@ async fn tls_needs_a_trusted_certificate_and_passes_a_proxy() {
     let tls = node.node().tls.unwrap();
     shell.set("WAYSTATION_URL", &format!("https://localhost:{}", tls.port()));
     shell.fails(SEND, 1, "--ca").await;
+    shell.fails(&format!("{SEND} --url wss://{}", node.public), 1, "for a port without TLS").await;
     shell.fails(&format!("{SEND} --ca bob.key"), 1, "holds no certificate").await;
     shell.succeeds(&format!("{SEND} --ca {}", files.path("ca.pem"))).await;
 

@@ -7,6 +7,8 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 
 use super::{Shell, interrupted, json_lines};
 use crate::support::node::TestNode;
+use crate::support::process::Process;
+use crate::support::release::released;
 use crate::support::{in_time, post, until};
 
 #[tokio::test]
@@ -102,4 +104,18 @@ async fn a_node_that_is_down_is_not_taken_for_an_empty_mailbox() {
     nodes.remove(1).kill();
     let received = shell.fails("waystation receive --key bob.key", 75, "more messages may be waiting").await;
     assert_eq!(received.stdout, b"near\n");
+}
+
+#[tokio::test]
+#[ignore = "needs the last release"]
+async fn an_older_node_carries_files_for_several_recipients_but_refuses_a_lifetime() {
+    let node = Process::start_binary(&released(), &[]).await;
+    let shell = Shell::new(node.public).await;
+    let (photo, carol) = (shell.random_file("photo", 1_500_000), shell.id("carol").await);
+    shell.succeeds(&format!("waystation send --key alice.key --file photo $BOB {carol}")).await;
+    shell.fails("waystation send --key alice.key --ttl 1h $BOB", 1, "too old").await;
+    for key in ["bob.key", "carol.key"] {
+        assert!(shell.run(&format!("waystation receive --key {key}")).await.stdout == photo);
+    }
+    assert_eq!(shell.bobs_mail().await, "");
 }
