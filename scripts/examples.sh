@@ -58,8 +58,6 @@ type_guide() {
     copy=$(mktemp -d "$work/guide-XXXXXX")/waystation
     copy_repository "$copy"
     python3 tests/examples/readme.py "$1" "$copy" "Install the library"
-    # The README's `make library` would do this itself, but it runs without a network here.
-    [ "$1" != README.md ] || make -s -C "$copy" clients/js/node_modules/.package-lock.json
     isolated python3 tests/examples/guides.py "$1" "$copy" || failed+=("$1")
 }
 
@@ -77,10 +75,10 @@ type_examples() {
     isolated "$work/examples/.venv/bin/python" tests/examples/main.py "$work" || failed+=("$1")
 }
 
-[ $# -gt 0 ] || set -- README.md docs/applications.md docs/deployment.md examples/README.md
+[ $# -gt 0 ] || set -- README.md docs/shell.md docs/applications.md docs/deployment.md examples/README.md
 for page in "$@"; do
     case $page in
-        README.md | docs/applications.md | docs/deployment.md) type_guide "$page" ;;
+        README.md | docs/shell.md | docs/applications.md | docs/deployment.md) type_guide "$page" ;;
         examples/README.md) type_examples "$page" ;;
         *) fail "$page is not one of the pages that this script types" ;;
     esac

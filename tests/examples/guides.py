@@ -29,12 +29,21 @@ def _whole_page(shell: Shell) -> None:
         shell.follow(heading)
 
 
-def _send_a_message(shell: Shell) -> None:
+def _start_node(shell: Shell) -> None:
     # The reader has typed `make run` in another terminal.
     shell.type("waystation &")
     until("the node is ready", lambda: loopback.get("127.0.0.1:8080", "/ready"))
+
+
+def _send_a_message(shell: Shell) -> None:
+    _start_node(shell)
     shell.follow("Send a message")
     shell.expect("Hello, Bob")
+
+
+def _whole_page_beside_node(shell: Shell) -> None:
+    _start_node(shell)
+    _whole_page(shell)
 
 
 def _first_change(shell: Shell) -> None:
@@ -53,7 +62,7 @@ def main() -> int:
         follow = _first_change
     else:
         session = running_shell(ROOT / page, copy, bare_environment(copy.parent))
-        follow = _send_a_message if page == "README.md" else _whole_page
+        follow = {"README.md": _send_a_message, "docs/shell.md": _whole_page_beside_node}.get(page, _whole_page)
     report = Report()
     with session as shell, report.check(f"the commands of {page} print what is shown"):
         follow(shell)
