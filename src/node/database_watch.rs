@@ -1,5 +1,6 @@
-//! Keeps a database to one cluster, and the cluster to one copy of it. The store has the rules; this file gives it the
-//! gossip of the other nodes, and lists what it cannot prevent.
+//! Helps to ensure that only one cluster uses a database, and that all its nodes use the same copy. The store has the
+//! rules for this. This module exchanges the nodes' gossip with the store, and reports as problems the violations that
+//! the store cannot prevent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::runtime::join_phase::JoinPhase;
 use crate::runtime::time;
 use crate::store::{Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Write};
 
-/// The key under which nodes gossip their copy.
+/// The key under which a node gossips which copy of the store it uses.
 const GOSSIP_KEY: &str = "database";
 
 /// The time between two searches for other primaries and for nodes outside the cluster.
@@ -37,25 +38,27 @@ pub fn start(start: &Start<'_>, stores: &Stores, membership: &Membership) {
     supervisor.spawn_until_stopped("database rivals", find_rivals(database, membership.clone(), metrics.clone()));
 }
 
+/// Gives the store the gossip of its other nodes, and publishes which copy this node uses.
 async fn gossip(database: Arc<PostgresStore>, membership: Membership, joining: JoinPhase) {
-    let (mut news, mut view) = (database.news(), membership.watch());
+    let (mut copy_state, mut view) = (database.copy_state(), membership.watch());
     loop {
-        // This is read before the view, so that the store never counts as joined without the nodes that it has met.
+        // The phase is read before the view. Otherwise the store could learn that joining has ended, but not of the
+        // nodes that were met.
         let has_joined = joining.has_ended();
         let of_node = |node: &Member| {
             let copy = node.info.extras.get(GOSSIP_KEY).filter(|_| node.store.as_str() == database.id())?;
             Some((node.run.node.to_string(), serde_json::from_str(copy).ok()?))
         };
         let nodes = view.borrow_and_update().others().filter_map(of_node).collect();
-        database.hear(Neighbours { has_joined, nodes });
-        let own = news.borrow_and_update().as_ref().and_then(|(copy, _)| serde_json::to_string(copy).ok());
+        database.set_neighbours(Neighbours { has_joined, nodes });
+        let own = copy_state.borrow_and_update().as_ref().and_then(|(copy, _)| serde_json::to_string(copy).ok());
         if let Some(own) = own
             && let Err(error) = membership.publish(GOSSIP_KEY, &own).await
         {
             tracing::warn!(%error, "cannot tell the other nodes which database this one uses: report this as a bug");
         }
         tokio::select! {
-            Ok(()) = news.changed() => {}
+            Ok(()) = copy_state.changed() => {}
             Ok(()) = view.changed() => {}
             () = joining.ended(), if !has_joined => {}
             else => return,
@@ -63,6 +66,7 @@ async fn gossip(database: Arc<PostgresStore>, membership: Membership, joining: J
     }
 }
 
+/// Reports a second primary, and nodes that use the store without being in the cluster.
 async fn find_rivals(database: Arc<PostgresStore>, membership: Membership, metrics: Arc<Metrics>) {
     let mut before = BTreeMap::new();
     loop {
@@ -70,7 +74,7 @@ async fn find_rivals(database: Arc<PostgresStore>, membership: Membership, metri
         let detail = |host| format!("the server at {host} accepts writes to another copy of the store");
         metrics.problems.set(Kind::DatabaseSplit, "", database.other_primary().await.map(detail));
 
-        // The record of a node that has stopped stays for a while, but it does not change.
+        // The record of a stopped node remains for a while, so only a record that has changed shows a running node.
         let Ok(now) = outsiders(&database, &membership).await else { continue };
         let running = now.iter().filter(|(node, record)| before.get(*node).is_some_and(|old| old != *record));
         let describe =
@@ -80,8 +84,9 @@ async fn find_rivals(database: Arc<PostgresStore>, membership: Membership, metri
     }
 }
 
-/// Renews the record of this node, and returns those of the nodes that are not in the view. A cluster with the same id
-/// and secret cannot be refused, because it looks like a part of this one that is cut off.
+/// Renews this node's heartbeat record in the database, and returns the records of nodes that are not in the view. The
+/// store cannot refuse a second cluster with the same id and secret, because that looks like a partition of this
+/// cluster.
 async fn outsiders(store: &PostgresStore, membership: &Membership) -> Result<BTreeMap<String, Record>, StoreError> {
     let (prefix, now) = (format!("{}node/", RecordKind::Lease.prefix()), time::now());
     let key = format!("{prefix}{}", membership.me().node).into();

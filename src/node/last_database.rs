@@ -1,4 +1,4 @@
-//! The file in which a node remembers its database, so that it notices another one at its next start.
+//! The file in which a node remembers its database, so that its next start notices if the URL leads to a different one.
 
 use std::io;
 use std::path::PathBuf;
@@ -13,7 +13,7 @@ use crate::store::{LastUse, PostgresStore, Tenant};
 /// Most bytes that are read of the file.
 const MAX_FILE_BYTES: u64 = 4096;
 
-/// Describes the node to its store.
+/// Returns the node's cluster and its last use of a database, by which the store decides whether the node may open it.
 pub fn tenant(config: &Config) -> Result<Tenant, StartError> {
     let (secret, cluster) = (settings::cluster_secret(config)?, &config.cluster.cluster_id);
     let secrets = [Some(&secret), secret.secondary()].into_iter().flatten();
@@ -29,7 +29,7 @@ pub fn tenant(config: &Config) -> Result<Tenant, StartError> {
     Ok(Tenant { cluster: cluster.to_string(), fingerprints, last_use })
 }
 
-/// Lets a node that has moved out of a database move into any other.
+/// Deletes the file if the node now keeps its data on its own disk, so that it may later move into any database.
 pub fn forget(config: &Config) {
     if config.storage == StorageBackend::RocksDb {
         // Most nodes have no such file.
@@ -37,7 +37,8 @@ pub fn forget(config: &Config) {
     }
 }
 
-/// The same for a node that has been evacuated. It leaves nothing behind that only it could reach.
+/// Deletes the file of a node that has been evacuated. Such a node may use any database, because it leaves no data
+/// behind that only it could reach.
 pub async fn release(data_dir: PathBuf) {
     let remove = move || std::fs::remove_file(data_dir.join(LAST_DATABASE));
     if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await
@@ -47,17 +48,21 @@ pub async fn release(data_dir: PathBuf) {
     }
 }
 
-/// Keeps the file current.
+/// Rewrites the file whenever the store or its term changes.
 pub async fn remember(database: Arc<PostgresStore>, data_dir: PathBuf) {
-    let (mut news, mut kept) = (database.news(), None::<LastUse>);
-    while news.wait_for(|news| news.as_ref().map(|(_, last_use)| last_use) != kept.as_ref()).await.is_ok() {
+    let (mut copy_state, mut kept) = (database.copy_state(), None::<LastUse>);
+    while copy_state
+        .wait_for(|copy_state| copy_state.as_ref().map(|(_, last_use)| last_use) != kept.as_ref())
+        .await
+        .is_ok()
+    {
         kept = save(&database, data_dir.clone()).await;
     }
 }
 
-/// Writes the file, once the node has chosen a copy of its store. Returns its content.
+/// Writes the file and returns its contents; `None` if the node has not chosen a copy of its store yet.
 pub async fn save(database: &PostgresStore, data_dir: PathBuf) -> Option<LastUse> {
-    let (_, last_use) = database.news().borrow().clone()?;
+    let (_, last_use) = database.copy_state().borrow().clone()?;
     let bytes = serde_json::to_vec(&last_use);
     let write = move || file::write_private(&data_dir, LAST_DATABASE, &format!(".{LAST_DATABASE}"), &bytes?);
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {

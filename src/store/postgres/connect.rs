@@ -102,12 +102,8 @@ impl Connector {
     }
 
     /// Tries all addresses of all hosts at once, apart from `except`. Returns the servers that accept writes, in the
-    /// order of the URL. Once it has one, it waits at most `patience` for the others.
-    pub(super) async fn connect_all(
-        &self,
-        patience: Duration,
-        except: &[Endpoint],
-    ) -> Result<Vec<Reached>, ConnectError> {
+    /// order of the URL. Once it has one, it waits at most `grace` for the others.
+    pub(super) async fn connect_all(&self, grace: Duration, except: &[Endpoint]) -> Result<Vec<Reached>, ConnectError> {
         let parameters = self.url.current();
         let (attempt, hosts) = (&Self::attempt(&parameters).await?, &parameters.hosts);
         let resolve = |index: usize| async move { (index, attempt.resolve(&hosts[index]).await) };
@@ -126,7 +122,7 @@ impl Connector {
                 },
                 Some((index, connection, endpoint)) = connecting.next() => match connection {
                     Ok(connection) => {
-                        deadline.get_or_insert_with(|| Instant::now() + patience);
+                        deadline.get_or_insert_with(|| Instant::now() + grace);
                         reached.push(Reached { host: hosts[index].clone(), endpoint, connection });
                     }
                     Err(cause) => failures.push((index, cause)),

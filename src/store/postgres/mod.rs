@@ -77,15 +77,16 @@ impl PostgresStore {
         Self { database, progress: Progress::default(), clock_check: ClockCheck::default() }
     }
 
-    /// What the node must tell the other nodes about its copy of the store, and keep for its next run.
+    /// Watches the state that the node must gossip about its copy of the store, and the state that it must save for its
+    /// next run.
     #[must_use]
-    pub fn news(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
-        self.database.news()
+    pub fn copy_state(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
+        self.database.copy_state()
     }
 
-    /// Passes on what the other nodes of the store tell. The store refuses a copy that they have left.
-    pub fn hear(&self, neighbours: Neighbours) {
-        self.database.hear(neighbours);
+    /// Gives the store the gossip of its other nodes, so that it can refuse a copy that they have abandoned.
+    pub fn set_neighbours(&self, neighbours: Neighbours) {
+        self.database.set_neighbours(neighbours);
     }
 
     /// Asks the other hosts of the URL, and returns one that accepts writes to another copy of the store.

@@ -22,7 +22,7 @@ const MAX_ADDRESSES: usize = 8;
 /// A pooler answers the start of a connection by itself, so only a statement shows which server is behind it.
 const ROLE: &str = "SELECT pg_catalog.pg_is_in_recovery(), pg_catalog.current_setting('transaction_read_only')";
 
-/// What all hosts of one call share.
+/// The parameters that the attempts at all hosts share.
 pub(super) struct Attempt<'a> {
     parameters: &'a Parameters,
     startup: tokio_postgres::Config,

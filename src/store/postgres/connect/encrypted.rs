@@ -1,4 +1,5 @@
-//! TLS for tokio-postgres, with the channel binding of RFC 5929 for every signature for which PostgreSQL has one.
+//! TLS for tokio-postgres, with channel binding (RFC 5929) for every signature algorithm for which PostgreSQL supports
+//! it.
 
 use std::io;
 use std::pin::Pin;
@@ -14,12 +15,13 @@ use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
 use tokio_rustls::{TlsConnector, client};
 use x509_parser::signature_algorithm::SignatureAlgorithm;
 
-/// The handshake with the server of this name.
+/// The TLS handshake with a server, whose certificate must be valid for `name`.
 pub(super) struct Handshake {
     pub config: Arc<ClientConfig>,
     pub name: String,
 }
 
+/// A TLS stream that gives tokio-postgres the data for channel binding.
 pub(super) struct Encrypted<S>(client::TlsStream<S>);
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> TlsConnect<S> for Handshake {
@@ -39,19 +41,20 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream for Encrypted<S> {
     fn channel_binding(&self) -> ChannelBinding {
         let certificate = self.0.get_ref().1.peer_certificates().and_then(<[_]>::first);
         certificate
-            .and_then(|der| end_point(der))
+            .and_then(|der| certificate_hash(der))
             .map_or_else(ChannelBinding::none, ChannelBinding::tls_server_end_point)
     }
 }
 
-/// Hashes a certificate as its signature does, but by SHA-256 in place of MD5 and SHA-1. Ed25519 names no such hash.
-fn end_point(der: &[u8]) -> Option<Vec<u8>> {
+/// Computes `tls-server-end-point`: the hash of the certificate by the hash function of its signature, with SHA-256 in
+/// place of MD5 and SHA-1. Returns `None` for Ed25519, which has no such function.
+fn certificate_hash(der: &[u8]) -> Option<Vec<u8>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
     let algorithm = match SignatureAlgorithm::try_from(&certificate.signature_algorithm) {
         Ok(SignatureAlgorithm::RSASSA_PSS(parameters)) => parameters.hash_algorithm_oid().to_id_string(),
         _ => certificate.signature_algorithm.algorithm.to_id_string(),
     };
-    // Each hash is named with RSA, with ECDSA, and by itself (RFC 4055 and RFC 5758).
+    // Each hash function has three OIDs: with RSA, with ECDSA, and alone (RFC 4055 and RFC 5758).
     Some(match &*algorithm {
         "1.2.840.113549.1.1.4" | "1.2.840.113549.1.1.5" | "1.2.840.10045.4.1" | "1.3.14.3.2.26" => {
             Sha256::digest(der).to_vec()

@@ -1,14 +1,14 @@
-//! One address of one host of the URL. The addresses of a name may lead to different servers, as those of a headless
-//! Service do, so the node chooses among addresses and not among names.
+//! One address of one host of the URL. The addresses of a name may belong to different servers, as with a headless
+//! Service of Kubernetes, so the node chooses among addresses and not among names.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-/// A place at which a server may listen.
+/// A TCP address or Unix socket at which a server may listen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::store::postgres) enum Endpoint {
-    /// `name` is what the server's certificate must have.
+    /// The server's certificate must be valid for `name`.
     Tcp {
         name: String,
         address: SocketAddr,

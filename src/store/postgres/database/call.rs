@@ -111,7 +111,7 @@ impl<'a> Call<'a> {
         &self,
         connection: &Connection,
         schema: &str,
-        patience: Duration,
+        silence_timeout: Duration,
     ) -> Result<Vec<Row>, Failure> {
         let places: Vec<_> = (1..=self.arguments.len()).map(|number| format!("${number}")).collect();
         let sql = match self.columns {
@@ -120,11 +120,11 @@ impl<'a> Call<'a> {
         };
         let arguments = self.arguments.iter().map(|(value, kind)| (&**value as &(dyn ToSql + Sync), kind.clone()));
         let arguments: Vec<_> = arguments.collect();
-        query(connection, &sql, &arguments, patience).await
+        query(connection, &sql, &arguments, silence_timeout).await
     }
 }
 
-/// Runs a statement, unless the server is silent for longer than `patience`. Returns only after the last row and the
+/// Runs a statement, unless the server is silent for longer than `silence_timeout`. Returns only after the last row and the
 /// commit that follows it.
 ///
 /// It never asks the server to cancel: a commit whose wait for the standby is cancelled reports success.
@@ -132,13 +132,13 @@ pub(super) async fn query(
     connection: &Connection,
     sql: &str,
     arguments: &[(&(dyn ToSql + Sync), Type)],
-    patience: Duration,
+    silence_timeout: Duration,
 ) -> Result<Vec<Row>, Failure> {
-    let silent = |_| Failure::silent(patience);
+    let silent = |_| Failure::silent(silence_timeout);
     let sent = connection.client().query_typed_raw(sql, arguments.to_vec());
-    let mut stream = pin!(timeout(patience, sent).await.map_err(silent)??);
+    let mut stream = pin!(timeout(silence_timeout, sent).await.map_err(silent)??);
     let mut rows = Vec::new();
-    while let Some(row) = timeout(patience, stream.try_next()).await.map_err(silent)?? {
+    while let Some(row) = timeout(silence_timeout, stream.try_next()).await.map_err(silent)?? {
         rows.push(row);
     }
     Ok(rows)

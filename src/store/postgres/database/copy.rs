@@ -1,7 +1,8 @@
-//! What tells the copies of a store apart, and the record in which a store names its cluster.
+//! The data that tells the copies of a store apart, and the record that says which cluster owns the store.
 //!
-//! Standbys and restored dumps have the id of their store too. So the nodes write down which copy they have chosen,
-//! under a number that grows with each choice. The record is a row of `records`, which every role of a node may write.
+//! A standby or a restored dump has the same store id as the original database. The nodes therefore record which copy
+//! they have chosen, under a number that grows with each choice. The record is a row of the table `records`, because
+//! the role of every node may write to that table.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,53 +11,59 @@ use serde::{Deserialize, Serialize};
 pub(super) struct Instance {
     /// When the server started, in microseconds. Nothing else tells the clone of a disk from its original.
     pub started: i64,
-    /// The name of the database, and the number of a table.
+    /// The name of the database and the OID of the table `meta`. Restoring a dump changes the OID.
     pub tables: String,
-    /// The server's system identifier, which its standbys share; 0 if the server does not tell.
+    /// The server's system identifier, which its standbys share; 0 if the server hides it.
     pub system: i64,
-    /// Grows with each promotion; 0 if the server does not tell.
+    /// The server's timeline, which grows with each promotion of a standby; 0 if the server hides it.
     pub timeline: u32,
 }
 
 impl Instance {
-    /// Whether both are the same. It needs no `system` and `timeline`, which are read only when a server is chosen.
+    /// Whether both are the same copy in the same run of a server. `system` and `timeline` are not compared, because
+    /// they are read only when a server is chosen.
     pub fn is(&self, other: &Self) -> bool {
         self.started == other.started && self.tables == other.tables
     }
 
-    /// Whether both have the same files, or physical copies of them. A dump or a major upgrade makes others.
+    /// Whether both have the same data files or physical copies of them, as a primary and its standby do. A restored
+    /// dump and a major upgrade have new files.
     pub fn shares_files_with(&self, other: &Self) -> bool {
         self.tables == other.tables && (self.system == other.system || self.system == 0 || other.system == 0)
     }
 }
 
-/// A cluster's choice of a copy. Of two terms, the one with the higher number holds.
+/// A cluster's choice of a copy. Of two terms, the one with the higher number wins.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Term {
-    /// The time of the choice in milliseconds, or more if an earlier term demands it.
+    /// The time of the choice in milliseconds, raised if necessary to exceed the number of the previous term.
     pub(super) number: i64,
     pub(super) instance: Instance,
 }
 
-/// The record of the cluster that uses a store. A store that only earlier releases have used has none.
+/// The record that says which cluster owns a store. A store that only earlier releases have used has no such record.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Owner {
+pub(super) struct Ownership {
     /// The id of the cluster, for messages.
     pub cluster: String,
-    /// Its [`Tenant::fingerprints`]; none if the store is free.
+    /// The [`Tenant::fingerprints`] of the cluster; empty if no cluster owns the store.
     pub fingerprints: Vec<String>,
-    /// The last choice that this copy knows of.
+    /// The last term that was written to this copy.
     pub term: Option<Term>,
-    /// When an operator last reassigned the store, on the scale of terms. That overrules all earlier terms.
+    /// When an operator last reassigned the store, comparable with the numbers of terms. A reassignment overrules all
+    /// earlier terms.
     pub assigned: i64,
-    /// The fingerprint of a cluster that is about to take the store over. The owner's nodes delete it if they run.
+    /// The fingerprint of a cluster that has applied to take the store over. A running node of the owning cluster
+    /// objects by deleting it.
     pub applicant: Option<String>,
-    /// The fingerprint of the last cluster that was refused. It does not get a copy of the store unasked either.
+    /// The fingerprint of the last cluster that was refused. The refused cluster may not take over a restored dump
+    /// either, unless an operator reassigns the dump.
     pub refused: Option<String>,
 }
 
-impl Owner {
+impl Ownership {
+    /// Whether the owning cluster has one of these fingerprints.
     pub fn has_any(&self, fingerprints: &[String]) -> bool {
         self.fingerprints.iter().any(|own| fingerprints.contains(own))
     }
@@ -67,20 +74,21 @@ impl Owner {
     }
 }
 
-/// A store as one connection finds it.
+/// The state of a store, as read through one connection.
 #[derive(Debug, Clone)]
-pub(super) struct Found {
+pub(super) struct ObservedStore {
     pub store_id: String,
+    /// The version of the schema.
     pub version: i32,
-    /// The schema in which its functions look for their tables.
+    /// The schema in which the store's functions look for their tables.
     pub search_path: String,
     pub instance: Instance,
     /// The stamp of the last blob that was stored.
     pub last_stamp: i64,
     /// The server's time in milliseconds.
     pub clock: i64,
-    pub owner: Owner,
-    /// The owner as it is stored.
+    pub ownership: Ownership,
+    /// The stored bytes of `ownership`. An update succeeds only if the row still has these bytes.
     pub record: Option<Vec<u8>>,
 }
 
@@ -89,13 +97,13 @@ pub(super) struct Found {
 pub struct Tenant {
     /// The id of the cluster.
     pub cluster: String,
-    /// A fingerprint of that id with each secret that the node accepts, its own first.
+    /// One fingerprint of the cluster id for each secret that the node accepts. The primary secret comes first.
     pub fingerprints: Vec<String>,
-    /// What the node knew when it last ran.
+    /// The store and the term of the node's previous run; `None` for a new node.
     pub last_use: Option<LastUse>,
 }
 
-/// What a node keeps about its store from one run to the next.
+/// The facts about its store that a node saves in its data directory for its next run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastUse {
     pub(super) store_id: String,
@@ -103,7 +111,7 @@ pub struct LastUse {
     pub(super) term: Term,
 }
 
-/// What a node tells the other nodes of its store.
+/// The copy that a node uses, as the node gossips it to the other nodes of its store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopyInUse {
     /// The latest term that the node knows.
@@ -112,11 +120,12 @@ pub struct CopyInUse {
     pub(super) is_up: bool,
 }
 
-/// What a node knows of the other nodes of its store.
+/// The gossip that a node has received from the other nodes of its store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Neighbours {
-    /// Whether the node has met its cluster, or has stopped looking. It chooses no copy before.
+    /// Whether the node has met its cluster, or has stopped looking. Until then it starts no new term, because another
+    /// node may still write to the former copy.
     pub has_joined: bool,
-    /// The live nodes by their ids.
+    /// The id of each live node, and the copy that it uses.
     pub nodes: Vec<(String, CopyInUse)>,
 }

@@ -50,7 +50,7 @@ use self::monitor::Monitor;
 use self::pool::Pool;
 use self::queue::Queue;
 use self::rivals::Rivals;
-use self::search::{Patience, first_contact};
+use self::search::{SearchTimeout, find_or_create_store};
 use self::target::Target;
 use self::worker::Worker;
 use crate::config::PostgresConfig;
@@ -106,7 +106,7 @@ struct Shared {
     store_id: String,
     /// The copy of the store that the monitor has chosen, and its address.
     copy: Mutex<(Instance, Endpoint)>,
-    news: watch::Sender<Option<(CopyInUse, LastUse)>>,
+    copy_state: watch::Sender<Option<(CopyInUse, LastUse)>>,
     neighbours: watch::Sender<Neighbours>,
     health: Health,
     metrics: PostgresMetrics,
@@ -121,12 +121,12 @@ impl Database {
         supervisor: &Supervisor,
     ) -> Result<Self, Failure> {
         let target = Target::new(config)?;
-        let (mut choice, mut patience) = (Choice::new(&config.schema, tenant), Patience::AT_START);
+        let (mut choice, mut search_timeout) = (Choice::new(&config.schema, tenant), SearchTimeout::AT_START);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(2));
         let deadline = Instant::now() + OPEN_TIMEOUT;
         let mut is_logged = false;
         let (server, found, report) = loop {
-            match first_contact(&target, &mut choice, &mut patience).await {
+            match find_or_create_store(&target, &mut choice, &mut search_timeout).await {
                 Err(failure) if failure.kind.is_transient() && Instant::now() < deadline => {
                     if failure.kind != Kind::Conflict && !std::mem::replace(&mut is_logged, true) {
                         let seconds = OPEN_TIMEOUT.as_secs();
@@ -141,10 +141,11 @@ impl Database {
             drop(metrics.failures.get_or_create(&Reason { reason }));
         }
         target.connector.prefer(&server);
-        choice.see(&found);
+        choice.observe(&found);
         let (store_id, copy) = (found.store_id, Mutex::new((found.instance, server.endpoint.clone())));
-        let (news, neighbours) = Default::default();
-        let shared = Arc::new(Shared { target, store_id, copy, news, neighbours, health: Health::default(), metrics });
+        let (copy_state, neighbours) = Default::default();
+        let shared =
+            Arc::new(Shared { target, store_id, copy, copy_state, neighbours, health: Health::default(), metrics });
         let monitor = Monitor::new(shared.clone(), choice, server, report);
         Ok(Self::start(shared, monitor, config.connections, supervisor))
     }
@@ -206,11 +207,11 @@ impl Database {
         self.status.clone()
     }
 
-    pub fn news(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
-        self.shared.news.subscribe()
+    pub fn copy_state(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
+        self.shared.copy_state.subscribe()
     }
 
-    pub fn hear(&self, neighbours: Neighbours) {
+    pub fn set_neighbours(&self, neighbours: Neighbours) {
         self.shared.neighbours.send_if_modified(|known| std::mem::replace(known, neighbours) != *known);
     }
 

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Shared;
 use super::choice::Choice;
-use super::copy::{Found, Neighbours};
+use super::copy::{Neighbours, ObservedStore};
 use super::failure::{Failure, Kind};
 use super::health::Outage;
-use super::search::{Patience, best, candidates};
+use super::search::{SearchTimeout, best, candidates};
 use super::status::{Durability, PostgresStatus, Report};
 use super::worker::MAX_WAIT;
 use crate::observe::metrics::DurabilityLevel;
@@ -26,7 +26,7 @@ use crate::store::postgres::connect::Reached;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The least time between two checks.
-const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The standby counts as gone when one commit has waited this long for it.
 const MAX_UNCONFIRMED: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ pub(super) struct Monitor {
     shared: Arc<Shared>,
     server: Option<Reached>,
     choice: Choice,
-    patience: Patience,
+    search_timeout: SearchTimeout,
     neighbours: watch::Receiver<Neighbours>,
     status: watch::Sender<PostgresStatus>,
     oldest_snapshot: Oldest,
@@ -60,13 +60,14 @@ impl Monitor {
     pub(super) fn new(shared: Arc<Shared>, choice: Choice, server: Reached, report: Report) -> Self {
         let status = watch::Sender::new(PostgresStatus { durability: report.durability, recoveries: 0 });
         let (oldest_snapshot, oldest_unconfirmed) = Default::default();
-        let (server, patience, neighbours) = (Some(server), Patience::AT_FAILOVER, shared.neighbours.subscribe());
+        let (server, search_timeout, neighbours) =
+            (Some(server), SearchTimeout::AT_FAILOVER, shared.neighbours.subscribe());
         let mut monitor =
-            Self { shared, server, choice, patience, neighbours, status, oldest_snapshot, oldest_unconfirmed };
+            Self { shared, server, choice, search_timeout, neighbours, status, oldest_snapshot, oldest_unconfirmed };
         monitor.shared.health.pulse.answered();
         monitor.show_durability(report.durability);
-        monitor.take(report);
-        monitor.tell();
+        monitor.apply(report);
+        monitor.publish_copy();
         monitor
     }
 
@@ -75,20 +76,20 @@ impl Monitor {
     }
 
     pub(super) async fn run(mut self) {
-        let mut backoff = Backoff::new(2 * MIN_PAUSE, INTERVAL);
+        let mut backoff = Backoff::new(2 * MIN_INTERVAL, INTERVAL);
         loop {
             let (health, is_connected) = (&self.shared.health, self.server.is_some());
-            let pause = async {
-                sleep(MIN_PAUSE).await;
+            let waiting = async {
+                sleep(MIN_INTERVAL).await;
                 if is_connected {
                     backoff.reset();
-                    timeout(INTERVAL - MIN_PAUSE, health.suspected()).await.ok();
+                    timeout(INTERVAL - MIN_INTERVAL, health.suspected()).await.ok();
                 } else {
                     sleep(backoff.next(rand::random())).await;
                 }
             };
             tokio::select! {
-                () = pause => {}
+                () = waiting => {}
                 // `shared` holds the sender, so this is no error.
                 _ = self.neighbours.changed() => {}
             }
@@ -96,19 +97,19 @@ impl Monitor {
             match self.check().await {
                 Ok(report) => {
                     self.shared.health.pulse.checked(begun.elapsed());
-                    self.take(report);
+                    self.apply(report);
                 }
                 Err(cause) => {
                     let wait_until = if cause.kind.is_transient() { begun + MAX_WAIT } else { begun };
                     self.begin_outage(Outage { cause, wait_until });
                 }
             }
-            self.tell();
+            self.publish_copy();
         }
     }
 
-    /// Keeps the connection only if the check succeeds. So an outage, which ends the workers' connections, lies between
-    /// any two copies.
+    /// Checks the server, and keeps the connection only if the check succeeds. A switch to another copy thus always
+    /// involves an outage, which ends the workers' connections to the former copy.
     async fn check(&mut self) -> Result<Report, Failure> {
         let shared = self.shared.clone();
         let (target, own) = (&shared.target, shared.copy.lock().0.clone());
@@ -116,7 +117,7 @@ impl Monitor {
             Some(server) => {
                 let found = target.look(&server.connection, Some(&own)).await?;
                 shared.health.pulse.answered();
-                self.choice.hear(self.neighbours.borrow_and_update().clone(), &own);
+                self.choice.set_neighbours(self.neighbours.borrow_and_update().clone(), &own);
                 self.choice.judge(&found, &server.endpoint)?;
                 if !found.instance.is(&own) {
                     let cause = "the connection leads to another server or schema than before";
@@ -125,8 +126,8 @@ impl Monitor {
                 (server, found)
             }
             None => {
-                let candidates = candidates(target, &mut self.patience).await?;
-                self.choice.hear(self.neighbours.borrow_and_update().clone(), &own);
+                let candidates = candidates(target, &mut self.search_timeout).await?;
+                self.choice.set_neighbours(self.neighbours.borrow_and_update().clone(), &own);
                 let (server, found) = best(&self.choice, candidates)?;
                 // A node that has a store accepts no empty schema.
                 (server, found.ok_or_else(|| Failure::malformed("table meta"))?)
@@ -141,29 +142,31 @@ impl Monitor {
         }
         target.connector.prefer(&server);
         *shared.copy.lock() = (found.instance, server.endpoint.clone());
-        (self.server, self.patience) = (Some(server), Patience::AT_FAILOVER);
+        (self.server, self.search_timeout) = (Some(server), SearchTimeout::AT_FAILOVER);
         Ok(report)
     }
 
     /// Writes the cluster's choice into the store, and objects to a cluster that applies for it.
-    async fn record(&mut self, server: &Reached, found: &mut Found) -> Result<(), Failure> {
-        self.choice.see(found);
-        let Some(owner) = self.choice.record_for(found) else { return Ok(()) };
-        match self.shared.target.write_owner(&server.connection, found, owner).await {
-            Ok(()) => self.choice.see(found),
-            // Another node was faster, or the disk is full. The next check sees to it.
+    async fn record(&mut self, server: &Reached, found: &mut ObservedStore) -> Result<(), Failure> {
+        self.choice.observe(found);
+        let Some(ownership) = self.choice.record_for(found) else { return Ok(()) };
+        match self.shared.target.write_ownership(&server.connection, found, ownership).await {
+            Ok(()) => self.choice.observe(found),
+            // Another node was faster, or the disk is full. The next check tries again.
             Err(failure) if matches!(failure.kind, Kind::Conflict | Kind::Statement) => {}
             Err(failure) => return Err(failure),
         }
         Ok(())
     }
 
-    fn tell(&self) {
-        let news = self.choice.news(&self.shared.copy.lock().0, self.shared.health.outage().is_none());
-        self.shared.news.send_if_modified(|told| std::mem::replace(told, news) != *told);
+    /// Publishes which copy the node uses, for gossip and for the data directory.
+    fn publish_copy(&self) {
+        let copy_state = self.choice.copy_state(&self.shared.copy.lock().0, self.shared.health.outage().is_none());
+        self.shared.copy_state.send_if_modified(|told| std::mem::replace(told, copy_state) != *told);
     }
 
-    fn take(&mut self, report: Report) {
+    /// Updates the metrics from a report, and begins or ends an outage accordingly.
+    fn apply(&mut self, report: Report) {
         let Shared { health, metrics, .. } = &*self.shared;
         health.set_clock(report.clock);
         metrics.dead_rows.set(report.dead_rows);

@@ -1,7 +1,7 @@
-//! Tells a server that has stopped from one that is slow or busy, long before a statement times out.
+//! Distinguishes a server that has stopped answering from one that is slow or busy, long before a statement times out.
 //!
-//! A busy server still answers some statement, or at least the check of the monitor, which has a connection of its own.
-//! A slow one gets more time, by how long its last check has taken.
+//! A busy server still answers some statement, or at least the check of the monitor, which has its own connection. A
+//! slow server gets a longer timeout, in proportion to the duration of its last check.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -14,18 +14,20 @@ use crate::runtime::time;
 /// The time without any answer after which the monitor checks the server.
 const QUIET: Duration = Duration::from_millis(100);
 
-/// The least time that the server has for this check.
-const MIN_PATIENCE: Duration = Duration::from_millis(200);
+/// The shortest timeout for that check.
+const MIN_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// It may also take so many times as long as for the last one.
-const PATIENCE_FACTOR: u64 = 3;
+/// The timeout is at least this multiple of the duration of the last check.
+const CHECK_TIMEOUT_FACTOR: u64 = 3;
 
+/// Counts the answers of the server, so that callers can wait for them to stop.
 #[derive(Debug, Default)]
 pub(super) struct Pulse {
-    /// The number of answers of the server, and the time of the last.
+    /// The number of answers of the server so far.
     answers: AtomicU64,
+    /// The time of the last answer, in milliseconds.
     answered_at: AtomicU64,
-    /// The answer that was awaited in vain. The server is silent until that comes.
+    /// The number of the answer that has timed out. The server counts as silent until that answer arrives.
     overdue: AtomicU64,
     /// How long the last check has taken, in milliseconds.
     check_millis: AtomicU64,
@@ -38,7 +40,7 @@ impl Pulse {
         self.answers.fetch_add(1, Relaxed);
     }
 
-    /// The same for a check of the monitor.
+    /// Records that the server has answered a check of the monitor, and how long it took.
     pub(super) fn checked(&self, took: Duration) {
         self.check_millis.store(took.as_millis() as u64, Relaxed);
         self.answered();
@@ -48,7 +50,8 @@ impl Pulse {
         Millis(self.answered_at.load(Relaxed))
     }
 
-    /// Returns once the server is silent, and whether that is news. `check` has the monitor ask it.
+    /// Waits until the server is silent. Returns true for the first caller that notices this silence. `check` must make
+    /// the monitor check the server at once.
     pub(super) async fn stopped(&self, check: impl Fn()) -> bool {
         loop {
             let next = self.answers.load(Relaxed) + 1;
@@ -59,8 +62,8 @@ impl Pulse {
             sleep(QUIET).await;
             if is_awaited() {
                 check();
-                let usual = Duration::from_millis(PATIENCE_FACTOR * self.check_millis.load(Relaxed));
-                sleep(usual.max(MIN_PATIENCE)).await;
+                let usual = Duration::from_millis(CHECK_TIMEOUT_FACTOR * self.check_millis.load(Relaxed));
+                sleep(usual.max(MIN_CHECK_TIMEOUT)).await;
             }
             if is_awaited() {
                 return self.overdue.fetch_max(next, Relaxed) < next;
@@ -81,7 +84,9 @@ mod tests {
     #[tokio::test]
     async fn a_silent_server_is_waited_for_once_and_a_slow_one_for_longer() {
         let pulse = Pulse::default();
-        for (check, least) in [(Duration::ZERO, QUIET + MIN_PATIENCE), (MIN_PATIENCE, QUIET + 3 * MIN_PATIENCE)] {
+        for (check, least) in
+            [(Duration::ZERO, QUIET + MIN_CHECK_TIMEOUT), (MIN_CHECK_TIMEOUT, QUIET + 3 * MIN_CHECK_TIMEOUT)]
+        {
             pulse.checked(check);
             let begun = Instant::now();
             assert!(pulse.stopped(|| ()).await && begun.elapsed() >= least);

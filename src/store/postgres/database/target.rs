@@ -8,7 +8,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::{ToSql, Type};
 
 use super::call::query;
-use super::copy::{Found, Instance, Owner};
+use super::copy::{Instance, ObservedStore, Ownership};
 use super::failure::{Failure, GRANT, Kind, REASSIGN};
 use super::status::Report;
 use crate::config::PostgresConfig;
@@ -19,7 +19,7 @@ use crate::store::postgres::schema::{OWNER_KEY, TABLES, VERSION, quoted, schema_
 const MIN_SERVER_VERSION: i32 = 150_000;
 
 /// The time for which the server may be silent during a check.
-const PATIENCE: Duration = Duration::from_secs(4);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The time for a migration, including the wait for another node that runs it.
 const MIGRATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,7 +34,7 @@ const SYSTEM: &str = "SELECT system_identifier FROM pg_control_system()";
 const TIMELINE: &str = "SELECT ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::bigint";
 
 /// The commit does not wait for a standby: a server that was just promoted may have none, and must be read all the same.
-const WRITE_OWNER: &str = "INSERT INTO {schema}.records AS r (key, value) \
+const WRITE_OWNERSHIP: &str = "INSERT INTO {schema}.records AS r (key, value) \
     SELECT $1, $2 WHERE set_config('synchronous_commit', 'local', true) IS NOT NULL \
     ON CONFLICT (key) DO UPDATE SET value = excluded.value WHERE r.value = $3 RETURNING 1";
 
@@ -60,7 +60,11 @@ impl Target {
     }
 
     /// Makes the schema or brings it up to date, and checks the rights of the role.
-    pub(super) async fn prepare(&self, connection: &Connection, found: Option<Found>) -> Result<Found, Failure> {
+    pub(super) async fn prepare(
+        &self,
+        connection: &Connection,
+        found: Option<ObservedStore>,
+    ) -> Result<ObservedStore, Failure> {
         check_server_version(connection).await?;
         let found = match found.filter(|found| self.check_schema(found).is_ok()) {
             Some(found) => found,
@@ -78,7 +82,10 @@ impl Target {
     }
 
     /// Checks that the schema needs no migration.
-    pub(super) fn check_schema(&self, Found { version, search_path, .. }: &Found) -> Result<(), Failure> {
+    pub(super) fn check_schema(
+        &self,
+        ObservedStore { version, search_path, .. }: &ObservedStore,
+    ) -> Result<(), Failure> {
         let cause = if *version < VERSION {
             format!("has gone back to version {version}")
         } else if *search_path != self.name {
@@ -91,7 +98,7 @@ impl Target {
     }
 
     /// Describes the store of a server that the node may choose; `None` if the schema is absent or empty.
-    pub(super) async fn find(&self, connection: &Connection) -> Result<Option<Found>, Failure> {
+    pub(super) async fn find(&self, connection: &Connection) -> Result<Option<ObservedStore>, Failure> {
         self.hides_sessions.store(false, Ordering::Relaxed);
         match self.meta(connection).await {
             Err(failure) if failure.kind == Kind::NoSchema => Ok(None),
@@ -99,8 +106,12 @@ impl Target {
         }
     }
 
-    /// Describes the store. That takes two statements less if it is the `expected` copy.
-    pub(super) async fn look(&self, connection: &Connection, expected: Option<&Instance>) -> Result<Found, Failure> {
+    /// Describes the store. This saves two statements if the server has the `expected` copy.
+    pub(super) async fn look(
+        &self,
+        connection: &Connection,
+        expected: Option<&Instance>,
+    ) -> Result<ObservedStore, Failure> {
         self.describe(connection, self.meta(connection).await?, expected).await
     }
 
@@ -109,7 +120,7 @@ impl Target {
         connection: &Connection,
         meta: Meta,
         expected: Option<&Instance>,
-    ) -> Result<Found, Failure> {
+    ) -> Result<ObservedStore, Failure> {
         let row = self.row(connection, COPY, &[(&OWNER_KEY.as_bytes(), Type::BYTEA)]).await?;
         let (started, tables) = (row.try_get("started")?, row.try_get("tables")?);
         let mut instance = Instance { started, tables, system: 0, timeline: 0 };
@@ -121,39 +132,43 @@ impl Target {
             instance.timeline = number(self.row_if_allowed(connection, TIMELINE).await?)?.try_into().unwrap_or(0);
         }
         let record: Option<Vec<u8>> = row.try_get("owner")?;
-        let owner = record.as_deref().map(serde_json::from_slice).transpose().map_err(|_| {
+        let ownership = record.as_deref().map(serde_json::from_slice).transpose().map_err(|_| {
             Failure::new(
                 Kind::Refused,
                 format!("the schema {} has an invalid record of its cluster", self.name),
                 REASSIGN,
             )
         })?;
-        Ok(Found {
+        Ok(ObservedStore {
             store_id: meta.store_id,
             version: meta.version,
             search_path: row.try_get::<_, Option<_>>("search_path")?.unwrap_or_default(),
             instance,
             last_stamp: row.try_get("last_stamp")?,
             clock: row.try_get("clock")?,
-            owner: owner.unwrap_or_default(),
+            ownership: ownership.unwrap_or_default(),
             record,
         })
     }
 
-    /// Replaces the record of the owner, in the database and in `found`. Fails if it has changed since it was found.
-    pub(super) async fn write_owner(
+    /// Replaces the ownership record, in the database and in `found`. Fails if another node has changed the record
+    /// since `found` was read.
+    pub(super) async fn write_ownership(
         &self,
         connection: &Connection,
-        found: &mut Found,
-        owner: Owner,
+        found: &mut ObservedStore,
+        ownership: Ownership,
     ) -> Result<(), Failure> {
         let (key, record) =
-            (OWNER_KEY.as_bytes(), serde_json::to_vec(&owner).map_err(|_| Failure::malformed("owner"))?);
+            (OWNER_KEY.as_bytes(), serde_json::to_vec(&ownership).map_err(|_| Failure::malformed("owner"))?);
         let arguments = [(&key as _, Type::BYTEA), (&record as _, Type::BYTEA), (&found.record as _, Type::BYTEA)];
-        if query(connection, &WRITE_OWNER.replace("{schema}", &self.schema), &arguments, PATIENCE).await?.is_empty() {
+        if query(connection, &WRITE_OWNERSHIP.replace("{schema}", &self.schema), &arguments, CHECK_TIMEOUT)
+            .await?
+            .is_empty()
+        {
             return Err(Failure::new(Kind::Conflict, "another node has changed the schema's owner", "try again"));
         }
-        (found.owner, found.record) = (owner, Some(record));
+        (found.ownership, found.record) = (ownership, Some(record));
         Ok(())
     }
 
@@ -180,7 +195,7 @@ impl Target {
         sql: &str,
         arguments: &[(&(dyn ToSql + Sync), Type)],
     ) -> Result<Row, Failure> {
-        let mut rows = query(connection, &sql.replace("{schema}", &self.schema), arguments, PATIENCE).await?;
+        let mut rows = query(connection, &sql.replace("{schema}", &self.schema), arguments, CHECK_TIMEOUT).await?;
         rows.pop().ok_or_else(|| Failure::malformed("status"))
     }
 
@@ -194,7 +209,7 @@ impl Target {
 
     async fn meta(&self, connection: &Connection) -> Result<Meta, Failure> {
         let sql = format!("SELECT store_id, version, compatible_from FROM {}.meta", self.schema);
-        let rows = query(connection, &sql, &[], PATIENCE).await?;
+        let rows = query(connection, &sql, &[], CHECK_TIMEOUT).await?;
         let row = rows.first().ok_or_else(|| Failure::malformed("table meta"))?;
         let (version, compatible_from): (i32, i32) = (row.try_get(1)?, row.try_get(2)?);
         if compatible_from > VERSION {
@@ -213,7 +228,7 @@ impl Target {
             FROM unnest($2) name, unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) privilege \
             WHERE NOT has_table_privilege($1 || '.' || name, privilege) LIMIT 1";
         let arguments = [(&self.schema as _, Type::TEXT), (&TABLES.to_vec() as _, Type::TEXT_ARRAY)];
-        let rows = query(connection, sql, &arguments, PATIENCE).await?;
+        let rows = query(connection, sql, &arguments, CHECK_TIMEOUT).await?;
         let Some(row) = rows.first() else { return Ok(()) };
         let (role, right, table): (&str, &str, &str) = (row.try_get(0)?, row.try_get(1)?, row.try_get(2)?);
         let cause = format!("the role {role} lacks the right {right} on the table {}.{table}", self.name);
@@ -222,7 +237,7 @@ impl Target {
 }
 
 async fn check_server_version(connection: &Connection) -> Result<(), Failure> {
-    let rows = query(connection, "SELECT current_setting('server_version_num')::integer", &[], PATIENCE).await?;
+    let rows = query(connection, "SELECT current_setting('server_version_num')::integer", &[], CHECK_TIMEOUT).await?;
     let version: i32 = rows.first().ok_or_else(|| Failure::malformed("version"))?.try_get(0)?;
     if version < MIN_SERVER_VERSION {
         let cause = format!("the server has version {}", version / 10_000);

@@ -1,4 +1,5 @@
-//! The task of one lane, or one of those for reads: sends one batch at a time, and repeats it after a failure that may pass.
+//! A worker serves one lane of writes, or shares the queue of reads. It sends one batch at a time, and retries the
+//! batch after a transient failure.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,28 +17,29 @@ use super::pool::{Pool, Pooled};
 use super::queue::{Batch, Queue};
 use crate::runtime::backoff::Backoff;
 
-/// No attempt begins later than this after a call came. Most failovers take less.
+/// No attempt begins later than this after a call was queued. Most failovers take less time.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// The time for which the server may be silent during a statement. Its own timeouts do not help if it is frozen or
 /// waits for a standby.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A batch gets a second more for each of these that it has to send.
+/// The timeout of a batch grows by a second for each this many bytes that it sends.
 const BYTES_PER_SECOND: usize = 4 << 20;
 
-/// Bounds of the pause after the first failure, and after many.
+/// The first and the longest backoff between two attempts.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 pub(super) struct Worker {
     shared: Arc<Shared>,
     pool: Arc<Pool>,
     access: Access,
-    /// The task that adds a connection to the pool, and the epoch in which it began. It outlasts the batch that needed it.
+    /// The task that adds a connection to the pool, and the health epoch in which it began. The task outlasts the batch
+    /// that needed the connection.
     opening: Option<(AbortOnDropHandle<Result<(), Failure>>, u64)>,
     backoff: Backoff,
     next_attempt: Instant,
-    /// Its row in the table `writers`, and the number of its last batch.
+    /// The worker's row in the table `writers`, and the number of its last batch.
     id: i64,
     batches: i64,
 }
@@ -60,7 +62,7 @@ impl Worker {
         }
     }
 
-    /// Repeats a batch before the next is sent, so that puts keep their order.
+    /// Retries a batch until it succeeds or times out. The next batch waits meanwhile, so that puts keep their order.
     async fn serve(&mut self, batch: &Batch) -> Result<Vec<Row>, Failure> {
         let shared = self.shared.clone();
         let deadline = batch.since + MAX_WAIT;
@@ -151,8 +153,8 @@ impl Worker {
     async fn attempt(&self, connection: Pooled, call: &Call<'_>, batch: &Batch) -> Result<Vec<Row>, Failure> {
         let begun = Instant::now();
         let warnings = connection.warnings();
-        let patience = PATIENCE + Duration::from_secs((batch.bytes / BYTES_PER_SECOND) as u64);
-        let mut rows = call.run(&connection, &self.shared.target.schema, patience).await;
+        let timeout = STATEMENT_TIMEOUT + Duration::from_secs((batch.bytes / BYTES_PER_SECOND) as u64);
+        let mut rows = call.run(&connection, &self.shared.target.schema, timeout).await;
         if self.access == Access::Write && rows.is_ok() {
             if connection.warnings() == warnings {
                 self.shared.metrics.committed(batch.calls, begun.elapsed());

@@ -1,4 +1,5 @@
--- What other sessions do. Hardened servers close the view pg_stat_activity, so this reads the functions behind the views.
+-- Finds standbys, old snapshots and commits that wait for a standby. Hardened servers deny access to the view
+-- pg_stat_activity, so this statement calls the functions behind the views.
 WITH sessions AS (
     SELECT pid, datid, usesysid, application_name, wait_event, backend_xid, backend_xmin FROM pg_stat_get_activity(NULL)
 ), senders AS (
