@@ -1,6 +1,6 @@
-//! How long the next attempt waits after a failure, and how soon a restart may bring it forward.
+//! The backoff between failed attempts to get a certificate, and how soon a restart may cut it short.
 //!
-//! The pauses keep to the limits of Let's Encrypt: five failed validations an hour, and five certificates a week.
+//! The delays keep to the limits of Let's Encrypt: five failed validations an hour, and five certificates a week.
 
 use std::time::Duration;
 
@@ -13,26 +13,27 @@ use crate::domain::clock::Millis;
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The pause after the first failure of a kind that costs nothing.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// The delay after the first failure of a kind that does not count against the authority's limits.
+const FIRST_DELAY: Duration = Duration::from_secs(5);
 
-/// Longest pause that the authority can ask for. Its limits are for a week at most.
+/// The longest `Retry-After` that is obeyed. The authority's limits span a week at most.
 const MAX_RETRY_AFTER: Duration = HOUR.saturating_mul(7 * 24);
 
-/// The authority allows five failed validations, and forgives one every twelve minutes. Only an operator gets the last
-/// of the five, by changing a setting or by asking for a renewal.
+/// The authority allows this many failed validations. The last one is reserved for an attempt that an operator causes,
+/// by changing a setting or by asking for a renewal.
 const ALLOWED_VALIDATIONS: u32 = 5;
-const FORGIVING: Duration = MINUTE.saturating_mul(12);
+/// The authority forgives one failed validation in this interval.
+const FORGIVE_INTERVAL: Duration = MINUTE.saturating_mul(12);
 
-/// Most changes of the settings that each get an attempt at once, until one brings a certificate.
+/// Each new combination of settings gets an immediate attempt, up to this many combinations between two certificates.
 const MAX_SETTINGS: usize = 32;
 
 /// Why an attempt begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Prompt {
-    /// The certificate is due, or the pause is over.
+    /// The certificate is due, or the backoff is over.
     Schedule,
-    /// A node has started during the pause.
+    /// A node has started during the backoff.
     Restart,
     /// An operator has asked for it.
     Operator,
@@ -42,16 +43,18 @@ pub(super) enum Prompt {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Backoff {
-    /// The failed attempts of each kind. An outage says nothing about the name, so each kind has its own pauses.
+    /// The failed attempts of each kind. Each kind has its own backoff, because an outage of the authority says nothing
+    /// about whether the name can be validated.
     validations: u32,
     limits: u32,
     outages: u32,
-    /// An attempt counts here from its beginning, because its node may crash.
+    /// Every attempt counts here until its outcome is known, so that a crash of its node counts as a failure.
     others: u32,
-    /// The attempts that restarts have brought forward, and the time before which none does so again.
+    /// The number of attempts that restarts have brought forward.
     restarts: u32,
+    /// The time before which no further restart brings an attempt forward.
     restart_ms: u64,
-    /// The end of the pause that the authority has asked for.
+    /// The end of the wait that the authority has asked for.
     limit_ms: u64,
     /// When the authority will have forgiven all failed validations.
     forgiven_ms: u64,
@@ -60,7 +63,8 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Counts an attempt that begins. Returns the pause that follows if it never ends.
+    /// Counts an attempt that begins. Returns the delay that applies if the attempt never ends, because its node
+    /// crashes.
     pub(super) fn begin(&mut self, prompt: Prompt, settings: String, now: Millis) -> Duration {
         if self.is_new(&settings) {
             let settings = [std::mem::take(&mut self.settings), vec![settings]].concat();
@@ -72,29 +76,30 @@ impl Backoff {
         self.count(Cause::Other, prompt, now)
     }
 
-    /// Counts the attempt that has begun as a failure of its real kind. Returns the pause after it.
+    /// Recounts the current attempt as a failure of the kind `cause`. Returns the delay until the next attempt.
     pub(super) fn fail(&mut self, cause: Cause, prompt: Prompt, current: Option<Validity>, now: Millis) -> Duration {
         self.others = self.others.saturating_sub(1);
-        let pause = shortened(self.count(cause, prompt, now), current);
-        let Cause::Limited(wait) = cause else { return pause };
+        let delay = shortened(self.count(cause, prompt, now), current);
+        let Cause::Limited(wait) = cause else { return delay };
         let wait = wait.min(MAX_RETRY_AFTER);
         self.limit_ms = now.plus(wait).0;
-        pause.max(wait)
+        delay.max(wait)
     }
 
     /// Counts one challenge that the authority could not validate.
     pub(super) fn fail_validation(&mut self, now: Millis) {
-        let forgiven = Millis(self.forgiven_ms).max(now).plus(FORGIVING);
-        self.forgiven_ms = forgiven.min(now.plus(FORGIVING * ALLOWED_VALIDATIONS)).0;
+        let forgiven = Millis(self.forgiven_ms).max(now).plus(FORGIVE_INTERVAL);
+        self.forgiven_ms = forgiven.min(now.plus(FORGIVE_INTERVAL * ALLOWED_VALIDATIONS)).0;
     }
 
-    /// Returns the time until an attempt may fail so many `challenges` without using up the authority's limit.
+    /// Returns the time until an attempt can fail this many `challenges` and still leave one validation for an
+    /// operator.
     pub(super) fn wait_for_limit(&self, challenges: usize, current: Option<Validity>, now: Millis) -> Duration {
         shortened(self.room_for(challenges + 1).since(now), current)
     }
 
-    /// Returns when a node that has started may try again. The operator may have repaired something, or the node may be
-    /// in a crash loop, so restarts with the same settings have growing pauses of their own.
+    /// Returns when a node that has just started may try again. The operator may have fixed something, but the node may
+    /// also be in a crash loop, so restarts with unchanged settings have their own backoff.
     pub(super) fn after_restart(&self, settings: &str, challenges: usize) -> Millis {
         let allowed = match self.is_new(settings) {
             true => self.room_for(1),
@@ -107,15 +112,16 @@ impl Backoff {
         self.settings.len() < MAX_SETTINGS && !self.settings.iter().any(|tried| tried == settings)
     }
 
-    /// Returns when the authority allows so many failed validations again.
+    /// Returns when the authority will allow this many failed validations again.
     fn room_for(&self, validations: usize) -> Millis {
         let unforgiven = ALLOWED_VALIDATIONS.saturating_sub(validations.try_into().unwrap_or(u32::MAX));
-        Millis(0).plus(Millis(self.forgiven_ms).since(Millis(0).plus(FORGIVING * unforgiven)))
+        Millis(0).plus(Millis(self.forgiven_ms).since(Millis(0).plus(FORGIVE_INTERVAL * unforgiven)))
     }
 
+    /// Counts a failure, and returns the delay after it.
     fn count(&mut self, cause: Cause, prompt: Prompt, now: Millis) -> Duration {
         if prompt == Prompt::Restart && self.restarts > 0 {
-            self.restart_ms = now.plus(pause(self.restarts, cause)).0;
+            self.restart_ms = now.plus(delay(self.restarts, cause)).0;
         }
         let failures = match cause {
             Cause::Validation | Cause::Unusable => &mut self.validations,
@@ -124,23 +130,24 @@ impl Backoff {
             Cause::UnknownAccount | Cause::RefusedAccount | Cause::Other => &mut self.others,
         };
         *failures = failures.saturating_add(1);
-        pause(*failures, cause)
+        delay(*failures, cause)
     }
 }
 
-/// Returns the pause after failure number `count` of a kind.
-fn pause(count: u32, cause: Cause) -> Duration {
+/// Returns the delay after failure number `count` of a kind.
+fn delay(count: u32, cause: Cause) -> Duration {
     let doubled = |first: Duration, times: u32| first.saturating_mul(2u32.saturating_pow(times));
     match (cause, count) {
         (Cause::Validation | Cause::Unusable, ..=1) => 2 * MINUTE,
         (Cause::Validation | Cause::Unusable, _) => doubled(30 * MINUTE, count - 2).min(6 * HOUR),
-        _ => doubled(FIRST_PAUSE, count.saturating_sub(1)).min(HOUR),
+        _ => doubled(FIRST_DELAY, count.saturating_sub(1)).min(HOUR),
     }
 }
 
-/// A short-lived `current` certificate shortens a pause, so that there are some attempts before it expires.
-pub(super) fn shortened(pause: Duration, current: Option<Validity>) -> Duration {
-    current.map_or(pause, |current| pause.min((current.lifetime() / 20).max(FIRST_PAUSE)))
+/// Caps a delay at a twentieth of the `current` certificate's lifetime, so that a short-lived certificate gets several
+/// attempts before it expires.
+pub(super) fn shortened(delay: Duration, current: Option<Validity>) -> Duration {
+    current.map_or(delay, |current| delay.min((current.lifetime() / 20).max(FIRST_DELAY)))
 }
 
 #[cfg(test)]
@@ -150,7 +157,7 @@ mod tests {
     const START: Millis = Millis(1_800_000_000_000);
     const DAY: Duration = HOUR.saturating_mul(24);
 
-    /// Makes an attempt that fails, with two challenges if they are the cause. Returns the pause after it.
+    /// Makes an attempt that fails, with two challenges if they are the cause. Returns the delay after it.
     fn attempt(backoff: &mut Backoff, prompt: Prompt, settings: &str, cause: Cause, now: Millis) -> Duration {
         backoff.begin(prompt, settings.to_owned(), now);
         if cause == Cause::Validation {
@@ -160,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn each_kind_of_failure_has_its_own_pauses() {
+    fn each_kind_of_failure_has_its_own_backoff() {
         let mut backoff = Backoff::default();
         let mut fail = |cause, day| attempt(&mut backoff, Prompt::Schedule, "", cause, START.plus(DAY * day));
         assert_eq!((0..20).map(|day| fail(Cause::Unreachable, day)).max(), Some(HOUR));
         assert_eq!([20, 21, 22].map(|day| fail(Cause::Validation, day)), [2 * MINUTE, 30 * MINUTE, HOUR]);
         assert_eq!(fail(Cause::Limited(MINUTE), 23), MINUTE);
-        assert_eq!(fail(Cause::Other, 24), FIRST_PAUSE);
+        assert_eq!(fail(Cause::Other, 24), FIRST_DELAY);
     }
 
     #[test]
@@ -179,13 +186,13 @@ mod tests {
             assert!(left > 0.999, "attempt {attempts}");
             let next = planned.min(backoff.after_restart("", 2).max(now));
             prompt = if next < planned { Prompt::Restart } else { Prompt::Schedule };
-            (left, now) = ((left + next.since(now).div_duration_f64(FORGIVING)).min(5.0), next);
+            (left, now) = ((left + next.since(now).div_duration_f64(FORGIVE_INTERVAL)).min(5.0), next);
         }
         assert!(attempts < 70, "{attempts} attempts in a week");
     }
 
     #[test]
-    fn new_settings_are_tried_at_once_and_begin_with_the_first_pause() {
+    fn new_settings_are_tried_at_once_and_begin_with_the_first_delay() {
         let mut backoff = Backoff::default();
         attempt(&mut backoff, Prompt::Schedule, "wrong", Cause::Validation, START);
         assert!(backoff.after_restart("wrong", 2) <= START);

@@ -1,4 +1,4 @@
-//! What the nodes share about ACME: replicated records whose values are JSON, sealed with the cluster secret.
+//! The ACME state that nodes share: replicated records whose values are JSON, sealed with the cluster secret.
 //!
 //! The members of these types are on disk, so they may be added to, and none renamed. An id names the authority, so a
 //! cluster that changes from a staging authority to the real one finds no certificate, and orders one. The few

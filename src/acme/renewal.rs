@@ -36,7 +36,7 @@ use restart::Restart;
 /// Time for which a node that has started leaves it to the others to find it. One without seeds cannot look for them.
 const SETTLING: Duration = Duration::from_secs(1);
 
-/// Pause before records are fetched again that a node or the store has not delivered.
+/// The delay before records are fetched again that a node or the store has not delivered.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Time after which a node orders although a live node, which may have a certificate, does not answer.
@@ -53,7 +53,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
 const QUESTION_INTERVALS: (Duration, Duration) = (Duration::from_secs(60), Duration::from_secs(86_400));
 const QUESTION_RETRY: Duration = Duration::from_secs(6 * 3600);
 
-/// What the tasks of all names use.
+/// The parts that the tasks of all names share.
 pub(super) struct Shared {
     pub records: Records,
     /// The same records as they were sealed before the cluster had a secret; `None` if it has none.

@@ -6,8 +6,9 @@ use crate::config::{AcmeChallenge, AcmeConfig, Config};
 use crate::domain::digest;
 use crate::security::outbound::Proxy;
 
+/// A fingerprint of those settings, and the ports to mention in advice.
 pub(super) struct Setup {
-    /// Changes when the operator changes one of these settings, which may be a repair.
+    /// The fingerprint changes with any of the settings. A change may be a fix, so it earns an immediate attempt.
     pub fingerprint: String,
     tls_port: u16,
     client_port: u16,
@@ -25,14 +26,15 @@ impl Setup {
         let roots = config.outbound_roots.roots.iter().map(|root| &*root.subject_public_key_info);
         let parts: Vec<_> = roots.chain([settings.as_bytes()]).collect();
         Self {
-            // Nodes gossip it, and four bytes tell nothing of the secrets in it.
+            // Nodes gossip the fingerprint. Four bytes are too few to reveal the secrets among the settings.
             fingerprint: hex::encode(&digest(&parts)[..4]),
             tls_port: tls.map_or(443, |address| address.port()),
             client_port: config.listen.port(),
         }
     }
 
-    /// Describes a failed validation, with the setting to look at if the authority calls another port.
+    /// Describes a failed validation. If the node does not listen on the port to which the authority connects, adds
+    /// which port must be forwarded.
     pub(super) fn explain(&self, challenge: AcmeChallenge, why: &str) -> String {
         let (called, port, setting) = match challenge {
             AcmeChallenge::TlsAlpn => (443, self.tls_port, "RELAY_TLS_LISTEN_ADDR"),

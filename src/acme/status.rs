@@ -1,4 +1,4 @@
-//! What the task of a name tells the TLS port and operators.
+//! The status that the task of a name reports to the TLS port and to operators.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use crate::domain::clock::Millis;
 use crate::security::server_certificate::ServerCertificate;
 
-/// What a node knows about the certificate of one name.
+/// The state of one name's certificate, as this node knows it.
 #[derive(Debug, Clone, Default)]
 pub struct NameStatus {
     /// The certificate in effect.

@@ -1,8 +1,9 @@
 //! Has the authority validate the name of an order (RFC 8555, section 7.5.1).
 //!
-//! Authorities report a failure in different places. Let's Encrypt ends the challenge, the authorization and the order.
-//! step-ca has the error in its answer to the challenge, and leaves the other two pending. Others keep the challenge in
-//! the state "processing". So the challenge is watched, and not the order.
+//! Authorities report a failure in different places. Let's Encrypt marks the challenge, the authorization and the order
+//! as invalid. step-ca returns the error in its response to the challenge, and leaves the authorization and the order
+//! pending. Others keep the challenge in the state "processing". This module therefore polls the challenge and not the
+//! order.
 
 use std::time::Duration;
 
@@ -14,17 +15,18 @@ use super::failure::{Cause, Failure};
 use super::records::Answer;
 use crate::config::AcmeChallenge;
 
-/// The first and the longest pause between two polls.
-const POLL_PAUSES: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(3));
+/// The first and the longest interval between two polls.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(3));
 
-/// How long a validation may take: without any news; if the authority retries it after an error; and if the authority
-/// has put it off for much later.
+/// The timeout for a validation about which the authority reports nothing.
 const TIMEOUT: Duration = Duration::from_secs(120);
+/// The timeout for a validation that the authority retries after an error.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
-const PUT_OFF_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout for a validation that the authority has postponed for a long time.
+const POSTPONED_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Fails with [`Cause::Validation`] if this kind of challenge does not prove the name. An authority that has validated
-/// it lately asks for nothing.
+/// Answers the order's challenge of this kind, and waits for the outcome. Fails with [`Cause::Validation`] if the
+/// challenge does not prove control of the name. An authority that has recently validated the name poses no challenge.
 pub(super) async fn validate(
     order: &mut Order,
     name: &str,
@@ -56,28 +58,28 @@ pub(super) async fn validate(
     }
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
-        outcome(authorization?, &wanted, refusal.take()).await?;
+        await_outcome(authorization?, &wanted, refusal.take()).await?;
     }
     Ok(())
 }
 
 /// Waits until the challenge has succeeded or failed. `refusal` is the error in the authority's answer to it.
-async fn outcome(
+async fn await_outcome(
     mut authorization: AuthorizationHandle<'_>,
     wanted: &ChallengeType,
     refusal: Option<Failure>,
 ) -> Result<(), Failure> {
-    let (started, mut pause) = (Instant::now(), POLL_PAUSES.0);
+    let (started, mut interval) = (Instant::now(), POLL_INTERVALS.0);
     while authorization.status != AuthorizationStatus::Valid {
-        tokio::time::sleep(pause).await;
-        pause = (pause * 3 / 2).min(POLL_PAUSES.1);
+        tokio::time::sleep(interval).await;
+        interval = (interval * 3 / 2).min(POLL_INTERVALS.1);
         let (timeout, why) = match authorization.refresh().await.map_err(Failure::from) {
             Ok(state) => {
                 let challenge = state.challenges.iter().find(|challenge| challenge.r#type == *wanted);
                 let error = challenge.and_then(|challenge| challenge.error.clone()).map(Failure::from);
                 let timeout = match (state.status, challenge.map(|challenge| challenge.status), &error, &refusal) {
                     (AuthorizationStatus::Valid, ..) | (_, Some(ChallengeStatus::Valid), ..) => return Ok(()),
-                    // The authority has failed before it could look at the name.
+                    // The authority has failed before it could check the name.
                     (AuthorizationStatus::Pending, Some(ChallengeStatus::Pending), None, Some(refusal))
                         if refusal.cause == Cause::Unreachable =>
                     {
@@ -90,11 +92,11 @@ async fn outcome(
                 };
                 (timeout, error.or_else(|| refusal.clone()))
             }
-            Err(failure) if failure.cause == Cause::Validation => (PUT_OFF_TIMEOUT, Some(failure)),
+            Err(failure) if failure.cause == Cause::Validation => (POSTPONED_TIMEOUT, Some(failure)),
             Err(failure) => return Err(failure),
         };
         if started.elapsed() >= timeout {
-            // The authority might put an authorization that stays pending into the next order again.
+            // The authority might reuse a pending authorization in the next order, so this one is deactivated.
             authorization.deactivate().await.map(drop).unwrap_or_default();
             let unexplained = || "the authority has not validated the name, and gives no reason".to_owned();
             return Err(Failure::new(Cause::Validation, why.map_or_else(unexplained, |why| why.text)));

@@ -26,8 +26,8 @@ impl Renewal {
         let starts_over = prompt == Prompt::Operator || (prompt == Prompt::Restart && attempt.running.is_none());
         attempt.count = attempt.count.saturating_add(1);
         attempt.running = Some((me.node.to_string(), me.generation.0, now.0));
-        let pause = attempt.backoff.begin(prompt, announcement::settings(&self.shared.membership.view()), now);
-        attempt.not_before_ms = now.plus(backoff::shortened(pause, self.validity_in_effect())).0;
+        let delay = attempt.backoff.begin(prompt, announcement::settings(&self.shared.membership.view()), now);
+        attempt.not_before_ms = now.plus(backoff::shortened(delay, self.validity_in_effect())).0;
         self.restart = None;
         self.record(&mut attempt).await?;
         tracing::info!(name = self.name, attempt = attempt.count, "ordering a certificate");
@@ -165,7 +165,7 @@ impl Renewal {
         self.store_certificate(record).await
     }
 
-    /// Stores the attempt, with a pause that is at least as long as the failed validations so far require.
+    /// Stores the attempt, with a delay that is at least as long as the failed validations so far require.
     async fn record(&mut self, attempt: &mut Attempt) -> Result<(), Failure> {
         let (now, challenges) = (time::now(), self.shared.authority.config.challenges.len());
         let allowed = now.plus(attempt.backoff.wait_for_limit(challenges, self.validity_in_effect(), now));

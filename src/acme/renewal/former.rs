@@ -1,6 +1,7 @@
-//! The certificate that stays in effect until the configured authority has issued a valid one. After a change of
-//! `RELAY_ACME_DIRECTORY`, that is the certificate of the former authority. After the first `RELAY_CLUSTER_SECRET` is
-//! set, it is the one whose key was stored without protection.
+//! Keeps a former certificate in effect until the configured authority has issued a valid one.
+//!
+//! After a change of `RELAY_ACME_DIRECTORY`, the former certificate is that of the previous authority. After
+//! `RELAY_CLUSTER_SECRET` is set for the first time, it is the certificate whose key was stored unencrypted.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use crate::acme::records::{Certificate, InEffect, Records, Stored, Value};
 use crate::runtime::time;
 use crate::security::server_certificate::ServerCertificate;
 
-/// Whose copies of the records are read.
+/// The nodes whose copies of the records are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scope {
     ThisNode,
@@ -29,8 +30,8 @@ impl Renewal {
         self.current.as_ref().is_some_and(|current| current.is_valid_at(time::now()))
     }
 
-    /// Looks for a valid certificate from before: that which was in effect last, or else the newest. Returns whether
-    /// all nodes have answered.
+    /// Looks for a valid former certificate, preferring the one that was last in effect, and otherwise the newest.
+    /// Returns whether all nodes have answered.
     pub(super) async fn find_former(&mut self, scope: Scope) -> Result<bool, Failure> {
         let records = &self.shared.records;
         let (last, mut is_complete) = self.read::<InEffect>(&records.common(), scope).await?;
@@ -58,8 +59,8 @@ impl Renewal {
         Ok(is_complete)
     }
 
-    /// Records whose certificate is in effect, once in each run. A node that starts with an empty store and another
-    /// authority would not know which record to ask for.
+    /// Records which authority's certificate is in effect, once in each run. Without that record, a node that starts
+    /// with an empty store and another authority would not know which certificate to ask the other nodes for.
     pub(super) async fn note_authority(&mut self) -> Result<(), Failure> {
         if self.is_authority_noted || !self.has_valid() {
             return Ok(());

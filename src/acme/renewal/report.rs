@@ -1,4 +1,4 @@
-//! Tells the TLS port, the operator and the other nodes what this node has for a name.
+//! Reports the state of a name's certificate to the TLS port, the operator and the other nodes.
 
 use super::{Renewal, Shared};
 use crate::acme::announcement;
@@ -6,8 +6,8 @@ use crate::acme::status::NameStatus;
 use crate::domain::clock::Millis;
 use crate::observe::problems::{Kind, MAX_DETAIL_BYTES};
 
-/// Ends the detail of a problem that has no room for all that the authority has said.
-const REST: &str = "… (`waystation admin certificates` shows the rest)";
+/// The suffix of a problem's detail that was truncated.
+const TRUNCATED: &str = "… (`waystation admin certificates` shows the rest)";
 
 impl Renewal {
     pub(super) async fn report(&self) {
@@ -22,7 +22,7 @@ impl Renewal {
             }
             None => format!("cannot get a certificate for {}: {error}", self.name),
         });
-        metrics.problems.set(Kind::CertificateOrderFailed, &self.name, detail.map(fit));
+        metrics.problems.set(Kind::CertificateOrderFailed, &self.name, detail.map(truncate_at_word));
         metrics.node.set_acme_expiry(&self.name, certificate.as_ref().map_or(Millis(0), |served| served.not_after));
         self.status.send_replace(NameStatus {
             certificate,
@@ -40,11 +40,11 @@ impl Renewal {
     }
 }
 
-/// Cuts a long detail between two words, because a part of a link looks like a whole one.
-fn fit(detail: String) -> String {
+/// Truncates a long detail between two words, because a truncated link would look like a complete one.
+fn truncate_at_word(detail: String) -> String {
     if detail.len() <= MAX_DETAIL_BYTES {
         return detail;
     }
-    let start = &detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES - REST.len())];
-    format!("{}{REST}", start.trim_end_matches(|character| character != ' '))
+    let start = &detail[..detail.floor_char_boundary(MAX_DETAIL_BYTES - TRUNCATED.len())];
+    format!("{}{TRUNCATED}", start.trim_end_matches(|character| character != ' '))
 }

@@ -1,5 +1,6 @@
-//! A node that starts during the pause after a failure makes the next attempt itself, as soon as the authority's limits
-//! allow: operators restart a node when they have repaired something, and the repair may be in its settings only.
+//! Lets a node that starts during the backoff after a failure make the next attempt itself, as soon as the authority's
+//! limits allow. Operators restart a node when they have fixed something, and the fix may be in that node's settings
+//! only.
 
 use std::time::Duration;
 
@@ -9,23 +10,24 @@ use crate::cluster::view::View;
 use crate::domain::clock::Millis;
 use crate::runtime::time;
 
-/// Time between the turns of nodes that start together. The first one begins an attempt, and the others see that.
+/// Nodes that start together take turns at this interval, so that the others see the attempt of the first.
 const TURN: Duration = Duration::from_secs(2);
 
-/// Nodes of a worse rank share the last turn, so that a restart in a large cluster has its effect soon.
+/// Nodes that rank behind this position share the last turn, so that a restart takes effect soon even in a large
+/// cluster.
 const LAST_TURN: usize = 8;
 
-/// The start of this node during a series of attempts.
+/// The start of this node during a series of failed attempts.
 #[derive(Clone, Copy)]
 pub(super) struct Restart {
-    /// The number of the attempt that the node has found.
+    /// The number of the last attempt before the start.
     count: u32,
     at: Millis,
 }
 
 impl Renewal {
-    /// Notes that the node has started after attempt number `count`, and logs the failure: its line was in the log of
-    /// another run.
+    /// Notes that the node has started after attempt number `count`. Logs that attempt's failure again, because the
+    /// original line is in the log of another run.
     pub(super) fn restart_after(&mut self, count: u32) {
         self.restart = Some(Restart { count, at: time::now() });
         let Some(error) = self.pending().and_then(|attempt| attempt.error.as_ref()) else { return };
@@ -39,7 +41,7 @@ impl Renewal {
         );
     }
 
-    /// Returns when this node may make an attempt because it has started; `None` once any node has begun one.
+    /// Returns when this node's start entitles it to an attempt; `None` once any node has begun a new attempt.
     pub(super) fn after_restart(&self, view: &View) -> Option<Millis> {
         let restart = self.restart.filter(|_| self.ordering_node(view).is_none())?;
         let attempt = self.pending().filter(|attempt| attempt.count == restart.count)?;
