@@ -138,7 +138,7 @@ pub struct Node {
     /// How long to look for other nodes before this one serves alone; `None` without seeds.
     join_timeout: Option<Duration>,
     drain_timeout: Duration,
-    /// What the data directory has for the database.
+    /// The move of the data directory's contents into the database, if there is anything to move.
     move_in: Option<Arc<MoveIn>>,
 }
 

@@ -17,7 +17,8 @@ use super::typed::Typed;
 use super::values::Values;
 use super::{check, parse, secondary, table};
 
-/// The default of `RELAY_RATE_LIMIT` for admitted clients, which carries a shared drawing at 30 updates a second.
+/// The default of `RELAY_RATE_LIMIT` for clients with a token. It is enough for a shared drawing at 30 updates a
+/// second.
 const ADMITTED_RATE: &str = "3000";
 
 /// The settings that turn admission on.
@@ -31,7 +32,7 @@ const PLAIN_HTTP: &str = "(http:// works only on loopback and in RELAY_AUTH_HTTP
 pub struct AuthConfig {
     /// The secret of tokens with HS256, HS384 or HS512.
     pub secret: Option<Secret>,
-    /// Another such secret, which is empty after it has been withdrawn.
+    /// A second secret that is accepted during a rotation. It is empty after it has been withdrawn.
     pub secondary_secret: Option<Secret>,
     /// The public keys of the first issuer.
     pub jwks: Option<JwksSource>,
@@ -57,7 +58,7 @@ pub struct AuthConfig {
     pub subject_max_bytes: Option<u64>,
 }
 
-/// What `waystation token` needs to make a token that the nodes admit.
+/// The settings that `waystation token` needs to sign a token that the nodes admit.
 pub(crate) struct TokenSettings {
     pub secret: Secret,
     pub audience: Option<String>,
@@ -73,7 +74,8 @@ impl AuthConfig {
             }
         }
         if !has_keys(values) {
-            // Whoever sets a claim means to close the relay, and must not get an open one for a misspelt name.
+            // An operator who sets a claim means to require tokens. A misspelt name of the key's setting must not leave
+            // the relay open.
             let has_claim = values.is_given(&table::AUTH_AUDIENCE) || values.is_given(&table::AUTH_AUDIENCE_CLAIM);
             return if has_claim { Err(ConfigError::ClaimsWithoutKeys) } else { Ok(None) };
         }
@@ -85,10 +87,12 @@ impl AuthConfig {
         config.check_keys(values).map(|()| Some(config))
     }
 
-    /// Reads all but the keys that only verify, whose files need not exist where tokens are signed.
+    /// Reads all settings except the keys that only verify tokens. The files of those keys need not exist where tokens
+    /// are signed.
     fn read_for_signing(values: &Values) -> Result<Self, ConfigError> {
         let (secret, issuer) = (secret(values)?, values.optional(&table::AUTH_ISSUER, parse::name::<String>)?);
-        // With a secret, a lone issuer is the operator's own server, whose published keys were never meant to be trusted.
+        // With a secret, a single issuer is taken to be the operator's own server, so discovery is off by default: the
+        // operator never meant to trust keys that this server publishes.
         let names_provider = secret.is_none() || issuer.as_ref().is_some_and(|list| texts(list).len() > 1);
         Ok(Self {
             secret,
@@ -120,6 +124,8 @@ impl AuthConfig {
         self.audience.as_deref().map(texts).unwrap_or_default()
     }
 
+    /// Checks that some key can verify tokens, that keys are fetched securely, and that a provider's tokens need an
+    /// audience.
     fn check_keys(&self, values: &Values) -> Result<(), ConfigError> {
         let issuers = self.issuers();
         let is_for_provider =

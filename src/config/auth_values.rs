@@ -35,7 +35,8 @@ pub(super) fn texts(list: &str) -> Vec<String> {
     if items.is_empty() { vec![list.to_owned()] } else { items }
 }
 
-/// Parses the secret of tokens. A key in PEM or as a JWK is refused: if it is a public one, everybody could sign.
+/// Parses the secret that signs tokens. A key in PEM or JWK format is refused, because everybody could sign tokens if
+/// it were a public key.
 pub(super) fn signing_secret(bytes: &[u8]) -> Option<Secret> {
     let is_key = ["-----BEGIN", "\"kty\""].iter().any(|sign| memchr::memmem::find(bytes, sign.as_bytes()).is_some());
     parse::secret(bytes).filter(|secret| secret.expose().len() >= MIN_SIGNING_SECRET_BYTES && !is_key)

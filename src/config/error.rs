@@ -117,7 +117,7 @@ pub enum ConfigError {
     NoTransport {
         /// The address.
         address: String,
-        /// What to write instead.
+        /// Advice on a valid address.
         reason: &'static str,
     },
     /// `RELAY_SERVICES` names a service that its own switch turns off.

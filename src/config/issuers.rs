@@ -12,7 +12,7 @@ use crate::security::jwk_set::JwkSet;
 use crate::security::outbound::is_loopback;
 use crate::security::reload::Reloaded;
 
-/// Where a provider describes itself, below its issuer's URL (OpenID Connect Discovery, section 4).
+/// The path of a provider's configuration, relative to the issuer's URL (OpenID Connect Discovery, section 4).
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// An issuer of tokens.
@@ -21,12 +21,12 @@ pub(crate) struct Issuer {
     /// The claim `iss` of its tokens; `None` if the operator does not ask for one.
     pub name: Option<String>,
     pub public_keys: Option<JwksSource>,
-    /// Whether the secret may sign in its name.
+    /// Whether tokens of this issuer may be signed with `RELAY_AUTH_SECRET`.
     pub takes_secret: bool,
 }
 
 impl Issuer {
-    /// Returns its current public keys, if they come from a file.
+    /// Returns the issuer's current public keys, if they come from a file.
     pub fn keys_in_file(&self) -> Option<Arc<JwkSet>> {
         if let Some(JwksSource::File(file)) = &self.public_keys { Some(file.current()) } else { None }
     }
@@ -51,7 +51,8 @@ impl JwksSource {
             Location::Url(url) => Ok(Self::Url(url)),
             Location::Path(path) => {
                 let file = check::reloaded(table::AUTH_JWKS.name, &[(&table::AUTH_JWKS, path.clone())], parse)?;
-                // At the start this is the wrong file. Later it means that the last key for signatures was withdrawn.
+                // At the start, a set without a key for signatures means that the wrong file was given. After a reload
+                // it is accepted, because it means that the last such key was withdrawn.
                 if file.current().has_only_other_keys() {
                     let reason = "must hold a public key for signatures: RSA, P-256, P-384, P-521 or Ed25519";
                     return Err(ConfigError::named_file(table::AUTH_JWKS.name, &path, reason.to_owned()));
@@ -64,7 +65,8 @@ impl JwksSource {
 
 /// Returns the issuers in `list`, or one without a name.
 ///
-/// The JWK Set belongs to the first. The secret belongs to those without public keys, or else to the first as well.
+/// The JWK Set belongs to the first issuer. The secret belongs to the issuers without public keys, or to the first
+/// issuer if all have public keys.
 pub(super) fn assign_keys(
     list: Option<&str>,
     mut jwks: Option<JwksSource>,
@@ -87,6 +89,7 @@ pub(super) fn may_fetch(url: &Uri, http_networks: &[IpNet]) -> bool {
     url.scheme_str() == Some("https") || url.host().is_some_and(is_loopback) || !http_networks.is_empty()
 }
 
+/// Returns the URL of an issuer's OpenID configuration, if keys may be fetched from there.
 pub(super) fn discovery_url(issuer: &str, http_networks: &[IpNet]) -> Option<Uri> {
     // If the operator has pasted the document's URL, the fetch then tells them which issuer to set.
     let base = issuer.trim_end_matches('/').trim_end_matches(DISCOVERY_PATH);

@@ -19,8 +19,8 @@ pub(super) struct PublicIps {
 }
 
 impl PublicIps {
-    /// Reads a list. The server relays at one address of each family, so of several pairs it takes the one whose inside
-    /// address is in `listen`, or else the first.
+    /// Parses a list of addresses. The server relays at one address of each family. Of several pairs in a family, it
+    /// takes the pair whose inside address is in `listen`, or else the first.
     pub fn parse(text: &str, listen: Ips) -> Option<Self> {
         let family = |ip: IpAddr| usize::from(ip.is_ipv6());
         let address = |text| parse::ip(text).map(|ip| ip.to_canonical());
@@ -49,7 +49,7 @@ impl PublicIps {
             }
         }
         let outside = [0, 1].map(|at| found.outside[at].or(alone[at]));
-        // The original relay has 0.0.0.0 where nothing is set.
+        // Dusk's relay uses 0.0.0.0 to mean that no address is set.
         found.outside = outside.map(|ip| ip.filter(|ip| !ip.is_unspecified()));
         (found.name.is_some() != outside.iter().any(Option::is_some)).then_some(found)
     }

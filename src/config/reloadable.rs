@@ -2,9 +2,11 @@
 
 use super::{Config, LayerKind};
 
-/// Copies the fields of one setting from the second configuration to the first. It returns `None` if their part is off.
+/// Copies the fields of one setting from the second configuration to the first. Returns `None` if the feature that they
+/// belong to is off in either.
 type CopyFields = fn(&mut Config, &mut Config) -> Option<()>;
 
+/// Defines `RELOADABLE`, which pairs the name of each setting with the function that copies its fields.
 macro_rules! reloadable {
     (|$config:ident| $($name:literal => $($field:expr),+;)+) => {
         const RELOADABLE: &[(&str, CopyFields)] = &[$(($name, |old, new| {
@@ -57,7 +59,7 @@ reloadable! { |config|
 impl Config {
     /// Takes the value of one setting from `new`. Returns false, and does nothing, if that needs a restart.
     pub(crate) fn reload(&mut self, name: &'static str, new: &mut Self) -> bool {
-        // One default differs from another only because admission has changed, which needs a restart.
+        // This default changes only when admission is turned on or off, which needs a restart.
         let is_default = |config: &Self| config.origins.get(name).is_some_and(|of| of.layer == LayerKind::Default);
         if name == "RELAY_RATE_LIMIT" && is_default(self) && is_default(new) {
             return false;

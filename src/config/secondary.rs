@@ -44,7 +44,7 @@ fn read(values: &Values, first: [&Setting; 2], [direct, file]: [&Setting; 2]) ->
     Ok(secret)
 }
 
-/// What the setting of a secondary secret gives.
+/// The value of the setting of a secondary secret.
 enum Contents {
     /// An empty file means that there is none, so the setting that names it may stay when the old secret is withdrawn.
     Withdrawn,

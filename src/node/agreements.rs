@@ -1,4 +1,5 @@
-//! The settings and keys on which all nodes and regions of one application must agree, in a form that other clusters may see.
+//! Fingerprints of the settings and keys on which all nodes and regions of one application must agree. Other clusters
+//! may see them, so they reveal no secret.
 
 use sha2::{Digest, Sha256};
 
@@ -16,34 +17,37 @@ pub struct ClientKeys {
     pub turn: Option<Secret>,
 }
 
-/// Returns the agreements of the services that this node offers. `identity` differs between clusters.
+/// Returns the values that federated clusters compare, for the services that this node offers. `identity` must differ
+/// between clusters.
 pub fn current(config: &Config, keys: &ClientKeys, identity: &str) -> Vec<Agreement> {
     let mut all = on_admission(config, "region");
     if config.services.has(Service::Mailbox) {
         let harm = "clients that know one region's Noise key are refused in the other";
-        all.push(same("RELAY_NOISE_STATIC_KEY", keys.noise.as_bytes(), harm));
-        // A cluster without a configured key generates one that no other has.
+        all.push(must_match("RELAY_NOISE_STATIC_KEY", keys.noise.as_bytes(), harm));
+        // A cluster without a configured key generates its own. `identity` stands in for that key, and so never
+        // matches.
         let key = config.web_push.key.as_ref().map_or(identity, |key| key.public());
         let key = if config.web_push.contact.is_some() { key } else { "" };
-        all.push(same("RELAY_WEB_PUSH_KEY", key.as_bytes(), "one region cannot wake the devices of the other"));
+        all.push(must_match("RELAY_WEB_PUSH_KEY", key.as_bytes(), "one region cannot wake the devices of the other"));
     }
     if let Some(secret) = &keys.turn {
         let harm = "TURN credentials of one region are refused in the other";
-        all.push(same("RELAY_TURN_SECRET", secret.current().expose(), harm));
+        all.push(must_match("RELAY_TURN_SECRET", secret.current().expose(), harm));
     }
     all
 }
 
-/// Returns what the nodes of a cluster compare. Both secrets count, because nodes swap them in turn during a rotation.
+/// Returns the values that the nodes of one cluster compare. The secondary secret is included, because nodes swap the
+/// two secrets one after the other during a rotation.
 pub fn between_nodes(config: &Config) -> Vec<Agreement> {
     let secondary = config.auth.as_ref().and_then(|auth| auth.secondary_secret.as_ref()).map(Secret::current);
     let secondary = secondary.as_ref().map(Secret::expose).filter(|secret| !secret.is_empty());
     let mut all = on_admission(config, "node");
-    all.extend(secondary.map(|secret| same("RELAY_AUTH_SECRET", secret, &refused_tokens("node"))));
+    all.extend(secondary.map(|secret| must_match("RELAY_AUTH_SECRET", secret, &refused_tokens("node"))));
     all
 }
 
-/// `party` is the word for those that are compared.
+/// Returns the values that concern admission. `party` is "node" or "region", for the text of the warnings.
 fn on_admission(config: &Config, party: &str) -> Vec<Agreement> {
     let mut all = Vec::new();
     for (name, service) in [("vault-admission", Service::Vault), ("mailbox-admission", Service::Mailbox)] {
@@ -57,6 +61,7 @@ fn refused_tokens(party: &str) -> String {
     format!("admission tokens for one {party} may be refused in the other")
 }
 
+/// Returns whether the clients of `service` need a token, as a value to compare.
 fn admission(config: &Config, name: &'static str, service: Service, party: &str) -> Agreement {
     let needs_token = config.auth.as_ref().is_some_and(|auth| auth.services.has(service));
     let (closed, open) = if needs_token { ("here", "there") } else { ("there", "here") };
@@ -67,6 +72,7 @@ fn admission(config: &Config, name: &'static str, service: Service, party: &str)
     Agreement { name, value: needs_token.to_string(), warning }
 }
 
+/// Returns the fingerprints of the settings that decide which tokens are valid.
 fn tokens(auth: &AuthConfig, harm: &str) -> Vec<Agreement> {
     let unordered = |mut list: Vec<String>| {
         list.sort();
@@ -74,29 +80,31 @@ fn tokens(auth: &AuthConfig, harm: &str) -> Vec<Agreement> {
     };
     let issuers = auth.issuers();
     let discovers = issuers.iter().any(|issuer| matches!(issuer.public_keys, Some(JwksSource::Discovery(_))));
-    // The order of the issuers decides what their users are called.
+    // The issuers are not sorted, because their order determines the names of their users.
     let names = Vec::from_iter(issuers.into_iter().filter_map(|issuer| issuer.name)).join(",");
     let secret = auth.secret.as_ref().map(Secret::current);
     let mut all = vec![
-        same("RELAY_AUTH_SECRET", secret.as_ref().map(Secret::expose).unwrap_or_default(), harm),
-        same("RELAY_AUTH_AUDIENCE", &unordered(auth.audiences()), harm),
-        same("RELAY_AUTH_AUDIENCE_CLAIM", &unordered(auth.audience_claims.clone()), harm),
-        same("RELAY_AUTH_ISSUER", names.as_bytes(), harm),
+        must_match("RELAY_AUTH_SECRET", secret.as_ref().map(Secret::expose).unwrap_or_default(), harm),
+        must_match("RELAY_AUTH_AUDIENCE", &unordered(auth.audiences()), harm),
+        must_match("RELAY_AUTH_AUDIENCE_CLAIM", &unordered(auth.audience_claims.clone()), harm),
+        must_match("RELAY_AUTH_ISSUER", names.as_bytes(), harm),
     ];
     match &auth.jwks {
-        None => {
-            all.extend([same("RELAY_AUTH_JWKS", b"", harm), same("RELAY_AUTH_DISCOVERY", &[discovers.into()], harm)])
-        }
+        None => all.extend([
+            must_match("RELAY_AUTH_JWKS", b"", harm),
+            must_match("RELAY_AUTH_DISCOVERY", &[discovers.into()], harm),
+        ]),
         Some(JwksSource::Url(url) | JwksSource::Discovery(url)) => {
-            all.push(same("RELAY_AUTH_JWKS", url.to_string().as_bytes(), harm))
+            all.push(must_match("RELAY_AUTH_JWKS", url.to_string().as_bytes(), harm))
         }
-        // A file may hold the keys of any URL.
+        // A file is not compared, because it may hold the same keys that the other side fetches from a URL.
         Some(JwksSource::File(_)) => {}
     }
     all
 }
 
-fn same(setting: &'static str, value: &[u8], harm: &str) -> Agreement {
+/// Returns the fingerprint of a setting that must be the same everywhere. `harm` is the consequence of a difference.
+fn must_match(setting: &'static str, value: &[u8], harm: &str) -> Agreement {
     let hash = Sha256::new().chain_update(setting).chain_update(value).finalize();
     let warning = format!("{setting} differs, so {harm}");
     Agreement { name: setting, value: hex::encode(&hash[..FINGERPRINT_BYTES]), warning }

@@ -1,4 +1,5 @@
-//! Ends what a client has open when it is blocked. The services refuse anything new by themselves.
+//! Closes the connections and TURN allocations of clients that an operator has blocked. The services refuse new ones by
+//! themselves.
 
 use std::time::Duration;
 

@@ -14,13 +14,13 @@ use crate::runtime::rounds::Rounds;
 use crate::runtime::time;
 use crate::store::{Record, RecordKind, StoreError};
 
-/// How often the task looks at the clock, which may jump.
+/// How often the task checks whether a compaction is due. One long sleep would miss a jump of the clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The pause after a failure.
-const RETRY: Duration = Duration::from_secs(1800);
+/// The backoff after a failed compaction.
+const RETRY_DELAY: Duration = Duration::from_secs(1800);
 
-/// The task that compacts.
+/// The task that sweeps the store and compacts its files.
 pub struct Compaction {
     pub stores: Stores,
     pub mailbox: MailboxService,
@@ -38,13 +38,14 @@ impl Compaction {
             if is_requested || (Instant::now() >= retry && self.is_due().await) {
                 self.rounds.run(self.compact()).await;
                 let error = self.rounds.last().and_then(|round| round.error);
-                retry = Instant::now() + if error.is_some() { RETRY } else { Duration::ZERO };
+                retry = Instant::now() + if error.is_some() { RETRY_DELAY } else { Duration::ZERO };
                 self.metrics.problems.set(Kind::CompactionFailed, "", error);
             }
         }
     }
 
-    /// The time of the last compaction is stored, so that restarts do not put off the next.
+    /// Whether the interval has passed since the last compaction. The time of that compaction is stored, so that
+    /// restarts do not postpone the next.
     async fn is_due(&self) -> bool {
         let Some((disk, interval)) = self.stores.disk.as_ref().zip(self.interval) else { return false };
         let now = time::now();

@@ -1,15 +1,16 @@
-//! Sizes the budget and the caches of a node for its memory.
+//! Chooses the sizes of a node's memory budget and caches according to the memory that is available.
 
 use crate::config::{Config, LayerKind, Origin, RedactedValue};
 use crate::platform;
 
-/// The memory that is assumed if the system does not tell.
+/// The memory that is assumed if the system reports no limit.
 const ASSUMED_BYTES: usize = 2 << 30;
 
 /// The largest default budget. A large machine usually runs other programs too.
 const MAX_TRANSIT_BYTES: usize = 256 << 20;
 
-/// Returns the settings with the sizes that the operator has left open. From 1 GiB on, caches have their full defaults.
+/// Returns the configuration with a value for each size that the operator has not set. With 1 GiB of memory or more,
+/// the caches keep their defaults.
 pub fn sized(config: &Config) -> Config {
     let mut config = config.clone();
     let Config { memory, rocksdb, vault, shown, origins, .. } = &mut config;

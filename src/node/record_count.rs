@@ -16,14 +16,15 @@ use crate::runtime::rounds::Rounds;
 use crate::runtime::time;
 use crate::store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
 
-/// A count reads all records. The next one follows after this many times as long as it took, if an operator asks.
-const PAUSE_FACTOR: u32 = 20;
+/// A count reads all records, so the task then rests for this multiple of the count's duration, even if an operator
+/// asks for the status.
+const REST_FACTOR: u32 = 20;
 
-/// Otherwise it follows after this many times as long, and no sooner than after [`MIN_INTERVAL`].
+/// If nobody asks, the task waits for this further multiple of the duration, and at least for [`MIN_INTERVAL`].
 const INTERVAL_FACTOR: u32 = 500;
 const MIN_INTERVAL: Duration = Duration::from_secs(30);
 
-/// How long a status waits for a new count.
+/// How long a request for the status waits for a fresh count.
 const TIMEOUT: Duration = Duration::from_millis(300);
 
 /// The task that counts, and its last result.
@@ -43,9 +44,9 @@ impl RecordCounter {
     pub async fn run(self: Arc<Self>) {
         loop {
             let took = self.rounds.run(async { self.count().await.inspect_err(|_| self.forget()) }).await;
-            // A store that has failed slowly may be back soon.
+            // A failed count may have been slow because of an outage, which is no reason to delay the next.
             let took = if self.counts.lock().is_empty() { Duration::ZERO } else { took };
-            tokio::time::sleep(took * PAUSE_FACTOR).await;
+            tokio::time::sleep(took * REST_FACTOR).await;
             self.rounds.next(MIN_INTERVAL.max(took * INTERVAL_FACTOR)).await;
         }
     }
@@ -78,6 +79,7 @@ impl RecordCounter {
         Ok(())
     }
 
+    /// Clears the counts and their metrics, so that no stale numbers are shown.
     fn forget(&self) {
         self.counts.lock().clear();
         self.metrics.store.records.clear();

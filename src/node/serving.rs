@@ -1,4 +1,4 @@
-//! Connects the ports for clients, metrics and operators to the parts that answer on them.
+//! Connects the client, metrics and admin ports to the services that answer on them.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::security::noise::Responder;
 use crate::security::proxies::TrustedProxies;
 use crate::security::seal::Seal;
 
-/// The ports for clients and metrics. They answer probes at once, and other requests when their routes are set.
+/// The client and metrics ports. They answer health probes at once, and other requests once their routes are set.
 pub(super) struct HttpPorts {
     pub edge: Edge,
     pub tls: Tls,
@@ -31,6 +31,7 @@ pub(super) struct HttpPorts {
 }
 
 impl Start<'_> {
+    /// Starts to accept connections before the services exist, so that health probes are answered during a long start.
     pub(super) fn accept_http(
         &self,
         public: TcpListener,
@@ -68,6 +69,7 @@ impl Start<'_> {
         HttpPorts { edge, tls, public_routes, metrics_routes }
     }
 
+    /// Starts the verification of tokens; `None` if admission is off.
     pub(super) fn start_auth(
         &self,
         node: &Node,
@@ -81,6 +83,7 @@ impl Start<'_> {
         auth.map(Some).map_err(StartError::KeyServer)
     }
 
+    /// Gives the client and metrics ports their routes, now that the services run.
     pub(super) fn set_routes(
         &self,
         node: &Node,
@@ -116,6 +119,7 @@ impl Start<'_> {
         });
     }
 
+    /// Gives the TLS port its certificates, and the TURN and libp2p services that share the port.
     pub(super) fn set_tls_services(&self, node: &Node, tls: &Tls, certificates: Option<Certificates>) {
         let Some((certificates, address)) = certificates.zip(node.tls) else { return };
         let has_plain_turn = node.turn.as_ref().is_some_and(|turn| turn.tcp_port == address.port());
@@ -124,6 +128,7 @@ impl Start<'_> {
         drop(tls.set(TlsServices { certificates, turn: node.turn.clone(), has_plain_turn, p2p }));
     }
 
+    /// Starts the admin port, and the count of records for its status.
     pub(super) fn serve_admin(
         &self,
         node: &Node,

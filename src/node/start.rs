@@ -51,7 +51,7 @@ use crate::store::backup::FirstStart;
 use crate::turn::TurnServer;
 use crate::vault::VaultService;
 
-/// What all phases share.
+/// The state that all phases of the start share.
 pub struct Start<'a> {
     pub config: &'a Config,
     pub settings: Arc<LiveSettings>,
@@ -65,7 +65,7 @@ pub struct Start<'a> {
     pub cluster: OnceLock<Cluster>,
 }
 
-/// What connects a node to the others. TURN belongs here, because its link is announced by gossip.
+/// The parts that connect a node to the others. TURN belongs here, because its link is announced by gossip.
 struct Gossiping {
     cluster: Cluster,
     membership: Membership,

@@ -1,7 +1,7 @@
 //! Holds a large answer back at the vault's node until the agent's node has the memory for it.
 //!
-//! A link cannot wait for one slow agent, so the sender reserves the memory beforehand. A node with memory to spare adds
-//! some *credit* to its reply, which lets the next answers go without the round trip.
+//! A link between nodes cannot wait for one slow agent, so the sender reserves the memory beforehand. A node with
+//! memory to spare grants some *credit* in its reply, which lets the next answers skip the reservation.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -17,17 +17,19 @@ use crate::domain::ids::{NodeRun, RequestId, VaultId};
 use crate::runtime::budget::{Acquire, Budget, Direction, SMALL_BYTES};
 use crate::wire::dcp::envelope::RecordId;
 
-/// How long a node waits for memory before it replies "not yet", so that it is not taken for silent.
-const WAIT: Duration = Duration::from_millis(500);
+/// How long the agent's node waits for memory before it replies "not yet". Without a reply it would count as silent.
+const MEMORY_WAIT: Duration = Duration::from_millis(500);
 
-/// How long the sender waits for a reply, and the receiver keeps a reservation or its place in the queue.
+/// The sender's timeout for a reply. The agent's node keeps a reservation, or its place in the queue, for as long.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Both sides of the flow control: the credit of this node as a sender, and its reservations as a receiver.
 pub struct FlowControl {
     vaults: Arc<Vaults>,
     budget: Budget,
-    /// The bytes that this node may send to each other one without asking.
+    /// The bytes that this node may send to each other node without a reservation.
     credits: Mutex<HashMap<NodeRun, usize>>,
+    /// The memory that is reserved or awaited for each answer, and when the sender last asked for it.
     reservations: Mutex<HashMap<RecordId, (MaybeDone<Acquire>, Instant)>>,
 }
 
@@ -45,12 +47,13 @@ impl FlowControl {
             })
     }
 
-    /// Waits until the agent's node has reserved the memory or does not reply, or the request has ended.
+    /// Waits until the agent's node has reserved the memory. Gives up if that node does not reply, or if the request
+    /// ends.
     pub async fn reserve(&self, vault: &VaultId, request: &RequestId, bytes: usize) {
         while let Some((node, id)) = self.destination(vault, request) {
-            let wish =
+            let wanted =
                 ReserveMemory { record_id: frames::id_bits(id), vault_id: vault.to_string(), bytes: bytes as u64 };
-            let reply = self.vaults.context.cluster.links.ask(&node, Body::ReserveMemory(wish), TIMEOUT).await;
+            let reply = self.vaults.context.cluster.links.ask(&node, Body::ReserveMemory(wanted), TIMEOUT).await;
             let Ok(reply::Body::Done(done)) = reply else { return };
             self.credits.lock().insert(node, done.count as usize);
             if done.yes {
@@ -59,36 +62,41 @@ impl FlowControl {
         }
     }
 
+    /// Returns the agent's node and the request's record, if that is another node and its release supports
+    /// reservations.
     fn destination(&self, vault: &VaultId, request: &RequestId) -> Option<(NodeRun, RecordId)> {
         let (node, id) = self.vaults.with_known(vault.as_str(), |state, _| state.remote_origin(request))??;
         let view = self.vaults.context.cluster.nodes();
         view.others().any(|member| member.run == node && member.info.reserves_memory).then_some((node, id))
     }
 
-    /// Queues for the memory that another node asks for. Vaults take turns like users.
-    pub fn handle_reserve(self: &Arc<Self>, from: NodeRun, ask: u64, wish: &ReserveMemory) {
-        let Some(id) = frames::id_from(wish.record_id.as_ref()) else { return };
-        let new = || maybe_done(self.budget.account(&wish.vault_id).acquire(Direction::Outgoing, wish.bytes as usize));
-        let mut turn = self.reservations.lock().remove(&id).map_or_else(new, |(turn, _)| turn);
+    /// Queues for the memory that another node asks for, and replies. Each vault has its own account in the budget, so
+    /// that vaults get fair shares.
+    pub fn handle_reserve(self: &Arc<Self>, from: NodeRun, ask: u64, wanted: &ReserveMemory) {
+        let Some(id) = frames::id_from(wanted.record_id.as_ref()) else { return };
+        let new =
+            || maybe_done(self.budget.account(&wanted.vault_id).acquire(Direction::Outgoing, wanted.bytes as usize));
+        let mut permit = self.reservations.lock().remove(&id).map_or_else(new, |(permit, _)| permit);
         let this = self.clone();
         self.vaults.context.spawn(async move {
-            let yes = tokio::time::timeout(WAIT, &mut turn).await.is_ok();
-            this.reservations.lock().insert(id, (turn, Instant::now()));
+            let yes = tokio::time::timeout(MEMORY_WAIT, &mut permit).await.is_ok();
+            this.reservations.lock().insert(id, (permit, Instant::now()));
             let cluster = &this.vaults.context.cluster;
-            // All other nodes may use their credit at the same time.
+            // The spare memory is divided, because all other nodes may use their credit at the same time.
             let credit = this.budget.spare(Direction::Outgoing) / 4 / cluster.nodes().members.len().max(1);
             cluster.links.reply(&from, ask, reply::Body::Done(Done { yes, count: credit as u64 }));
         });
     }
 
-    /// Ends the reservation for an answer that has arrived. From now on it counts in the agent's outbox.
+    /// Ends the reservation for an answer that has arrived. From now on the agent's outbox accounts for the memory.
     pub fn release(&self, id: RecordId, bytes: usize) {
         if bytes > SMALL_BYTES {
             self.reservations.lock().remove(&id);
         }
     }
 
-    /// Forgets credit, which goes out of date, and the reservations that no answer has followed.
+    /// Drops all credit, because the other nodes' spare memory changes, and the reservations whose answers have not
+    /// arrived in time.
     pub fn expire(&self) {
         self.credits.lock().clear();
         self.reservations.lock().retain(|_, (_, asked)| asked.elapsed() < TIMEOUT);

@@ -23,7 +23,7 @@ settings! {
         contact: Option<String> = values.optional(&WEB_PUSH_CONTACT, names::contact)?,
         /// The operator's VAPID key; `None`: the cluster makes one.
         key: Option<Arc<VapidKey>> = check::vapid_key(values, &WEB_PUSH_KEY, &WEB_PUSH_KEY_FILE)?.map(Arc::new),
-        /// The networks that are not public, and in which a push service may be all the same.
+        /// The private networks in which push services are allowed nevertheless.
         allowed_networks: Vec<IpNet> = values.optional(&WEB_PUSH_ALLOWED_NETWORKS, parse::networks)?.unwrap_or_default(),
         /// The domains of push services whose names the proxy may resolve.
         proxy_hosts: Vec<String> = values.required(&WEB_PUSH_PROXY_HOSTS, names::domains)?,

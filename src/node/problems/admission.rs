@@ -8,6 +8,7 @@ use crate::federation::Agreement;
 use crate::node::agreements;
 use crate::observe::problems::{Kind, Problems};
 
+/// The comparison, with the text that this node has last gossiped.
 pub struct AdmissionCheck {
     config: Config,
     published: String,
@@ -30,12 +31,14 @@ impl AdmissionCheck {
             let warning = &first_difference(&own, &theirs?)?.warning;
             Some((node.to_string(), format!("compared with {node}, {warning}")))
         });
-        // An open node is reported by the closed ones, so that the problem's subject is the node to repair.
+        // Only nodes that require tokens report a difference, so that the subject of the problem is the open node,
+        // which needs the fix.
         problems.replace(Kind::AdmissionDiffers, differing.filter(|_| self.config.auth.is_some()));
     }
 }
 
-/// Names that the other node does not publish are not compared.
+/// Returns the first setting on which the other node's gossip disagrees. Settings that it does not publish are not
+/// compared.
 fn first_difference<'a>(own: &'a [Agreement], theirs: &str) -> Option<&'a Agreement> {
     let is_shared = |(name, value)| own.iter().any(|one| one.name == name && one.value == value);
     own.iter().find(|one| {

@@ -15,22 +15,23 @@ const MAX_BYTES: u64 = 1 << 20;
 /// Timeout for a write. A disk that hangs must not keep the node from reporting lost nodes.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The file, with a copy of its contents to avoid needless writes.
 pub(super) struct LedgerFile {
     /// `None` if the node keeps nothing on disk.
     data_dir: Option<PathBuf>,
     saved: String,
-    /// A write that has not ended, which returns what it has written.
+    /// The write in progress, which may have outlasted its timeout. The task returns the text that it has written.
     writing: Option<JoinHandle<io::Result<String>>>,
 }
 
 impl LedgerFile {
-    /// Reads the file. A missing or damaged one counts as empty, because the other nodes know the same.
+    /// Reads the file. A missing or damaged file counts as empty, because the other nodes gossip the same entries.
     pub fn open(data_dir: Option<PathBuf>) -> Self {
         let bytes = data_dir.as_ref().and_then(|path| file::read_up_to(&path.join(KNOWN_STORES), MAX_BYTES).ok());
         Self { data_dir, saved: String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned(), writing: None }
     }
 
-    /// What the file has.
+    /// The contents of the file.
     pub fn text(&self) -> &str {
         &self.saved
     }

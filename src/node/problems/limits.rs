@@ -1,4 +1,5 @@
-//! Lists the shared limits that clients have reached. A limit of one client concerns nobody else, and is only logged.
+//! Raises a problem when a limit that clients share is reached. A limit of a single client affects nobody else, so it
+//! is only logged.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +7,7 @@ use crate::observe::metrics::Metrics;
 use crate::observe::problems::Kind;
 use crate::observe::refusals::SettingId;
 
-/// The limits that clients share, and that have no problem of their own.
+/// The limits that clients share, except those that have their own kind of problem.
 const SHARED: &[SettingId] = &[
     SettingId::of("RELAY_FAIR_SHARING"),
     SettingId::of("RELAY_ADDRESS_MAX_CONNECTIONS"),
@@ -26,6 +27,7 @@ const SHARED: &[SettingId] = &[
 /// How long transfers may queue for memory before that is a problem. The queue is there for bursts.
 const MAX_QUEUEING: Duration = Duration::from_secs(10);
 
+/// The check, which remembers since when transfers have been queueing for memory.
 #[derive(Default)]
 pub struct LimitCheck {
     queueing_since: Option<Instant>,

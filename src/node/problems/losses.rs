@@ -1,4 +1,5 @@
-//! Keeps the [ledger](super::ledger) current, lists the lost nodes and the losses of data in it, and dismisses them.
+//! Keeps the [ledger](super::ledger) up to date, reports lost nodes and lost data as problems, and lets operators
+//! dismiss them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::ledger::{Ledger, Live, LiveRun, Refusal, Said, Statement, Topic};
+use super::ledger::{Ledger, Live, LiveRun, Refusal, Statement, StoreReport, Topic};
 use super::ledger_file::LedgerFile;
 use super::stamp::Stamped;
 use crate::cluster::membership::Membership;
@@ -51,13 +52,16 @@ pub struct LossParts {
 pub struct LossReport {
     ledger: Ledger,
     file: LedgerFile,
-    /// The heading of the file. A data directory that joins another cluster must not miss the nodes of the former.
+    /// The heading of the file, with the cluster id. A data directory that joins another cluster must not report the
+    /// nodes of its former cluster as lost.
     cluster: String,
     /// `None` if the store could not be stamped.
     statement: Option<Statement>,
     published: String,
-    /// Whether the ledger has the damage that the store reports, and the file may not have it yet.
+    /// Whether the store's report of damage is in the ledger, but perhaps not in the file yet. The store keeps the
+    /// report until it is.
     has_unsaved_damage: bool,
+    /// The losses that have been logged, so that each is logged once.
     logged: BTreeMap<(Topic, NodeId), Millis>,
     /// The dismissed nodes for which this node's store keeps no more tombstones.
     forgotten: BTreeSet<NodeId>,
@@ -87,7 +91,7 @@ impl LossReport {
         if file.text().lines().next() == Some(&cluster) {
             ledger.merge_text(file.text(), time::now());
         }
-        // Nodes may have been evacuated while the earlier release ran, which keeps no ledger.
+        // An earlier release keeps no ledger, so the file has missed any evacuation while that release ran.
         if stores.disk.as_ref().is_some_and(|disk| disk.opening() == Opening::UsedByEarlierRelease) {
             ledger.forget_pending();
         }
@@ -126,7 +130,7 @@ impl LossReport {
             let was_evacuated = drain.borrow().is_evacuated;
             view.mark_unchanged();
             let live = self.read_gossip();
-            if let Err(error) = self.pass_on(&live).await
+            if let Err(error) = self.publish(&live).await
                 && let Some(left_out) = log_limiter::once_a_minute(KNOWN_STORES)
             {
                 tracing::warn!(%error, left_out, "cannot write {KNOWN_STORES} in the data directory: check the disk");
@@ -150,14 +154,14 @@ impl LossReport {
         let now = time::now();
         let mut live = Live::new();
         for published in self.membership.published_stores() {
-            let said = match published.run == *self.membership.me() {
-                true => self.own_statement().map_or(Said::NotYet, Said::Stated),
+            let report = match published.run == *self.membership.me() {
+                true => self.own_statement().map_or(StoreReport::NotYet, StoreReport::Stated),
                 false => {
                     self.ledger.merge_text(published.text.as_deref().unwrap_or_default(), now);
-                    Said::read(published.text.as_deref())
+                    StoreReport::read(published.text.as_deref())
                 }
             };
-            let run = LiveRun { run: published.run.generation.0, shares_store: published.is_shared, said };
+            let run = LiveRun { run: published.run.generation.0, shares_store: published.is_shared, report };
             live.insert(published.run.node, run);
         }
         self.ledger.observe(&live, &self.membership.absent_runs(), now);
@@ -179,8 +183,8 @@ impl LossReport {
         self.statement.map(|statement| Statement { is_evacuated, ..statement })
     }
 
-    /// Passes the ledger on: to the list of problems, the other nodes, the disk and the mailbox service.
-    async fn pass_on(&mut self, live: &Live) -> io::Result<()> {
+    /// Publishes the ledger to the list of problems, the other nodes, the disk and the mailbox service.
+    async fn publish(&mut self, live: &Live) -> io::Result<()> {
         self.mailbox.expect_nodes(self.ledger.nodes_with_data(live, time::now()));
         let mut text = self.own_statement().map(Statement::heading).unwrap_or_default();
         if self.joining.has_ended() {
@@ -197,7 +201,7 @@ impl LossReport {
             if saved.is_ok() && std::mem::take(&mut self.has_unsaved_damage) {
                 disk.forget_damage();
             }
-            // The mark is renewed in the background all the same.
+            // After a timeout, the store still renews the mark in the background.
             tokio::time::timeout(STORE_TIMEOUT, disk.mark_synced()).await.unwrap_or_default();
         }
         self.forget_dismissed().await;
@@ -232,19 +236,20 @@ impl LossReport {
         self.logged = found;
     }
 
-    /// Has the mailbox service keep no more tombstones for the stores of dismissed nodes.
+    /// Tells the mailbox service to stop keeping tombstones for the stores of dismissed nodes.
     async fn forget_dismissed(&mut self) {
         let dismissed = self.dismissed.borrow().clone();
         self.forgotten.retain(|node| dismissed.contains(node));
         for node in &dismissed - &self.forgotten {
             match tokio::time::timeout(STORE_TIMEOUT, self.mailbox.forget_store(&(&node).into())).await {
                 Ok(Ok(())) => self.forgotten.insert(node),
-                // A store that fails is a problem of its own.
+                // A failing store is reported elsewhere, and the next round tries again.
                 Ok(Err(_)) | Err(_) => return,
             };
         }
     }
 
+    /// Gives up the data of an absent node or database, or the losses of a live node, and saves that decision.
     async fn dismiss(&mut self, node: &NodeId) -> Result<Dismissed, DismissError> {
         if !self.joining.has_ended() {
             return Err(DismissError::NotJoined);
@@ -258,7 +263,7 @@ impl LossReport {
             Refusal::Live => DismissError::Live,
             Refusal::Unknown => DismissError::Unknown,
         })?;
-        self.pass_on(&live).await.map_err(|error| DismissError::NotSaved(error.to_string()))?;
+        self.publish(&live).await.map_err(|error| DismissError::NotSaved(error.to_string()))?;
         Ok(if live.contains_key(node) { Dismissed::Losses } else { Dismissed::Node })
     }
 }

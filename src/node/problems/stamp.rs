@@ -1,7 +1,7 @@
-//! The stamp of a store on disk, by which the cluster tells it from another one under the same node id, and from an
-//! older copy of itself.
+//! The stamp that identifies a store on disk. By it the cluster notices when a node comes back with a different store,
+//! or with an older copy of its store.
 //!
-//! The stamp is a file beside RocksDB's. Earlier releases ignore it, and backups do not have it.
+//! The stamp is a file in RocksDB's directory. Earlier releases ignore it, and backups do not include it.
 
 use std::fs;
 use std::io;
@@ -25,15 +25,15 @@ struct Stamp {
     /// The generation of the first run that had the store under this node id.
     store: u64,
     origin: Origin,
-    /// The last run that had the store.
+    /// The node id and the generation of the last run that had the store.
     node: String,
     run: u64,
 }
 
-/// What the stamp says at a start.
+/// The facts that a starting node has learned from the stamp.
 pub struct Stamped {
     pub(super) statement: Statement,
-    /// The node id and the run under which the store was last used, if that id is another.
+    /// The node id and the run that last used the store, if the node has been renamed since.
     pub(super) former_name: Option<(NodeId, u64)>,
 }
 

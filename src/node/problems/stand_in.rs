@@ -1,7 +1,8 @@
-//! Takes a node that cannot serve its clients out of the load balancer, but only while another node can stand in for it.
+//! Takes a node that cannot serve its clients out of the load balancer, but only while another node can replace it.
 //!
-//! A node that is in service and has no trouble gossips which services it offers. Such a node is always ready, so the
-//! nodes of a cluster never all step back for each other. Nodes of earlier releases gossip nothing, and stand in for none.
+//! A healthy node that is in service gossips which services it offers. Such a node is always ready, so the nodes of a
+//! cluster never all become unready in favour of each other. Nodes of earlier releases gossip no offer, and so replace
+//! no node.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,20 +12,21 @@ use crate::config::{Config, Service, ServiceSet};
 use crate::edge::auth::Auth;
 use crate::runtime::readiness::Readiness;
 
-/// How long another node must have been fit while this one was not. Nodes notice a trouble that they share at slightly
+/// How long another node must have been healthy while this one was not. Nodes notice a shared failure at slightly
 /// different times, and gossip takes a moment.
-const PATIENCE: Duration = Duration::from_secs(3);
+const STEP_BACK_DELAY: Duration = Duration::from_secs(3);
 
-/// Decides whether this node steps back.
+/// Decides whether this node *steps back*, which means that it reports itself as not ready.
 pub struct StandIn {
     services: ServiceSet,
     readiness: Readiness,
     auth: Option<Arc<Auth>>,
-    /// Whether the node has started without keys, and has not been ready yet. A moment of readiness would let a rolling
-    /// restart go on to the nodes that have keys.
+    /// Whether the node has started without the keys that verify tokens, and has not been ready yet. Even a moment of
+    /// readiness would let a rolling restart proceed to the nodes that still have keys.
     awaits_keys: bool,
+    /// Whether this node currently gossips an offer of its services.
     is_offered: bool,
-    /// Since when another node could take the clients that this one fails.
+    /// Since when this node has been unhealthy while another could take its clients.
     replaceable_since: Option<Instant>,
 }
 
@@ -59,13 +61,15 @@ impl StandIn {
         }
     }
 
+    /// Returns whether the node has been replaceable for long enough to step back.
     fn observe(&mut self, is_replaceable: bool, now: Instant) -> bool {
         self.replaceable_since = is_replaceable.then(|| self.replaceable_since.unwrap_or(now));
-        self.replaceable_since.is_some_and(|since| now.duration_since(since) >= PATIENCE)
+        self.replaceable_since.is_some_and(|since| now.duration_since(since) >= STEP_BACK_DELAY)
     }
 }
 
-/// Whether the offer of another node has all of these services. It may have more, also those of a later release.
+/// Whether the offer of another node includes all of these services. It may list more, including services of a later
+/// release.
 fn covers(offer: &str, services: ServiceSet) -> bool {
     let is_offered = |service: Service| offer.split(',').any(|name| name == service.name());
     Service::ALL.into_iter().filter(|service| services.has(*service)).all(is_offered)

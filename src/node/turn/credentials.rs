@@ -26,7 +26,7 @@ impl Advertised {
         let ips = server.public_ips();
         let shared = server.shared_port();
         let shared_tls = shared.and_then(|shared| Some(with_port(shared.host.as_ref()?, shared.port)));
-        // That port presents the node's certificate, which may lack the host of TURN.
+        // The TLS port presents the node's certificate, which may lack the host of TURN.
         let is_replaced =
             |port: &u16| shared_tls.is_some() && shared.is_some_and(|shared| shared.listen.port() == *port);
         let tls_port = server.tls_port.filter(|port| !is_replaced(port));

@@ -18,16 +18,18 @@ use crate::wire::dcp::stored_claim::CLAIM_TIMEOUT;
 
 use super::Federation;
 
-/// Most reports that are being passed on. Without its report, a vault is found when its older socket times out.
+/// The most reports that this node passes on at once. If a report is dropped, the vault's new session is found only
+/// when its older socket times out.
 pub const MAX_REPORTS: usize = 16_384;
 
 impl Federation {
-    /// Reports the vault's best session at this node to all linked clusters.
+    /// Reports the rank of the vault's highest session at this node to all linked clusters.
     pub fn report_rank(&self, state: &VaultState) {
         self.cluster.federation.linked_clusters().iter().for_each(|cluster| self.report_rank_to(cluster, state));
     }
 
-    /// Repeats the report on a new link, if an older socket or a pairing claim may still wait in that cluster.
+    /// Repeats the report on a new link if the session is recent, because the other cluster may still have an older
+    /// socket of the vault, or a pairing claim for it.
     pub(super) fn repeat_rank(&self, cluster: &ClusterName, state: &VaultState) {
         if state.rank().is_some_and(|(_, epoch)| time::now().since(epoch.time()) < CLAIM_TIMEOUT) {
             self.report_rank_to(cluster, state);
@@ -45,20 +47,21 @@ impl Federation {
             epoch: epoch.0,
             cluster: String::new(),
         };
-        // The link counts a frame that it refuses.
+        // The link counts the frames that it refuses, so the error needs no handling.
         client.send(cluster, None, Body::VaultRank(report)).unwrap_or_default();
     }
 }
 
 impl Parts {
-    /// Passes a caller's report on to the nodes that know the vault, and sends the vault its pairing claims.
+    /// Passes a federated cluster's report on to the nodes that know the vault, and forwards the vault's pending
+    /// pairing claims to that cluster.
     pub(super) fn receive_rank(&self, caller: Caller, report: VaultRank) {
         let federation = &self.context.cluster.federation;
         let Some(identity) = federation.client.get().and_then(|client| client.caller_identity(caller)) else { return };
         let Ok(permit) = self.context.federation.reports.clone().try_acquire_owned() else {
             return self.context.metrics.drop_one("afar", "ranks");
         };
-        // The key is copied, so as not to keep the whole batch in memory.
+        // The key is copied, because a slice of it would keep the link's whole batch in memory.
         let report = VaultRank { cluster: identity, key: report.key.to_vec().into(), ..report };
         let (vaults, pairing) = (self.vaults.clone(), self.pairing.clone());
         self.context.spawn(async move {
@@ -75,11 +78,13 @@ impl Parts {
 }
 
 impl Vaults {
-    /// Returns false if the report is about the session of a key that does not own the name in this cluster.
+    /// Applies the report at this node, and sends it to the other nodes that know the vault. Returns false, and does
+    /// neither, if this cluster has bound the vault's name to another key than the report's.
     async fn spread_rank(self: &Arc<Self>, report: &VaultRank, has_session: bool) -> bool {
         let cluster = &self.context.cluster;
         let principal = Principal::vault(&report.vault_id);
-        // If the store fails, the report counts: each node also compares its key with that of its own sessions.
+        // If the store fails, the report is accepted. Each node still compares the reported key with the key of its own
+        // sessions.
         if has_session && matches!(cluster.claims.key_here(&principal).await, Ok(Some(key)) if key != report.key) {
             return false;
         }
@@ -97,7 +102,7 @@ impl Vaults {
         let liveness = convert::liveness_from(report.standing()).unwrap_or(Liveness::Waiting);
         if liveness > Liveness::Waiting {
             self.context.federation.absent_vaults.lock().remove_at(&VaultId::from(report.vault_id.as_str()), &from);
-            // A session that opens here later then ranks higher, even if the clock of this node is behind.
+            // Advancing the epoch makes a later session here rank higher, even if the clock of this node is behind.
             self.context.cluster.claims.next_epoch(Epoch(report.epoch));
         }
         self.with_known(&report.vault_id, |state, context| {

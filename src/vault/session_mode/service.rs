@@ -24,12 +24,12 @@ use super::refusal::Refusal;
 use super::table::{Context, Effect, Table};
 
 /// How long a node retries to learn whether a key owns a name: until a dead node has left the view.
-const OWNER_TIMEOUT: Duration = Duration::from_secs(4);
+const BINDING_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The pause between two attempts.
-const OWNER_PAUSE: Duration = Duration::from_millis(250);
+/// The delay between two attempts.
+const BINDING_RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// The longest pause before the state of endpoints is sent again, if the link was full.
+/// The longest delay before the state of endpoints is sent again, if the link was full.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Session mode on this node.
@@ -134,10 +134,10 @@ impl SessionMode {
                     }
                     Err(_) => {}
                 }
-                tokio::time::sleep(OWNER_PAUSE).await;
+                tokio::time::sleep(BINDING_RETRY_DELAY).await;
             }
         };
-        tokio::time::timeout(OWNER_TIMEOUT, asking).await.ok()
+        tokio::time::timeout(BINDING_TIMEOUT, asking).await.ok()
     }
 
     /// An epoch for a new registration of `vault`, newer than any known one. Fails if a key owns the name.

@@ -1,8 +1,9 @@
-//! Vaults that move between clusters. As between nodes, requests go to the session of the highest rank.
+//! Follows vaults that move between clusters. As within a cluster, requests go to the session of the highest rank.
 //!
-//! Sessions that one in another cluster outranks are *suspended*: they stay open, but their node acts as if it did not
-//! have the vault. Other nodes and clusters then find the newer session by their usual look-ups, even those of older
-//! releases. The suspension ends when no other cluster serves the vault as well as these sessions would.
+//! If a session in another cluster outranks the sessions here, these are *suspended*: they stay open, but their node
+//! acts as if it did not have the vault. Other nodes and clusters, even those of older releases, then find the newer
+//! session by their usual look-ups. The suspension ends when no other cluster has a session that is as live as the
+//! suspended ones.
 
 use std::time::Duration;
 
@@ -15,26 +16,31 @@ use crate::vault::record::Location;
 use super::federation::FEDERATION_RANK;
 use super::{Context, Rank, Route, Session, VaultState};
 
-/// How often a node with suspended sessions looks for the newer one, whose node may die without a word.
+/// How often a node with suspended sessions checks that the newer session still exists, because its node may die
+/// without notice.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What a node knows of the vault's sessions in other clusters.
+/// A node's knowledge of the vault's sessions in other clusters.
 #[derive(Debug, Default)]
 pub(super) struct Moves {
-    /// The last reported session of the cluster to which requests were routed.
+    /// The cluster to which requests were last routed, and the rank that it has reported.
     followed: Option<(ClusterName, Rank)>,
-    /// Sorted by rank, the highest last. While there are any, the node has no other sessions.
+    /// The suspended sessions, with the highest rank last. While there are any, the node has no active session of the
+    /// vault.
     pub suspended: Vec<Session>,
+    /// When the federated clusters are next asked for the vault, by the monotonic clock.
     check_at: Millis,
 }
 
 impl VaultState {
-    /// A federated cluster reports a session of this rank. Requests go there, unless a higher one is known.
+    /// Handles a federated cluster's report of a session. Requests are routed there, unless a session of the same or a
+    /// higher rank is known.
     pub fn handle_rank_in(&mut self, cluster: &ClusterName, rank: Rank, context: &mut Context<'_>) {
         if rank.0 == Liveness::Waiting {
             return self.handle_gone_from(cluster, context);
         }
-        // If the clocks of the two clusters differ, a dead socket here may seem to be the newer one.
+        // If the clocks of the two clusters differ, a dead socket here may seem to be the newer one. A probe exposes
+        // it.
         self.sockets().for_each(|(_, outbox)| outbox.probe());
         if self.highest_known_rank() >= Some(rank) {
             return;
@@ -57,7 +63,7 @@ impl VaultState {
         self.check_suspended(context);
     }
 
-    /// A session in a federated cluster has ended, or the link to that cluster has.
+    /// Handles the end of the vault's session in a federated cluster, or of the link to that cluster.
     pub fn handle_gone_from(&mut self, cluster: &ClusterName, context: &mut Context<'_>) {
         self.moves.followed.take_if(|(followed, _)| followed == cluster);
         self.moves.check_at = context.monotonic;
@@ -78,7 +84,7 @@ impl VaultState {
         routed.max(self.sessions().last().map(Session::rank))
     }
 
-    /// Asks the federated clusters for the vault if sessions are suspended and that is due.
+    /// Asks the federated clusters for the vault, if sessions are suspended and the next check is due.
     pub(super) fn check_suspended(&mut self, context: &mut Context<'_>) {
         if !self.is_suspended() {
             return;
@@ -90,7 +96,8 @@ impl VaultState {
         self.set_timer(self.moves.check_at.since(context.monotonic), context);
     }
 
-    /// Serves the suspended sessions again if they are more live than what a look-up has found in other clusters.
+    /// Resumes the suspended sessions, unless a look-up has `found` a session in another cluster that is at least as
+    /// live.
     pub(super) fn resume_unless(&mut self, found: Option<Liveness>, context: &mut Context<'_>) {
         let Some(rank) = self.moves.suspended.last().map(Session::rank).filter(|rank| Some(rank.0) > found) else {
             return;

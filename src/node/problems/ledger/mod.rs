@@ -1,11 +1,14 @@
-//! The ledger of the cluster's stores: which run of which node may have left data behind, and what became of it.
+//! The ledger, by which a cluster detects lost data. It records which runs of which nodes may have left data behind,
+//! and whether that data has come back.
 //!
-//! Each live node states which store it has, and which run had that store before. An earlier run of the node that the
-//! statement does not continue has lost its data. Every node keeps a ledger on disk, and gossips the entries that are
-//! not about live runs. The state of an entry only advances, so ledgers merge in any order, and a node that was down
-//! learns of an evacuation or a dismissal from any other. The statement of a live run overrides all that others say of it.
+//! Each live node gossips a *statement*: which store it has, and which run had that store before. If the statement does
+//! not continue an earlier run of the node, that run's data is lost.
 //!
-//! This module has the rules, without input or output. `text` has the form in gossip and on disk.
+//! Every node keeps a ledger on disk, and gossips its entries about runs that have ended. The state of an entry only
+//! advances, so ledgers can be merged in any order, and a node that was down learns of an evacuation or a dismissal
+//! from any other node. The statement of a live run overrides the entries that other nodes have about that run.
+//!
+//! This module has the rules, and does no I/O. `text` has the format for gossip and for the disk.
 
 #[cfg(test)]
 mod tests;
@@ -21,25 +24,25 @@ use crate::cluster::membership::{AbsentRun, DEAD_MEMORY};
 use crate::domain::clock::Millis;
 use crate::domain::ids::NodeId;
 
-/// Most entries of a ledger. Those that report nothing are dropped first, the oldest before others.
+/// The most entries in a ledger. Entries that report no problem are dropped first, beginning with the oldest.
 const MAX_ENTRIES: usize = 1024;
 
-/// The store of a run that had it in memory, or has not said which it had.
+/// The store id of a run that kept its data in memory, or made no statement.
 const UNKNOWN_STORE: u64 = 0;
 
 /// How a store came to its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Origin {
-    /// The node has begun with an empty one.
+    /// The node started with an empty store.
     Created,
-    /// It was there, from an earlier release or under another node id.
+    /// The store existed already, from an earlier release or under another node id.
     Found,
-    /// It is a backup.
+    /// The store was restored from a backup.
     Restored,
 }
 
-/// What a live run says of its store on disk.
+/// A live run's description of its store on disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statement {
     /// Identifies the store by the generation of the first run that had it.
@@ -47,7 +50,7 @@ pub struct Statement {
     pub origin: Origin,
     /// The generation of the run that had the store before this one; zero if there was none.
     pub previous_run: u64,
-    /// Whether other stores have confirmed all that it has.
+    /// Whether the node has been evacuated, so that other stores have all its data.
     pub is_evacuated: bool,
 }
 
@@ -57,12 +60,12 @@ impl Statement {
         Self { store: UNKNOWN_STORE, origin: Origin::Found, previous_run: 0, is_evacuated: false };
 }
 
-/// What is known of the store of a live run.
+/// The statement of a live run, or the reason why there is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Said {
-    /// Its statement has not arrived.
+pub enum StoreReport {
+    /// The statement has not arrived yet.
     NotYet,
-    /// Its release makes no statement.
+    /// The node runs a release that makes no statements.
     EarlierRelease,
     Stated(Statement),
 }
@@ -70,14 +73,17 @@ pub enum Said {
 /// The live run of a node.
 #[derive(Debug, Clone, Copy)]
 pub struct LiveRun {
+    /// The generation of the run.
     pub run: u64,
-    /// Whether its blobs are in a database, so that its data directory may be thrown away.
+    /// Whether the node's blobs are in a database, so that its data directory may be thrown away.
     pub shares_store: bool,
-    pub said: Said,
+    pub report: StoreReport,
 }
 
+/// The live run of each node in the view.
 pub type Live = BTreeMap<NodeId, LiveRun>;
 
+/// The subject of an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Topic {
     /// A run with a store of its own.
@@ -86,6 +92,7 @@ pub enum Topic {
     Damage,
 }
 
+/// Identifies an entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     pub node: NodeId,
@@ -94,22 +101,22 @@ pub struct Key {
     pub at: u64,
 }
 
-/// Of two states of an entry, the later one in this list wins.
+/// The fate of a run's data. When two ledgers are merged, the state that comes later in this list wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     /// The run is live, or nobody has seen how it ended.
     Open,
-    /// It has died, and had no blobs by its last report.
+    /// The run has died, and had no blobs according to its last report.
     Died,
-    /// It has ended with blobs.
+    /// The run has ended while it held blobs.
     HeldBlobs,
     /// The node is back without the data of this run, or has found damage.
     Loss,
     /// The run has left nothing behind.
     Empty,
-    /// Its data is back, restored, or in a database.
+    /// The run's data is back, was restored, or is in a database.
     Resolved,
-    /// An operator has given up its data.
+    /// An operator has given up the run's data.
     Dismissed,
 }
 
@@ -122,13 +129,14 @@ struct Entry {
 }
 
 impl Entry {
+    /// Moves to `state` if that is a later one, and notes the time if the entry has none yet.
     fn advance(&mut self, state: State, since: Millis) {
         if state > self.state || (state == self.state && self.since == Millis(0)) {
             (self.state, self.since) = (state, since);
         }
     }
 
-    /// Whether the run may have left data behind that no later run was found to have or to lack.
+    /// Whether the run may have left data behind, and no later run has shown yet whether that data survived.
     fn is_pending(&self) -> bool {
         self.state < State::Loss
     }
@@ -137,14 +145,16 @@ impl Entry {
 /// Why a node cannot be dismissed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Refusal {
-    /// It is live, and has lost nothing.
+    /// The node is live, and has lost nothing.
     Live,
+    /// The ledger has no entry for the node.
     Unknown,
 }
 
+/// One node's copy of the ledger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ledger {
-    /// How long the blobs of a node outlast it.
+    /// How long blobs are kept. After that time, a lost node no longer holds anything of value.
     blob_lifetime: Duration,
     entries: BTreeMap<Key, Entry>,
 }
@@ -154,7 +164,7 @@ impl Ledger {
         Self { blob_lifetime: blob_lifetime.max(DEAD_MEMORY), entries: BTreeMap::new() }
     }
 
-    /// Takes what gossip knows of the live and the absent runs.
+    /// Updates the entries from gossip about the live runs and the absent ones.
     pub fn observe(&mut self, live: &Live, absent: &[AbsentRun], now: Millis) {
         for AbsentRun { run, has_left, has_blobs } in absent {
             let key = Key { node: run.node.clone(), topic: Topic::Run, at: run.generation.0 };
@@ -163,25 +173,28 @@ impl Ledger {
                 (false, true) => State::Empty,
                 (false, false) => State::Died,
             };
-            // Gossip remembers a run for an hour, also after a later one has continued it and its entry has gone.
+            // Gossip remembers a run for an hour, even after a later run has continued it. The entry that was dropped
+            // then must not come back.
             if self.entries.contains_key(&key) || !live.contains_key(&run.node) {
                 self.merge(key, Entry { store: UNKNOWN_STORE, state, since: now });
             }
         }
         for (node, run) in live {
-            let (store, state) = match run.said {
+            let (store, state) = match run.report {
                 _ if run.shares_store => continue,
-                Said::NotYet => continue,
-                Said::EarlierRelease => (UNKNOWN_STORE, State::Open),
-                Said::Stated(said) => (said.store, if said.is_evacuated { State::Empty } else { State::Open }),
+                StoreReport::NotYet => continue,
+                StoreReport::EarlierRelease => (UNKNOWN_STORE, State::Open),
+                StoreReport::Stated(statement) => {
+                    (statement.store, if statement.is_evacuated { State::Empty } else { State::Open })
+                }
             };
             let key = Key { node: node.clone(), topic: Topic::Run, at: run.run };
             self.entries.insert(key, Entry { store, state, since: Millis(0) });
         }
     }
 
-    /// Compares earlier runs with the live ones, and drops the entries that are no longer needed. Call it after
-    /// everything that other nodes say has been merged: they may know that a run was evacuated.
+    /// Compares earlier runs with the live ones to find losses, and drops the entries that are no longer needed. Merge
+    /// the gossip of all other nodes first, because they may know that a run was evacuated.
     pub fn judge(&mut self, live: &Live, now: Millis) {
         self.drop_continued(live);
         self.entries.retain(|key, entry| {
@@ -201,7 +214,8 @@ impl Ledger {
         }
     }
 
-    /// Drops the runs whose store a later run has had, which has ended too. That one was judged while it was live.
+    /// Drops each run whose store was taken over by a later run that has ended too. Any loss was detected while the
+    /// later run was live.
     fn drop_continued(&mut self, live: &Live) {
         let ended = self.entries.iter().filter(|(key, _)| key.topic == Topic::Run && !is_live(key, live));
         let mut last_runs = BTreeMap::new();
@@ -221,19 +235,20 @@ impl Ledger {
         self.merge(Key { node, topic: Topic::Damage, at: now.0 }, entry);
     }
 
-    /// Records that the store of this run goes on under another node id.
+    /// Records that the store of this run is now used under another node id.
     pub fn add_renamed(&mut self, node: NodeId, run: u64, now: Millis) {
         let entry = Entry { store: UNKNOWN_STORE, state: State::Resolved, since: now };
         self.merge(Key { node, topic: Topic::Run, at: run }, entry);
     }
 
-    /// Records a database without a node as if it were a lost node, so that its dismissal reaches all stores.
+    /// Records a database that has no running node as if it were a lost node, so that its dismissal reaches all stores.
     pub fn add_database(&mut self, store: NodeId, now: Millis) {
         let entry = Entry { store: UNKNOWN_STORE, state: State::HeldBlobs, since: now };
         self.merge(Key { node: store, topic: Topic::Run, at: now.0 }, entry);
     }
 
-    /// Forgets the runs whose end is open. This is for a ledger that has missed what happened since it was written.
+    /// Forgets the runs whose fate is undecided. Call this if the ledger may have missed evacuations since it was
+    /// saved.
     pub fn forget_pending(&mut self) {
         self.entries.retain(|_, entry| !entry.is_pending());
     }
@@ -250,7 +265,7 @@ impl Ledger {
         outcome
     }
 
-    /// The absent nodes that are a problem, and whether each may have held blobs.
+    /// The absent nodes that count as lost, and whether each may have held blobs.
     pub fn lost_nodes(&self, live: &Live, now: Millis) -> BTreeMap<NodeId, bool> {
         let mut lost = BTreeMap::new();
         for (key, entry) in self.entries.iter().filter(|(key, _)| !live.contains_key(&key.node)) {
@@ -269,7 +284,7 @@ impl Ledger {
         serving.map(|(key, _)| key.node.clone()).chain(self.lost_nodes(live, now).into_keys()).collect()
     }
 
-    /// The losses that nobody has dismissed, each with the time at which the last of its kind was found.
+    /// The losses that no operator has dismissed, by topic and node, each with the time at which it was last found.
     pub fn losses(&self) -> BTreeMap<(Topic, NodeId), Millis> {
         let mut losses = BTreeMap::new();
         for (key, entry) in self.entries.iter().filter(|(_, entry)| entry.state == State::Loss) {
@@ -292,7 +307,7 @@ impl Ledger {
         entry.advance(other.state, other.since);
     }
 
-    /// All entries: first those that report something, and of each sort the newest first.
+    /// All entries, beginning with those that report a problem. Within both groups, the newest entry comes first.
     fn by_importance(&self) -> Vec<(&Key, &Entry)> {
         let mut entries: Vec<_> = self.entries.iter().collect();
         entries.sort_by_key(|(_, entry)| (entry.state > State::Loss, Reverse(entry.since)));
@@ -304,31 +319,34 @@ fn is_live(key: &Key, live: &Live) -> bool {
     key.topic == Topic::Run && live.get(&key.node).is_some_and(|live| live.run == key.at)
 }
 
-/// A loss never expires. Other entries outlast both the blobs and the memory of gossip, which would bring them back.
+/// A loss never expires. Any other entry is kept until the blobs have expired and gossip has forgotten the run, because
+/// gossip would otherwise bring the entry back.
 fn has_expired(entry: &Entry, blob_lifetime: Duration, now: Millis) -> bool {
     entry.state != State::Loss && now.since(entry.since) >= blob_lifetime.saturating_add(DEAD_MEMORY)
 }
 
-/// The state of an entry, given the live run of its node; `None` if the entry of that run replaces it.
+/// Returns the new state of an entry, given the live run of its node; `None` if the live run continues the store, so
+/// that its own entry replaces this one.
 fn verdict(key: &Key, entry: &Entry, successor: &LiveRun) -> Option<State> {
-    let said = match successor.said {
-        Said::Stated(said) => said,
-        Said::EarlierRelease if entry.is_pending() && key.at < successor.run => return Some(State::Resolved),
-        Said::EarlierRelease | Said::NotYet => return Some(entry.state),
+    let statement = match successor.report {
+        StoreReport::Stated(statement) => statement,
+        StoreReport::EarlierRelease if entry.is_pending() && key.at < successor.run => return Some(State::Resolved),
+        StoreReport::EarlierRelease | StoreReport::NotYet => return Some(entry.state),
     };
-    if said.origin == Origin::Restored && key.at < said.store {
+    if statement.origin == Origin::Restored && key.at < statement.store {
         return Some(State::Resolved);
     }
     let is_continued = match entry.store {
-        UNKNOWN_STORE => said.origin != Origin::Created || said.store <= key.at,
-        store => said.store == store && said.previous_run >= key.at,
+        UNKNOWN_STORE => statement.origin != Origin::Created || statement.store <= key.at,
+        store => statement.store == store && statement.previous_run >= key.at,
     };
     match entry.state {
-        // A store that went on from an older copy has later runs too, so only the very run counts.
-        State::Loss if key.topic == Topic::Run && said.previous_run == key.at => Some(State::Resolved),
+        // A store that continued from an older copy also has later runs, so only a direct successor of the lost run
+        // resolves the loss.
+        State::Loss if key.topic == Topic::Run && statement.previous_run == key.at => Some(State::Resolved),
         State::Loss | State::Resolved | State::Dismissed => Some(entry.state),
         _ if !is_continued => Some(State::Loss),
-        // A run with a database has no entry, so this one must tell the nodes that are down.
+        // A run with a database has no entry of its own, so this entry stays to inform the nodes that are down.
         _ if successor.shares_store => Some(State::Resolved),
         _ => None,
     }

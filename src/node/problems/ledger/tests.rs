@@ -12,8 +12,8 @@ fn node() -> NodeId {
 }
 
 fn stating(run: u64, store: u64, origin: Origin, previous_run: u64) -> LiveRun {
-    let said = Said::Stated(Statement { store, origin, previous_run, is_evacuated: false });
-    LiveRun { run, shares_store: false, said }
+    let report = StoreReport::Stated(Statement { store, origin, previous_run, is_evacuated: false });
+    LiveRun { run, shares_store: false, report }
 }
 
 /// A run on an empty data directory.
@@ -21,13 +21,13 @@ fn empty(run: u64) -> LiveRun {
     stating(run, run, Origin::Created, 0)
 }
 
-/// A run on the first store, as `previous_run` has left it.
+/// A run on the first store, which it takes over from `previous_run`.
 fn after(previous_run: u64, run: u64) -> LiveRun {
     stating(run, FIRST, Origin::Created, previous_run)
 }
 
 fn earlier_release(run: u64) -> LiveRun {
-    LiveRun { run, shares_store: false, said: Said::EarlierRelease }
+    LiveRun { run, shares_store: false, report: StoreReport::EarlierRelease }
 }
 
 fn with_database(run: LiveRun) -> LiveRun {
@@ -94,7 +94,7 @@ fn a_node_that_restarts_on_its_store_has_lost_nothing_and_keeps_one_entry() {
 #[test]
 fn an_empty_directory_another_one_and_an_older_copy_are_losses() {
     let another = stating(30, 5, Origin::Created, 25);
-    let in_memory = LiveRun { said: Said::Stated(Statement::IN_MEMORY), ..empty(30) };
+    let in_memory = LiveRun { report: StoreReport::Stated(Statement::IN_MEMORY), ..empty(30) };
     for back in [empty(30), another, after(FIRST, 30), in_memory, with_database(empty(30))] {
         assert!(Observer::of(&[empty(FIRST), after(FIRST, 20), back]).has_loss(), "{back:?}");
     }
@@ -109,7 +109,7 @@ fn a_loss_outlasts_later_runs_and_the_blobs() {
 
 #[test]
 fn a_run_whose_statement_is_late_hides_no_loss() {
-    let mut observer = Observer::of(&[empty(FIRST), LiveRun { said: Said::NotYet, ..empty(20) }]);
+    let mut observer = Observer::of(&[empty(FIRST), LiveRun { report: StoreReport::NotYet, ..empty(20) }]);
     assert!(!observer.has_loss());
     observer.sees(empty(20));
     assert!(observer.has_loss());
@@ -142,7 +142,7 @@ fn a_node_that_has_left_nothing_behind_may_come_back_empty() {
 #[test]
 fn an_evacuated_node_may_be_killed_and_come_back_empty() {
     let evacuated = Statement { store: FIRST, origin: Origin::Created, previous_run: 0, is_evacuated: true };
-    let mut observer = Observer::of(&[LiveRun { said: Said::Stated(evacuated), ..empty(FIRST) }]);
+    let mut observer = Observer::of(&[LiveRun { report: StoreReport::Stated(evacuated), ..empty(FIRST) }]);
     observer.misses(FIRST, false, false);
     assert!(!observer.lists_as_lost(Duration::ZERO));
     observer.sees(empty(20));
@@ -256,5 +256,5 @@ fn lines_and_words_of_later_releases_are_skipped() {
     let mut ledger = Ledger::new(DAY);
     ledger.merge_text("heading\nc later 1 1 loss 1\nc run 1 1 later 1\n\nc run 2 1 loss 1 later\n", NOW);
     assert_eq!(ledger.to_file("heading"), "heading\nc run 2 1 loss 1\n");
-    assert_eq!([None, Some("")].map(Said::read), [Said::EarlierRelease, Said::NotYet]);
+    assert_eq!([None, Some("")].map(StoreReport::read), [StoreReport::EarlierRelease, StoreReport::NotYet]);
 }

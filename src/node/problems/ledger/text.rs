@@ -1,13 +1,14 @@
 //! The ledger as text, in gossip and on disk: a heading, and a line for each entry.
 //!
-//! In gossip the heading is the node's statement in JSON. An entry is its node, topic, generation or time, store, state
-//! and the time of that state, with spaces between them. Lines that cannot be read are skipped, and so are further
-//! words, so later releases may add both.
+//! In gossip, the heading is the node's statement in JSON. The line of an entry has these words: node, topic,
+//! generation or time, store, state, and the time of that state. Readers skip unknown lines and extra words, so later
+//! releases may add both.
 
-use super::{Entry, Key, Ledger, Live, Said, State, Statement, Topic, has_expired, is_live};
+use super::{Entry, Key, Ledger, Live, State, Statement, StoreReport, Topic, has_expired, is_live};
 use crate::domain::clock::Millis;
 
-/// Most bytes that a node gossips: about fifty entries. A node that joins gets those of all others.
+/// The most bytes that a node gossips, enough for about fifty entries. A joining node receives this much from every
+/// other node.
 const MAX_GOSSIP_BYTES: usize = 4096;
 
 const TOPICS: [(Topic, &str); 2] = [(Topic::Run, "run"), (Topic::Damage, "damage")];
@@ -22,8 +23,8 @@ const STATES: [(State, &str); 7] = [
     (State::Dismissed, "dismissed"),
 ];
 
-impl Said {
-    /// Reads the statement in what a node has gossiped; `None` if its release gossips nothing.
+impl StoreReport {
+    /// Reads the statement from a node's gossip. `gossip` is `None` if the node's release has no ledger.
     pub fn read(gossip: Option<&str>) -> Self {
         let Some(gossip) = gossip else { return Self::EarlierRelease };
         gossip.lines().next().and_then(|line| serde_json::from_str(line).ok()).map_or(Self::NotYet, Self::Stated)
@@ -47,13 +48,14 @@ impl Ledger {
         }
     }
 
-    /// All entries.
+    /// Returns the text for the file, with all entries.
     pub fn to_file(&self, heading: &str) -> String {
         let lines: String = self.entries.iter().map(|(key, entry)| line(key, entry)).collect();
         format!("{heading}\n{lines}")
     }
 
-    /// The entries that live nodes do not state themselves, as far as they fit.
+    /// Returns the text for gossip, with as many entries as fit. Live runs are left out, because they make their own
+    /// statements.
     pub fn to_gossip(&self, heading: &str, live: &Live) -> String {
         let mut text = format!("{heading}\n");
         for (key, entry) in self.by_importance().into_iter().filter(|(key, _)| !is_live(key, live)) {
