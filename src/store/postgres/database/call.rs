@@ -124,8 +124,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Runs a statement, unless the server is silent for longer than `silence_timeout`. Returns only after the last row and the
-/// commit that follows it.
+/// Runs a statement, unless the server is silent for longer than `silence_timeout`. Returns only after the last row and
+/// the commit that follows it.
 ///
 /// It never asks the server to cancel: a commit whose wait for the standby is cancelled reports success.
 pub(super) async fn query(
