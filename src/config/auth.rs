@@ -158,10 +158,8 @@ fn has_keys(values: &Values) -> bool {
 /// Returns warnings about a relay that may be open by mistake, and about issuers whose tokens would all be refused.
 pub(super) fn notes(values: &Values, config: Option<&AuthConfig>) -> Vec<String> {
     let Some(config) = config else {
-        let empty = KEYS.iter().find(|setting| values.is_left_empty(setting));
-        let note = |setting: &&Setting| {
-            format!("{} is set but empty, so admission is off and anybody may use this relay", setting.name)
-        };
+        let empty = KEYS.iter().find_map(|setting| values.left_empty_as(setting));
+        let note = |name| format!("{name} is set but empty, so admission is off and anybody may use this relay");
         return empty.map(note).into_iter().collect();
     };
     let note = |issuer: Issuer| {
@@ -171,8 +169,9 @@ pub(super) fn notes(values: &Values, config: Option<&AuthConfig>) -> Vec<String>
         let name = issuer.name.filter(|_| issuer.public_keys.is_none() && config.secret.is_none())?;
         Some(format!("the issuer {name:?} has no keys, because RELAY_AUTH_JWKS belongs to the first issuer only"))
     };
-    let lost_secret = (config.secret.is_none() && values.is_left_empty(&table::AUTH_SECRET))
-        .then(|| "RELAY_AUTH_SECRET is set but empty, so only the provider's tokens are admitted".to_owned());
+    let lost_secret = values.left_empty_as(&table::AUTH_SECRET).filter(|_| config.secret.is_none());
+    let lost_secret =
+        lost_secret.map(|name| format!("{name} is set but empty, so only the provider's tokens are admitted"));
     config.issuers().into_iter().filter_map(note).chain(lost_secret).collect()
 }
 

@@ -20,8 +20,8 @@ pub(super) struct Layer {
     pub(super) values: BTreeMap<String, (Origin, String)>,
     /// Warnings about values that are ignored, or read in another way than the operator may expect.
     pub(super) notes: Vec<String>,
-    /// The settings that were given without a value, and so count as unset.
-    pub(super) empty: Vec<&'static str>,
+    /// The settings that were given without a value, and so count as unset, each with the name that was typed.
+    pub(super) empty: Vec<(&'static str, String)>,
 }
 
 /// The key of the host part of a socket address.
@@ -75,7 +75,7 @@ impl Layer {
         let is_shared = matches!(setting.kind, Kind::Secret);
         let text = if is_shared { spelling::trimmed(text) } else { spelling::unquoted(text) };
         if text.is_empty() {
-            return self.empty.push(setting.name);
+            return self.empty.push((setting.name, name.to_owned()));
         }
         let origin = Origin { layer: self.kind, name: name.to_owned() };
         match entries(setting, meaning, text) {

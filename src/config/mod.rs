@@ -299,16 +299,19 @@ impl Config {
     }
 
     /// Reads what is needed to sign a token. Other settings may be missing or invalid.
-    pub(crate) fn for_tokens(sources: &Sources) -> Result<TokenSettings, ConfigErrors> {
+    pub(crate) fn for_tokens(sources: &Sources) -> Result<TokenSettings, ExplainedErrors> {
         let settings = [&table::AUTH_SECRET, &table::AUTH_SECRET_FILE, &table::AUTH_AUDIENCE, &table::AUTH_ISSUER];
-        Ok(TokenSettings::read(&values_of(sources, &settings.map(|setting| setting.name))?)?)
+        let values = values_of(sources, &settings.map(|setting| setting.name))?;
+        TokenSettings::read(&values).map_err(|error| ExplainedErrors::new(vec![error], &values))
     }
 
     /// Reads what is needed to check a token. Other settings may be missing or invalid.
-    pub(crate) fn for_admission(sources: &Sources) -> Result<(Option<AuthConfig>, Outbound), ConfigErrors> {
+    pub(crate) fn for_admission(sources: &Sources) -> Result<(Option<AuthConfig>, Outbound), ExplainedErrors> {
         let names = table::SETTINGS.iter().map(|setting| setting.name).filter(|name| name.starts_with("RELAY_AUTH_"));
         let values = values_of(sources, &Vec::from_iter(names.chain([table::OUTBOUND_CA_FILE.name])))?;
-        Ok((AuthConfig::read(&values)?, Outbound { roots: outbound::roots(&values)?, proxy: outbound::proxy(sources) }))
+        let explain = |error| ExplainedErrors::new(vec![error], &values);
+        let auth = AuthConfig::read(&values).map_err(explain)?;
+        Ok((auth, Outbound { roots: outbound::roots(&values).map_err(explain)?, proxy: outbound::proxy(sources) }))
     }
 
     /// Loads the defaults with `pairs` as the environment and no file, for tests and demonstrations.

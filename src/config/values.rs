@@ -17,7 +17,7 @@ use super::table::SETTINGS;
 pub(super) struct Values {
     given: BTreeMap<String, (Origin, String)>,
     faulty: BTreeSet<&'static str>,
-    empty: BTreeSet<&'static str>,
+    empty: BTreeMap<&'static str, String>,
     /// The warnings of all layers.
     pub(super) notes: Vec<String>,
 }
@@ -29,7 +29,7 @@ impl Values {
         // A switch has unset the setting.
         given.retain(|_, (_, text)| !text.is_empty());
         let faulty = errors.iter().filter_map(ConfigError::faulty_setting).collect();
-        let empty = layers.iter().flat_map(|layer| &layer.empty).copied().collect();
+        let empty = layers.iter().flat_map(|layer| &layer.empty).cloned().collect();
         Ok(Self { given, faulty, empty, notes: layers.into_iter().flat_map(|layer| layer.notes).collect() })
     }
 
@@ -156,9 +156,9 @@ impl Values {
         self.given.contains_key(&setting.key()) || self.is_faulty(setting)
     }
 
-    /// Whether a layer names the setting without a value, as a script does whose own variable is unset.
-    pub(super) fn is_left_empty(&self, setting: &Setting) -> bool {
-        self.empty.contains(setting.name)
+    /// The name under which a layer has the setting without a value, as from a script whose own variable is unset.
+    pub(super) fn left_empty_as(&self, setting: &Setting) -> Option<&str> {
+        self.empty.get(setting.name).map(String::as_str)
     }
 
     /// Whether a layer has an invalid value for the setting; the merged value may then be that of a lower layer.

@@ -63,6 +63,16 @@ fn a_warning_has_the_typed_name_unless_that_is_the_name_of_the_setting() {
 }
 
 #[test]
+fn the_settings_of_tokens_are_named_by_their_keys_in_the_file() {
+    let (_directory, empty) = sources("auth_secret = ''", &[], &[]);
+    assert!(Config::load(&empty).unwrap().notes[0].starts_with("auth_secret is set but empty"));
+    let (_directory, missing) = sources("auth_secret_file = '/nonexistent'", &[], &[]);
+    for error in [Config::for_tokens(&missing).err(), Config::for_admission(&missing).err()] {
+        assert!(error.unwrap().to_string().contains("set by auth_secret_file in the configuration file"));
+    }
+}
+
+#[test]
 fn a_later_message_has_the_names_of_both_parts_of_an_address() {
     let (_directory, sources) = sources("p2p_port = 4002", &[("PORT", "80")], &[("--host", "::1")]);
     assert_eq!(
