@@ -180,7 +180,8 @@ To send a first message, type in another terminal:
     fn the_lines_follow_the_settings() {
         let provider = [("RELAY_AUTH_ISSUER", "https://id.example"), ("RELAY_AUTH_AUDIENCE", "relay")];
         let proxied = |proxies| [("RELAY_PROXY_PROTOCOL", "clients"), ("RELAY_TRUSTED_PROXIES", proxies)];
-        let cases: [(&[(&str, &str)], &str, &str); 11] = [
+        type Settings<'a> = &'a [(&'a str, &'a str)];
+        let cases: [(Settings<'_>, &str, &str); 11] = [
             (&[("HOST", "127.0.0.1")], "on 127.0.0.1:8080.\nOnly programs on this machine", "--url"),
             (&[("PORT", "9000")], "receive --url ws://127.0.0.1:9000 --key", "TOKEN"),
             (&[("HOST", "::")], "send --url 'ws://[::1]:8080' --key", "Only"),
