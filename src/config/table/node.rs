@@ -30,7 +30,7 @@ settings! {
     STORAGE_BACKEND = Setting::new(
         "RELAY_STORAGE_BACKEND",
         Kind::Choice { accepted: &["rocksdb", "memory", "postgres"], replaced: &[("sqlite", "rocksdb")] },
-        "Where to store data: rocksdb uses the data directory, postgres uses one database for all nodes, and memory \
+        "Where to store data: rocksdb uses the data directory, postgres uses a database that nodes share, and memory \
          loses everything on exit",
     )
     .or("rocksdb");

@@ -10,7 +10,7 @@ settings! {
     POSTGRES_URL = Setting::new(
         "RELAY_POSTGRES_URL",
         Kind::PostgresUrl,
-        "Connection URL for the postgres backend. All nodes of a cluster must use the same database",
+        "Connection URL for the postgres backend. Nodes with the same database share their blobs",
     );
     POSTGRES_URL_FILE = Setting::new("RELAY_POSTGRES_URL_FILE", Kind::Path, "File with the URL of the database");
     POSTGRES_SCHEMA = Setting::new(
