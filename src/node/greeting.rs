@@ -1,8 +1,9 @@
 //! The last lines of a start on a terminal: where the node listens, who may use it, and what to type next.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use crate::config::{Config, Service};
+use crate::runtime::loopback::reached_from_here;
 use crate::security::proxy_protocol::Policy;
 
 /// The name of the binary.
@@ -74,7 +75,7 @@ impl Greeting<'_> {
     /// Suggests commands, but only such that work with this node's settings.
     fn next_steps(&self) -> Vec<String> {
         let Self { config, program, .. } = self;
-        let address = self.local_address();
+        let address = reached_from_here(self.public);
         let is_proxy = config.trusted_proxies.iter().any(|network| network.contains(&address.ip()));
         if is_proxy && config.proxy_protocol.clients == Policy::Required {
             return vec!["Connect through your proxy, because the node expects the PROXY protocol.".to_owned()];
@@ -116,16 +117,6 @@ impl Greeting<'_> {
 
     fn needs_token(&self, service: Service) -> bool {
         self.config.auth.as_ref().is_some_and(|auth| auth.services.has(service))
-    }
-
-    /// The address at which a program on this machine reaches the client port.
-    fn local_address(&self) -> SocketAddr {
-        let ip = match self.public.ip() {
-            IpAddr::V4(Ipv4Addr::UNSPECIFIED) => Ipv4Addr::LOCALHOST.into(),
-            IpAddr::V6(Ipv6Addr::UNSPECIFIED) => Ipv6Addr::LOCALHOST.into(),
-            ip => ip,
-        };
-        SocketAddr::new(ip, self.public.port())
     }
 }
 
@@ -184,7 +175,7 @@ To send a first message, type in another terminal:
         let cases: [(Settings<'_>, &str, &str); 11] = [
             (&[("HOST", "127.0.0.1")], "on 127.0.0.1:8080.\nOnly programs on this machine", "--url"),
             (&[("PORT", "9000")], "receive --url ws://127.0.0.1:9000 --key", "TOKEN"),
-            (&[("HOST", "::")], "send --url 'ws://[::1]:8080' --key", "Only"),
+            (&[("HOST", "2001:db8::1")], "send --url 'ws://[2001:db8::1]:8080' --key", "Only"),
             (&[SECRET], "WAYSTATION_TOKEN=\"$(waystation token --subject me)\"", "Everybody"),
             (&provider, "a token of your provider", "waystation token"),
             (

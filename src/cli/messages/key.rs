@@ -22,7 +22,10 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Identity> {
         path.display()
     );
     let bytes = file::read(path, MAX_FILE_BYTES).map_err(anyhow::Error::msg);
-    let identity = bytes.and_then(|bytes| Ok(Identity::import_secret(&String::from_utf8_lossy(&bytes))?));
+    let identity = bytes.and_then(|bytes| {
+        ensure!(!bytes.is_empty(), "the file is empty; delete it to get a new key");
+        Ok(Identity::import_secret(&String::from_utf8_lossy(&bytes))?)
+    });
     identity.with_context(|| format!("cannot read the key {}", path.display()))
 }
 

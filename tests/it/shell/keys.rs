@@ -33,6 +33,7 @@ async fn a_wrong_key_is_neither_replaced_nor_shown() {
     let shell = Shell::new(free_address()).await;
     shell.fails("echo $BOB > id.key; waystation id --key id.key", 1, "is this an id").await;
     assert_eq!(shell.succeeds("cat id.key").await.trim(), shell.id("bob").await);
+    shell.fails("waystation id --key /dev/null", 1, "the file is empty").await;
     shell.fails("head -c 70 bob.key > cut.key; waystation id --key cut.key", 1, "incomplete").await;
     shell.fails("head -c 5000 /dev/zero > large.key; waystation id --key large.key", 1, "at most 4096 bytes").await;
     shell.fails("waystation receive --key typo.key", 1, "there is no key typo.key").await;
