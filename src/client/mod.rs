@@ -3,14 +3,14 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | [`url`], [`mailbox_url`] | the address of a relay |
+//! | [`url`], [`mailbox_url`] | the address of a relay, and that address with a Noise key |
 //! | [`socket`] | opens a WebSocket, with TLS and a token if necessary |
 //! | `connection` | writes and reads the frames of the mailbox protocol |
-//! | `session` | proves the key, and notices when a node stops answering |
+//! | `session` | proves that the client has its key, and notices when a node stops answering |
 //! | [`dialer`] | picks a node, and decides when to try again and when to give up |
 //! | [`outbox`], `upload` | send messages, and choose the next chunk |
-//! | [`inbox`], [`assembly`], `parts` | receive messages, and join their chunks and the parts of each blob |
-//! | `acknowledgments` | has handled blobs deleted, and repeats that after a reconnect |
+//! | [`inbox`], [`assembly`], `parts` | receive messages: a message is sent as chunks, one in each blob, and a node delivers a large blob in parts |
+//! | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
 //! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
 
 mod acknowledgments;

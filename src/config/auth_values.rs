@@ -1,4 +1,4 @@
-//! Parses the values of the settings of admission.
+//! Parses the values of the `RELAY_AUTH_*` settings, which say how the tokens of clients are checked.
 
 use std::collections::HashSet;
 use std::path::PathBuf;
@@ -27,7 +27,8 @@ impl Location {
     }
 }
 
-/// Splits a list of issuers, audiences or claims. The result has no repeats, and is never empty.
+/// Splits a list of issuers, audiences or names of claims, and removes repeats. A text without any item, such as a lone
+/// comma, counts as one item, because an empty list would turn the check off.
 pub(super) fn texts(list: &str) -> Vec<String> {
     let mut seen = HashSet::new();
     let items = parse::items(list).map(|item| item.trim_matches(['"', '\'']));

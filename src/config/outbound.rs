@@ -18,7 +18,7 @@ use crate::security::{file, pem};
 /// file was named by mistake.
 const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
-/// Reads the authorities: Mozilla's root programme, and every certificate in the operator's bundle.
+/// Reads the authorities: Mozilla's root programme, and every certificate in the PEM file `RELAY_OUTBOUND_CA_FILE`.
 pub(super) fn roots(values: &Values) -> Result<Arc<RootCertStore>, ConfigError> {
     let mut roots = public_roots();
     if let Some(path) = values.optional(&OUTBOUND_CA_FILE, parse::path)? {
@@ -42,7 +42,8 @@ fn add(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Warns of a proxy that the node cannot use. That is no error, because the variable is meant for all programs.
+/// Warns if `HTTPS_PROXY` names a proxy that the node cannot use, such as a SOCKS proxy. The node then connects
+/// directly instead of failing, because the variable is meant for all programs on the machine.
 pub(super) fn unusable_proxy(sources: &Sources) -> Option<String> {
     (variable(sources, "HTTPS_PROXY").is_some() && proxy(sources).is_none())
         .then(|| "HTTPS_PROXY is no http:// or https:// URL, so other servers are called directly".to_owned())

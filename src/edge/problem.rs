@@ -17,9 +17,10 @@ pub struct Problem {
     pub reason: &'static str,
     /// The explanation for people.
     pub detail: &'static str,
+    /// The wait before a retry, which is sent both as the header `Retry-After` and as the member `retry_after_ms`.
     pub retry_after: Option<Duration>,
-    /// The error code for DCP's agents and vaults, if they can get this refusal. They read only the JSON member
-    /// `error`.
+    /// The error code for clients of the vault service, if they can get this refusal. Their protocol, DCP, has them
+    /// read only the JSON member `error`.
     pub dcp_code: Option<&'static str>,
 }
 

@@ -1,12 +1,14 @@
-//! Fingerprints of the settings and keys on which all nodes and regions of one application must agree. Other clusters
-//! may see them, so they reveal no secret.
+//! Fingerprints of the settings and keys that must be equal on all nodes of a cluster, and in all clusters (*regions*)
+//! that serve the same clients. Nodes exchange the fingerprints and report a difference as a problem. They keep
+//! serving.
 
 use sha2::{Digest, Sha256};
 
 use crate::config::{AuthConfig, Config, JwksSource, Secret, Service};
 use crate::federation::Agreement;
 
-/// Length of a fingerprint. It shows a difference, but is too short to identify a secret among many guesses.
+/// Length of a fingerprint. Other clusters see it, so it is kept so short that many wrong guesses of a secret match it
+/// too. It is still long enough to show a difference.
 const FINGERPRINT_BYTES: usize = 3;
 
 /// The keys that clients get from this node.
@@ -17,15 +19,15 @@ pub struct ClientKeys {
     pub turn: Option<Secret>,
 }
 
-/// Returns the values that federated clusters compare, for the services that this node offers. `identity` must differ
-/// between clusters.
+/// Returns the values that federated clusters compare, for the services that this node offers. `identity` is any text
+/// that differs between clusters.
 pub fn current(config: &Config, keys: &ClientKeys, identity: &str) -> Vec<Agreement> {
     let mut all = on_admission(config, "region");
     if config.services.has(Service::Mailbox) {
         let harm = "clients that know one region's Noise key are refused in the other";
         all.push(must_match("RELAY_NOISE_STATIC_KEY", keys.noise.as_bytes(), harm));
-        // A cluster without a configured key generates its own. `identity` stands in for that key, and so never
-        // matches.
+        // A cluster without a configured Web Push key generates its own. `identity` stands in for the generated key,
+        // and so never matches that of another cluster.
         let key = config.web_push.key.as_ref().map_or(identity, |key| key.public());
         let key = if config.web_push.contact.is_some() { key } else { "" };
         all.push(must_match("RELAY_WEB_PUSH_KEY", key.as_bytes(), "one region cannot wake the devices of the other"));
@@ -37,8 +39,8 @@ pub fn current(config: &Config, keys: &ClientKeys, identity: &str) -> Vec<Agreem
     all
 }
 
-/// Returns the values that the nodes of one cluster compare. The secondary secret is included, because nodes swap the
-/// two secrets one after the other during a rotation.
+/// Returns the values that the nodes of one cluster compare. The secondary secret for tokens is listed as a second
+/// value of `RELAY_AUTH_SECRET`. Two nodes agree if they share either value, as they do halfway through a rotation.
 pub fn between_nodes(config: &Config) -> Vec<Agreement> {
     let secondary = config.auth.as_ref().and_then(|auth| auth.secondary_secret.as_ref()).map(Secret::current);
     let secondary = secondary.as_ref().map(Secret::expose).filter(|secret| !secret.is_empty());
@@ -47,7 +49,8 @@ pub fn between_nodes(config: &Config) -> Vec<Agreement> {
     all
 }
 
-/// Returns the values that concern admission. `party` is "node" or "region", for the text of the warnings.
+/// Returns the values that concern admission, which is the check of clients' tokens. `party` is "node" or "region", for
+/// the text of the warnings.
 fn on_admission(config: &Config, party: &str) -> Vec<Agreement> {
     let mut all = Vec::new();
     for (name, service) in [("vault-admission", Service::Vault), ("mailbox-admission", Service::Mailbox)] {
@@ -80,7 +83,8 @@ fn tokens(auth: &AuthConfig, harm: &str) -> Vec<Agreement> {
     };
     let issuers = auth.issuers();
     let discovers = issuers.iter().any(|issuer| matches!(issuer.public_keys, Some(JwksSource::Discovery(_))));
-    // The issuers are not sorted, because their order determines the names of their users.
+    // The issuers are not sorted, because their order matters: the users of the first are known by their `sub` alone,
+    // and those of the others as `ISSUER#SUB`.
     let names = Vec::from_iter(issuers.into_iter().filter_map(|issuer| issuer.name)).join(",");
     let secret = auth.secret.as_ref().map(Secret::current);
     let mut all = vec![
@@ -97,7 +101,8 @@ fn tokens(auth: &AuthConfig, harm: &str) -> Vec<Agreement> {
         Some(JwksSource::Url(url) | JwksSource::Discovery(url)) => {
             all.push(must_match("RELAY_AUTH_JWKS", url.to_string().as_bytes(), harm))
         }
-        // A file is not compared, because it may hold the same keys that the other side fetches from a URL.
+        // A JWK Set in a file is not compared, because it may hold the same keys that the other side fetches from a
+        // URL.
         Some(JwksSource::File(_)) => {}
     }
     all

@@ -14,6 +14,7 @@ pub const HAS_TURN_SERVER: bool = false;
 
 pub const POWER_SIGNAL: Option<c_int> = None;
 
+/// The files in which the system keeps its certificate authorities, for connections to PostgreSQL.
 pub const CA_BUNDLES: &[&str] = &["/etc/ssl/cert.pem"];
 
 pub const LIST_PORTS_COMMAND: &str = "lsof -nP -i";
@@ -42,7 +43,8 @@ pub fn limit_unsent(_stream: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Without a user timeout, unsent bytes are no sign of progress.
+/// Always false. On Linux, unsent bytes show that a slow client is still reading, because the kernel would have closed
+/// a stuck connection after `TCP_USER_TIMEOUT`. macOS has no such timeout, so they show nothing here.
 pub fn has_unsent(_stream: &impl AsFd) -> bool {
     false
 }

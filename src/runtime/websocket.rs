@@ -63,7 +63,8 @@ fn config() -> WebSocketConfig {
 impl AsyncRead for WebSocket {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, out: &mut [u8]) -> Poll<io::Result<usize>> {
         while self.unread.is_empty() {
-            // Even an empty part of the last message would keep the library from reusing its buffer.
+            // Even an empty slice of the last message refers to tungstenite's read buffer, which could then not be
+            // reused.
             self.unread = Bytes::new();
             match ready!(self.messages.poll_next_unpin(context)).transpose().map_err(io::Error::other)? {
                 Some(message @ (Message::Binary(_) | Message::Text(_))) => self.unread = message.into_data(),

@@ -1,9 +1,10 @@
 //! The encrypted blobs that clients exchange through mailboxes, as `clients/js/FORMATS.md` specifies them. Only clients
 //! use this module, because a node never looks into a blob.
 //!
-//! Each blob is one chunk of a message, and is authenticated by itself. Format 1 has the chunk's data in a box between
-//! sender and recipient. Format 2 has only the key and the hash of a body in that box, so that several recipients can
-//! share one upload of the body. They all learn its key, so the hash keeps them from changing it for each other.
+//! Each blob is one chunk of a message, and is authenticated by itself. Format 1 has the chunk's data in a *box*, which
+//! is NaCl's `crypto_box` between the keys of sender and recipient. Format 2 has only the key and the hash of a body in
+//! that box, so that several recipients can share one upload of the body. They all learn its key, so the hash keeps
+//! them from changing it for each other.
 
 use std::fmt;
 
@@ -32,7 +33,8 @@ pub const PREFIX_BYTES: usize = OVERHEAD_BYTES + 1 + KEY_BYTES + 32;
 /// A blob of format 2 is this much larger than its data.
 pub const SHARED_OVERHEAD_BYTES: usize = PREFIX_BYTES + TAG_BYTES;
 
-/// The kind of a blob of format 2 that carries a message. The library's receipts are of another kind.
+/// The kind of a blob of format 2 that carries a message. All other kinds, such as the receipts of the JavaScript
+/// library, count as unreadable here.
 const MESSAGE_KIND: u8 = 0;
 
 /// Every body has a key of its own, so a constant nonce is safe.
@@ -46,7 +48,8 @@ const SEQUENCE_LIMIT: u64 = 1 << 53;
 pub struct MessageId {
     /// Random bytes that a sender keeps for one recipient while the sender runs.
     pub stream: [u8; 16],
-    /// The number of the message. A stream starts at the sender's time in microseconds, and counts up by one.
+    /// The number of the message. The first number in a stream is the sender's time in microseconds, and each later one
+    /// is one more.
     pub sequence: u64,
 }
 
@@ -71,7 +74,8 @@ pub struct Chunk {
 }
 
 impl Chunk {
-    /// Whether the chunk says that its sender has given the message up, so that the other chunks can be deleted.
+    /// Whether this is an empty chunk of a message that is not empty. With it, the sender says that it has given the
+    /// message up, so that the other chunks can be deleted.
     #[must_use]
     pub fn is_withdrawal(&self) -> bool {
         self.data.is_empty() && self.total > 0

@@ -1,7 +1,7 @@
 //! The forms in which `receive` writes a message: its exact bytes, a line of JSON, a file, or text for a terminal.
 //!
-//! Anybody can send a message, and a terminal obeys the control characters that it is given. So the text for a terminal
-//! and the JSON have all of them escaped.
+//! Anybody can send a message, and a terminal obeys the control characters that it is given. So both the text for a
+//! terminal and the JSON have them escaped, except for tabs and line breaks in the text.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ use crate::security::file;
 
 /// The result of writing a message.
 pub(super) enum Written {
-    /// The message is safe, so the relay may delete it.
+    /// The message cannot be lost any more, so the relay may delete it.
     Done,
     /// Nothing was written, because the output is a terminal and the message is not text.
     NotText,
@@ -44,7 +44,7 @@ impl Output {
         Ok(Self { stdout: Stdout::open().context("cannot use standard output")?, directory, is_json })
     }
 
-    /// Writes a message, and blocks until it is on disk or has been read.
+    /// Writes a message, and blocks until it is on disk or the reader of the pipe has taken it.
     pub(super) fn write(&self, message: &Message) -> anyhow::Result<Written> {
         let path = self.directory.as_deref().map(|directory| save(directory, message)).transpose()?;
         if self.is_json {
@@ -70,7 +70,7 @@ fn save(directory: &Path, Message { from, id, data, .. }: &Message) -> anyhow::R
     let temporary = format!(".{name}.{}.tmp", std::process::id());
     let saved = file::write_private(&folder, &name, &temporary, data).and_then(|()| File::open(directory)?.sync_all());
     if saved.is_err() {
-        // The file may not exist. If it does, it takes room on a disk that is probably full.
+        // Remove the partial file, because the disk is probably full. The removal fails if the file was never created.
         drop(fs::remove_file(folder.join(temporary)));
     }
     saved.map(|()| folder.join(name)).with_context(|| format!("cannot save it in {}", directory.display()))
@@ -81,6 +81,7 @@ fn as_text(data: &[u8]) -> Option<&str> {
     str::from_utf8(data).ok().filter(|text| !text.contains('\0'))
 }
 
+/// Returns the line of `--json`, which has the path of the saved file, or else the text, or else the bytes in Base64.
 fn json_line(Message { from, id, data, .. }: &Message, path: Option<&Path>) -> String {
     let mut object = json!({ "id": id.to_string(), "from": from.to_string(), "size": data.len() });
     match (path, as_text(data)) {

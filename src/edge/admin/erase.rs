@@ -1,5 +1,6 @@
 //! Implements `waystation admin erase`, which deletes a user's blobs and records in every store and federated cluster.
-//! The mailbox service does the work. This module interprets the id, and reports the nodes that have not confirmed.
+//! The user is given by a public key in hex or Base64, or by the id of a mailbox. The mailbox service does the work,
+//! and this module lists the nodes that have not confirmed it in the response.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,8 @@ impl Service {
         if !(1..=MAX_NAME_BYTES).contains(&id.len()) {
             return Err(Status::invalid_argument(format!("the id must have 1 to {MAX_NAME_BYTES} bytes")));
         }
-        // Erase a key in lower-case hex, as clients write it, and also as typed: each spelling is a mailbox of its own.
+        // Erase a key in lower-case hex, as clients write it, and also as typed. The relay compares the ids of
+        // mailboxes as text, so a sender may have filled a second mailbox under the other spelling.
         let key = public_key(id);
         let usual = key.map_or_else(|| id.to_owned(), hex::encode);
         let (mut response, mut unconfirmed) =

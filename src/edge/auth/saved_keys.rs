@@ -53,7 +53,8 @@ impl SavedKeys {
         tokio::time::timeout(TIMEOUT, self.write(id(url), keys.to_json())).await?
     }
 
-    /// Writes the set to all stores, unless this store has a recent record with the same content and a current seal.
+    /// Writes the set to all stores, unless this node's store has a recent record with the same content that is sealed
+    /// with the current cluster secret.
     async fn write(&self, id: String, json: Vec<u8>) -> anyhow::Result<()> {
         let (known, now) = (self.records.fetch_here(KIND, &id).await?.unwrap_or_default(), time::now());
         let is_saved = self.open(&known).is_some_and(|opened| opened.plain == json && !opened.is_stale);

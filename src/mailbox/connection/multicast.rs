@@ -1,4 +1,4 @@
-//! Expands a multicast, a single frame that addresses a group, into one ordinary blob for each recipient.
+//! Expands a multicast, a single frame that lists up to 128 recipients, into one ordinary blob for each of them.
 //!
 //! Each of these *copies* is a separate request, with its own answer, quota and receipts. All copies together may be
 //! 128 times as large as the frame, so the contents of a copy are assembled only shortly before it is stored.
@@ -45,8 +45,9 @@ impl Connections {
         };
         let Request { session, pipeline, bytes, .. } = request;
         for (number, ((to, chained), prefix)) in (1..).zip(recipients.iter().zip(chains).zip(prefixes)) {
-            // The frame stays in memory until the last copy is assembled, so its size is charged to the last copy that
-            // is certain to pass the rate limit.
+            // The frame stays in memory until the last copy is assembled, so the pipeline counts its size with a late
+            // copy. That is the last of the first `permits` copies, because the rate limit may still refuse any after
+            // it, and a refused copy would release the memory at once.
             let bytes = WAITING_BYTES + if number == permits { bytes } else { 0 };
             let request = Request { session, pipeline, id: &to.message_id, bytes };
             if number > permits
@@ -77,7 +78,7 @@ impl Connections {
         request.run(false, async move {
             let bytes = prefix.len() + upload.blob.body.len();
             turn.prepare(turn.wait_behind(EXPANSION_BYTES / bytes.max(1))).await;
-            // The store makes a second copy of the contents.
+            // The size is charged twice, because the store duplicates the contents in memory while it writes them.
             let _charge = session.channel.outbox.account().charge(Direction::Incoming, 2 * bytes);
             upload.blob.body = [prefix, upload.blob.body].concat().into();
             // A refused copy does not count against the refusal limit. It has already counted against the message rate,

@@ -1,4 +1,5 @@
-//! Flow control for the blobs that are sent unrequested on the link to a *caller*, a node of a federated cluster.
+//! Flow control for the blobs that are sent unrequested to a *caller*, which is a node of a federated cluster that has
+//! opened a link to this node. Such a blob travels with the announcement that it is waiting.
 //!
 //! Replies and receipts queue behind these blobs, and most of that queue is in network buffers where neither node can
 //! see it. So the caller confirms the bytes that it has received. While the *window* of unconfirmed bytes is full,
@@ -50,7 +51,8 @@ impl Windows {
         true
     }
 
-    /// Returns the byte count that the next frame should ask the caller to confirm, or zero if no confirmation is due.
+    /// Returns the cumulative count of sent bytes, which the next frame should carry for the caller to echo as its
+    /// confirmation. Returns zero if no confirmation is due.
     pub fn to_confirm(&self, caller: Caller) -> u64 {
         let windows = self.0.lock();
         let due = windows.get(&caller).filter(|window| window.sent - window.confirmed >= CONFIRM_BYTES);

@@ -52,7 +52,8 @@ impl WebPush {
             return Err(Outcome::TooEarly);
         }
         let sent = match self.client.endpoint(&subscription.endpoint) {
-            // The node that accepted the subscription may allow more networks than this node does.
+            // This node may not call the endpoint's address, so the push is dropped. The node that accepted the
+            // subscription may have had more networks in `RELAY_WEB_PUSH_ALLOWED_NETWORKS`.
             None => Err(PushError::Private),
             Some(endpoint) if endpoint.is_dead() => Err(PushError::Gone),
             Some(endpoint) => {

@@ -31,11 +31,11 @@ const MAX_INTERVAL: Duration = Duration::from_secs(10);
 /// The largest factor by which repeated throttling slows down the shrinking of the interval.
 const MAX_CAUTION: u32 = 5;
 
-/// The maximum backoff, which is the longest wait that Microsoft asks for. After it, a single push probes whether the
-/// service still refuses all recipients.
+/// The maximum backoff, which is the longest wait that Microsoft's push service asks for. After it, a single push
+/// probes whether the service still refuses all recipients.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(900);
 
-/// After this long without a push, the window and the interval return to their initial values.
+/// After this long without a push or a backoff, the window and the interval return to their initial values.
 pub const RESET_AFTER_IDLE: Duration = Duration::from_secs(60);
 
 /// The state of the rate limiter for one queue of pushes.
@@ -46,7 +46,8 @@ pub struct Pace {
     /// The number of pushes since the last backoff that were accepted while the window was full.
     accepted: usize,
     next_start: Millis,
-    /// The minimum time between two pushes. It is zero unless the service has throttled.
+    /// The minimum time between two pushes. It is zero until the service throttles, and is rounded down to whole
+    /// milliseconds as it shrinks, so that it becomes zero again.
     interval: Duration,
     /// Increases with each backoff. Responses to pushes of an earlier round are ignored, so that pushes which were in
     /// flight together cause only one backoff.
@@ -114,14 +115,15 @@ impl Pace {
         self.interval = Duration::from_millis(shortened.as_millis() as u64);
     }
 
-    /// Records that the retry of a throttled push was throttled too. The limit may apply only to that device, so this
-    /// skips one interval instead of backing off.
+    /// Records that the retry of a throttled push was throttled too. The limit may apply only to that device, so the
+    /// next push waits one extra interval instead of a whole backoff.
     pub fn throttled_again(&mut self, now: Millis) {
         self.next_start = self.next_start.max(now.plus(self.interval * 2));
     }
 
-    /// Records that the service throttled a push, and backs off exponentially unless the limit may apply only to this
-    /// recipient. `retry_after` is zero if the response had no such header.
+    /// Records that the service throttled a push, and backs off unless the limit may apply only to this recipient. The
+    /// backoff is twice the interval, doubles with each one in a row, and is at least as long as the service has asked.
+    /// `retry_after` is zero if the response had no `Retry-After`.
     pub fn throttled(&mut self, ticket: Ticket, recipient: DigestKey, retry_after: Duration, now: Millis) {
         if ticket.round != self.round {
             return;

@@ -1,7 +1,7 @@
 //! Lets a client send many blobs without waiting for answers, and still be sure that they are stored in order.
 //!
 //! Without this, a blob could overtake an earlier one that was refused and has to be sent again. So a client can link
-//! its blobs for one mailbox into a [`Chain`], in which each blob is stored only if its predecessor was. One refusal
+//! its blobs for one mailbox into a *chain*, in which each blob is stored only if its predecessor was. One refusal
 //! *breaks* the chain, and all further blobs are refused until the client starts a new chain.
 
 use std::collections::VecDeque;
@@ -35,7 +35,8 @@ pub struct Chained {
 }
 
 impl Chains {
-    /// Appends a blob to its mailbox's chain, or starts a new chain with it.
+    /// Appends a blob to its mailbox's chain, or starts a new chain with it, as `place` says. A chain that the
+    /// connection does not remember counts as intact.
     pub fn append(&mut self, mailbox: MailboxKey, place: Chain) -> Chained {
         self.settle();
         let State { pending, broken } = &mut **self.0.get_or_insert_default();

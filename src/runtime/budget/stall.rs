@@ -12,6 +12,8 @@ const MIN_BYTES_PER_SECOND: u32 = 4000;
 /// Tracks how far one transfer has fallen behind the minimum rate. It has stalled once it lags by `STALL_TIMEOUT`.
 #[derive(Debug, Clone, Copy)]
 pub struct Stall {
+    /// The time up to which the transferred bytes cover the minimum rate. The lag is the time since then, so a fast
+    /// transfer builds up no credit.
     since: Instant,
 }
 
@@ -24,7 +26,8 @@ impl Stall {
 
     /// Records that `bytes` were transferred, which reduces the lag by the time they would take at the minimum rate.
     pub fn moved(&mut self, bytes: usize, now: Instant) {
-        // Cap the lag, so that a transfer that resumes can recover from a long pause during which memory was plentiful.
+        // Cap the lag at twice the timeout, so that a transfer that resumes can recover from a long standstill during
+        // which memory was plentiful.
         let since = self.since.max(now.checked_sub(2 * STALL_TIMEOUT).unwrap_or(self.since));
         self.since = now.min(since + Duration::from_secs(bytes as u64) / MIN_BYTES_PER_SECOND);
     }

@@ -1,4 +1,5 @@
-//! The changes that delete expired blobs and tombstones from a key-value store.
+//! The changes that delete expired entries from a key-value store: blobs, *tombstones*, which keep an acknowledged
+//! message from being stored again, and *forwarding entries*, which say to which store a blob has moved.
 //!
 //! The caller finds the expired entries in a separate read, so an entry may have changed by the time it is deleted.
 //! Each function therefore checks every entry again.
@@ -13,7 +14,8 @@ use crate::store::StoreError;
 use crate::store::backend::Outcome;
 use crate::store::stage::{Family, Stage};
 
-/// Deletes expired blobs from a list, if they are still there; returns how many.
+/// Deletes the listed blobs, which are older than the relay keeps any blob. Skips blobs that are gone. Returns the
+/// number deleted.
 pub(super) fn delete_expired(
     stage: &mut Stage<'_>,
     expired: &[(MailboxKey, BlobPosition)],
@@ -32,8 +34,8 @@ pub(super) fn delete_expired(
     Ok(Outcome::Commit(deleted))
 }
 
-/// Deletes blobs that have an individual expiry time, such as a lifetime set by the sender. Skips blobs that are gone
-/// or whose expiry has changed. Returns the number deleted.
+/// Deletes the listed blobs, whose individual expiry time has passed, such as a lifetime set by the sender. Skips blobs
+/// that are gone or whose expiry has changed. Returns the number deleted.
 pub(super) fn delete_expired_early(
     stage: &mut Stage<'_>,
     expired: &[(Millis, MailboxKey, BlobPosition)],
@@ -52,7 +54,8 @@ pub(super) fn delete_expired_early(
     Ok(Outcome::Commit(deleted))
 }
 
-/// Records that no blob in a mailbox was stored before `oldest`.
+/// Records that no blob in a mailbox was stored before `oldest`, so that a put into the full mailbox need not look for
+/// expired blobs until one can have expired.
 pub(super) fn update_oldest(
     stage: &mut Stage<'_>,
     mailbox: MailboxKey,
@@ -62,7 +65,8 @@ pub(super) fn update_oldest(
     Ok(Outcome::Commit(()))
 }
 
-/// Deletes tombstones and forwarding entries from a list, if they are still there; returns how many.
+/// Deletes the listed tombstones and forwarding entries. Skips those that are gone or whose expiry has changed. Returns
+/// the number deleted.
 pub(super) fn delete_tombstones(
     stage: &mut Stage<'_>,
     expired: &[(Millis, MailboxKey, MessageKey)],

@@ -1,8 +1,9 @@
 //! Caches the stamp of the newest blob in recently written mailboxes, so that a put can report the *tail* of its
 //! mailbox, meaning what came before the new blob, without a read.
 //!
-//! With the tail, a recipient's node can tell that it has missed no blob, and deliver the new one directly. The cache
-//! is a fixed array, and a collision only makes a tail unknown.
+//! A *stamp* is the number that orders the blobs of one store. If a recipient's node has read the store up to the
+//! tail's stamp, it has missed no blob, and can deliver the new one directly. The cache is a fixed array, and a
+//! collision only makes a tail unknown.
 
 use std::sync::Arc;
 
@@ -10,8 +11,8 @@ use parking_lot::Mutex;
 
 use crate::domain::mailbox::{MailboxKey, Stamp, Usage};
 
-/// The number of cache slots. Collisions rarely matter, because an entry is needed only until the mailbox's last blob
-/// is acknowledged.
+/// The number of cache slots. Collisions rarely matter, because most mailboxes are soon empty again, and the tail of an
+/// empty mailbox is known without the cache.
 const SLOTS: usize = 4096;
 
 /// The state of a mailbox just before a new blob was stored.
@@ -27,8 +28,8 @@ pub struct Tail {
 /// The mailbox and the stamp of the last put in a slot.
 type Slot = Option<(MailboxKey, Stamp)>;
 
-/// The cache of one store, which clones share. It is updated only while changes are staged, so it sees puts in the
-/// store's order.
+/// The cache of one store, which clones share. Only the store's single writer updates it, while it builds a batch of
+/// changes, so the cache sees puts in the store's order.
 #[derive(Debug, Clone)]
 pub struct Tails(Arc<Mutex<Vec<Slot>>>);
 
