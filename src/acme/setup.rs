@@ -43,7 +43,7 @@ impl Setup {
         let mut text = format!("{}: {why}", challenge.name());
         if port != called {
             // Writing to a string does not fail.
-            write!(text, " (port {called} must be forwarded to port {port} of {setting})").unwrap_or_default();
+            let _ = write!(text, " (port {called} must be forwarded to port {port} of {setting})");
         }
         text
     }

@@ -97,7 +97,7 @@ async fn await_outcome(
         };
         if started.elapsed() >= timeout {
             // The authority might reuse a pending authorization in the next order, so this one is deactivated.
-            authorization.deactivate().await.map(drop).unwrap_or_default();
+            let _ = authorization.deactivate().await;
             let unexplained = || "the authority has not validated the name, and gives no reason".to_owned();
             return Err(Failure::new(Cause::Validation, why.map_or_else(unexplained, |why| why.text)));
         }

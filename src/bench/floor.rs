@@ -151,7 +151,7 @@ async fn serve(stream: TcpStream, unpaired: Arc<Mutex<Unpaired>>) {
     // Clients report broken connections. Here a broken connection only ends, and closes its partner.
     if let Ok((socket, role)) = accept(stream).await {
         let half = unpaired.lock().join(role);
-        forward(socket, role, half).await.unwrap_or_default();
+        let _ = forward(socket, role, half).await;
     }
 }
 
@@ -187,7 +187,7 @@ async fn forward(mut socket: WebSocketStream<TcpStream>, role: Role, half: Half)
     let outcome = read(stream, role, &outbox, &own).await;
     drop(writer);
     // Sending fails if the partner has already disconnected.
-    outbox.send(Message::Close(None)).await.unwrap_or_default();
+    let _ = outbox.send(Message::Close(None)).await;
     outcome
 }
 

@@ -125,7 +125,7 @@ pub(crate) async fn close(mut socket: WebSocket) {
         }
     };
     // If the relay does not close its side in time, dropping the socket ends the connection.
-    timeout(CLOSE_TIMEOUT, farewell).await.unwrap_or_default();
+    let _ = timeout(CLOSE_TIMEOUT, farewell).await;
 }
 
 /// Runs `work`, and fails with [`ClientError::TimedOut`] if it takes longer than `limit`.

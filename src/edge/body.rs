@@ -122,7 +122,7 @@ pub(super) async fn respond(
         let mut body = Limited::new(body, MAX_DISCARDED_BYTES).map_frame(|frame| counted(&pace, frame));
         let reading = async { while let Some(Ok(_)) = body.frame().await {} };
         // The response is the same if the body is longer or later.
-        pace.limit(reading).await.unwrap_or_default();
+        let _ = pace.limit(reading).await;
     }
     Ok(response)
 }

@@ -47,7 +47,7 @@ impl Protocol for Echo {
                 let release = self.release.take();
                 Step::Wait(Box::pin(async move {
                     if let Some(release) = release {
-                        release.await.unwrap_or_default();
+                        let _ = release.await;
                     }
                 }))
             }
@@ -57,12 +57,12 @@ impl Protocol for Echo {
             }
             Incoming::Text("bye") => Step::Close(4000, "as you wish"),
             Incoming::Text(text) => {
-                self.outbox.text(text).unwrap_or_default();
+                let _ = self.outbox.text(text);
                 Step::Continue
             }
             Incoming::Binary(bytes) => {
                 let copy = bytes::Bytes::copy_from_slice(bytes);
-                self.outbox.push(crate::runtime::outbox::Outgoing::Binary(copy)).unwrap_or_default();
+                let _ = self.outbox.push(crate::runtime::outbox::Outgoing::Binary(copy));
                 Step::Continue
             }
         }
@@ -71,7 +71,7 @@ impl Protocol for Echo {
     fn proceed(&mut self, context: &mut Context<'_>) {
         if self.later.as_mut().is_some_and(|later| later.poll_unpin(context).is_ready()) {
             self.later = None;
-            self.outbox.text("late").unwrap_or_default();
+            let _ = self.outbox.text("late");
         }
     }
 
@@ -98,7 +98,7 @@ async fn ws(State(app): State<App>, request: Request) -> Response {
     let build = move |client, outbox: Outbox| -> Box<dyn Protocol> {
         let (release, released) = oneshot::channel();
         let session = Session { client, outbox: outbox.clone(), release };
-        sessions.send(session).unwrap_or_default();
+        let _ = sessions.send(session);
         Box::new(Echo { outbox, release: Some(released), later: None })
     };
     upgrade::upgrade(request, &app.edge, Box::new(build))

@@ -136,7 +136,7 @@ async fn handshake(
     })?;
     if is_challenge {
         // The authority has seen the certificate, and may have closed the connection already.
-        stream.shutdown().await.unwrap_or_default();
+        let _ = stream.shutdown().await;
         return Ok(None);
     }
     edge.metrics.edge.tls_handshakes.inc();
@@ -200,7 +200,7 @@ async fn alert(mut start: StartHandshake<TcpStream>, refusal: TlsRefused) {
         _ => AlertDescription::UnrecognisedName,
     };
     // A client that is gone needs no alert.
-    start.io.write_all(&[21, 3, 3, 0, 2, 2, description.into()]).await.unwrap_or_default();
+    let _ = start.io.write_all(&[21, 3, 3, 0, 2, 2, description.into()]).await;
 }
 
 /// Counts a refusal, and logs its cause once a minute at most. The internet sends such connections to every port 443,

@@ -115,7 +115,7 @@ impl Inner {
         queue.hurry();
         // If the queue refuses these, the caller only sees the link end.
         for last in [Body::Capacity(self.capacity()), Body::Leaving(Leaving {})] {
-            queue.push(0, last).unwrap_or_default();
+            let _ = queue.push(0, last);
         }
         tokio::time::sleep(DISCONNECT_TIMEOUT).await;
     }

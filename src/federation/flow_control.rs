@@ -241,7 +241,7 @@ async fn receive_all(
         let is_error = part.is_err();
         if !matches!(part, Ok(CircuitPart { part: Some(Part::Taken(_)) })) {
             // The reader may be gone. The loop goes on, because reports of consumed bytes still count.
-            sender.send(part).unwrap_or_default();
+            let _ = sender.send(part);
         }
         if is_error {
             return;

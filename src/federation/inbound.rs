@@ -141,12 +141,12 @@ impl Link {
     /// Answers a ping. The reply bypasses the lanes, because the caller measures the round trip with it.
     pub fn pong(&self, ask: u64) {
         let done = Reply { ask, body: Some(reply::Body::Done(Done::default())) };
-        self.queue.push_in(None, 0, Body::Reply(done)).unwrap_or_default();
+        let _ = self.queue.push_in(None, 0, Body::Reply(done));
     }
 
     /// Answers a request. If the answer cannot be sent, the queue counts it, and the request times out.
     pub fn reply(&self, ask: u64, body: reply::Body) {
-        self.queue.push(0, Body::Reply(Reply { ask, body: Some(body) })).unwrap_or_default();
+        let _ = self.queue.push(0, Body::Reply(Reply { ask, body: Some(body) }));
     }
 }
 

@@ -57,7 +57,7 @@ pub fn answer(
         };
         if let Some(Err(status)) = stop.run_until_cancelled(read).await {
             // The caller may be gone.
-            sender.send(Err(status)).await.unwrap_or_default();
+            let _ = sender.send(Err(status)).await;
         }
         drop(permit);
     });
@@ -71,7 +71,7 @@ async fn show_progress(progress: &Progress, answers: &mpsc::Sender<Result<MailMo
         tokio::time::sleep(PROGRESS_INTERVAL).await;
         if progress.idle_for() <= PROGRESS_INTERVAL {
             // If there is no room, real answers are on their way.
-            answers.try_send(Ok(MailMoved::default())).unwrap_or_default();
+            let _ = answers.try_send(Ok(MailMoved::default()));
         }
     }
 }

@@ -63,7 +63,7 @@ async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infal
                 inner.cluster.federation.handlers().for_each(|service| service.cluster_removed(&cluster.name));
                 // If only another cluster's report has identified this URL, check it as often as a URL that is down.
                 let delay = if cluster.names().is_some() { RECHECK_INTERVAL } else { BACKOFF.1 };
-                timeout(delay, cluster.needed.notified()).await.unwrap_or_default();
+                let _ = timeout(delay, cluster.needed.notified()).await;
                 continue;
             }
         };

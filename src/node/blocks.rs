@@ -22,7 +22,7 @@ pub fn enforce(node: &Node) -> impl Future<Output = ()> + use<> {
             mailbox.end_blocked();
             if let Some(turn) = &turn {
                 // This fails only when the node stops.
-                turn.end(&Selector::Blocked).await.unwrap_or_default();
+                let _ = turn.end(&Selector::Blocked).await;
             }
             if let Some(p2p) = &p2p {
                 p2p.end_blocked().await;

@@ -205,7 +205,7 @@ impl DrainTask {
 
 /// Waits until the port has closed and its HTTP connections have ended, or the time-out has passed.
 async fn http_ended(edge: &Edge, timeout: Duration) {
-    tokio::time::timeout(timeout, edge.http_ended()).await.unwrap_or_default();
+    let _ = tokio::time::timeout(timeout, edge.http_ended()).await;
 }
 
 #[cfg(test)]

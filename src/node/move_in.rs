@@ -85,7 +85,7 @@ impl MoveIn {
     pub async fn ended(&self, mut report: impl FnMut(u64)) {
         let is_over = |now: &Option<Progress>| now.as_ref().inspect(|now| report(now.blobs_left)).is_none();
         // `self` holds the sender, so this cannot fail.
-        self.progress.subscribe().wait_for(is_over).await.map(drop).unwrap_or_default();
+        let _ = self.progress.subscribe().wait_for(is_over).await;
     }
 
     /// Moves everything. Tries again for as long as a store fails.

@@ -118,7 +118,7 @@ fn write_lines() {
             tracing::error!(dropped, "log lines were dropped because nobody read standard error");
         }
         // Standard error may be closed.
-        stderr().write_all(&lines).unwrap_or_default();
+        let _ = stderr().write_all(&lines);
     }
 }
 

@@ -88,7 +88,7 @@ impl Connections {
     /// Has the swarm close a connection.
     pub async fn close(&self, connection: ConnectionId) {
         // Sending fails only if the swarm's task has stopped, and then all connections are closed.
-        self.closing.send(connection).await.unwrap_or_default();
+        let _ = self.closing.send(connection).await;
     }
 
     /// Has the swarm close the connection with this number. Returns false if there is none, or if too many wait to be

@@ -204,7 +204,7 @@ impl DrainState {
     pub async fn begun(&self) {
         let mut watch = self.watch();
         // `self` holds the sender, so this cannot fail.
-        watch.wait_for(|progress| progress.phase != Phase::Serving).await.map(drop).unwrap_or_default();
+        let _ = watch.wait_for(|progress| progress.phase != Phase::Serving).await;
     }
 
     /// For the draining task: waits while load balancers learn that the node is not ready. A signal, an undo and the
@@ -266,7 +266,7 @@ impl DrainState {
     /// Waits until the drain has ended.
     pub async fn ended(&self) {
         let mut watch = self.watch();
-        watch.wait_for(|progress| progress.phase == Phase::Left).await.map(drop).unwrap_or_default();
+        let _ = watch.wait_for(|progress| progress.phase == Phase::Left).await;
     }
 
     fn change(&self, change: impl FnOnce(&mut Progress) -> Result<(), DrainError>) -> Result<(), DrainError> {

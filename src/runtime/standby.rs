@@ -77,7 +77,8 @@ fn hold_worker() -> mpsc::Sender<()> {
     let (hold, released) = mpsc::channel();
     tokio::spawn(async move {
         isolate_worker().await;
-        released.recv().unwrap_or_default();
+        // This blocks until the sender is dropped, which is reported as an error.
+        let _ = released.recv();
     });
     hold
 }

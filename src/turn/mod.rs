@@ -184,7 +184,7 @@ impl TurnServer {
                 tokio::time::sleep(SWEEP_INTERVAL).await;
                 all.sweep().await;
                 // If this fails, the addresses of the last sweep stay in use.
-                all.shared.read_own_ips().unwrap_or_default();
+                let _ = all.shared.read_own_ips();
             }
         });
         Ok(Self { shared, workers: Arc::downgrade(&workers), udp_port, tcp_port, tls_port, link })
@@ -242,7 +242,7 @@ impl TurnServer {
     /// Accepts credentials that are signed with `secret` too, while the nodes replace theirs. Only the first call has an
     /// effect.
     pub fn accept_secondary(&self, secret: Secret) {
-        self.shared.secondary_secret.set(secret).unwrap_or_default();
+        let _ = self.shared.secondary_secret.set(secret);
     }
 
     /// Serves clients with TLS by the certificates of the node, unless this server has one of its own. Only the first

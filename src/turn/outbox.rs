@@ -56,7 +56,7 @@ impl Messages {
             self.bytes.fetch_sub(memory_of(&message), Ordering::Relaxed);
         }
         // This sends TLS's close_notify. The client may be gone already.
-        writer.shutdown().await.unwrap_or_default();
+        let _ = writer.shutdown().await;
     }
 }
 

@@ -77,7 +77,7 @@ pub async fn serve_stream(
     workers.close_stream(client);
     if !is_written {
         // A client may close its side and still wait for responses. If it does not read them, they are lost.
-        timeout(FLUSH_TIMEOUT, writing).await.unwrap_or_default();
+        let _ = timeout(FLUSH_TIMEOUT, writing).await;
     }
 }
 

@@ -124,7 +124,7 @@ impl AgentProtocol {
 
     fn send(&self, text: Utf8Bytes) {
         // A refused frame means that the socket is closing.
-        self.socket.outbox.text(text).unwrap_or_default();
+        let _ = self.socket.outbox.text(text);
     }
 }
 

@@ -82,7 +82,7 @@ impl Vaults {
         {
             let answer = frames::answer(&find.vault_id.as_str().into(), &request, id, &kept);
             // A frame is lost only if its link breaks, and the asking node notices that.
-            self.context.cluster.links.send(from, answer).unwrap_or_default();
+            let _ = self.context.cluster.links.send(from, answer);
         }
         Done::default()
     }
@@ -101,7 +101,7 @@ impl Vaults {
                 Located::At { run, liveness: Liveness::Live, .. } => {
                     let body = Body::Notify(Notify { vault_id: vault.to_string(), frame: frame.into() });
                     // A lost frame is sent again when the vault registers.
-                    this.context.cluster.links.send(&run, body).unwrap_or_default();
+                    let _ = this.context.cluster.links.send(&run, body);
                 }
                 // No other node has a socket of the vault.
                 _ => {

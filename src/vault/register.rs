@@ -63,7 +63,7 @@ impl Vaults {
         let opened = self.with(vault, |state, context| {
             if let Some(outbox) = &session.outbox {
                 // If the socket has closed meanwhile, its protocol closes the session.
-                outbox.text(frame::registered(vault, context.now)).unwrap_or_default();
+                let _ = outbox.text(frame::registered(vault, context.now));
             }
             state.handle_session_opened(session, context);
             state.rank()

@@ -272,7 +272,7 @@ pub(super) mod tests {
 
     impl FrameHandler for Receiver {
         fn frame(&self, _: &NodeRun, _: u64, body: Body) {
-            self.0.send(body).unwrap_or_default();
+            let _ = self.0.send(body);
         }
 
         fn link_up(&self, _: &NodeRun) {}

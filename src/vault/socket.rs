@@ -433,7 +433,7 @@ impl VaultSocket {
 
     fn send(&self, text: Utf8Bytes) {
         // A refused frame means that the socket is closing.
-        self.outbox.text(text).unwrap_or_default();
+        let _ = self.outbox.text(text);
     }
 }
 

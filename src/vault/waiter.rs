@@ -72,7 +72,7 @@ impl Waiter {
     pub fn accept(&mut self, request: &RequestId, remaining: Option<u32>, now: Millis) {
         if let Self::Socket(pending) = self {
             // A refused frame means that the socket is closing; its agent will notice.
-            pending.socket.outbox.acknowledge(frame::accepted(request.as_str(), now)).unwrap_or_default();
+            let _ = pending.socket.outbox.acknowledge(frame::accepted(request.as_str(), now));
         } else if let Self::Http(http) = std::mem::replace(self, Self::Nobody) {
             // If the receiver has gone, its agent polls or has given up.
             drop(http.send(Outcome::Accepted { remaining }));

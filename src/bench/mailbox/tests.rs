@@ -63,7 +63,7 @@ async fn serve(stream: TcpStream, answers: Answers, boxes: Boxes) {
     let (outbox, mut waiting) = mpsc::unbounded_channel();
     let send = |to: &mpsc::UnboundedSender<Message>, id: &str, payload: RelayPayload<'_>| {
         let frame = Outgoing { message_id: id, now: Millis(1_771_000_000_000), payload }.encode();
-        to.send(Message::Binary(frame)).unwrap_or_default();
+        let _ = to.send(Message::Binary(frame));
     };
     let reading = async {
         while let Some(Ok(Message::Binary(frame))) = stream.next().await {
@@ -115,7 +115,7 @@ async fn serve(stream: TcpStream, answers: Answers, boxes: Boxes) {
                 Some(noise) => noise.seal(&frame).unwrap().into(),
                 None => frame,
             };
-            sink.send(Message::Binary(frame)).await.unwrap_or_default();
+            let _ = sink.send(Message::Binary(frame)).await;
         }
     };
     tokio::select! {

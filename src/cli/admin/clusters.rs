@@ -64,7 +64,7 @@ impl AdminCli {
                          here. `peers add` brings them back in reach; `drain --evacuate` at its last node moves them back"
                     );
                     // Nobody may read standard error.
-                    writeln!(std::io::stderr(), "{warning}").unwrap_or_default();
+                    let _ = writeln!(std::io::stderr(), "{warning}");
                 }
                 self.print(removed.get_ref(), || "removed".to_owned())
             }

@@ -96,7 +96,7 @@ impl Poller {
         let mut readings = self.overview.subscribe();
         self.wanted.notify_one();
         // The sender is part of `self`, so it is not dropped meanwhile.
-        readings.changed().await.unwrap_or_default();
+        let _ = readings.changed().await;
         let overview = readings.borrow();
         json!({ "cluster": *overview, "points": overview.history.after(after_ms) })
     }

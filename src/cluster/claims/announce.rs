@@ -108,7 +108,8 @@ impl Claims {
             }
         };
         if winner != binding {
-            self.inner.links.send(&from, Body::Bound(bound(&principal, &winner))).unwrap_or_default();
+            // The link counts the frames that it refuses, so the error needs no handling.
+            let _ = self.inner.links.send(&from, Body::Bound(bound(&principal, &winner)));
         }
         Ok(reply::Body::Binding(binding_found(&winner)))
     }
@@ -147,7 +148,7 @@ impl Claims {
     /// Sends a binding to these nodes, without waiting for them.
     fn tell<'a>(&self, nodes: impl Iterator<Item = &'a Member>, principal: &Principal, binding: &Binding) {
         for node in nodes {
-            self.inner.links.send(&node.run, Body::Bound(bound(principal, binding))).unwrap_or_default();
+            let _ = self.inner.links.send(&node.run, Body::Bound(bound(principal, binding)));
         }
     }
 }

@@ -78,7 +78,7 @@ impl Claims {
         let (sender, answer) = oneshot::channel();
         // This goes on if the client leaves or its time is up: other nodes have to learn of a binding that is stored.
         self.inner.supervisor.spawn_quiet(async move {
-            sender.send(this.bind(&principal, key).await).unwrap_or_default();
+            let _ = sender.send(this.bind(&principal, key).await);
             drop(permit);
         });
         answer.await.map_err(|_| Undecided)?.map(Some).map_err(|error| self.undecided(&error))

@@ -206,7 +206,7 @@ impl Sender {
         let (copies, cluster, (sender, merged)) = (self.copies.clone(), self.cluster.clone(), oneshot::channel());
         // Merge in a task that outlives the link, because other nodes must be told of any binding that gets stored.
         self.copies.supervisor.spawn_quiet(async move {
-            sender.send(copies.merge_all(&cluster, rows, watermark).await.map(drop)).unwrap_or_default();
+            let _ = sender.send(copies.merge_all(&cluster, rows, watermark).await.map(drop));
         });
         merged.await.unwrap_or(Err(StoreError::Stopped))
     }

@@ -127,7 +127,7 @@ impl RemoteHalf {
     pub async fn answer(&mut self, status: i32) {
         if let Some(sender) = self.outgoing.get_ref() {
             // If this fails, the other node has closed the call.
-            sender.send(CircuitPart { part: Some(Part::Status(status)) }).await.unwrap_or_default();
+            let _ = sender.send(CircuitPart { part: Some(Part::Status(status)) }).await;
         }
     }
 

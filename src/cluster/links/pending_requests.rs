@@ -130,7 +130,7 @@ impl PendingRequests {
     pub fn complete(&self, number: u64, body: reply::Body) {
         if let Some(sender) = self.waiting.lock().remove(&number) {
             // The requester may have given up just now.
-            sender.send(body).unwrap_or_default();
+            let _ = sender.send(body);
         }
     }
 }

@@ -160,7 +160,7 @@ impl Links {
         if ask != 0 {
             let reply = Reply { ask, body: Some(body) };
             // If the reply cannot be sent, the request times out. `send` has counted the frame.
-            self.send(to, Body::Reply(reply)).unwrap_or_default();
+            let _ = self.send(to, Body::Reply(reply));
         }
     }
 

@@ -164,7 +164,7 @@ impl Presence {
                 let body = proto::Withdraw { principal: Some(convert::principal(principal)), epoch: epoch.0 };
                 // An owner that misses this routes requests here, learns that the principal is gone, and asks all
                 // nodes.
-                self.inner.links.send(&node.run, Body::Withdraw(body)).unwrap_or_default();
+                let _ = self.inner.links.send(&node.run, Body::Withdraw(body));
             }
         }
     }

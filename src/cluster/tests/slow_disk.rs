@@ -12,7 +12,7 @@ struct SlowDisk(watch::Receiver<bool>);
 #[async_trait]
 impl Hooks for SlowDisk {
     async fn after_apply(&self) {
-        self.0.clone().wait_for(|is_fast| *is_fast).await.map(drop).unwrap_or_default();
+        let _ = self.0.clone().wait_for(|is_fast| *is_fast).await;
     }
 }
 

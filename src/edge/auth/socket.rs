@@ -80,7 +80,7 @@ impl Denial {
         if services == [Service::Vault] {
             // Agents and vaults show error frames to their users. Pushing fails only when the socket is being closed.
             let (_, _, code) = self.why.codes();
-            outbox.text(session::error(code, self.why.detail(), None)).unwrap_or_default();
+            let _ = outbox.text(session::error(code, self.why.detail(), None));
         }
         self.auth.close(outbox, self.why, self.address);
         Box::new(Closing)

@@ -83,7 +83,7 @@ impl ServiceGate {
         }
         if service == Service::Vault {
             // Agents and vaults show error frames to their users. Pushing fails only when the socket is being closed.
-            outbox.text(session::error(CODE, reason(service), None)).unwrap_or_default();
+            let _ = outbox.text(session::error(CODE, reason(service), None));
         }
         Err(Step::Close(POLICY_VIOLATION, reason(service)))
     }

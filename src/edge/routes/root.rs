@@ -76,7 +76,7 @@ impl Undecided {
             Role::Agent => Ok(Box::new(AgentProtocol::new(self.vault.clone(), address, subject, outbox))),
             Role::Unknown(answer) => {
                 // Pushing fails only when the socket is being closed.
-                outbox.text(answer).unwrap_or_default();
+                let _ = outbox.text(answer);
                 Err(Step::Continue)
             }
         }

@@ -50,7 +50,7 @@ impl MailboxProtocol {
         }
         let answer = [NOISE_MAGIC.as_slice(), &answer].concat();
         // An outbox that refuses the answer belongs to a connection that is closing.
-        self.channel.outbox.push(Outgoing::Binary(answer.into())).unwrap_or_default();
+        let _ = self.channel.outbox.push(Outgoing::Binary(answer.into()));
         self.channel = Channel::sealed(self.channel.outbox.clone(), transport);
         Ok(Step::Continue)
     }

@@ -101,7 +101,7 @@ impl Lease {
     /// Renews the lease while it has guards, then gives it up. After an error, others wait for the end of the term.
     async fn keep(self: Arc<Self>) {
         loop {
-            timeout(RENEWAL, self.guards.closed()).await.unwrap_or_default();
+            let _ = timeout(RENEWAL, self.guards.closed()).await;
             let mut state = self.state.lock().await;
             state.is_kept = !self.guards.is_closed();
             let written = if state.is_kept { self.take(&mut state).await.map(drop) } else { self.release().await };

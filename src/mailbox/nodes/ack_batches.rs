@@ -27,7 +27,8 @@ impl Nodes {
         let results = self.send_acks(session, holder, &batch).await;
         drop(turn);
         for (queued, result) in batch.into_iter().zip(results) {
-            queued.result.send(result).unwrap_or_default();
+            // Sending fails only if the task that queued the acknowledgment has ended.
+            let _ = queued.result.send(result);
         }
         if let Ok(result) = result.await {
             return result.map(AckResult::from);

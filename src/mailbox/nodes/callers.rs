@@ -151,7 +151,7 @@ impl Nodes {
         if confirmed > 0 {
             let confirmation = Body::MailInterest(MailInterest { confirmed, ..MailInterest::default() });
             // If this is lost, the cluster asks again with its next announcement.
-            self.send(&Remote::Cluster(cluster.clone()), confirmation).unwrap_or_default();
+            let _ = self.send(&Remote::Cluster(cluster.clone()), confirmation);
         }
     }
 }

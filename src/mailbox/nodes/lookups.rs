@@ -98,7 +98,7 @@ impl Nodes {
                 Lookup::All(subscriber) if self.has_index(&subscriber) => {
                     // Only that node knows its mailboxes. If the link is down, it sends them on the next one.
                     let again = MailInterest { again: true, ..MailInterest::default() };
-                    self.send(&subscriber, Body::MailInterest(again)).unwrap_or_default();
+                    let _ = self.send(&subscriber, Body::MailInterest(again));
                 }
                 Lookup::All(subscriber) => {
                     for shard in 0..SHARDS {

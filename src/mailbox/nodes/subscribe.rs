@@ -233,7 +233,7 @@ impl Nodes {
         for caller in self.callers.of(&MailboxKey::blobs(routing_id)) {
             let bound = Bound { principal: Some(principal_to_wire(principal)), key: key.clone(), bound_at: 0 };
             // A caller that cannot be reached asks for owners again when its link is back.
-            federation.notify(caller, &self.context.cluster.store, Body::Bound(bound)).unwrap_or_default();
+            let _ = federation.notify(caller, &self.context.cluster.store, Body::Bound(bound));
         }
     }
 

@@ -58,7 +58,7 @@ impl Offload {
                 Err(error) => self.context.loop_failed(task.name(), task.name(), &error),
             }
             // The timeout is the next interval.
-            tokio::time::timeout(interval, woken.notified()).await.unwrap_or_default();
+            let _ = tokio::time::timeout(interval, woken.notified()).await;
         }
     }
 

@@ -77,7 +77,7 @@ impl Purges {
             // The task continues after the client has its answer. If this node restarts, the other node gets the purge
             // on the next link.
             self.context.until_stopped(async move {
-                sender.send(this.retry_at(&remote, &purge, deadline).await).unwrap_or_default();
+                let _ = sender.send(this.retry_at(&remote, &purge, deadline).await);
             });
             async { tokio::time::timeout(PURGE_TIMEOUT, answer).await.ok()?.ok()? }
         });

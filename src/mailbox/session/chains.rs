@@ -77,7 +77,7 @@ impl Chained {
     /// Records that the blob is stored, which lets the next blob in the chain proceed.
     pub fn stored(self) {
         // The receiver is gone if the client has started a new chain.
-        self.stored.send(()).unwrap_or_default();
+        let _ = self.stored.send(());
     }
 }
 

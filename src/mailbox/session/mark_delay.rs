@@ -53,7 +53,8 @@ impl MarkDelay {
         let Some((_, deadline)) = self.open.take_if(|(open, _)| *open == message) else { return };
         self.streak = if now < deadline { self.streak.saturating_add(1) } else { 0 };
         if let Some(waiting) = self.waiting.take() {
-            waiting.send(()).unwrap_or_default();
+            // Sending fails only if the mark has stopped waiting.
+            let _ = waiting.send(());
         }
     }
 

@@ -202,7 +202,7 @@ impl LossReport {
                 disk.forget_damage();
             }
             // After a timeout, the store still renews the mark in the background.
-            tokio::time::timeout(STORE_TIMEOUT, disk.mark_synced()).await.unwrap_or_default();
+            let _ = tokio::time::timeout(STORE_TIMEOUT, disk.mark_synced()).await;
         }
         self.forget_dismissed().await;
         saved

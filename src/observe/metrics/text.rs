@@ -43,7 +43,7 @@ pub fn render(registry: &Registry) -> String {
 pub fn values(registry: &Registry, names: &[String]) -> HashMap<String, f64> {
     let mut open = String::new();
     // Writing to a String cannot fail.
-    prometheus_client::encoding::text::encode_registry(&mut open, registry).unwrap_or_default();
+    let _ = prometheus_client::encoding::text::encode_registry(&mut open, registry);
     let names: HashSet<_> = names.iter().map(String::as_str).collect();
     let samples = open.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.rsplit_once(' '));
     let wanted = samples.filter(|(series, _)| {

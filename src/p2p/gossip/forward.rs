@@ -49,7 +49,7 @@ impl Gossip {
         for other in cluster.nodes().others() {
             let gossip = Body::PeerGossip(PeerGossip { message: bytes.clone() });
             // The link counts the messages that it refuses.
-            cluster.links.send_if_room(&other.run, gossip).unwrap_or_default();
+            let _ = cluster.links.send_if_room(&other.run, gossip);
         }
     }
 

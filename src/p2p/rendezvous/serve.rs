@@ -175,7 +175,7 @@ impl Rendezvous {
             let _turn = connection.registering.lock().await;
             let key = (namespace.into(), connection.peer);
             // This brings the registration here. Its tombstone then takes its place, whatever limit is reached.
-            self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await.unwrap_or_default();
+            let _ = self.check_at_owners(&Registration::longest_tombstone(&key, time::now())).await;
             let mut table = inner.table.lock();
             let stamp = inner.table.next_stamp(&mut table, &key);
             let account = connection.address.map(Account::from);
@@ -185,7 +185,7 @@ impl Rendezvous {
         if let Some(tombstone) = tombstone {
             // The protocol has no response for errors here. If no node has made the tombstone durable and this one
             // restarts, the registration is back until it expires.
-            inner.table.replicate(&tombstone).await.unwrap_or_default();
+            let _ = inner.table.replicate(&tombstone).await;
         }
     }
 

@@ -123,7 +123,8 @@ impl<E: Replicated> ReplicatedTable<E> {
         for other in view.others() {
             self.fetch(&mut fetching, &other.run);
             if has_entries {
-                cluster.links.send(&other.run, E::invitation()).unwrap_or_default();
+                // The link counts the frames that it refuses, so the error needs no handling.
+                let _ = cluster.links.send(&other.run, E::invitation());
             }
         }
         self.settle(&fetching);

@@ -140,7 +140,7 @@ impl<K: Clone + Eq + Hash> Writer<K> {
         };
         for waiter in waiters {
             // The caller may have stopped waiting.
-            waiter.send(result.clone()).unwrap_or_default();
+            let _ = waiter.send(result.clone());
         }
         has_more
     }

@@ -54,7 +54,7 @@ pub fn accept_copy(data_dir: &Path) -> Result<FirstStart, BackupError> {
     if found == FirstStart::Whole {
         // A sync mark left over from the previous store would make the restored backup look truncated. Usually the file
         // does not exist, so the error is ignored.
-        fs::remove_file(store.join(SYNC_MARK)).unwrap_or_default();
+        let _ = fs::remove_file(store.join(SYNC_MARK));
     }
     if found != FirstStart::NoList {
         // In this order, a crash leaves only the list in the store, which is enough for the next start.

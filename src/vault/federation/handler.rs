@@ -131,7 +131,8 @@ impl Parts {
         let from = Remote::Caller(caller);
         let refuse = |refusal: &Refusal| {
             let body = frames::refused(&from, &vault, &request, id, refusal);
-            self.context.federation.send_to_caller(caller, body).unwrap_or_default();
+            // The link counts the frames that it refuses, so the error needs no handling.
+            let _ = self.context.federation.send_to_caller(caller, body);
         };
         let Some(received) = decode_request(deliver, &from) else {
             self.drop_message("malformed_frame");

@@ -170,7 +170,8 @@ impl Federation {
         for caller in watchers {
             let principal = Some(convert::principal(&Principal::vault(vault.as_str())));
             let announce = proto::Announce { principal, ..proto::Announce::default() };
-            self.send_to_caller(caller, Body::Announce(announce)).unwrap_or_default();
+            // The link counts the frames that it refuses, so the error needs no handling.
+            let _ = self.send_to_caller(caller, Body::Announce(announce));
         }
     }
 }

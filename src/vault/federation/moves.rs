@@ -48,7 +48,7 @@ impl Federation {
             cluster: String::new(),
         };
         // The link counts the frames that it refuses, so the error needs no handling.
-        client.send(cluster, None, Body::VaultRank(report)).unwrap_or_default();
+        let _ = client.send(cluster, None, Body::VaultRank(report));
     }
 }
 
@@ -91,7 +91,8 @@ impl Vaults {
         self.handle_rank(report);
         let nodes = cluster.index.nodes_with(Topic::Vault, principal.hash()).await;
         for node in cluster.nodes().others().filter(|node| node.info.follows_vaults && nodes.contains(&node.run)) {
-            cluster.links.send(&node.run, Body::VaultRank(report.clone())).unwrap_or_default();
+            // The link counts the frames that it refuses, so the error needs no handling.
+            let _ = cluster.links.send(&node.run, Body::VaultRank(report.clone()));
         }
         true
     }

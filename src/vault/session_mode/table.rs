@@ -78,7 +78,7 @@ impl Context<'_> {
 
 /// Sends a frame to a client. A refused frame means that the socket is closing, which ends its sessions.
 pub fn send(outbox: &Outbox, text: Utf8Bytes) {
-    outbox.text(text).unwrap_or_default();
+    let _ = outbox.text(text);
 }
 
 /// The sessions of session mode on one node.

@@ -61,7 +61,7 @@ impl VaultState {
         let revoked: SmallVec<[u64; 4]> = self.sessions().filter(|s| s.key != key).map(|s| s.number).collect();
         for outbox in self.sessions().filter(|s| s.key != key).filter_map(|s| s.outbox.as_ref()) {
             // A refused frame means that the socket is closing.
-            outbox.text(refusal.clone()).unwrap_or_default();
+            let _ = outbox.text(refusal.clone());
         }
         self.end_sessions(&revoked, true, context);
     }

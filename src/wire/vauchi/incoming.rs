@@ -107,7 +107,8 @@ impl<'a> Salvaged<'a> {
     #[must_use]
     pub fn from_frame(frame: &'a [u8]) -> Self {
         let mut found = Self::default();
-        let read = Cursor::new(frame::json_of(frame).unwrap_or_default()).members(|name, cursor| match name {
+        // An error ends the reading, and the members before it are kept.
+        let _ = Cursor::new(frame::json_of(frame).unwrap_or_default()).members(|name, cursor| match name {
             "message_id" => cursor.text().map(|id| found.message_id = id).or_else(|_| cursor.skip()),
             "payload" => cursor.members(|name, cursor| match name {
                 "features" => cursor.value().map(|asked| found.features = asked).or_else(|_| cursor.skip()),
@@ -115,8 +116,6 @@ impl<'a> Salvaged<'a> {
             }),
             _ => cursor.skip(),
         });
-        // What came before an error is kept.
-        read.unwrap_or_default();
         found
     }
 }

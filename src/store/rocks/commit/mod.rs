@@ -104,7 +104,7 @@ fn run(group_commit: &GroupCommit, engine: &dyn Engine, started: &mpsc::Sender<i
         let helper = helper.spawn_scoped(scope, || group_commit.run_helper(&stager)).map(drop);
         let has_no_helper = helper.is_err();
         // Nobody receives this if the caller has given up.
-        started.send(helper).unwrap_or_default();
+        let _ = started.send(helper);
         if !has_no_helper {
             group_commit.run_committer(&stager, engine);
         }

@@ -64,7 +64,7 @@ impl Node {
                         let call = Call { path, authorization, body: serde_json::from_slice(&body).unwrap() };
                         let (status, body) = answer(&call);
                         // The receiver is gone once the test has ended.
-                        sender.send(call).unwrap_or_default();
+                        let _ = sender.send(call);
                         http::Response::builder().status(status).body(Full::<Bytes>::from(body.to_string()))
                     }
                 });

@@ -108,7 +108,7 @@ impl Cluster {
             Question::Find(request, id) => {
                 let kept = self.hosts.get(&to).and_then(|host| host.node.state.kept_answer(&request, id).cloned());
                 if let Some(answer) = kept {
-                    self.send(to, from, frames::answer(&VAULT.into(), &request, id, &answer)).unwrap_or_default();
+                    let _ = self.send(to, from, frames::answer(&VAULT.into(), &request, id, &answer));
                 }
                 Reply::Done(true)
             }
