@@ -18,13 +18,14 @@
 //! | `announce` | ends the sessions of other keys, here and on other nodes |
 //! | `neighbours`, `spread` | the nodes to which this node forwards new bindings, and the batches that carry them |
 //! | `catch_up`, `compare` | anti-entropy: chooses an upstream node, and makes the two stores equal |
-//! | `standing` | remembers whether this store has ever caught up with its cluster |
+//! | `catch_up_state` | remembers whether this store has ever caught up with its cluster |
 //! | `hand_over` | sends nodes of older releases the bindings for which they are owner nodes |
 //! | `moves` | imports bindings from a former store and from evacuated nodes |
 
 mod announce;
 pub mod bindings;
 mod catch_up;
+mod catch_up_state;
 mod claim;
 mod compare;
 mod hand_over;
@@ -33,7 +34,6 @@ mod moves;
 mod neighbours;
 mod owner;
 mod spread;
-mod standing;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -64,9 +64,9 @@ use crate::store::{Records, StoreError};
 
 use bindings::Bindings;
 use catch_up::{ClusterSize, Progress};
+use catch_up_state::CatchUpState;
 pub use claim::{ClaimError, Proof};
 use neighbours::Neighbours;
-use standing::CatchUpState;
 
 /// Timeout for a node to report or store one binding.
 const NODE_TIMEOUT: Duration = Duration::from_millis(500);
