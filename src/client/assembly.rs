@@ -1,7 +1,7 @@
 //! Joins chunks into messages, and recognises the chunks of messages that have been handled already. It does no I/O.
 //!
-//! Chunks may arrive in any order, twice, and cut in different ways. Memory grows only with the chunks that arrive, so a
-//! sender gains nothing by announcing a huge message.
+//! Chunks may arrive in any order, twice, and cut in different ways. Memory grows only with the chunks that arrive, so
+//! a sender gains nothing by announcing a huge message.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
@@ -179,7 +179,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_message_is_complete_exactly_when_its_chunks_cover_it(cuts in prop::collection::vec((0..20_usize, 1..12_usize), 40)) {
+        fn a_message_is_complete_exactly_when_its_chunks_cover_it(
+            cuts in prop::collection::vec((0..20_usize, 1..12_usize), 40),
+        ) {
             let (mut assembler, mut covered) = (Assembler::default(), [false; 20]);
             for (number, (start, length)) in cuts.into_iter().enumerate() {
                 let range = start..TEXT.len().min(start + length);
@@ -187,7 +189,8 @@ mod tests {
                 let added = assembler.add(blob(number), ALICE, chunk(range));
                 prop_assert_eq!(matches!(added, Added::Complete(_)), covered == [true; 20]);
                 if let Added::Complete(message) = added {
-                    prop_assert_eq!((message.data, message.blobs.len(), assembler.counted_bytes), (TEXT, number + 1, 0));
+                    prop_assert_eq!((message.data, message.blobs.len()), (TEXT, number + 1));
+                    prop_assert_eq!(assembler.counted_bytes, 0);
                     break;
                 }
             }

@@ -1,8 +1,8 @@
 //! Picks the node of a relay that a client connects to, and decides when to try again and when to give up.
 //!
-//! The nodes are tried in turn. The client gives up when every node refuses it for good, or when it has made no progress
-//! for the time that its user allows. By default it also gives up if no node can be reached at the start, because a
-//! wrong URL is then more likely than an outage.
+//! The nodes are tried in turn. The client gives up when every node refuses it for good, or when it has made no
+//! progress for the time that its user allows. By default it also gives up if no node can be reached at the start,
+//! because a wrong URL is then more likely than an outage.
 
 use std::fmt;
 use std::sync::Arc;

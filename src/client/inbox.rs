@@ -1,7 +1,7 @@
 //! Fetches and decrypts the messages in a mailbox, through reconnects.
 //!
-//! A blob stays at the relay until the caller acknowledges its whole message, so the client needs no storage of its own,
-//! and can be killed at any time without losing anything.
+//! A blob stays at the relay until the caller acknowledges its whole message, so the client needs no storage of its
+//! own, and can be killed at any time without losing anything.
 
 use std::time::Duration;
 

@@ -9,7 +9,7 @@
 //! | `session` | proves that the client has its key, and notices when a node stops answering |
 //! | [`dialer`] | picks a node, and decides when to try again and when to give up |
 //! | [`outbox`], `upload` | send messages, and choose the next chunk |
-//! | [`inbox`], [`assembly`], `parts` | receive messages: a message is sent as chunks, one in each blob, and a node delivers a large blob in parts |
+//! | [`inbox`], [`assembly`], `parts` | receive messages, which consist of blobs, which may arrive in parts |
 //! | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
 //! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
 

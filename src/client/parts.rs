@@ -1,5 +1,5 @@
-//! Joins the parts in which a node delivers a large blob. The beginning of an unfinished blob is kept when the connection
-//! breaks, so that a download on a bad line resumes where it was.
+//! Joins the parts in which a node delivers a large blob. The beginning of an unfinished blob is kept when the
+//! connection breaks, so that a download on a bad line resumes where it was.
 
 use bytes::Bytes;
 

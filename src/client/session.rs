@@ -1,7 +1,7 @@
 //! A mailbox connection that has proven its key and uses the extensions `answers` and `raw`.
 //!
-//! The session also tells a frozen node from a slow line. It sends the protocol's `Ping` every few seconds, and fails if
-//! nothing at all arrives while that ping is unanswered. Large transfers in either direction produce signs of life
+//! The session also tells a frozen node from a slow line. It sends the protocol's `Ping` every few seconds, and fails
+//! if nothing at all arrives while that ping is unanswered. Large transfers in either direction produce signs of life
 //! every 32 KiB: the node delivers a blob in parts, and the session uploads one in fragments with a WebSocket ping
 //! after each.
 

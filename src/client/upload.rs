@@ -42,7 +42,8 @@ pub(super) struct Cut {
 }
 
 impl Cut {
-    /// Chooses the largest chunks that the node takes. For a group, a chunk leaves a quarter of the frame to recipients.
+    /// Chooses the largest chunks that the node takes. For a group, a chunk leaves a quarter of the frame to
+    /// recipients.
     pub(super) fn new(terms: &Terms, recipients: usize) -> Self {
         let frame_bytes = terms.blob_bytes.unwrap_or(usize::MAX).saturating_sub(SPARE_BYTES);
         let shared_bytes = MAX_CHUNK_BYTES.min(frame_bytes / 4 * 3);
@@ -138,8 +139,8 @@ impl Upload {
         Self { transfers: (0..recipients).map(transfer).collect(), in_flight: VecDeque::new(), bytes }
     }
 
-    /// Returns the frame to send now, if the window has room, and counts it as in flight. The chunk with the lowest offset
-    /// goes first, so that recipients who have fallen behind catch up and share frames again.
+    /// Returns the frame to send now, if the window has room, and counts it as in flight. The chunk with the lowest
+    /// offset goes first, so that recipients who have fallen behind catch up and share frames again.
     pub(super) fn next_frame(&mut self, cut: Cut, now: Instant) -> Option<Frame> {
         let in_flight = |size: fn(&Frame) -> usize| self.in_flight.iter().map(size).sum::<usize>();
         if in_flight(|frame| frame.range.len()) >= WINDOW_BYTES || in_flight(|f| f.recipients.len()) >= WINDOW_BLOBS {

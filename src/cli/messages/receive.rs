@@ -133,7 +133,8 @@ impl Receiver {
         Ok(())
     }
 
-    /// Keeps a reason for the command's last line. A command that follows the mailbox has no last line, so it warns now.
+    /// Keeps a reason for the command's last line. A command that follows the mailbox has no last line, so it warns
+    /// now.
     fn leave_behind(&mut self, reason: String) {
         if self.follows && self.left_behind.as_ref() != Some(&reason) {
             self.status.warn(&reason);

@@ -55,7 +55,11 @@ impl Stdout {
     fn settle(&self) -> io::Result<()> {
         let kind = self.0.metadata()?.file_type();
         if kind.is_file() {
-            return self.0.sync_data();
+            // A few file systems cannot sync, and say so with `EINVAL`.
+            return self.0.sync_data().or_else(|error| match error.kind() {
+                ErrorKind::InvalidInput => Ok(()),
+                _ => Err(error),
+            });
         }
         let mut backoff = Backoff::new(FIRST_CHECK, LONGEST_CHECK);
         let mut is_closed = false;
