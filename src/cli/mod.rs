@@ -16,8 +16,10 @@ mod token;
 mod url;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::{ErrorKind, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -165,6 +167,12 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
 /// ordinary failure here, not [`EXIT_USAGE`].
 fn local_url(sources: &Sources) -> anyhow::Result<String> {
     Ok(health::local_url(Config::probe_address(sources)?))
+}
+
+/// Parses an argument that is a path, without the quotes that `docker run --env-file` and systemd pass on. An empty
+/// path stands for no file.
+fn path(text: &str) -> Result<PathBuf, Infallible> {
+    Ok(crate::config::unquoted(text).into())
 }
 
 /// Returns a future that ends at SIGTERM or SIGINT. From now on these do not end the process.

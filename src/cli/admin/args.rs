@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use crate::cli::path;
 use crate::config::{log_filter, seconds, unquoted};
 
 /// The admin port of a node with default settings.
@@ -64,11 +65,6 @@ pub struct Target {
 fn address(text: &str) -> Result<String, Infallible> {
     let text = unquoted(text);
     Ok(if text.is_empty() { DEFAULT_ADDRESS } else { text }.to_owned())
-}
-
-/// Reads a path likewise. An empty one stands for no file.
-fn path(text: &str) -> Result<PathBuf, Infallible> {
-    Ok(unquoted(text).into())
 }
 
 /// Reads a log filter likewise.

@@ -10,8 +10,8 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use http::HeaderValue;
 
-use crate::cli::Failure;
 use crate::cli::token::{MAX_INPUT_BYTES, as_pasted, ttl};
+use crate::cli::{Failure, path};
 use crate::client::dialer::{Relay, TokenSource};
 use crate::client::mailbox_url::MailboxUrl;
 use crate::config::{Config, Sources, client_outbound, seconds, shown_path, shown_url, unquoted};
@@ -154,11 +154,6 @@ fn token_source(path: Option<PathBuf>, variable: Option<Vec<u8>>) -> TokenSource
 fn url(text: &str) -> Result<MailboxUrl, Failure> {
     let context = || format!("the relay's URL {:?} (--url or WAYSTATION_URL) is wrong", shown_url(text));
     text.parse().with_context(context).map_err(Failure::Usage)
-}
-
-/// Removes the quotes that `docker run --env-file` and systemd pass on.
-fn path(text: &str) -> Result<PathBuf, std::convert::Infallible> {
-    Ok(unquoted(text).into())
 }
 
 fn recipient(text: &str) -> Result<ClientId, String> {

@@ -16,6 +16,7 @@ use super::error::ConnectError;
 use super::verifier::{Trust, Verifier};
 use crate::config::postgres_url::{Roots, SslMode, Tls};
 use crate::platform::CA_BUNDLES;
+use crate::security::outbound::public_roots;
 use crate::security::{file, pem};
 
 /// Limit of the size of a file, in bytes. All public authorities together take a quarter of that.
@@ -73,7 +74,7 @@ fn system_roots() -> Result<Trust, ConnectError> {
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty()).map(PathBuf::from);
     let roots = match named.or_else(|| CA_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists())) {
         Some(path) => own_roots(&path)?.roots,
-        None => RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() },
+        None => public_roots(),
     };
     Ok(Trust { roots, own: Vec::new() })
 }
