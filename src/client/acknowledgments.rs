@@ -73,3 +73,26 @@ impl Acknowledgments {
         self.confirming = self.confirming.map(|confirming| confirming.saturating_sub(count));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn blob(number: usize) -> BlobId {
+        format!("00000000-0000-7000-8000-{number:012x}").parse().unwrap()
+    }
+
+    #[test]
+    fn beyond_the_limit_only_sent_acknowledgments_are_forgotten() {
+        let (mut acknowledgments, count) = (Acknowledgments::default(), MAX_UNCONFIRMED + 2);
+        acknowledgments.add((0..count).map(blob));
+        acknowledgments.add([]);
+        assert_eq!(acknowledgments.unconfirmed().count(), count);
+
+        (acknowledgments.sent, acknowledgments.confirming) = (count, Some(count));
+        acknowledgments.add([blob(count)]);
+        assert!(acknowledgments.unconfirmed().eq((2..=count).map(blob)));
+        acknowledgments.confirm(CONFIRMATION_ID);
+        assert!(acknowledgments.unconfirmed().eq([blob(count)]));
+    }
+}
