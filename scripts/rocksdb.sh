@@ -57,12 +57,18 @@ if [ "$(uname -s)" = Darwin ]; then
     flags+=(-DOS_MACOSX -DHAVE_FULLFSYNC)
 else
     flags+=(-DOS_LINUX -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
+    flags+=(-include "$PWD/scripts/rocksdb/libstdcxx.h")
 fi
-# RocksDB finds hardware CRC-32C by the instruction set it is compiled for.
-[ "$(uname -m)" != x86_64 ] || flags+=(-m64 -march=x86-64-v2)
+own_units=("$sys/build_version.cc")
+case $(uname -sm) in
+    'Linux x86_64') own_units+=(scripts/rocksdb/crc32c.cc) left_out+='|^util/crc32c\.cc' ;;
+    # Every Intel Mac has the instructions for CRC-32C.
+    'Darwin x86_64') flags+=(-march=x86-64-v2) ;;
+esac
 
 compiler=$(LC_ALL=C g++ --version | sed -n 1p)
-name=rocksdb-$profile-$(printf '%s\n' "$compiler" "$units" "$left_out" "${flags[@]##*/}" | cksum | cut -d ' ' -f 1)
+name=rocksdb-$profile-$(printf '%s\n' "$compiler" "$units" "$left_out" "${flags[@]##*/}" |
+    cat - scripts/rocksdb/* | cksum | cut -d ' ' -f 1)
 [ "$cache" != --name ] || { printf '%s\n' "$name"; exit 0; }
 out=$cache/$name
 
@@ -85,7 +91,7 @@ build() {
         grep -Ev -e util/build_version.cc -e "$left_out" >"$work/sources"
     split -l $((($(wc -l <"$work/sources") + units - 1) / units)) "$work/sources" "$work/unit_"
     for part in "$work"/unit_*; do sed 's,.*,#include "rocksdb/&",' "$part" >"$part.cc"; done
-    cp "$sys/build_version.cc" "$work/unit_version.cc"
+    for part in "${own_units[@]}"; do cp "$part" "$work/unit_${part##*/}"; done
 
     cd "$work"
     [ "$profile $(uname -s)" != 'debug Linux' ] || optimise_strings

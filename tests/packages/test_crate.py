@@ -5,7 +5,7 @@ import unittest
 
 from artefacts import SOURCES
 
-NEEDED = {".cargo/config.toml", "Cargo.toml", "Cargo.lock", "LICENSE", "README.md", "build.rs"}
+NEEDED = {"Cargo.toml", "Cargo.lock", "LICENSE", "README.md", "build.rs"}
 NEEDED_FOLDERS = {"src", "proto"}
 
 

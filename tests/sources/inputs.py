@@ -24,7 +24,7 @@ def repository_files(*paths: str) -> list[str]:
 def _inputs() -> Iterator[Path]:
     # Any string in the build script that names a file or a folder counts as its input.
     named = POSSIBLE_PATH.findall((ROOT / "build.rs").read_text())
-    for name in repository_files(".cargo", "Cargo.lock", "build.rs", "src/*.rs", *named):
+    for name in repository_files("Cargo.lock", "build.rs", "src/*.rs", *named):
         yield (file := ROOT / name)
         if file.suffix == ".rs" and not FILE_OF_TESTS.search(name):
             code = INLINE_TESTS.sub("", file.read_text())

@@ -34,4 +34,4 @@ runs:
           ~/.cache/waystation/waystation-*
         key: >-
           ${{ inputs.job }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ steps.rocksdb.outputs.folder }}-${{
-          hashFiles('Cargo.*', '.cargo/config.toml', 'docs/upgrades.md') }}
+          hashFiles('Cargo.*', 'docs/upgrades.md') }}
