@@ -55,7 +55,11 @@ const EXPLANATIONS = {
   push_key_changed: "The relay has another push key now; subscribe again",
 } as const;
 
-/** The cause of an error, or of a wait. The README says where each one occurs. */
+/**
+ * The cause of an error, or of a wait. The README says where each one occurs.
+ *
+ * @useDeclaredType
+ */
 export type Reason = keyof typeof EXPLANATIONS;
 
 /** The only kind of error that the library throws or reports. Programs read `reason`, people read `message`. */

@@ -1,3 +1,5 @@
+/** @module waystation-client */
+
 export { connect, type Client } from "./client.js";
 export { WaystationError, type Reason } from "./errors.js";
 export { fetchWaiting } from "./fetch-waiting.js";

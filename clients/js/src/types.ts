@@ -185,6 +185,7 @@ export interface PushRegistration {
   };
 }
 
+/** @inline */
 interface BrowserSubscription {
   readonly options: { readonly applicationServerKey: ArrayBuffer | null };
   toJSON(): PushSubscriptionData;

@@ -1,3 +1,5 @@
+/** @module waystation-client/node */
+
 import { mkdir, open, readdir, readFile, rename, rm, writeFile } from "node:fs/promises";
 import { join, resolve } from "node:path";
 import type { Store } from "../types.js";
