@@ -2,8 +2,8 @@
 # Type the section "Your first change" of CONTRIBUTING.md. Run it through prepare.sh.
 #
 # The section edits the source and compiles it, so it gets a copy of the working tree and a target folder of its own.
-# Your files and your binary stay as they are, even if this script is killed. The relay is compiled once, against the
-# dependencies that you have built already.
+# Your files and your binary stay as they are, even if this script is killed. It reuses the dependencies that you have
+# built already, and the crates that the edits do not reach if you built them with CARGO_INCREMENTAL=0, as CI does.
 #
 # The commands run in a network namespace, which needs root or user namespaces.
 #
@@ -13,7 +13,7 @@ cd "$(dirname "$0")/.."
 
 say() { printf 'contributing: %s\n' "$*" >&2; }
 
-# Fills a new target folder with all that cargo has built, except this crate. Libraries are hard links, which is safe
+# Fills a new target folder with the libraries that cargo has built. They are hard links, which is safe
 # because rustc replaces them instead of writing into them. The dates are kept, because cargo compares them.
 reuse_dependencies() (
     [ -d "$1/deps" ] || return 0
@@ -21,8 +21,8 @@ reuse_dependencies() (
     cd "$1"
     exec 9>>.cargo-lock
     flock 9
-    find .fingerprint build -mindepth 1 -maxdepth 1 ! -name 'waystation-*' -exec cp -a --parents -t "$2" {} +
-    find deps -maxdepth 1 -type f -name 'lib*' ! -name '*.d' ! -name 'libwaystation-*' -exec cp -l --parents -t "$2" {} +
+    find .fingerprint build -mindepth 1 -maxdepth 1 -exec cp -a --parents -t "$2" {} +
+    find deps -maxdepth 1 -type f -name 'lib*' ! -name '*.d' -exec cp -l --parents -t "$2" {} +
 )
 
 shared=$(realpath "${CARGO_TARGET_DIR:?run this script by make contributing}")
@@ -42,6 +42,9 @@ reuse_dependencies "$shared/debug" "$target/debug"
 
 copy=$work/waystation
 scripts/tools/copy-tree.sh "$copy"
+# Cargo would compile sources with new dates again, and prepare.sh would discard what another clone has built.
+cp -a crates "$copy"
+printf '%s\n' "$copy" >"$target/clone"
 # In a git hook, GIT_DIR and GIT_INDEX_FILE would point the copy's commands at the real repository.
 unset "${!GIT_@}" "${!RELAY_@}" BINARY MAKEFLAGS
 git -C "$copy" init --quiet
