@@ -28,7 +28,7 @@ SOAK_SECONDS ?= 3600
 	cd $* && npm ci && touch node_modules/.package-lock.json
 
 ##@ Build and run
-.PHONY: run demo chat build where library image deb clean help
+.PHONY: run demo chat build small-client where library book image deb clean help
 
 run: ## build without optimisation, and start one node with default settings
 	$(PREPARE) cargo build
@@ -42,13 +42,20 @@ chat: ## start the example chat on two nodes (needs Node.js)
 	@scripts/chat.sh
 
 build: ## build the optimised binary
-	$(PREPARE) cargo build --release
+	$(PREPARE) cargo build --release -p waystation
+
+small-client: ## build an optimised binary with only id, send and receive, and print its path
+	@$(PREPARE) --only-paths sh -c 'cargo build --release -p waystation --no-default-features \
+		--target-dir "$$CARGO_TARGET_DIR/client" && echo "$$CARGO_TARGET_DIR/client/release/waystation"'
 
 where: ## print the folder of the optimised binary, or with PROFILE=debug that of make run
 	@$(PREPARE) --only-paths sh -c 'echo "$$CARGO_TARGET_DIR/$(PROFILE)"'
 
 library: clients/js/node_modules/.package-lock.json ## build the JavaScript library into clients/js/dist (needs Node.js)
 	cd clients/js && npm run --silent build
+
+book: ## build the manual as a searchable site, and print its folder (needs Node.js; BOOK_DIR, REPOSITORY)
+	@$(PREPARE) --only-paths scripts/book.sh
 
 image: ## build the container image waystation:latest (BASE, BINARY)
 	scripts/image.sh
@@ -70,7 +77,7 @@ help: ## print this list
 .PHONY: format-check lint lint-scripts deny doc sources macos-check
 
 format-check: ## check the formatting of the Rust code
-	cargo fmt --check
+	cargo fmt --all --check
 
 lint: format-check ## check the formatting, and run clippy
 	$(PREPARE) cargo clippy --all-targets -- -D warnings
@@ -183,7 +190,7 @@ fuzz: ## test every parser with libFuzzer (FUZZ_SECONDS)
 
 bench: ## run the benchmarks
 	$(POSTGRES)
-	$(PREPARE) cargo bench
+	$(PREPARE) cargo bench -p waystation
 
 client-bench: library examples/node_modules/.package-lock.json $(if $(BINARY),,build) ## measure groups, a document and a bad line (BENCH_SECONDS)
 	BENCH_SECONDS=$(BENCH_SECONDS) $(PREPARE) --only-paths sh -c \
@@ -201,7 +208,7 @@ screenshot: ## retake the manual's pictures of the console
 version: ## copy the version from Cargo.toml to Cargo.lock, the chart and the library
 	@scripts/version.sh --write
 
-##@ Release steps (see docs/releasing.md)
+##@ Release steps (see docs/contributing/releasing.md)
 # They take TAG and REPOSITORY. scripts/release.sh lists their other variables.
 .PHONY: release-check release-packages release-library release-image release-publish release-announce
 

@@ -23,7 +23,7 @@ use serde_json::json;
 use servers::{Server, UNLIMITED_MAILBOXES, free_port, local};
 use waystation::bench::mailbox::{ANSWER_TIMEOUT, MailboxLoad};
 use waystation::bench::process::usage;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::vauchi::handshake::Handshake;
 use waystation::wire::vauchi::incoming::Incoming;
 use waystation::wire::vauchi::payload::ClientPayload;

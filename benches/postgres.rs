@@ -21,7 +21,7 @@ use waystation::bench::mailbox::{ANSWER_TIMEOUT, MailboxLoad, MailboxReport};
 use waystation::bench::process::usage;
 use waystation::domain::clock::Millis;
 use waystation::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
-use waystation::runtime::time;
+use waystation::platform::time;
 use waystation::store::{Mailboxes, Moment, NewBlob, PageLimit, PostgresStore, Put};
 
 /// The relay has the same allocator.

@@ -4,7 +4,7 @@ use std::panic::AssertUnwindSafe;
 
 use bolero::check;
 use bytes::Bytes;
-use waystation::security::identity::{Identity, NONCE_BYTES};
+use waystation::crypto::identity::{Identity, NONCE_BYTES};
 use waystation::wire::blob::{self, MAX_MESSAGE_BYTES};
 use waystation::wire::vauchi::reply::Reply;
 

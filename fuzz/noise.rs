@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use bolero::check;
-use waystation::security::noise::{
+use waystation::crypto::noise::{
     HANDSHAKE_BYTES, Initiator, KEY_BYTES, MAX_MESSAGE_BYTES, NoiseError, Responder, StaticKey, TAG_BYTES, Transport,
 };
 use waystation::wire::vauchi::frame::{NOISE_MAGIC, NOISE_START_BYTES, starts_noise};

@@ -32,7 +32,7 @@ choose_paths() {
 }
 
 # Clones share the target folder. Cargo tells what has changed by dates, so it would take what another clone has built of
-# this crate for built from here: that goes, and the dependencies stay. The lock is cargo's, so a build of the other clone ends
+# this workspace for built from here: that goes, and the dependencies stay. The lock is cargo's, so a build of the other clone ends
 # first.
 forget_other_clone() {
     local root lock last=$CARGO_TARGET_DIR/clone

@@ -27,7 +27,7 @@ has_root() { [ "$(id -u)" = 0 ] && unshare --mount --net true 2>/dev/null; }
 
 # Prints the chosen tests whose mark names a need, and fails if there are none.
 needing() {
-    grep -rhE -A 2 --include '*.rs' "#\[ignore = \"needs [^\"]*$1" src tests |
+    grep -rhE -A 2 --include '*.rs' "#\[ignore = \"needs [^\"]*$1" crates src tests |
         sed -n 's/.*fn \([a-z0-9_]*\)(.*/\1/p' | grep -wFf - <(printf '%s\n' "$chosen")
 }
 needs() { needing "$1" >/dev/null; }

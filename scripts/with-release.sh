@@ -18,7 +18,7 @@ commit_of_release() {
 }
 
 # The release reuses the dependencies that this version has compiled, but its binary goes to another folder. Cargo keeps
-# the two builds of this crate apart by their versions.
+# the two builds of this crate apart by their versions. Tokio gets the feature that it has here, or it would be compiled again.
 build_release() (
     source=$(mktemp -d)
     trap 'rm -rf "$source"' EXIT
@@ -27,7 +27,8 @@ build_release() (
     [ "$(grep -m 1 '^version' "$source/Cargo.toml")" != "$(grep -m 1 '^version' Cargo.toml)" ] ||
         fail "$commit has the same version as this tree; raise the version in Cargo.toml"
     CARGO_INCREMENTAL=0 CARGO_BUILD_BUILD_DIR=$CARGO_TARGET_DIR \
-        scripts/prepare.sh cargo build --locked --manifest-path "$source/Cargo.toml" --target-dir "$source/target"
+        scripts/prepare.sh cargo build --locked --manifest-path "$source/Cargo.toml" --target-dir "$source/target" \
+        --features tokio/test-util
     cp "$source/target/debug/waystation" "$WAYSTATION_RELEASED.$$"
     mv "$WAYSTATION_RELEASED.$$" "$WAYSTATION_RELEASED"
 )

@@ -5,44 +5,24 @@
 //! Only [`cli`], [`config`] and [`node`] are for programs that embed a node. Their items stay, but a new version may
 //! add fields and variants: load a [`config::Config`] instead of writing it out, and end a `match` with `_`.
 //!
-//! All other modules are internal and hidden: they are public for the tests, benches and fuzz targets of this
-//! repository, and change without notice. ARCHITECTURE.md says which module may use which, and `tests/it/layers/`
-//! checks it.
+//! The crates of the workspace, which ARCHITECTURE.md describes, are internal and change without notice. They are
+//! exported here as hidden modules for the tests, benches and fuzz targets of this repository.
+
+#![cfg(feature = "server")]
 
 #[doc(hidden)]
-pub mod acme;
-#[doc(hidden)]
-pub mod bench;
+pub mod admin_client;
 pub mod cli;
-#[doc(hidden)]
-pub mod client;
-#[doc(hidden)]
-pub mod cluster;
-pub mod config;
-#[doc(hidden)]
-pub mod domain;
-#[doc(hidden)]
-pub mod edge;
-#[doc(hidden)]
-pub mod federation;
-#[doc(hidden)]
-pub mod mailbox;
 pub mod node;
+
+#[doc(inline)]
+pub use waystation_config as config;
 #[doc(hidden)]
-pub mod observe;
-#[doc(hidden)]
-pub mod p2p;
-#[doc(hidden)]
-pub mod platform;
-#[doc(hidden)]
-pub mod runtime;
-#[doc(hidden)]
-pub mod security;
-#[doc(hidden)]
-pub mod store;
-#[doc(hidden)]
-pub mod turn;
-#[doc(hidden)]
-pub mod vault;
-#[doc(hidden)]
-pub mod wire;
+pub use {
+    waystation_acme as acme, waystation_bench as bench, waystation_client as client, waystation_cluster as cluster,
+    waystation_crypto as crypto, waystation_domain as domain, waystation_edge as edge,
+    waystation_federation as federation, waystation_mailbox as mailbox, waystation_observe as observe,
+    waystation_outbound as outbound, waystation_p2p as p2p, waystation_platform as platform,
+    waystation_runtime as runtime, waystation_security as security, waystation_store as store, waystation_turn as turn,
+    waystation_vault as vault, waystation_wire as wire,
+};

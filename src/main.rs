@@ -1,4 +1,4 @@
-//! The `waystation` binary.
+//! The `waystation` binary: the whole relay, or without the feature `server` the small client.
 
 use std::process::ExitCode;
 
@@ -7,13 +7,19 @@ use std::process::ExitCode;
 ///
 /// macOS keeps its own allocator, because jemalloc has no background threads there. The choice is not in `platform`,
 /// where it would replace `malloc` in every program that embeds a node.
-#[cfg(target_os = "linux")]
+#[cfg(all(feature = "server", target_os = "linux"))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
+#[cfg(not(feature = "server"))]
+fn main() -> ExitCode {
+    waystation_shell::small_client::run(std::env::args_os())
+}
+
+#[cfg(feature = "server")]
 fn main() -> ExitCode {
     // A huge page of which a few KiB are used is resident as a whole, and idle connections are many and small.
-    waystation::platform::disable_huge_pages();
+    waystation_platform::disable_huge_pages();
     if rustls::crypto::aws_lc_rs::default_provider().install_default().is_err() {
         eprintln!("a TLS provider is installed already");
         return ExitCode::FAILURE;

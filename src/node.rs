@@ -71,23 +71,23 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use self::live_settings::LiveSettings;
-use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
-use crate::cluster::partition::Partition;
-use crate::config::Config;
-use crate::edge::admin::Settings;
-use crate::federation::Federation;
-use crate::mailbox::MailboxService;
-use crate::observe::metrics::Metrics;
-use crate::p2p::Host;
-use crate::runtime::drain_state::DrainState;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::readiness::Readiness;
-use crate::runtime::supervisor::Supervisor;
-use crate::turn::TurnServer;
-use crate::vault::VaultService;
 use move_in::MoveIn;
 use start::Start;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::Membership;
+use waystation_cluster::partition::Partition;
+use waystation_config::Config;
+use waystation_edge::admin::Settings;
+use waystation_federation::Federation;
+use waystation_mailbox::MailboxService;
+use waystation_observe::metrics::Metrics;
+use waystation_p2p::Host;
+use waystation_runtime::drain_state::DrainState;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::readiness::Readiness;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_turn::TurnServer;
+use waystation_vault::VaultService;
 
 pub use error::StartError;
 pub use process::serve;
@@ -224,7 +224,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::store::StoreError;
+    use waystation_store::StoreError;
 
     async fn start(data: &Path, p2p: &str) -> Result<Node, StartError> {
         let ports = ["RELAY_LISTEN_ADDR", "RELAY_GRPC_ADDR", "RELAY_GOSSIP_ADDR", "RELAY_ADMIN_ADDR"];

@@ -8,7 +8,7 @@ use futures::future::try_join_all;
 use waystation::cluster::claims::bindings::{Binding, Bindings};
 use waystation::domain::clock::Epoch;
 use waystation::domain::principal::Principal;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::RocksStore;
 use waystation::store::data_dir::STORE;
 

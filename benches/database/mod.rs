@@ -1,7 +1,6 @@
 //! A PostgreSQL server of the benchmark's own: its CPU time, and statements that bypass the store.
 
-#[path = "../../tests/support/postgres.rs"]
-mod server;
+use waystation_testing::postgres as server;
 
 use std::collections::BTreeMap;
 use std::fs;

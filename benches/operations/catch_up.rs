@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use waystation::bench::process::usage;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
 use waystation::store::RocksStore;
 use waystation::store::data_dir::STORE;
 

@@ -2,8 +2,8 @@
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use waystation::runtime::time::now;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
+use waystation::platform::time::now;
 
 use super::cluster::Node;
 use super::socket::Socket;

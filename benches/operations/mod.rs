@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures::future::try_join_all;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
 
 use crate::calls::client::Client;
 use cluster::{Cluster, GRACE, Node};

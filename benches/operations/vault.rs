@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use serde_json::{Value, json};
-use waystation::runtime::time::now;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
+use waystation::platform::time::now;
 use waystation::wire::dcp::registration::Registration;
 use waystation::wire::dcp::time;
 

@@ -16,8 +16,8 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, client_async};
-use waystation::runtime::time;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
+use waystation::platform::time;
 
 /// The time in which every user comes online once.
 pub const CYCLE: Duration = Duration::from_secs(6);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, CommandFactory, Parser, Subcommand};
 
-use crate::config::{Sources, table};
+use waystation_config::{Sources, table};
 
 /// A relay for end-to-end encrypted traffic between people who cannot reach each other directly.
 ///
@@ -50,19 +50,8 @@ pub(super) enum Command {
     /// Run a node (the default command).
     #[command(after_help = table::help())]
     Serve(SettingFlags),
-    /// Print the id of a key, to which others can send messages. The key is created if its file does not exist.
-    Id(crate::cli::messages::KeyArgs),
-    /// Send standard input or files to other keys, end-to-end encrypted.
-    ///
-    /// Exits with code 0 once the relay has stored everything for every recipient. The key is created if its file does
-    /// not exist.
-    Send(crate::cli::messages::SendArgs),
-    /// Print the messages that are waiting for a key.
-    ///
-    /// The relay deletes a message only after it has been written. A terminal shows each text with its sender, and a
-    /// file or pipe gets the exact bytes of one message after another. Exits with code 75 if more messages may be
-    /// waiting, for example on a node that is down.
-    Receive(crate::cli::messages::ReceiveArgs),
+    #[command(flatten)]
+    Messages(waystation_shell::Command),
     /// Run a three-node cluster on this machine, with a little traffic and the console.
     Demo {
         /// Send one request and exit, with an error if anything went wrong.
@@ -131,7 +120,7 @@ pub(super) enum Command {
     ///
     /// The default rate limits would refuse most of the load, so start the relay with higher ones, such as
     /// RELAY_VAULT_RATE_LIMIT=10000000 RELAY_CONNECTION_RATE_LIMIT=100000000 RELAY_ADDRESS_RATE_LIMIT=100000000.
-    Bench(crate::bench::args::BenchArgs),
+    Bench(waystation_bench::args::BenchArgs),
     /// Print the table of settings in Markdown.
     #[command(hide = true)]
     Settings {
@@ -195,7 +184,7 @@ mod tests {
     use clap::error::ErrorKind;
 
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     fn read(arguments: &[&str]) -> Result<Arguments, clap::Error> {
         Arguments::read(std::iter::once(&"waystation").chain(arguments).map(OsString::from))

@@ -8,9 +8,9 @@ use clap::Args;
 
 use super::Failure;
 use super::admin::VerifyDisplay;
-use crate::config::{Config, Sources};
-use crate::edge::admin::proto::{VerifyProgress, VerifyReport};
-use crate::store::backup::{self, Progress};
+use waystation_config::{Config, Sources};
+use waystation_edge::admin::proto::{VerifyProgress, VerifyReport};
+use waystation_store::backup::{self, Progress};
 
 /// A backup, and the settings that say where the node keeps its files.
 #[derive(Debug, Args)]

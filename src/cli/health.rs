@@ -10,9 +10,9 @@ use http_body_util::{BodyExt, Limited};
 use rustls::RootCertStore;
 
 use super::url::check_port;
-use crate::config::shown_url;
-use crate::runtime::loopback::reached_from_here;
-use crate::security::outbound::Outbound;
+use waystation_domain::text::shown_url;
+use waystation_outbound::Outbound;
+use waystation_runtime::loopback::reached_from_here;
 
 /// Time-out for the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(5);

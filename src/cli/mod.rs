@@ -2,7 +2,7 @@
 
 /// Prints a line to standard output.
 macro_rules! say {
-    ($($line:tt)*) => { $crate::cli::print_line(format_args!($($line)*)) };
+    ($($line:tt)*) => { waystation_shell::process::print_line(format_args!($($line)*)) };
 }
 
 mod admin;
@@ -11,41 +11,30 @@ mod backup;
 mod console;
 mod demo;
 mod health;
-mod messages;
 mod token;
 mod url;
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ffi::OsString;
-use std::io::{ErrorKind, Write};
-use std::path::PathBuf;
+use std::net::SocketAddr;
 use std::process::ExitCode;
-use std::time::Duration;
 
-use anyhow::Context;
 use tokio::runtime::Handle;
-use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cluster::view::Superseded;
-use crate::config::{Config, ConfigErrors, ExplainedErrors, Sources, table};
-use crate::domain::causes::with_causes;
 use crate::node;
-use crate::observe::logs;
-use crate::runtime::standby::Standby;
-use crate::store::{reassign_sql, schema_sql};
 use args::{Arguments, Command};
 use health::Probe;
+use waystation_cluster::view::Superseded;
+use waystation_config::{Config, ConfigErrors, ExplainedErrors, Sources, table};
+use waystation_domain::causes::with_causes;
+use waystation_observe::logs;
+use waystation_runtime::loopback::reached_from_here;
+use waystation_runtime::standby::Standby;
+use waystation_shell::Environment;
+use waystation_shell::process::{block_on, print_usage, stop_signal};
+use waystation_store::{reassign_sql, schema_sql};
 
-/// The exit code for a wrong command line or configuration: `EX_USAGE` of BSD's `sysexits.h`.
-pub const EXIT_USAGE: u8 = 64;
-
-/// The exit code of `receive` when a message may still be waiting: `EX_TEMPFAIL` of BSD's `sysexits.h`.
-const EXIT_PARTIAL: u8 = 75;
-
-/// Timeout for blocking threads to end after the command: a lookup at a name server that does not answer would delay
-/// the exit for half a minute.
-const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
+pub use waystation_shell::process::EXIT_USAGE;
 
 /// Why a command failed. Each variant has its exit code.
 #[derive(Debug, thiserror::Error)]
@@ -56,19 +45,15 @@ enum Failure {
     Explained(#[from] ExplainedErrors),
     #[error("{}", with_causes(.0.as_ref()))]
     Run(#[from] anyhow::Error),
-    /// The command line is wrong in a way that clap does not check.
-    #[error("{}", with_causes(.0.as_ref()))]
-    Usage(anyhow::Error),
-    /// The command has done what it could, and a later run may do the rest.
-    #[error("{0}")]
-    Partial(String),
+    #[error(transparent)]
+    Messages(#[from] waystation_shell::process::Failure),
 }
 
 impl Failure {
     fn exit_code(&self) -> ExitCode {
         match self {
-            Self::Config(_) | Self::Explained(_) | Self::Usage(_) => EXIT_USAGE.into(),
-            Self::Partial(_) => EXIT_PARTIAL.into(),
+            Self::Config(_) | Self::Explained(_) => EXIT_USAGE.into(),
+            Self::Messages(failure) => failure.exit_code(),
             // If it were started again, it would take the id back, and the two would stop each other for ever.
             Self::Run(error) if error.is::<Superseded>() => EXIT_USAGE.into(),
             Self::Run(_) => ExitCode::FAILURE,
@@ -93,20 +78,6 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>, environment: BTreeMap<
             failure.exit_code()
         }
     }
-}
-
-/// Prints a line. Exits with success if the reader has closed the pipe, as `head` does.
-fn print_line(line: std::fmt::Arguments<'_>) {
-    if writeln!(std::io::stdout(), "{line}").is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
-        std::process::exit(0);
-    }
-}
-
-/// Prints clap's message. Help and version are successes.
-fn print_usage(error: &clap::Error) -> ExitCode {
-    let code = if error.use_stderr() { EXIT_USAGE.into() } else { ExitCode::SUCCESS };
-    // Printing fails when the reader has closed the pipe; nothing is left to report to.
-    error.print().map_or(ExitCode::FAILURE, |()| code)
 }
 
 fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Result<(), Failure> {
@@ -139,9 +110,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
             let probe = if ready { Probe::Ready } else { Probe::Health };
             say!("{}", block_on(health::check_all(&urls, probe, wait))?.join("\n"));
         }
-        Command::Id(arguments) => messages::id(&arguments)?,
-        Command::Send(arguments) => messages::send(arguments, environment)?,
-        Command::Receive(arguments) => messages::receive(arguments, environment)?,
+        Command::Messages(command) => command.run(&Environment { variables: environment, local_node })?,
         Command::Token(arguments) => arguments.run(environment)?,
         Command::Admin(arguments) => block_on(admin::run(arguments))?,
         Command::Console(arguments) => block_on(console::run(arguments))?,
@@ -169,38 +138,15 @@ fn local_url(sources: &Sources) -> anyhow::Result<String> {
     Ok(health::local_url(Config::probe_address(sources)?))
 }
 
-/// Parses an argument that is a path, without the quotes that `docker run --env-file` and systemd pass on. An empty
-/// path stands for no file.
-fn path(text: &str) -> Result<PathBuf, Infallible> {
-    Ok(crate::config::unquoted(text).into())
-}
-
-/// Returns a future that ends at SIGTERM or SIGINT. From now on these do not end the process.
-fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
-}
-
-fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the asynchronous runtime")?;
-    let outcome = runtime.block_on(work);
-    runtime.shutdown_timeout(THREADS_TIMEOUT);
-    outcome
+/// The client port of the node on this machine, by its settings.
+fn local_node(environment: &BTreeMap<String, OsString>) -> anyhow::Result<SocketAddr> {
+    Ok(reached_from_here(Config::client_address(&Sources::new(None, environment.clone(), BTreeMap::new()))?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::{Generation, NodeRun};
+    use waystation_domain::ids::{Generation, NodeRun};
 
     fn exit(arguments: &[&str]) -> ExitCode {
         let arguments = std::iter::once("waystation").chain(arguments.iter().copied()).map(OsString::from);
@@ -216,6 +162,11 @@ mod tests {
         assert_eq!(exit(&["postgres-schema", "--schema", "a-b"]), EXIT_USAGE.into());
         assert_eq!(exit(&["--help"]), ExitCode::SUCCESS);
         assert_eq!(exit(&["health", "ftp://relay.example"]), ExitCode::FAILURE);
+    }
+
+    #[test]
+    fn the_small_client_finds_a_node_with_default_settings() {
+        assert_eq!(local_node(&BTreeMap::new()).unwrap().port(), waystation_shell::small_client::LOCAL_PORT);
     }
 
     #[test]

@@ -11,19 +11,13 @@ use jsonwebtoken::{EncodingKey, Header};
 use serde_json::json;
 
 use super::{Failure, block_on};
-use crate::config::{Config, Sources, TokenSettings, seconds, unquoted};
-use crate::domain::text::excerpt;
-use crate::edge::auth::policy::MAX_SUBJECT_BYTES;
-use crate::edge::auth::{self, bearer};
-use crate::observe::refusals::Refusal;
-use crate::runtime::time;
-use crate::security::file;
-
-/// The longest lifetime of a token or a message, in seconds: a hundred years.
-const MAX_TTL_SECS: u64 = 36_500 * 86_400;
-
-/// Most bytes that are read for a token, which is far more than a token may have.
-pub(super) const MAX_INPUT_BYTES: u64 = 1 << 20;
+use waystation_config::{Config, Sources, TokenSettings};
+use waystation_domain::text::excerpt;
+use waystation_edge::auth;
+use waystation_edge::auth::policy::MAX_SUBJECT_BYTES;
+use waystation_observe::refusals::Refusal;
+use waystation_platform::time;
+use waystation_shell::values::{MAX_INPUT_BYTES, as_pasted, ttl};
 
 /// The arguments of `waystation token`.
 #[derive(Debug, Args)]
@@ -111,22 +105,7 @@ fn read_token() -> anyhow::Result<String> {
     Ok(token)
 }
 
-/// Returns the token in a text as people paste it: in quotes, wrapped into lines, or as the whole header of a request.
-pub(super) fn as_pasted(bytes: Vec<u8>) -> String {
-    let input = String::from_utf8_lossy(&file::in_utf8(bytes)).into_owned();
-    let text = unquoted(&input);
-    let header = text.split_once(':').filter(|(name, _)| name.eq_ignore_ascii_case("authorization"));
-    let credentials = header.map_or(text, |(_, value)| value.trim());
-    bearer(credentials).unwrap_or(credentials).split_whitespace().collect()
-}
-
 fn subject(text: &str) -> Result<String, String> {
     let fits = (1..=MAX_SUBJECT_BYTES).contains(&text.len());
     fits.then(|| text.to_owned()).ok_or_else(|| format!("give a name of 1 to {MAX_SUBJECT_BYTES} bytes"))
-}
-
-/// Parses the lifetime of a token or a message, in seconds.
-pub(super) fn ttl(text: &str) -> Result<u64, &'static str> {
-    let ttl = seconds(text).filter(|ttl| (1..=MAX_TTL_SECS).contains(ttl));
-    ttl.ok_or("give a time from 1s to 36500d, such as 15m, 12h or 30d")
 }

@@ -2,7 +2,8 @@
 
 use anyhow::bail;
 
-use crate::config::{has_invalid_port, shown_url};
+use waystation_config::has_invalid_port;
+use waystation_domain::text::shown_url;
 
 /// Refuses a URL whose port is no number up to 65535.
 pub(super) fn check_port(url: &str) -> anyhow::Result<()> {

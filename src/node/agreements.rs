@@ -4,8 +4,8 @@
 
 use sha2::{Digest, Sha256};
 
-use crate::config::{AuthConfig, Config, JwksSource, Secret, Service};
-use crate::federation::Agreement;
+use waystation_config::{AuthConfig, Config, JwksSource, Secret, Service};
+use waystation_federation::Agreement;
 
 /// Length of a fingerprint. Other clusters see it, so it is kept so short that many wrong guesses of a secret match it
 /// too. It is still long enough to show a difference.
@@ -103,7 +103,7 @@ fn tokens(auth: &AuthConfig, harm: &str) -> Vec<Agreement> {
         }
         // A JWK Set in a file is not compared, because it may hold the same keys that the other side fetches from a
         // URL.
-        Some(JwksSource::File(_)) => {}
+        Some(_) => {}
     }
     all
 }

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::config::Config;
-use crate::runtime::time;
-use crate::store::backup::kept_bytes;
-use crate::store::{MAX_BODY_BYTES, RocksStore};
+use waystation_config::Config;
+use waystation_platform::time;
+use waystation_store::backup::kept_bytes;
+use waystation_store::{MAX_BODY_BYTES, RocksStore};
 
 /// Interval at which the free space is read.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

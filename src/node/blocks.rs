@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::Node;
-use crate::turn::Selector;
+use waystation_turn::Selector;
 
 /// The shortest time between two passes, each of which visits all connections.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);

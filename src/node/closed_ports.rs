@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use multiaddr::{Multiaddr, Protocol};
 
 use super::Node;
-use crate::config::Config;
+use waystation_config::Config;
 
 /// Tells the TURN server the ports of all services.
 pub async fn report(config: &Config, node: &Node) {

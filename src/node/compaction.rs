@@ -6,13 +6,13 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use bytes::{Buf, Bytes};
 
 use super::stores::Stores;
-use crate::domain::clock::Millis;
-use crate::mailbox::MailboxService;
-use crate::observe::metrics::Metrics;
-use crate::observe::problems::Kind;
-use crate::runtime::rounds::Rounds;
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, StoreError};
+use waystation_domain::clock::Millis;
+use waystation_mailbox::MailboxService;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_runtime::rounds::Rounds;
+use waystation_store::{Record, RecordKind, StoreError};
 
 /// How often the task checks whether a compaction is due. One long sleep would miss a jump of the clock.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

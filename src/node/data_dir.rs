@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
-use crate::config::{Config, StorageBackend};
-use crate::domain::ids::NodeId;
-use crate::security::file;
-use crate::store::StoreError;
-use crate::store::backup::{self, BackupError, FirstStart, REPLACED};
-use crate::store::data_dir::{LAST_NODE_ID, NODE_ID, P2P_KEY, RELAY_ID, STORE};
+use waystation_config::{Config, StorageBackend};
+use waystation_domain::ids::NodeId;
+use waystation_platform::file;
+use waystation_store::StoreError;
+use waystation_store::backup::{self, BackupError, FirstStart, REPLACED};
+use waystation_store::data_dir::{LAST_NODE_ID, NODE_ID, P2P_KEY, RELAY_ID, STORE};
 
 /// Most bytes that are read of a file with a node id.
 const MAX_ID_BYTES: u64 = 256;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use super::move_in::MoveIn;
 use super::stores::Stores;
-use crate::cluster::Cluster;
-use crate::edge::admin::proto::StoreStatus;
-use crate::mailbox::MailboxService;
-use crate::store::PostgresStore;
+use waystation_cluster::Cluster;
+use waystation_edge::admin::proto::StoreStatus;
+use waystation_mailbox::MailboxService;
+use waystation_store::PostgresStore;
 
 /// The least time between two searches. An overloaded database fails again and again, and they add to its load.
 const PAUSE: Duration = Duration::from_secs(2);

@@ -11,14 +11,14 @@ use bytes::Bytes;
 use super::last_database::remember;
 use super::start::Start;
 use super::stores::Stores;
-use crate::cluster::membership::Membership;
-use crate::cluster::view::Member;
-use crate::domain::ids::NodeId;
-use crate::observe::metrics::Metrics;
-use crate::observe::problems::Kind;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::time;
-use crate::store::{Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Write};
+use waystation_cluster::membership::Membership;
+use waystation_cluster::view::Member;
+use waystation_domain::ids::NodeId;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_store::{Neighbours, PostgresStore, Record, RecordKind, Records, StoreError, Write};
 
 /// The key under which a node gossips which copy of the store it uses.
 const GOSSIP_KEY: &str = "database";

@@ -22,16 +22,16 @@ use tokio_util::sync::CancellationToken;
 use super::Node;
 use super::evacuation::Evacuation;
 use super::move_in::MoveIn;
-use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
-use crate::edge::Edge;
-use crate::federation::Federation;
-use crate::mailbox::MailboxService;
-use crate::observe::metrics::Metrics;
-use crate::p2p::Host;
-use crate::runtime::drain_state::{DrainError, DrainOptions, DrainState, NextStep, Remaining};
-use crate::turn::TurnServer;
-use crate::vault::VaultService;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::Membership;
+use waystation_edge::Edge;
+use waystation_federation::Federation;
+use waystation_mailbox::MailboxService;
+use waystation_observe::metrics::Metrics;
+use waystation_p2p::Host;
+use waystation_runtime::drain_state::{DrainError, DrainOptions, DrainState, NextStep, Remaining};
+use waystation_turn::TurnServer;
+use waystation_vault::VaultService;
 
 /// Interval of checks for open sockets, requests and circuits.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -214,9 +214,9 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::edge::accept;
     use crate::node::settings::metrics_port;
-    use crate::runtime::supervisor::Supervisor;
+    use waystation_edge::accept;
+    use waystation_runtime::supervisor::Supervisor;
 
     #[tokio::test]
     async fn http_that_does_not_end_delays_a_stop_until_the_time_out() {

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use super::{identity, noise_key};
-use crate::p2p::HostError;
-use crate::runtime::bind_error;
-use crate::turn::ServerError;
+use waystation_p2p::HostError;
+use waystation_runtime::bind_error;
+use waystation_turn::ServerError;
 
 /// Why a node did not start.
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +22,7 @@ pub enum StartError {
     },
     /// The data directory is not what the operator has meant.
     #[error(transparent)]
-    DataDir(#[from] crate::store::backup::BackupError),
+    DataDir(#[from] waystation_store::backup::BackupError),
     /// The node's identity could not be read or kept.
     #[error(transparent)]
     Identity(#[from] identity::IdentityError),
@@ -31,19 +31,19 @@ pub enum StartError {
     Noise(#[from] noise_key::NoiseKeyError),
     /// The store could not be opened.
     #[error(transparent)]
-    Store(#[from] crate::store::StoreError),
+    Store(#[from] waystation_store::StoreError),
     /// The cluster's keys could not be made.
     #[error(transparent)]
-    Secret(#[from] crate::security::cluster_secret::SecretError),
+    Secret(#[from] waystation_security::cluster_secret::SecretError),
     /// A name that the program itself has generated is invalid.
     #[error("cannot generate a valid name ({0}): report this as a bug")]
     Names(String),
     /// TLS between nodes could not be set up.
     #[error(transparent)]
-    Tls(#[from] crate::security::tls::TlsError),
+    Tls(#[from] waystation_security::tls::TlsError),
     /// Gossip did not start.
     #[error(transparent)]
-    Membership(#[from] crate::cluster::membership::MembershipError),
+    Membership(#[from] waystation_cluster::membership::MembershipError),
     /// TLS for push calls could not be set up.
     #[error("TLS for push calls (RELAY_VAULT_PUSH_URL) could not be set up: {0}")]
     Push(#[from] rustls::Error),

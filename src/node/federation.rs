@@ -10,14 +10,14 @@ use tokio::net::TcpSocket;
 use super::agreements::{self, ClientKeys};
 use super::start::Start;
 use super::{StartError, identity, settings};
-use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
-use crate::config::{Config, FederationAuth, FederationConfig};
-use crate::domain::ids::{ClusterId, NodeId};
-use crate::federation::{Capacity, ClusterAuth, Federation, FederationSettings};
-use crate::security::cluster_secret::ClusterSecret;
-use crate::security::tls::ClusterTls;
-use crate::store::Records;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::Membership;
+use waystation_config::{Config, FederationAuth, FederationConfig};
+use waystation_domain::ids::{ClusterId, NodeId};
+use waystation_federation::{Capacity, ClusterAuth, Federation, FederationSettings};
+use waystation_security::cluster_secret::ClusterSecret;
+use waystation_security::tls::ClusterTls;
+use waystation_store::Records;
 
 /// Cluster id for which all clusters of a federation derive their TLS certificates from the shared secret.
 const AUTHORITY: &str = "federation";

@@ -2,9 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use crate::config::{Config, Service};
-use crate::runtime::loopback::reached_from_here;
-use crate::security::proxy_protocol::Policy;
+use waystation_config::{Config, Service};
+use waystation_runtime::loopback::reached_from_here;
+use waystation_security::proxy_protocol::Policy;
 
 /// The name of the binary.
 const PROGRAM: &str = "waystation";

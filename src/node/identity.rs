@@ -4,12 +4,12 @@
 use std::io::ErrorKind;
 use std::path::PathBuf;
 
-use crate::config::{Config, FederationAuth, StorageBackend};
-use crate::domain::ids::{Generation, NameError, NodeId};
-use crate::runtime::time;
-use crate::security::file;
-use crate::security::relay_certificate::{RelayCertificate, RelayMatch};
-use crate::store::data_dir::{NODE_ID as NODE_FILE, RELAY_ID as RELAY_FILE};
+use waystation_config::{Config, FederationAuth, StorageBackend};
+use waystation_domain::ids::{Generation, NameError, NodeId};
+use waystation_platform::file;
+use waystation_platform::time;
+use waystation_security::relay_certificate::{RelayCertificate, RelayMatch};
+use waystation_store::data_dir::{NODE_ID as NODE_FILE, RELAY_ID as RELAY_FILE};
 
 /// Name of the file with the generation of the node's last run.
 const GENERATION_FILE: &str = "generation";

@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{StartError, settings};
-use crate::config::{Config, StorageBackend};
-use crate::security::file;
-use crate::store::data_dir::LAST_DATABASE;
-use crate::store::{LastUse, PostgresStore, Tenant};
+use waystation_config::{Config, StorageBackend};
+use waystation_platform::file;
+use waystation_store::data_dir::LAST_DATABASE;
+use waystation_store::{LastUse, PostgresStore, Tenant};
 
 /// Most bytes that are read of the file.
 const MAX_FILE_BYTES: u64 = 4096;

@@ -11,10 +11,10 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 
 use super::memory;
-use crate::config::{Config, RedactedValue};
-use crate::edge::admin::Settings;
-use crate::edge::admin::proto::Reloaded;
-use crate::observe::logs::{self, LogHandle};
+use waystation_config::{Config, RedactedValue};
+use waystation_edge::admin::Settings;
+use waystation_edge::admin::proto::Reloaded;
+use waystation_observe::logs::{self, LogHandle};
 
 /// The setting that belongs to the process, and that a call can change too.
 const LOG_LEVEL: &str = "RELAY_LOG_LEVEL";
@@ -122,7 +122,7 @@ mod tests {
     use std::os::fd::AsRawFd;
 
     use super::*;
-    use crate::config::{LogFormat, Sources};
+    use waystation_config::Sources;
 
     #[test]
     fn settings_and_secrets_in_pipes_can_be_loaded_again() {
@@ -141,7 +141,9 @@ mod tests {
 
     #[test]
     fn a_reloaded_log_level_has_the_origin_of_its_setting() {
-        let (_subscriber, log, _lines) = logs::tests::set_up("info", LogFormat::Text);
+        let defaults = Config::from_pairs([]).unwrap().log;
+        let (_subscriber, log) =
+            logs::subscriber(&defaults, &waystation_observe::trace::Traces::off(), false, std::io::sink).unwrap();
         log.set_level("warn", "SetLogFilter").unwrap();
         set_level(&log, &Config::from_pairs([("RELAY_LOG_LEVEL", "debug")]).unwrap());
         assert_eq!((&*log.level(), &*log.origin()), ("debug", "environment RELAY_LOG_LEVEL"));

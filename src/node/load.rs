@@ -6,14 +6,14 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use super::live_settings::LiveSettings;
-use crate::cluster::membership::Membership;
-use crate::cluster::node_info::Load;
-use crate::edge::admin::Settings;
-use crate::mailbox::MailboxService;
-use crate::observe::metrics::Metrics;
-use crate::observe::problems::Kind;
-use crate::runtime::time;
-use crate::store::RocksStore;
+use waystation_cluster::membership::Membership;
+use waystation_cluster::node_info::Load;
+use waystation_edge::admin::Settings;
+use waystation_mailbox::MailboxService;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_store::RocksStore;
 
 /// Interval of reports.
 pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);

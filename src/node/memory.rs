@@ -1,7 +1,6 @@
 //! Chooses the sizes of a node's memory budget and caches according to the memory that is available.
 
-use crate::config::{Config, LayerKind, Origin, RedactedValue};
-use crate::platform;
+use waystation_config::{Config, LayerKind, Origin, RedactedValue};
 
 /// The memory that is assumed if the system reports no limit.
 const ASSUMED_BYTES: usize = 2 << 30;
@@ -14,7 +13,8 @@ const MAX_TRANSIT_BYTES: usize = 256 << 20;
 pub fn sized(config: &Config) -> Config {
     let mut config = config.clone();
     let Config { memory, rocksdb, vault, shown, origins, .. } = &mut config;
-    let detected = || platform::memory::limit().and_then(|bytes| bytes.try_into().ok()).unwrap_or(ASSUMED_BYTES);
+    let detected =
+        || waystation_platform::memory::limit().and_then(|bytes| bytes.try_into().ok()).unwrap_or(ASSUMED_BYTES);
     let total = *memory.total_bytes.get_or_insert_with(detected);
     let transit = *memory.transit_bytes.get_or_insert((total / 6).min(MAX_TRANSIT_BYTES));
     let mut chosen = vec![("RELAY_MEMORY_BYTES", total), ("RELAY_TRANSIT_BYTES", transit)];

@@ -13,16 +13,18 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::stores::Stores;
-use crate::cluster::Cluster;
-use crate::domain::clock::Millis;
-use crate::edge::admin::proto::MoveIn as Progress;
-use crate::mailbox::MailboxService;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::p2p::is_table_record;
-use crate::runtime::backoff::Backoff;
-use crate::runtime::time;
-use crate::store::{MAX_MESSAGES, Mailboxes, Moment, PostgresStore, Record, Records, RocksStore, StoreError, Write};
+use waystation_cluster::Cluster;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::clock::Millis;
+use waystation_edge::admin::proto::MoveIn as Progress;
+use waystation_mailbox::MailboxService;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_p2p::is_table_record;
+use waystation_platform::time;
+use waystation_store::{
+    MAX_MESSAGES, Mailboxes, Moment, PostgresStore, Record, Records, RocksStore, StoreError, Write,
+};
 
 /// Records that are merged at a time.
 const PAGE: usize = 256;

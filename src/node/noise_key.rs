@@ -5,11 +5,11 @@ use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
 use super::used_noise_keys::{self, Source, UsedKey};
-use crate::config::{Config, StorageBackend};
-use crate::security::cluster_secret::{ClusterSecret, SecretError};
-use crate::security::file;
-use crate::security::noise::{KeyError, PAIR_BYTES, Responder, StaticKey};
-use crate::store::data_dir::{NOISE_KEY as FILE, USED_NOISE_KEYS};
+use waystation_config::{Config, StorageBackend};
+use waystation_crypto::noise::{KeyError, PAIR_BYTES, Responder, StaticKey};
+use waystation_platform::file;
+use waystation_security::cluster_secret::{ClusterSecret, SecretError};
+use waystation_store::data_dir::{NOISE_KEY as FILE, USED_NOISE_KEYS};
 
 /// Temporary name while the file is written, so that a crash leaves a whole key file or none.
 const UNFINISHED: &str = "relay_noise_key.tmp";
@@ -135,7 +135,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::security::noise::Initiator;
+    use waystation_crypto::noise::Initiator;
 
     const SECRET: &[u8] = b"0123456789abcdef";
 

@@ -3,9 +3,8 @@
 use rustix::process::{Resource, getrlimit};
 
 use super::turn::can_allocate;
-use crate::config::{Config, LayerKind};
-use crate::platform;
-use crate::store::RocksOptions;
+use waystation_config::{Config, LayerKind};
+use waystation_store::RocksOptions;
 
 /// Files reserved for everything but connections of clients: the store, links to other nodes and clusters, operators
 /// and probes. If the limit is below twice this number, half of it is reserved.
@@ -32,12 +31,13 @@ const STUN_CONNECTIONS: usize = 16;
 /// with a soft limit of 1,024 for old programs that use `select`. Then lowers the limits of connections in `config` to
 /// what fits: a node without a free file for its store can neither store blobs nor answer probes.
 pub fn adjust_limits(config: &mut Config) {
-    if let Err(error) = platform::raise_open_files_limit() {
+    if let Err(error) = waystation_platform::raise_open_files_limit() {
         tracing::warn!(%error, "cannot raise the soft limit of open files");
     }
     let limit = getrlimit(Resource::Nofile).current;
     let peers = if config.p2p.enabled { config.p2p.max_connections } else { 0 };
-    let relaying = config.turn.server.as_ref().filter(|_| platform::HAS_TURN_SERVER && can_allocate(&config.turn));
+    let relaying =
+        config.turn.server.as_ref().filter(|_| waystation_platform::HAS_TURN_SERVER && can_allocate(&config.turn));
     let configured = [config.limits.max_connections, peers, relaying.map_or(0, |turn| turn.allocations)];
     // Whoever sets 0 asks for no limit, and not for the files of the other services.
     let is_set = SETTINGS.map(|name| {

@@ -6,8 +6,8 @@ use std::net::SocketAddr;
 use tokio::net::{TcpListener, TcpSocket};
 
 use super::{StartError, federation, tls};
-use crate::config::Config;
-use crate::runtime::listener::TlsPort;
+use waystation_config::Config;
+use waystation_runtime::listener::TlsPort;
 
 /// The ports, on which nothing is accepted yet.
 pub struct Ports {

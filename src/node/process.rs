@@ -10,11 +10,10 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::greeting::{self, Greeting};
 use super::live_settings::LiveSettings;
 use super::{Node, StartError, data_dir, identity, open_files, startup_warnings};
-use crate::config::{Config, LogFormat, Service, ServiceSet};
-use crate::edge::admin::Settings;
-use crate::observe::logs;
-use crate::observe::trace::Traces;
-use crate::platform;
+use waystation_config::{Config, LogFormat, Service, ServiceSet};
+use waystation_edge::admin::Settings;
+use waystation_observe::logs;
+use waystation_observe::trace::Traces;
 
 /// Time-out for sending the last traces.
 const TRACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -47,7 +46,7 @@ struct Signals {
 
 impl Signals {
     fn listen() -> std::io::Result<Self> {
-        for number in IGNORED.into_iter().chain(platform::unused_signals()) {
+        for number in IGNORED.into_iter().chain(waystation_platform::unused_signals()) {
             // From now on the signal does not end the process, although its listener is dropped. Profilers such as Valgrind
             // keep one for themselves, and refuse it.
             drop(signal(SignalKind::from_raw(number)));
@@ -56,7 +55,7 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             quit: signal(SignalKind::quit())?,
-            power: platform::POWER_SIGNAL.map(SignalKind::from_raw).map(signal).transpose()?,
+            power: waystation_platform::POWER_SIGNAL.map(SignalKind::from_raw).map(signal).transpose()?,
             cpu_limit: signal(SignalKind::from_raw(SIGXCPU))?,
             is_draining: false,
             hangup: signal(SignalKind::hangup())?,
@@ -96,7 +95,7 @@ impl Signals {
 /// first signal also ends it at once while it opens its store and ports, because nothing is in flight then.
 ///
 /// # Errors
-/// Why the node did not start, or which task failed; [`Superseded`](crate::cluster::view::Superseded) if another
+/// Why the node did not start, or which task failed; [`Superseded`](waystation_cluster::view::Superseded) if another
 /// process runs under its id.
 pub async fn serve(mut config: Config) -> anyhow::Result<()> {
     let mut signals = Signals::listen()?;
@@ -240,7 +239,7 @@ mod tests {
     use rustix::process::{Signal as Number, getpid, kill_process};
 
     use super::*;
-    use crate::cluster::view::Superseded;
+    use waystation_cluster::view::Superseded;
 
     async fn start(more: &[(&str, &str)]) -> Node {
         let ports = ["RELAY_LISTEN_ADDR", "RELAY_GRPC_ADDR", "RELAY_GOSSIP_ADDR", "RELAY_ADMIN_ADDR"];

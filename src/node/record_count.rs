@@ -8,13 +8,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::load::gauge;
-use crate::cluster::replicated_records::{RECOVERY_PROOF, SUBSCRIPTION, prefix_of_kind};
-use crate::edge::admin::RecordCounts;
-use crate::edge::admin::proto::RecordCount;
-use crate::observe::metrics::{Metrics, RecordLabel};
-use crate::runtime::rounds::Rounds;
-use crate::runtime::time;
-use crate::store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
+use waystation_cluster::replicated_records::{RECOVERY_PROOF, SUBSCRIPTION, prefix_of_kind};
+use waystation_edge::admin::RecordCounts;
+use waystation_edge::admin::proto::RecordCount;
+use waystation_observe::metrics::{Metrics, RecordLabel};
+use waystation_platform::time;
+use waystation_runtime::rounds::Rounds;
+use waystation_store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
 
 /// A count reads all records, so the task then rests for this multiple of the count's duration, even if an operator
 /// asks for the status.

@@ -6,10 +6,10 @@ use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
 use super::stores::Stores;
-use crate::observe::log_limiter;
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::store::{Records, StoreError};
+use waystation_observe::log_limiter;
+use waystation_platform::time;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::{Records, StoreError};
 
 /// Name of the task.
 pub const TASK: &str = "record sweep";
@@ -56,8 +56,8 @@ async fn sweep(records: &dyn Records, supervisor: &Supervisor) -> Result<(), Sto
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::store::{MemoryRecords, Record};
+    use waystation_domain::clock::Millis;
+    use waystation_store::{MemoryRecords, Record};
 
     #[tokio::test]
     async fn a_sweep_deletes_all_expired_records() {

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use rustls::RootCertStore;
 
-use crate::config::{CertificateSource, Config, FederationAuth, JwksSource, Secret};
-use crate::observe::metrics::{Metrics, Reloads};
-use crate::observe::problems::Kind;
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::certificate;
-use crate::security::reload::{Check, Reload};
+use waystation_config::{CertificateSource, Config, FederationAuth, JwksSource, Secret};
+use waystation_observe::metrics::{Metrics, Reloads};
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::certificate;
+use waystation_security::reload::{Check, Reload};
 
 /// Interval of checks.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -55,7 +55,10 @@ impl File {
             let now = time::now();
             let detail = (expiry.since(now) < EXPIRY_NOTICE).then(|| {
                 let expires = if expiry > now { "expires" } else { "has expired" };
-                format!("the certificate of the {port} port {expires} at {}", crate::wire::dcp::time::format(expiry))
+                format!(
+                    "the certificate of the {port} port {expires} at {}",
+                    waystation_wire::dcp::time::format(expiry)
+                )
             });
             metrics.problems.set(Kind::CertificateExpires, port, detail);
         }

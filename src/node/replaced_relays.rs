@@ -1,8 +1,8 @@
 //! Names the data of the replaced relays that a node does not read. Their keys are taken over where keys are loaded, and
 //! DCP's relay keeps nothing on disk.
 
-use crate::config::Config;
-use crate::p2p::identity::dusk_files;
+use waystation_config::Config;
+use waystation_p2p::identity::dusk_files;
 
 /// The databases of Vauchi's relay in the data directory, and what they hold.
 const OF_VAUCHI: [(&str, &str); 4] = [

@@ -9,18 +9,18 @@ use super::record_count::RecordCounter;
 use super::start::Start;
 use super::stores::Stores;
 use super::{Node, StartError, database, settings};
-use crate::edge::admin::{self, AdminParts, Dismissals};
-use crate::edge::auth::{Auth, SavedKeys};
-use crate::edge::routes::{self, DeferredRoutes, MetricsAccess, ServiceGate, Services};
-use crate::edge::tls::{Certificates, Tls, TlsServices};
-use crate::edge::{Edge, EdgeSettings, Parts, accept};
-use crate::observe::logs;
-use crate::p2p::TurnCredentialsSettings;
-use crate::security::admission::Admission;
-use crate::security::cluster_secret::ClusterSecret;
-use crate::security::noise::Responder;
-use crate::security::proxies::TrustedProxies;
-use crate::security::seal::Seal;
+use waystation_crypto::noise::Responder;
+use waystation_edge::admin::{self, AdminParts, Dismissals};
+use waystation_edge::auth::{Auth, SavedKeys};
+use waystation_edge::routes::{self, DeferredRoutes, MetricsAccess, ServiceGate, Services};
+use waystation_edge::tls::{Certificates, Tls, TlsServices};
+use waystation_edge::{Edge, EdgeSettings, Parts, accept};
+use waystation_observe::logs;
+use waystation_p2p::TurnCredentialsSettings;
+use waystation_security::admission::Admission;
+use waystation_security::cluster_secret::ClusterSecret;
+use waystation_security::proxies::TrustedProxies;
+use waystation_security::seal::Seal;
 
 /// The client and metrics ports. They answer health probes at once, and other requests once their routes are set.
 pub(super) struct HttpPorts {

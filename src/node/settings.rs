@@ -4,15 +4,15 @@ use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::config::{Config, Secret};
-use crate::edge::{EdgeSettings, Parts};
-use crate::observe::metrics::Metrics;
-use crate::runtime::budget::Budget;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::admission::{Admission, AdmissionLimits};
-use crate::security::cluster_secret::{ClusterSecret, SecretError};
-use crate::security::proxies::TrustedProxies;
-use crate::store::data_dir::IDENTITY_FILES;
+use waystation_config::{Config, Secret};
+use waystation_edge::{EdgeSettings, Parts};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::budget::Budget;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::{Admission, AdmissionLimits};
+use waystation_security::cluster_secret::{ClusterSecret, SecretError};
+use waystation_security::proxies::TrustedProxies;
+use waystation_store::data_dir::IDENTITY_FILES;
 
 /// Returns the secret by which the nodes of the cluster authenticate each other.
 pub fn cluster_secret(config: &Config) -> Result<ClusterSecret, SecretError> {

@@ -23,33 +23,33 @@ use super::{
     Node, StartError, backup_space, blocks, closed_ports, data_dir, database, database_watch, drain, federation,
     identity, noise_key, record_sweep, reload, replaced_relays, settings, tls, turn,
 };
-use crate::acme::AcmeParts;
-use crate::cluster::membership::{Membership, MembershipConfig, Resolver};
-use crate::cluster::partition::Partition;
-use crate::cluster::replicated_records::PUSHES;
-use crate::cluster::{Cluster, ClusterSettings};
-use crate::config::Config;
-use crate::domain::ids::NodeRun;
-use crate::edge::Edge;
-use crate::edge::auth::Auth;
-use crate::edge::tls::Certificates;
-use crate::mailbox::{MailboxParts, MailboxService};
-use crate::observe::metrics::Metrics;
-use crate::p2p::{Host, HostParts, TurnCredentialsSettings};
-use crate::runtime::budget::Budget;
-use crate::runtime::drain_state::DrainState;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::listener::TlsPort;
-use crate::runtime::readiness::Readiness;
-use crate::runtime::rounds::Rounds;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::cluster_secret::ClusterSecret;
-use crate::security::noise::Responder;
-use crate::security::seal::Seal;
-use crate::security::tls::ClusterTls;
-use crate::store::backup::FirstStart;
-use crate::turn::TurnServer;
-use crate::vault::VaultService;
+use waystation_acme::AcmeParts;
+use waystation_cluster::membership::{Membership, MembershipConfig, Resolver};
+use waystation_cluster::partition::Partition;
+use waystation_cluster::replicated_records::PUSHES;
+use waystation_cluster::{Cluster, ClusterSettings};
+use waystation_config::Config;
+use waystation_crypto::noise::Responder;
+use waystation_domain::ids::NodeRun;
+use waystation_edge::Edge;
+use waystation_edge::auth::Auth;
+use waystation_edge::tls::Certificates;
+use waystation_mailbox::{MailboxParts, MailboxService};
+use waystation_observe::metrics::Metrics;
+use waystation_p2p::{Host, HostParts, TurnCredentialsSettings};
+use waystation_runtime::budget::Budget;
+use waystation_runtime::drain_state::DrainState;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::listener::TlsPort;
+use waystation_runtime::readiness::Readiness;
+use waystation_runtime::rounds::Rounds;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::cluster_secret::ClusterSecret;
+use waystation_security::seal::Seal;
+use waystation_security::tls::ClusterTls;
+use waystation_store::backup::FirstStart;
+use waystation_turn::TurnServer;
+use waystation_vault::VaultService;
 
 /// The state that all phases of the start share.
 pub struct Start<'a> {

@@ -1,8 +1,9 @@
 //! Logs warnings about the configuration at start: settings without effect, and those that mean something else than in
 //! another relay.
 
-use crate::config::{Config, JwksSource, shown_url, table};
-use crate::p2p::directory::relay_at;
+use waystation_config::{Config, JwksSource, table};
+use waystation_domain::text::shown_url;
+use waystation_p2p::directory::relay_at;
 
 /// Required by the Vauchi relay.
 const TLS_VERIFIED: &str = "RELAY_TLS_VERIFIED";

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::{StartError, last_database, open_files};
-use crate::config::{Config, StorageBackend};
-use crate::domain::ids::StoreId;
-use crate::observe::metrics::{Metrics, StoreMetrics};
-use crate::runtime::supervisor::Supervisor;
-use crate::store::data_dir::STORE;
-use crate::store::{
+use waystation_config::{Config, StorageBackend};
+use waystation_domain::ids::StoreId;
+use waystation_observe::metrics::{Metrics, StoreMetrics};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::data_dir::STORE;
+use waystation_store::{
     Durability, Mailboxes, MemoryMailboxes, MemoryRecords, PostgresStore, Records, RocksOptions, RocksStore, StoreError,
 };
 

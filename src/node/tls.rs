@@ -5,11 +5,11 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use tokio::net::TcpListener;
 
 use super::StartError;
-use crate::acme::{Acme, AcmeParts};
-use crate::config::{CertificateSource, Config, StorageBackend, TlsConfig};
-use crate::edge::tls::Certificates;
-use crate::runtime::listener::TlsPort;
-use crate::runtime::loopback::has_ipv6;
+use waystation_acme::{Acme, AcmeParts};
+use waystation_config::{CertificateSource, Config, StorageBackend, TlsConfig};
+use waystation_edge::tls::Certificates;
+use waystation_runtime::listener::TlsPort;
+use waystation_runtime::loopback::has_ipv6;
 
 const HTTPS: u16 = 443;
 

@@ -9,12 +9,12 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::noise_key::NoiseKeyError;
-use crate::config::{Config, StorageBackend};
-use crate::domain::ids::ClusterId;
-use crate::security::cluster_secret::ClusterSecret;
-use crate::security::file;
-use crate::security::noise::StaticKey;
-use crate::store::data_dir::USED_NOISE_KEYS as FILE;
+use waystation_config::{Config, StorageBackend};
+use waystation_crypto::noise::StaticKey;
+use waystation_domain::ids::ClusterId;
+use waystation_platform::file;
+use waystation_security::cluster_secret::ClusterSecret;
+use waystation_store::data_dir::USED_NOISE_KEYS as FILE;
 
 /// Most former keys. Each costs a multiplication on the curve in every handshake that fails.
 const MAX_FORMER: usize = 4;
@@ -174,8 +174,8 @@ mod tests {
 
     use super::*;
     use crate::node::{noise_key, settings};
-    use crate::security::noise::{Initiator, Responder};
-    use crate::store::data_dir::NOISE_KEY;
+    use waystation_crypto::noise::{Initiator, Responder};
+    use waystation_store::data_dir::NOISE_KEY;
 
     const OLD: (&str, &str) = ("RELAY_CLUSTER_SECRET", "0123456789abcdef");
     const NEW: (&str, &str) = ("RELAY_CLUSTER_SECRET", "fedcba9876543210");

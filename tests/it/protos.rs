@@ -87,8 +87,8 @@ fn read(text: &str) -> BTreeMap<String, String> {
 }
 
 fn current() -> FileDescriptorSet {
-    let bytes: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/protos.bin"));
-    prost::Message::decode(bytes).unwrap()
+    let files = ["cluster", "admin", "federation"].map(|name| format!("waystation/{name}/v1/{name}.proto"));
+    protox::compile(files, [concat!(env!("CARGO_MANIFEST_DIR"), "/proto")]).unwrap()
 }
 
 impl Definitions {

@@ -5,8 +5,8 @@ use std::process::{Output, Stdio};
 
 use tokio::process::Command;
 use tonic::transport::{Channel, Endpoint};
+use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::DrainRequest;
-use waystation::edge::admin::proto::admin_client::AdminClient;
 
 use super::{LONG_TIMEOUT, TestNode, in_time, within};
 

@@ -5,7 +5,7 @@ use std::ops::{Deref, DerefMut};
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::time;
 
 use super::Socket;

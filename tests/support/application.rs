@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
-use waystation::security::noise::{Initiator, KEY_BYTES, Transport};
+use waystation::crypto::noise::{Initiator, KEY_BYTES, Transport};
 use waystation::wire::vauchi::frame::NOISE_MAGIC;
 
 use super::mailbox::{frame, with};

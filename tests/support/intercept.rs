@@ -9,8 +9,8 @@ use waystation::cluster::links::{Links, MailboxHandler};
 use waystation::cluster::proto::{Done, MailMoved, MailMoving, PullPage, PullRequest, frame::Body, reply};
 use waystation::cluster::view::View;
 use waystation::domain::ids::{NodeRun, StoreId};
+use waystation::platform::time::now;
 use waystation::runtime::slot::Slot;
-use waystation::runtime::time::now;
 
 use super::TestNode;
 

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
-use waystation::runtime::time::now;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
+use waystation::platform::time::now;
 
 use super::vault::key;
 use super::{Socket, TestNode};

@@ -29,7 +29,6 @@ pub mod p2p; // nodes that serve libp2p peers
 pub mod pairing; // agents that pair by an invite
 pub mod pebble; // a certificate authority that speaks ACME
 pub mod peer; // a stock libp2p peer
-pub mod postgres; // real PostgreSQL servers
 pub mod problems; // the problems that a node lists, and its readiness
 pub mod process; // a node in a process of its own
 pub mod regions; // regions whose links a test breaks
@@ -45,6 +44,8 @@ pub mod tls_client; // clients of the TLS port
 pub mod turn; // TURN clients
 pub mod vault; // a vault on a WebSocket
 pub mod vault_load; // vaults and agents that use several nodes without a pause
+
+pub use waystation_testing::postgres;
 
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};

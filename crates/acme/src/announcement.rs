@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::view::{Member, View};
-use crate::domain::digest;
-use crate::domain::placement::{self, KeyHash};
+use waystation_cluster::view::{Member, View};
+use waystation_domain::digest;
+use waystation_domain::placement::{self, KeyHash};
 
 /// The key in a node's metadata. Its value is `TAG:VERSION` for each name, with spaces between.
 pub(super) const KEY: &str = "acme";

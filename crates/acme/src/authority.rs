@@ -8,10 +8,10 @@ use tokio::sync::Mutex;
 use super::failure::{Cause, Failure};
 use super::records::{self, Records};
 use super::{http, schedule};
-use crate::config::AcmeConfig;
-use crate::domain::clock::Millis;
-use crate::runtime::time;
-use crate::security::server_certificate::ServerCertificate;
+use waystation_config::AcmeConfig;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
+use waystation_security::server_certificate::ServerCertificate;
 
 /// The subject of the account's record: the cluster has one at each authority.
 const SUBJECT: &str = "";

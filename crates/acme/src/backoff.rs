@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::failure::Cause;
 use super::schedule::Validity;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 const MINUTE: Duration = Duration::from_secs(60);
 const HOUR: Duration = Duration::from_secs(3600);

@@ -15,9 +15,9 @@ use sha2::{Digest, Sha256};
 
 use super::failure::Failure;
 use super::records::{Answer, Records};
-use crate::config::AcmeChallenge;
-use crate::security::limiter::ConnectionLimiter;
-use crate::security::server_certificate;
+use waystation_config::AcmeChallenge;
+use waystation_security::limiter::ConnectionLimiter;
+use waystation_security::server_certificate;
 
 /// The protocol that the authority names when it checks by TLS (RFC 8737, section 6.2).
 pub const ALPN: &str = "acme-tls/1";

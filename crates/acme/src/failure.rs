@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::causes::with_causes;
-use crate::store::StoreError;
+use waystation_domain::causes::with_causes;
+use waystation_store::StoreError;
 
 /// Longest text of the authority that is kept, in bytes. A link with a token takes several hundred.
 const MAX_TEXT_BYTES: usize = 2400;

@@ -12,9 +12,9 @@ use instant_acme::{
 use serde_json::Value;
 
 use super::failure::{Cause, Failure};
-use crate::domain::causes::with_causes;
-use crate::runtime::time;
-use crate::security::outbound::{Outbound, OutboundClient, retry_after};
+use waystation_domain::causes::with_causes;
+use waystation_outbound::{Outbound, OutboundClient, retry_after};
+use waystation_platform::time;
 
 /// Timeout of one call.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -30,20 +30,20 @@ use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
-use crate::config::{AcmeConfig, Config};
-use crate::observe::metrics::Metrics;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::cluster_secret::ClusterSecret;
-use crate::security::seal::Seal;
-use crate::security::server_certificate::ServerCertificate;
 use authority::Authority;
 use records::Records;
 use renewal::{Renewal, Shared};
 use setup::Setup;
 use status::Forced;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::Membership;
+use waystation_config::{AcmeConfig, Config};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::cluster_secret::ClusterSecret;
+use waystation_security::seal::Seal;
+use waystation_security::server_certificate::ServerCertificate;
 
 pub use challenge::{ALPN, Challenges};
 pub use records::KIND as RECORD_KIND;

@@ -11,7 +11,7 @@ use super::challenge::Challenges;
 use super::failure::{Cause, Failure};
 use super::records::OpenOrder;
 use super::validation;
-use crate::security::server_certificate::ServerCertificate;
+use waystation_security::server_certificate::ServerCertificate;
 
 /// How the authority is asked whether the order is ready, and whether it has issued the certificate.
 const POLLS: RetryPolicy = RetryPolicy::new().backoff(1.5).timeout(Duration::from_secs(120));

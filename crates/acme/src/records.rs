@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 
 use super::backoff::Backoff;
 use super::failure::{Cause, Failure};
-use crate::cluster::proto::SharedRecord;
-use crate::cluster::replicated_records::ReplicatedRecords;
-use crate::config::AcmeChallenge;
-use crate::domain::clock::Millis;
-use crate::domain::digest;
-use crate::runtime::time;
-use crate::security::seal::Seal;
+use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_config::AcmeChallenge;
+use waystation_domain::clock::Millis;
+use waystation_domain::digest;
+use waystation_platform::time;
+use waystation_security::seal::Seal;
 
 /// The kind of all these records.
 pub const KIND: &str = "acme";

@@ -23,15 +23,15 @@ use super::records::{Attempt, Certificate, Records, Stored};
 use super::schedule::Validity;
 use super::setup::Setup;
 use super::status::{Forced, NameStatus, RenewError};
-use crate::cluster::membership::Membership;
-use crate::cluster::view::View;
-use crate::domain::clock::Millis;
-use crate::observe::metrics::Metrics;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::time;
-use crate::security::server_certificate::ServerCertificate;
 use former::Scope;
 use restart::Restart;
+use waystation_cluster::membership::Membership;
+use waystation_cluster::view::View;
+use waystation_domain::clock::Millis;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_security::server_certificate::ServerCertificate;
 
 /// Time for which a node that has started leaves it to the others to find it. One without seeds cannot look for them.
 const SETTLING: Duration = Duration::from_secs(1);
@@ -235,7 +235,7 @@ impl Renewal {
         match stored.value.as_ref().map(|record| usable(record, name)) {
             Some(Ok(new)) if self.current.as_ref().is_some_and(|current| current.leaf == new.leaf) => {}
             Some(Ok(new)) => {
-                let expires = crate::wire::dcp::time::format(new.not_after);
+                let expires = waystation_wire::dcp::time::format(new.not_after);
                 tracing::info!(name, serial = new.serial, issuer = new.issuer, %expires, "serving a certificate");
                 self.former = self.in_effect().cloned();
                 self.current = Some(Arc::new(new));

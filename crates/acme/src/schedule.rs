@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
-use crate::security::server_certificate::ServerCertificate;
+use waystation_domain::clock::Millis;
+use waystation_security::server_certificate::ServerCertificate;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -37,7 +37,7 @@ impl Validity {
 /// Picks a time in the window that the authority suggests: evenly for all certificates (RFC 9773, section 4.2), and
 /// the same each time for one.
 pub(super) fn in_window(start: Millis, end: Millis, serial: &str) -> Millis {
-    let [chance, ..] = crate::domain::digest(&[serial.as_bytes()]);
+    let [chance, ..] = waystation_domain::digest(&[serial.as_bytes()]);
     start.plus(end.since(start) / 256 * u32::from(chance))
 }
 

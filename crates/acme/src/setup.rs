@@ -2,9 +2,9 @@
 
 use std::fmt::Write;
 
-use crate::config::{AcmeChallenge, AcmeConfig, Config};
-use crate::domain::digest;
-use crate::security::outbound::Proxy;
+use waystation_config::{AcmeChallenge, AcmeConfig, Config};
+use waystation_domain::digest;
+use waystation_outbound::Proxy;
 
 /// A fingerprint of those settings, and the ports to mention in advice.
 pub(super) struct Setup {

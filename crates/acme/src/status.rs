@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::oneshot;
 
-use crate::domain::clock::Millis;
-use crate::security::server_certificate::ServerCertificate;
+use waystation_domain::clock::Millis;
+use waystation_security::server_certificate::ServerCertificate;
 
 /// The state of one name's certificate, as this node knows it.
 #[derive(Debug, Clone, Default)]

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::challenge::Challenges;
 use super::failure::{Cause, Failure};
 use super::records::Answer;
-use crate::config::AcmeChallenge;
+use waystation_config::AcmeChallenge;
 
 /// The first and the longest interval between two polls.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(3));

@@ -12,9 +12,9 @@ use super::counters::{Counters, Event};
 use super::frames::Head;
 use super::in_flight::{InFlight, REFILL_INTERVAL};
 use super::vault::reconnect_with_backoff;
-use crate::client::error::ClientError;
-use crate::client::socket::ConnectOptions;
-use crate::client::url::RelayUrl;
+use waystation_client::error::ClientError;
+use waystation_client::socket::ConnectOptions;
+use waystation_client::url::RelayUrl;
 
 /// Time-out of a request, as in shipped DCP agents.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);

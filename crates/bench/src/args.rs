@@ -11,8 +11,8 @@ use super::floor::Floor;
 use super::idle::{Idle, MAX_CONNECTIONS};
 use super::load::{Load, MAX_IN_FLIGHT, MAX_VAULTS};
 use super::mailbox::{ANSWER_TIMEOUT, MAX_CLIENTS, MAX_MAILBOXES, MAX_PAYLOAD_BYTES, MailboxLoad};
-use crate::client::mailbox_url::MailboxUrl;
-use crate::client::url::RelayUrl;
+use waystation_client::mailbox_url::MailboxUrl;
+use waystation_client::url::RelayUrl;
 
 /// The arguments of `waystation bench`.
 #[derive(Debug, Clone, Args)]

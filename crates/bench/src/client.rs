@@ -7,10 +7,10 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::frames::{self, Head};
 use super::identity::VaultIdentity;
-use crate::client::error::ClientError;
-use crate::client::socket::{Access, ConnectOptions, OPEN_TIMEOUT, WebSocket, close, in_time, open};
-use crate::client::url::RelayUrl;
-use crate::domain::limits::HEARTBEAT_INTERVAL;
+use waystation_client::error::ClientError;
+use waystation_client::socket::{Access, ConnectOptions, OPEN_TIMEOUT, WebSocket, close, in_time, open};
+use waystation_client::url::RelayUrl;
+use waystation_domain::limits::HEARTBEAT_INTERVAL;
 
 /// The connection of a vault that is registered with a relay.
 #[derive(Debug)]

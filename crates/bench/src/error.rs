@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::client::error::ClientError;
+use waystation_client::error::ClientError;
 
 /// An error that ends a whole benchmark.
 #[derive(Debug, thiserror::Error)]

@@ -232,12 +232,12 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::bench::client::{AgentClient, VaultClient};
-    use crate::bench::identity::VaultIdentity;
-    use crate::bench::idle::Idle;
-    use crate::bench::load::Load;
-    use crate::client::socket::ConnectOptions;
-    use crate::client::url::RelayUrl;
+    use crate::client::{AgentClient, VaultClient};
+    use crate::identity::VaultIdentity;
+    use crate::idle::Idle;
+    use crate::load::Load;
+    use waystation_client::socket::ConnectOptions;
+    use waystation_client::url::RelayUrl;
 
     async fn running_floor() -> (RelayUrl, JoinSet<Result<Infallible, BenchError>>) {
         let floor = Floor::bind(([127, 0, 0, 1], 0).into()).await.unwrap();

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use jiff::Timestamp;
 use serde::Deserialize;
 
-use crate::domain::limits::REQUEST_TTL;
+use waystation_domain::limits::REQUEST_TTL;
 
 /// The current time in the format of `Date.toISOString`, which shipped clients send.
 #[must_use]

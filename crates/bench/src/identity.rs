@@ -6,8 +6,8 @@ use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use crate::client::error::ClientError;
-use crate::domain::limits::MIN_NONCE_BYTES;
+use waystation_client::error::ClientError;
+use waystation_domain::limits::MIN_NONCE_BYTES;
 
 /// Length of an Ed25519 seed, in bytes.
 pub const SEED_BYTES: usize = 32;

@@ -17,9 +17,9 @@ use super::frames::Head;
 use super::identity::VaultIdentity;
 use super::process::{require_open_files, usage_of_all};
 use super::report::{IdleReport, ProcessCost};
-use crate::client::error::ClientError;
-use crate::client::socket::ConnectOptions;
-use crate::client::url::RelayUrl;
+use waystation_client::error::ClientError;
+use waystation_client::socket::ConnectOptions;
+use waystation_client::url::RelayUrl;
 
 /// Connections opened in parallel.
 const PARALLEL_CONNECTS: usize = 64;

@@ -17,9 +17,9 @@ use super::in_flight::InFlight;
 use super::process::require_open_files;
 use super::report::{Latency, LoadReport};
 use super::vault::Vault;
-use crate::client::error::ClientError;
-use crate::client::socket::ConnectOptions;
-use crate::client::url::RelayUrl;
+use waystation_client::error::ClientError;
+use waystation_client::socket::ConnectOptions;
+use waystation_client::url::RelayUrl;
 
 /// Warm-up before the measurement, so that caches, allocators and the scheduler settle.
 pub const WARM_UP: Duration = Duration::from_secs(1);

@@ -3,7 +3,7 @@
 use rustix::process::{Resource, getrlimit};
 
 use super::error::BenchError;
-pub use crate::platform::usage::Usage;
+pub use waystation_platform::usage::Usage;
 
 /// Reads the usage of process `pid`.
 ///

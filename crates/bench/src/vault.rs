@@ -11,9 +11,9 @@ use super::client::VaultClient;
 use super::counters::{Counters, Event};
 use super::frames::Head;
 use super::identity::VaultIdentity;
-use crate::client::error::ClientError;
-use crate::client::socket::ConnectOptions;
-use crate::client::url::RelayUrl;
+use waystation_client::error::ClientError;
+use waystation_client::socket::ConnectOptions;
+use waystation_client::url::RelayUrl;
 
 /// First delay before a reconnection; it doubles with every failure.
 const FIRST_BACKOFF: Duration = Duration::from_millis(100);

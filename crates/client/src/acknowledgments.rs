@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 
 use super::error::ClientError;
 use super::session::Session;
-use crate::domain::mailbox::BlobId;
-use crate::wire::vauchi::payload::{Acknowledgment, ClientPayload, Ping, Status};
+use waystation_domain::mailbox::BlobId;
+use waystation_wire::vauchi::payload::{Acknowledgment, ClientPayload, Ping, Status};
 
 /// Number of sent acknowledgments that are remembered until they are confirmed. If an older one gets lost, its blob is
 /// delivered again.

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::domain::mailbox::BlobId;
-use crate::security::identity::ClientId;
-use crate::wire::blob::{Chunk, MessageId};
+use waystation_crypto::identity::ClientId;
+use waystation_domain::mailbox::BlobId;
+use waystation_wire::blob::{Chunk, MessageId};
 
 /// Limit of the memory for incomplete messages, in bytes.
 pub const MAX_INCOMPLETE_BYTES: usize = 256_000_000;
@@ -22,7 +22,6 @@ const MAX_HANDLED: usize = 100_000;
 
 /// A whole message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Message {
     /// The sender, whom the encryption has authenticated.
     pub from: ClientId,
@@ -36,7 +35,6 @@ pub struct Message {
 
 /// A message of which some chunks are missing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Incomplete {
     /// The sender.
     pub from: ClientId,

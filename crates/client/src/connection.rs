@@ -14,17 +14,17 @@ use tokio_tungstenite::tungstenite::Message;
 use super::error::ClientError;
 use super::mailbox_url::MailboxUrl;
 use super::socket::{self, Access, ConnectOptions, OPEN_TIMEOUT, WebSocket, in_time};
-use crate::domain::text::excerpt;
-use crate::runtime::time;
-use crate::security::noise::{Initiator, KEY_BYTES, NoiseError, Transport};
-use crate::wire::vauchi::frame::NOISE_MAGIC;
-use crate::wire::vauchi::handshake::Handshake;
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::payload::ClientPayload;
+use waystation_crypto::noise::{Initiator, KEY_BYTES, NoiseError, Transport};
+use waystation_domain::text::excerpt;
+use waystation_platform::time;
+use waystation_wire::vauchi::frame::NOISE_MAGIC;
+use waystation_wire::vauchi::handshake::Handshake;
+use waystation_wire::vauchi::incoming::Incoming;
+use waystation_wire::vauchi::payload::ClientPayload;
 
 /// A WebSocket that carries frames of the mailbox protocol.
 #[derive(Debug)]
-pub(crate) struct MailboxClient {
+pub struct MailboxClient {
     socket: WebSocket,
     noise: Option<Transport>,
     queue: VecDeque<Message>,
@@ -42,11 +42,7 @@ pub(super) enum Received {
 
 impl MailboxClient {
     /// Connects as Vauchi's clients do, without extensions or a proof, and waits for the relay's `HandshakeAck`.
-    pub(crate) async fn connect(
-        url: &MailboxUrl,
-        client_id: &str,
-        options: ConnectOptions,
-    ) -> Result<Self, ClientError> {
+    pub async fn connect(url: &MailboxUrl, client_id: &str, options: ConnectOptions) -> Result<Self, ClientError> {
         let mut client = Self::open(url, options, &Access::default()).await?;
         client.send(&uuid(), ClientPayload::Handshake(Handshake::plain(client_id, None))).await?;
         in_time(OPEN_TIMEOUT, client.next()).await?;
@@ -64,7 +60,7 @@ impl MailboxClient {
     }
 
     /// Receives the next frame from the relay. Cancel-safe: dropping the future loses no frame.
-    pub(crate) async fn next(&mut self) -> Result<Bytes, ClientError> {
+    pub async fn next(&mut self) -> Result<Bytes, ClientError> {
         loop {
             if let Received::Frame(frame) = self.receive().await? {
                 return Ok(frame);
@@ -73,14 +69,14 @@ impl MailboxClient {
     }
 
     /// Sends one message with its contents as an array, and waits until it is written.
-    pub(crate) async fn send(&mut self, message_id: &str, payload: ClientPayload<'_>) -> Result<(), ClientError> {
+    pub async fn send(&mut self, message_id: &str, payload: ClientPayload<'_>) -> Result<(), ClientError> {
         let frame = self.encrypt(envelope(message_id, payload).encode())?;
         self.enqueue(Message::Binary(frame));
         poll_fn(|context| self.poll_write(context)).await
     }
 
     /// Closes the connection and waits for the relay to close its side, for one second at most.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         socket::close(self.socket).await;
     }
 
@@ -153,6 +149,6 @@ pub(super) fn envelope<'a>(message_id: &'a str, payload: ClientPayload<'a>) -> I
 }
 
 /// Returns a random id for a message whose answer, if any, is not matched by id.
-pub(crate) fn uuid() -> String {
+pub fn uuid() -> String {
     uuid::Builder::from_random_bytes(rand::random()).into_uuid().to_string()
 }

@@ -18,10 +18,10 @@ use super::mailbox_url::MailboxUrl;
 use super::reasons;
 use super::session::Session;
 use super::socket::Access;
-use crate::runtime::backoff::Backoff;
-use crate::security::identity::Identity;
-use crate::security::outbound::Outbound;
-use crate::wire::vauchi::handshake::Handshake;
+use waystation_crypto::identity::Identity;
+use waystation_domain::backoff::Backoff;
+use waystation_outbound::Outbound;
+use waystation_wire::vauchi::handshake::Handshake;
 
 /// The bounds of the backoff between connections.
 const FIRST_BACKOFF: Duration = Duration::from_millis(500);

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use tokio_tungstenite::tungstenite;
 
 use super::reasons::explain;
-use crate::security::noise::NoiseError;
+use waystation_crypto::noise::NoiseError;
 
 /// An error of one connection.
 #[derive(Debug, thiserror::Error)]

@@ -14,18 +14,17 @@ use super::dialer::{Dialer, GaveUp};
 use super::error::ClientError;
 use super::parts::Parts;
 use super::session::Session;
-use crate::domain::mailbox::BlobId;
-use crate::security::identity::ClientId;
-use crate::wire::blob::{self, Unreadable};
-use crate::wire::vauchi::handshake::{Handshake, MAX_HELD};
-use crate::wire::vauchi::reply::Reply;
+use waystation_crypto::identity::ClientId;
+use waystation_domain::mailbox::BlobId;
+use waystation_wire::blob::{self, Unreadable};
+use waystation_wire::vauchi::handshake::{Handshake, MAX_HELD};
+use waystation_wire::vauchi::reply::Reply;
 
 /// The least time between two fresh starts because incomplete messages have used up their memory.
 const REFETCH_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Something that the caller of [`Inbox::next`] has to deal with.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Event {
     /// A message has arrived. It is delivered again until it is passed to [`Inbox::acknowledge`].
     Message(Message),

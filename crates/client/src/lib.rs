@@ -1,5 +1,5 @@
 //! The client's side of a relay's protocols, for the commands, the load generator and the demo. No node uses this
-//! module.
+//! crate.
 //!
 //! | file | content |
 //! |---|---|
@@ -15,7 +15,7 @@
 
 mod acknowledgments;
 pub mod assembly;
-pub(crate) mod connection;
+pub mod connection;
 pub mod dialer;
 pub mod error;
 pub mod inbox;

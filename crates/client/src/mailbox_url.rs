@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use super::url::{NotAUrl, RelayUrl};
-use crate::security::noise::KEY_BYTES;
+use waystation_crypto::noise::KEY_BYTES;
 
 /// Why a text is not such a URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,8 +22,10 @@ pub enum NotAMailboxUrl {
 /// The URL of a relay, with its Noise key if clients use Noise: `ws://host:port#key`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MailboxUrl {
-    pub(crate) relay: RelayUrl,
-    pub(crate) key: Option<[u8; KEY_BYTES]>,
+    /// The address of the relay.
+    pub relay: RelayUrl,
+    /// The relay's Noise key, if the URL has one.
+    pub key: Option<[u8; KEY_BYTES]>,
 }
 
 impl FromStr for MailboxUrl {
@@ -45,7 +47,7 @@ fn read(text: &str) -> Option<[u8; KEY_BYTES]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::noise::StaticKey;
+    use waystation_crypto::noise::StaticKey;
 
     #[test]
     fn the_key_follows_the_address() {

@@ -17,20 +17,19 @@ use super::error::ClientError;
 use super::reasons::explain;
 use super::session::Session;
 use super::upload::{Cut, Frame, Upload};
-use crate::runtime::time;
-use crate::security::identity::{ClientId, KeyError};
-use crate::wire::blob::{Chunk, MessageId, PREFIX_BYTES, Sealer, SharedBody};
-use crate::wire::vauchi::handshake::Handshake;
-use crate::wire::vauchi::multicast;
-use crate::wire::vauchi::payload::{ClientPayload, EncryptedUpdate, MulticastUpdate};
-use crate::wire::vauchi::reply::{Refusal, Reply};
+use waystation_crypto::identity::{ClientId, KeyError};
+use waystation_platform::time;
+use waystation_wire::blob::{Chunk, MessageId, PREFIX_BYTES, Sealer, SharedBody};
+use waystation_wire::vauchi::handshake::Handshake;
+use waystation_wire::vauchi::multicast;
+use waystation_wire::vauchi::payload::{ClientPayload, EncryptedUpdate, MulticastUpdate};
+use waystation_wire::vauchi::reply::{Refusal, Reply};
 
 /// The time that is spent on withdrawing a message, including a new connection.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// What became of a message for one recipient.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Outcome {
     /// The recipient.
     pub to: ClientId,
@@ -86,7 +85,7 @@ impl Outbox {
         Ok(Self { dialer, session: None, recipients, paced_until: None })
     }
 
-    /// Sends one message of at most [`MAX_MESSAGE_BYTES`](crate::wire::blob::MAX_MESSAGE_BYTES) to all recipients, and
+    /// Sends one message of at most [`MAX_MESSAGE_BYTES`](waystation_wire::blob::MAX_MESSAGE_BYTES) to all recipients, and
     /// returns when it is stored or has failed for each of them. `stop` makes it fail.
     pub async fn send(&mut self, data: Bytes, lifetime: Option<Duration>, stop: &CancellationToken) -> Vec<Outcome> {
         let total = data.len();

@@ -4,8 +4,8 @@
 use bytes::Bytes;
 
 use super::error::ClientError;
-use crate::domain::mailbox::BlobId;
-use crate::wire::vauchi::reply::Delivery;
+use waystation_domain::mailbox::BlobId;
+use waystation_wire::vauchi::reply::Delivery;
 
 /// No relay stores a larger blob.
 const MAX_BLOB_BYTES: usize = 16 << 20;

@@ -18,13 +18,13 @@ use super::error::ClientError;
 use super::mailbox_url::MailboxUrl;
 use super::reasons::OUTDATED_NODE;
 use super::socket::{Access, ConnectOptions, OPEN_TIMEOUT, in_time};
-use crate::runtime::time;
-use crate::security::identity::Identity;
-use crate::wire::vauchi::extensions::Extensions;
-use crate::wire::vauchi::handshake::Handshake;
-use crate::wire::vauchi::payload::{ClientPayload, Ping};
-use crate::wire::vauchi::proof::Proof;
-use crate::wire::vauchi::reply::{Reply, Terms};
+use waystation_crypto::identity::Identity;
+use waystation_platform::time;
+use waystation_wire::vauchi::extensions::Extensions;
+use waystation_wire::vauchi::handshake::Handshake;
+use waystation_wire::vauchi::payload::{ClientPayload, Ping};
+use waystation_wire::vauchi::proof::Proof;
+use waystation_wire::vauchi::reply::{Reply, Terms};
 
 /// Interval between heartbeats, unless the relay's idle timeout needs a shorter one.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);

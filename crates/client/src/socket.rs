@@ -17,8 +17,8 @@ use tokio_tungstenite::{WebSocketStream, client_async_with_config};
 
 use super::error::ClientError;
 use super::url::RelayUrl;
-use crate::domain::causes::with_causes;
-use crate::security::outbound::{self, Outbound};
+use waystation_domain::causes::with_causes;
+use waystation_outbound::Outbound;
 
 /// Timeout for opening a connection, and again for the answer to its handshake or registration.
 pub const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,21 +58,21 @@ pub struct Access {
 /// The default trusts the public certificate authorities, and has neither a proxy nor a token.
 impl Default for Access {
     fn default() -> Self {
-        static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| Outbound::direct(outbound::public_roots()));
+        static PUBLIC: LazyLock<Outbound> = LazyLock::new(|| Outbound::direct(waystation_outbound::public_roots()));
         Self { outbound: PUBLIC.clone(), authorization: None }
     }
 }
 
 /// A TCP connection, with or without TLS.
-pub(crate) trait Transport: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
+pub trait Transport: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin> Transport for T {}
 
 /// A client's side of a WebSocket.
-pub(crate) type WebSocket = WebSocketStream<Box<dyn Transport>>;
+pub type WebSocket = WebSocketStream<Box<dyn Transport>>;
 
 /// Connects to the relay at `url`, and opens a WebSocket to `websocket_url`, which is one of that relay's routes.
-pub(crate) async fn open(
+pub async fn open(
     url: &RelayUrl,
     websocket_url: &str,
     options: ConnectOptions,
@@ -80,7 +80,7 @@ pub(crate) async fn open(
 ) -> Result<WebSocket, ClientError> {
     let config = WebSocketConfig::default().read_buffer_size(options.read_buffer_bytes).write_buffer_size(0);
     let mut request = websocket_url.into_client_request()?;
-    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(outbound::USER_AGENT));
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
     request.headers_mut().extend(access.authorization.clone().map(|value| (AUTHORIZATION, value)));
     in_time(OPEN_TIMEOUT, async {
         let transport: Box<dyn Transport> = if url.is_tls() {
@@ -118,7 +118,7 @@ async fn connect_address(address: SocketAddr, source: Option<IpAddr>) -> Result<
 }
 
 /// Closes the WebSocket, and waits a second at most for the relay to close its side.
-pub(crate) async fn close(mut socket: WebSocket) {
+pub async fn close(mut socket: WebSocket) {
     let farewell = async {
         if socket.close(None).await.is_ok() {
             while let Some(Ok(_)) = socket.next().await {}
@@ -129,9 +129,6 @@ pub(crate) async fn close(mut socket: WebSocket) {
 }
 
 /// Runs `work`, and fails with [`ClientError::TimedOut`] if it takes longer than `limit`.
-pub(crate) async fn in_time<T>(
-    limit: Duration,
-    work: impl Future<Output = Result<T, ClientError>>,
-) -> Result<T, ClientError> {
+pub async fn in_time<T>(limit: Duration, work: impl Future<Output = Result<T, ClientError>>) -> Result<T, ClientError> {
     timeout(limit, work).await.unwrap_or(Err(ClientError::TimedOut { seconds: limit.as_secs() }))
 }

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::domain::mailbox::BLOB_OVERHEAD_BYTES;
-use crate::runtime::backoff::Backoff;
-use crate::wire::blob::{OVERHEAD_BYTES, PREFIX_BYTES, SHARED_OVERHEAD_BYTES};
-use crate::wire::vauchi::multicast::MAX_RECIPIENTS;
-use crate::wire::vauchi::reply::Terms;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::mailbox::BLOB_OVERHEAD_BYTES;
+use waystation_wire::blob::{OVERHEAD_BYTES, PREFIX_BYTES, SHARED_OVERHEAD_BYTES};
+use waystation_wire::vauchi::multicast::MAX_RECIPIENTS;
+use waystation_wire::vauchi::reply::Terms;
 
 /// The largest chunk. At this size, the 25 MB that a sender may store by default need less than the default burst of 60
 /// messages.

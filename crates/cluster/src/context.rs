@@ -10,8 +10,8 @@ use super::index::Index;
 use super::links::Links;
 use super::pauses::Pauses;
 use super::view::View;
-use crate::observe::metrics::Metrics;
-use crate::runtime::time;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
 
 /// The shared parts of a cluster. Each constructor keeps only the fields that it needs.
 #[derive(Clone)]

@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::cluster::proto;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::{Generation, NodeRun};
-use crate::domain::principal::{Kind, Liveness, Principal};
+use crate::proto;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::{Generation, NodeRun};
+use waystation_domain::principal::{Kind, Liveness, Principal};
 
 /// Encodes a principal.
 #[must_use]

@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use super::federation_api::ClusterName;
 use super::proto::row::Row;
-use crate::domain::clock::{Epoch, Millis};
+use waystation_domain::clock::{Epoch, Millis};
 
 /// Most bytes that are queued for one cluster, enough for about 10,000 bindings. A comparison finds any further rows.
 const MAX_BYTES: usize = 1 << 20;
@@ -155,7 +155,7 @@ impl CopyQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::proto::Bound;
+    use crate::proto::Bound;
 
     const NOW: Millis = Millis(1_000_000);
 

@@ -2,11 +2,11 @@
 
 use futures::TryFutureExt;
 
-use crate::cluster::proto::{Done, Outranked, frame::Body, reply};
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::Principal;
-use crate::store::StoreError;
+use crate::proto::{Done, Outranked, frame::Body, reply};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
+use waystation_store::StoreError;
 
 use super::links::{FrameHandler, pending_requests};
 use super::{Cluster, convert};
@@ -115,7 +115,7 @@ impl FrameHandler for Cluster {
                 links.reply(from, ask, reply::Body::Done(Done::default()));
             }
             Body::MoveRows(moved) => match self.services.rows.get() {
-                Some(handler) => self.spawn_reply(from, ask, handler.store_rows(moved)),
+                Some(handler) => self.spawn_reply(from, ask, handler.clone().store_rows(moved)),
                 None => links.reply(from, ask, pending_requests::busy()),
             },
             Body::AdminQuery(query) => match self.services.admin.get() {

@@ -21,11 +21,11 @@ use super::proto::{
     CircuitOpen, Locate, MailMoved, MailMoving, OwnersQuery, PullPage, PullRequest, frame::Body, reply,
 };
 use super::quota::Tenant;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::StoreId;
-use crate::domain::offload::StorageCapacity;
-use crate::domain::principal::{Liveness, Principal};
-use crate::runtime::slot::Slot;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::StoreId;
+use waystation_domain::offload::StorageCapacity;
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_runtime::slot::Slot;
 
 /// Time-out for a federated cluster to report who owns a name, or whether it serves a client. A cluster that does not
 /// answer in time is taken to serve, and to own, nothing; otherwise one that is down would keep every client from
@@ -329,4 +329,4 @@ async fn ask_until(
 }
 
 #[cfg(test)]
-pub mod tests;
+mod tests;

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::view::View;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
 
 /// Most views that are kept. Each costs time for every record that a handover reads.
 const MAX_REPLACED: usize = 32;
@@ -105,7 +105,7 @@ mod tests {
     use std::slice::from_ref;
 
     use super::*;
-    use crate::cluster::view::Member;
+    use crate::view::Member;
 
     fn view(other: &str) -> Arc<View> {
         Arc::new(View::assemble(Member::test("me", 1), [Member::test(other, 1)]).0)

@@ -40,7 +40,9 @@ pub mod replicated_records;
 pub mod resync;
 pub mod semaphores;
 mod settings;
-pub(crate) mod stall;
+pub mod stall;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod view;
 
 use std::sync::Arc;
@@ -50,13 +52,13 @@ use futures::future::{JoinAll, join_all};
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{Semaphore, watch};
 
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::placement::KeyHash;
-use crate::observe::metrics::Metrics;
-use crate::runtime::backoff::Backoff;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::blocklist::Blocklist;
-use crate::store::{Record, Records, StoreError};
+use waystation_domain::backoff::Backoff;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::placement::KeyHash;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::blocklist::Blocklist;
+use waystation_store::{Record, Records, StoreError};
 
 use claims::Claims;
 use context::Context;

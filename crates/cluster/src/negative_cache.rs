@@ -8,7 +8,7 @@ use std::time::Duration;
 use smallvec::SmallVec;
 
 use super::federation_api::ClusterName;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// How long an entry is valid, whether the cluster said no or did not answer.
 pub const TTL: Duration = Duration::from_secs(2);
@@ -81,7 +81,7 @@ impl<K: Clone + Eq + Hash> NegativeCache<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::VaultId;
+    use waystation_domain::ids::VaultId;
 
     const NOW: Millis = Millis(1_767_323_046_000);
 

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use super::proto::PROTOCOL;
-use crate::domain::ids::{Region, StoreId};
+use waystation_domain::ids::{Region, StoreId};
 
 /// Longest address or version, in bytes: a DNS name has at most 253, and a port 5 more.
 pub const MAX_TEXT_BYTES: usize = 260;

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::watch;
 
-use crate::cluster::view::View;
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use crate::view::View;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Shortest pause that is detected. A node at which a vault registers waits no longer than this for the other nodes'
 /// replies.
@@ -116,7 +116,7 @@ impl Pauses {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::Member;
+    use crate::view::Member;
 
     const START: Millis = Millis(5_000);
 

@@ -4,10 +4,10 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use crate::domain::ids::NodeId;
-use crate::security::address::AddressKey;
-use crate::security::quota::{self, Quota};
-use crate::security::relay_certificate::KeyDigest;
+use waystation_domain::address::AddressKey;
+use waystation_domain::ids::NodeId;
+use waystation_security::quota::{self, Quota};
+use waystation_security::relay_certificate::KeyDigest;
 
 /// A federated cluster, as far as its connection identifies it. Nodes of a cluster that have keys or addresses of their
 /// own are a tenant each.
@@ -67,6 +67,12 @@ impl Permits {
         Self { limits, used: Quota::default() }
     }
 
+    /// Amount reserved by all permits.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn used(&self) -> usize {
+        self.used.used(&None)
+    }
+
     /// Reserves `amount` for `tenant`, or returns `None` if that would exceed a limit.
     #[must_use]
     pub fn take(&self, tenant: &Tenant, amount: usize) -> Option<Permit> {
@@ -77,13 +83,6 @@ impl Permits {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    impl Permits {
-        /// Amount reserved by all permits.
-        pub(crate) fn used(&self) -> usize {
-            self.used.used(&None)
-        }
-    }
 
     #[test]
     fn each_tenant_has_a_quota_and_all_have_one_together() {

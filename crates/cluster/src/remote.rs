@@ -1,7 +1,7 @@
 //! The other end of an exchange: a node of this cluster, another cluster, or a caller from one.
 
 use super::federation_api::{Caller, ClusterName};
-use crate::domain::ids::NodeRun;
+use waystation_domain::ids::NodeRun;
 
 /// The other end to which services send frames.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_stream::StreamMap;
 
-use crate::runtime::backoff::Backoff;
+use waystation_domain::backoff::Backoff;
 
 /// Remotes that may have missed something. Their service keeps the data, and sends it.
 #[derive(Debug)]

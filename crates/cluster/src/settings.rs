@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::ids::{ClusterId, NodeRun};
-use crate::security::tls::ClusterTls;
+use waystation_domain::ids::{ClusterId, NodeRun};
+use waystation_security::tls::ClusterTls;
 
 use super::partition::Partition;
 

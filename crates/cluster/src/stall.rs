@@ -10,7 +10,7 @@ use std::pin::pin;
 use super::Cluster;
 use super::links::AskError;
 use super::proto::reply;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// The text of the `Failed` reply for a stall. Older releases treat it like any other failure.
 const REASON: &str = "its database does not answer";
@@ -18,7 +18,8 @@ const REASON: &str = "its database does not answer";
 /// The database of this node does not answer.
 #[derive(Debug, Clone, Copy, thiserror::Error)]
 #[error("{REASON}")]
-pub(crate) struct Stalled {
+pub struct Stalled {
+    /// When the database last answered.
     pub last_answer: Millis,
 }
 
@@ -37,14 +38,14 @@ impl From<Stalled> for reply::Body {
 
 impl Cluster {
     /// Whether this node has a database, and the cluster has other stores too.
-    pub(crate) fn is_one_database_of_several_stores(&self) -> bool {
+    pub fn is_one_database_of_several_stores(&self) -> bool {
         let view = self.view.borrow();
         view.is_store_shared() && view.others().any(|node| node.store != self.store)
     }
 
     /// Runs a read of this node's store. If the cluster has other stores too, the read is dropped when this store
     /// stalls.
-    pub(crate) async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Result<T, Stalled> {
+    pub async fn unless_stalled<T>(&self, read: impl Future<Output = T>) -> Result<T, Stalled> {
         let read = pin!(read);
         if !self.is_one_database_of_several_stores() {
             return Ok(read.await);
@@ -58,11 +59,7 @@ impl Cluster {
 
     /// Like [`Cluster::unless_stalled`], for another node's request that may write. On a stall, `reply` gets the
     /// failure at once, but `work` still runs to its end, just as it would after the other node's timeout.
-    pub(crate) async fn reply_unless_stalled(
-        &self,
-        work: impl Future<Output = reply::Body>,
-        reply: impl FnOnce(reply::Body),
-    ) {
+    pub async fn reply_unless_stalled(&self, work: impl Future<Output = reply::Body>, reply: impl FnOnce(reply::Body)) {
         let mut work = pin!(work);
         match self.unless_stalled(&mut work).await {
             Ok(answer) => reply(answer),

@@ -12,123 +12,21 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{pending, ready};
 use parking_lot::Mutex;
-use tokio::net::TcpListener;
 
 use super::claims::Proof;
 use super::claims::bindings::{Binding, Bindings};
 use super::index::Topic;
 use super::links::{LinkRefused, QUEUE_BYTES};
-use super::node_info::NodeInfo;
-use super::partition::Partition;
 use super::proto::{IndexUpdate, SharedRecord, Withdraw, frame::Body};
 use super::replicated_records::hash;
+use super::testing::nodes::*;
 use super::view::Member;
 use super::*;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::Generation;
-use crate::domain::principal::{Liveness, Principal};
-use crate::observe::metrics::Dropped;
-use crate::store::MemoryRecords;
-use crate::store::tests::Outcome;
-
-/// Long, so that a busy machine does not fail a test.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// How often a condition that cannot be awaited is checked.
-const CHECK_INTERVAL: Duration = Duration::from_millis(5);
-
-impl Cluster {
-    /// The part of a node without others, for all tests.
-    pub fn alone(records: Arc<dyn Records>, metrics: &Arc<Metrics>, supervisor: &Supervisor) -> Self {
-        Self::alone_as(Member::test("a", 1), records, metrics, supervisor)
-    }
-
-    /// The same for this node.
-    pub fn alone_as(mine: Member, records: Arc<dyn Records>, metrics: &Arc<Metrics>, supervisor: &Supervisor) -> Self {
-        let settings = ClusterSettings {
-            me: mine.run.clone(),
-            cluster: "c".parse().unwrap(),
-            tls: None,
-            grace: Duration::ZERO,
-            partition: Partition::default(),
-        };
-        let view = watch::channel(Arc::new(View::assemble(mine, []).0)).1;
-        let cluster = Self::start(settings, view, records, metrics, supervisor);
-        cluster.claims.assume_caught_up();
-        cluster
-    }
-
-    /// The parts of two nodes, for all tests. The first has a link to the second.
-    pub async fn linked() -> [Self; 2] {
-        let b = Node::start("b", Arc::new(memory()), &[]).await;
-        let a = Node::start("a", Arc::new(memory()), &[&b]).await;
-        until("a link", || a.cluster.metrics.cluster.links_up.get() == 1).await;
-        [a.cluster, b.cluster]
-    }
-
-    /// Returns a node's `Cluster` together with another node of its view that has become silent.
-    pub async fn with_silent_node() -> (Self, NodeRun) {
-        let a = Node::start("a", Arc::new(memory()), &[]).await;
-        let b = Node::start("b", Arc::new(memory()), &[]).await;
-        a.partition.block(b.member.gossip);
-        a.views.send_replace(a.view(&[&b]));
-        until("the other node is silent", || a.cluster.links.is_silent(&b.member.run)).await;
-        (a.cluster, b.member.run)
-    }
-}
-
-/// A node of a cluster, and the view that the test gives it.
-struct Node {
-    member: Member,
-    cluster: Cluster,
-    views: Arc<watch::Sender<Arc<View>>>,
-    partition: Partition,
-}
-
-impl Node {
-    /// Starts a node that accepts links and sees `others`. Its store counts as one that has been in the cluster before.
-    async fn start(name: &str, records: Arc<dyn Records>, others: &[&Self]) -> Self {
-        let node = Self::start_new(name, records, others).await;
-        node.cluster.claims.assume_caught_up();
-        node
-    }
-
-    /// Like [`Node::start`], but an empty store has yet to catch up.
-    async fn start_new(name: &str, records: Arc<dyn Records>, others: &[&Self]) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let me = NodeRun { node: name.parse().unwrap(), generation: Generation(1) };
-        let info = NodeInfo::new(address.to_string(), "here".parse().unwrap());
-        let member = Member::new(me.clone(), address, info);
-        let partition = Partition::default();
-        let settings = ClusterSettings {
-            me,
-            cluster: "c".parse().unwrap(),
-            tls: None,
-            grace: Duration::from_secs(15),
-            partition: partition.clone(),
-        };
-        let (views, view) = watch::channel(view(&member, others));
-        let cluster = Cluster::start(settings, view, records, &Metrics::new(), &Supervisor::new());
-        let links = cluster.links.clone();
-        tokio::spawn(async move { links.serve(listener).await });
-        Self { member, cluster, views: Arc::new(views), partition }
-    }
-
-    /// This node's view when it sees `others`.
-    fn view(&self, others: &[&Self]) -> Arc<View> {
-        view(&self.member, others)
-    }
-
-    fn has_link_to(&self, other: &Self) -> bool {
-        let sent = self.cluster.links.send(&other.member.run, Body::Withdraw(Withdraw::default()));
-        sent != Err(LinkRefused::Gone)
-    }
-}
-
-fn view(mine: &Member, others: &[&Node]) -> Arc<View> {
-    Arc::new(View::assemble(mine.clone(), others.iter().map(|other| other.member.clone())).0)
-}
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_observe::metrics::Dropped;
+use waystation_store::MemoryRecords;
+use waystation_store::testing::Outcome;
 
 fn show_each_other(nodes: &[&Node]) {
     for node in nodes {
@@ -139,10 +37,6 @@ fn show_each_other(nodes: &[&Node]) {
 
 async fn settles(node: &Node) {
     until("the node has caught up", || node.cluster.index.is_settled(Topic::Bindings, &node.member.run)).await;
-}
-
-fn memory() -> MemoryRecords {
-    MemoryRecords::new(1 << 22)
 }
 
 /// Waits for the scan of a node's first handover, and then resets the count of scans.
@@ -184,15 +78,6 @@ async fn has_binding(bindings: &Bindings, vault: &Principal, key: &Bytes) {
         }
     };
     assert!(tokio::time::timeout(TIMEOUT, bound).await.is_ok(), "the node lacks the binding");
-}
-
-async fn until(what: &str, condition: impl Fn() -> bool) {
-    let holds = async {
-        while !condition() {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
-    };
-    assert!(tokio::time::timeout(TIMEOUT, holds).await.is_ok(), "not in time: {what}");
 }
 
 /// A service that changes the view while it handles a change, once.

@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::node_info::NodeInfo;
-use crate::domain::ids::{Generation, NodeId, NodeRun, StoreId};
-use crate::domain::placement::{self, KeyHash};
+use waystation_domain::ids::{Generation, NodeId, NodeRun, StoreId};
+use waystation_domain::placement::{self, KeyHash};
 
 /// A live node.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -36,21 +36,6 @@ impl Member {
     /// run, the larger gossip address, so that every node picks the same.
     fn rank(&self) -> (Generation, SocketAddr) {
         (self.run.generation, self.gossip)
-    }
-}
-
-#[cfg(test)]
-impl Member {
-    /// A node for tests.
-    pub fn test(node: &str, generation: u64) -> Self {
-        let run = NodeRun { node: node.parse().unwrap(), generation: Generation(generation) };
-        Self::new(run, ([127, 0, 0, 1], 1).into(), NodeInfo::new("127.0.0.1:1".into(), "here".parse().unwrap()))
-    }
-
-    /// The same node with a store that it shares.
-    #[must_use]
-    pub fn sharing(self, store: &str) -> Self {
-        Self::new(self.run, self.gossip, NodeInfo { shared_store: Some(store.parse().unwrap()), ..self.info })
     }
 }
 

@@ -14,8 +14,8 @@ use super::secret::Secret;
 use super::setting::Setting;
 use super::table;
 use super::values::Values;
-use crate::security::pem;
-use crate::security::reload::{Fault, Reloaded};
+use waystation_security::pem;
+use waystation_security::reload::{Fault, Reloaded};
 
 /// The default folder for backups, within the data folder.
 const BACKUPS: &str = "backups";
@@ -119,7 +119,7 @@ fn tls(values: &Values) -> Result<(Option<Reloaded<ServerConfig>>, bool), Config
 mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
-    use crate::config::Config;
+    use crate::Config;
 
     const ELSEWHERE: (&str, &str) = ("RELAY_ADMIN_ADDR", "0.0.0.0:9091");
 

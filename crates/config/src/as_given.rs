@@ -15,7 +15,8 @@ use super::{Config, ConfigErrors, Sources};
 /// The errors of a configuration, with a text that also says how the operator has given each setting in them.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
-pub(crate) struct ExplainedErrors {
+#[doc(hidden)]
+pub struct ExplainedErrors {
     pub errors: ConfigErrors,
     text: String,
 }
@@ -35,7 +36,8 @@ impl From<ConfigErrors> for ExplainedErrors {
 
 impl Config {
     /// Returns `message`, followed by each setting in it that the operator has given under another name.
-    pub(crate) fn explain(&self, message: &str) -> String {
+    #[doc(hidden)]
+    pub fn explain(&self, message: &str) -> String {
         // `origins` has one origin for an address, although its host and its port may have one each. The file is not
         // read again, because it may be a pipe.
         let without_file = Sources { file: None, ..self.sources.clone() };

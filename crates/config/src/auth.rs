@@ -59,7 +59,8 @@ pub struct AuthConfig {
 }
 
 /// The settings that `waystation token` needs to sign a token that the nodes admit.
-pub(crate) struct TokenSettings {
+#[doc(hidden)]
+pub struct TokenSettings {
     pub secret: Secret,
     pub audience: Option<String>,
     pub issuer: Option<String>,
@@ -114,13 +115,15 @@ impl AuthConfig {
     }
 
     /// Returns the issuers, of which there is at least one.
-    pub(crate) fn issuers(&self) -> Vec<Issuer> {
+    #[doc(hidden)]
+    pub fn issuers(&self) -> Vec<Issuer> {
         let discover = |name: &str| issuers::discovery_url(name, &self.http_networks).filter(|_| self.discovery);
         issuers::assign_keys(self.issuer.as_deref(), self.jwks.clone(), discover)
     }
 
     /// Returns the audiences, of which a token must have one unless there are none.
-    pub(crate) fn audiences(&self) -> Vec<String> {
+    #[doc(hidden)]
+    pub fn audiences(&self) -> Vec<String> {
         self.audience.as_deref().map(texts).unwrap_or_default()
     }
 
@@ -224,7 +227,7 @@ fn secondary_secret(values: &Values) -> Result<Option<Secret>, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     const SECRET: (&str, &str) = ("RELAY_AUTH_SECRET", "0123456789abcdef0123456789abcdef");
 

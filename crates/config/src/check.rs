@@ -8,14 +8,14 @@ use super::error::ConfigError;
 use super::kind::Kind;
 use super::secret::Secret;
 use super::setting::Setting;
-use super::spelling::unquoted;
 use super::table;
 use super::values::Values;
 use super::{names, parse};
-use crate::security::file;
-use crate::security::noise::StaticKey;
-use crate::security::reload::{Fault, Reloaded};
-use crate::security::web_push::VapidKey;
+use waystation_crypto::noise::StaticKey;
+use waystation_domain::spelling::unquoted;
+use waystation_platform::file;
+use waystation_security::reload::{Fault, Reloaded};
+use waystation_security::web_push::VapidKey;
 
 /// Space in a send queue for what the relay adds to the largest message, in bytes.
 const ENVELOPE_BYTES: u64 = 1024;

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::domain::ids::{ClusterId, NodeId, Region};
+use waystation_domain::ids::{ClusterId, NodeId, Region};
 
 use super::error::ConfigError;
 use super::parse;
@@ -38,7 +38,8 @@ pub struct ClusterConfig {
 
 impl ClusterConfig {
     /// Whether the cluster or its region has another name than the default.
-    pub(crate) fn is_named(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_named(&self) -> bool {
         table::CLUSTER_ID.default != Some(self.cluster_id.as_str())
             || table::REGION.default != Some(self.region.as_str())
     }

@@ -7,6 +7,7 @@ use super::origin::Origin;
 use super::redacted;
 use super::setting::{Setting, canonical_key};
 use super::table;
+use waystation_platform::file::shown_path;
 
 /// One configuration error. It never contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -264,7 +265,7 @@ impl ConfigError {
 
     /// The error for a file at `path` that `setting` names and that cannot be used.
     pub(super) fn named_file(setting: &'static str, path: &Path, reason: String) -> Self {
-        Self::NamedFile { setting, path: redacted::shown_path(path), reason }
+        Self::NamedFile { setting, path: shown_path(path), reason }
     }
 
     /// The error for a value that `setting` does not accept.

@@ -10,7 +10,7 @@ use super::peer_url::PeerUrl;
 use super::secret::Secret;
 use super::table;
 use super::values::Values;
-use crate::domain::ids::NodeId;
+use waystation_domain::ids::NodeId;
 
 /// Settings of the federation with other clusters. No link goes farther than [`FederationAuth::reach`] allows.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ pub(super) fn check_ratios(values: &Values) -> Result<(), ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn accepted_blobs_are_not_offloaded_at_once() {

@@ -8,8 +8,8 @@ use super::secret::Secret;
 use super::setting::Setting;
 use super::table;
 use super::values::Values;
-use crate::security::federation_tls::FederationTls;
-use crate::security::reload::Reloaded;
+use waystation_security::federation_tls::FederationTls;
+use waystation_security::reload::Reloaded;
 
 /// The settings that name the files of mutual TLS, in the order in which the files are read.
 const FILES: [&Setting; 3] = [&table::FEDERATION_TLS_CERT, &table::FEDERATION_TLS_KEY, &table::FEDERATION_TLS_CA];
@@ -178,9 +178,9 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::config::Config;
-    use crate::domain::ids::NodeId;
-    use crate::security::relay_certificate::KeyDigest;
+    use crate::Config;
+    use waystation_domain::ids::NodeId;
+    use waystation_security::relay_certificate::KeyDigest;
 
     const ON: (&str, &str) = ("RELAY_FEDERATION_ENABLED", "true");
     const SECRET: (&str, &str) = ("RELAY_FEDERATION_SECRET", "0123456789abcdef");

@@ -11,7 +11,7 @@ use super::{
     PostgresConfig, ReservationPeers, Secret, Sources, TlsConfig, TurnConfig, WebPushConfig, check, outbound, p2p,
     table,
 };
-use crate::security::peer_key::PeerKey;
+use waystation_security::peer_key::PeerKey;
 
 /// Parts of the configuration that may be read from files.
 pub(super) struct FromFiles {

@@ -8,16 +8,17 @@ use ipnet::IpNet;
 use super::auth_values::{Location, texts};
 use super::error::ConfigError;
 use super::{check, parse, table};
-use crate::security::jwk_set::JwkSet;
-use crate::security::outbound::is_loopback;
-use crate::security::reload::Reloaded;
+use waystation_outbound::is_loopback;
+use waystation_security::jwk_set::JwkSet;
+use waystation_security::reload::Reloaded;
 
 /// The path of a provider's configuration, relative to the issuer's URL (OpenID Connect Discovery, section 4).
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
 
 /// An issuer of tokens.
 #[derive(Debug, Clone)]
-pub(crate) struct Issuer {
+#[doc(hidden)]
+pub struct Issuer {
     /// The claim `iss` of its tokens; `None` if the operator does not ask for one.
     pub name: Option<String>,
     pub public_keys: Option<JwksSource>,
@@ -99,7 +100,7 @@ pub(super) fn discovery_url(issuer: &str, http_networks: &[IpNet]) -> Option<Uri
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn each_key_belongs_to_its_issuer() {

@@ -8,9 +8,9 @@ use super::peer_url::PeerUrl;
 use super::public_ips::PublicIps;
 use super::service_set::ServiceSet;
 use super::{auth_values, postgres_url, proxy_protocol};
-use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
-use crate::security::peer_key::PeerKey;
-use crate::security::web_push::VapidKey;
+use waystation_domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
+use waystation_security::peer_key::PeerKey;
+use waystation_security::web_push::VapidKey;
 
 /// The type of a setting's value, with its range.
 #[derive(Debug, Clone, Copy)]
@@ -39,7 +39,7 @@ pub enum Kind {
     Address,
     /// A file or folder.
     Path,
-    /// A name chosen by the operator, as in [`domain::ids`](crate::domain::ids).
+    /// A name chosen by the operator, as in [`domain::ids`](waystation_domain::ids).
     Name,
     /// A host name or an IP address by which others reach this node.
     Host,
@@ -141,7 +141,7 @@ impl Kind {
             Self::Choice { accepted, .. } => accepted.contains(&text),
             Self::Address => parse::address(text).is_some(),
             Self::Path => parse::path(text).is_some(),
-            Self::Name => parse::name::<crate::domain::ids::NodeId>(text).is_some(),
+            Self::Name => parse::name::<waystation_domain::ids::NodeId>(text).is_some(),
             Self::Host => parse::host(text).is_some(),
             Self::Ips => parse::ips(text).is_some(),
             Self::PublicIps => PublicIps::parse(text, [None; 2]).is_some(),

@@ -12,6 +12,7 @@ use super::parse;
 use super::setting::{Alias, Meaning, Setting};
 use super::spelling;
 use super::table::SETTINGS;
+use waystation_domain::spelling::{trimmed, unquoted};
 
 /// The values of one layer. A socket address is stored as host and port, so that a higher layer can override one of
 /// them.
@@ -73,7 +74,7 @@ impl Layer {
     ) {
         // Quotes are kept in a shared secret, because other nodes may have read them as a part of it.
         let is_shared = matches!(setting.kind, Kind::Secret);
-        let text = if is_shared { spelling::trimmed(text) } else { spelling::unquoted(text) };
+        let text = if is_shared { trimmed(text) } else { unquoted(text) };
         if text.is_empty() {
             return self.empty.push((setting.name, name.to_owned()));
         }
@@ -149,7 +150,7 @@ fn warning(setting: &Setting, name: &str, text: &str) -> Option<String> {
         _ if setting.is_secret() && is_reference(text) => {
             Some(format!("{name} refers to a variable that nothing has replaced, so everybody can guess the secret"))
         }
-        Kind::Secret if text != spelling::unquoted(text) => {
+        Kind::Secret if text != unquoted(text) => {
             Some(format!("the quotes around the value of {name} are taken for a part of it"))
         }
         _ => None,
@@ -158,7 +159,7 @@ fn warning(setting: &Setting, name: &str, text: &str) -> Option<String> {
 
 /// Whether one of these URLs has a port that is no number up to 65535. `http::Uri` accepts such URLs, and reports no
 /// port for them.
-pub(crate) fn has_invalid_port(urls: &str) -> bool {
+pub fn has_invalid_port(urls: &str) -> bool {
     urls.split(',').filter_map(port_of).any(|port| !port.is_empty() && parse::port(port).is_none())
 }
 
@@ -227,7 +228,7 @@ fn entries(setting: &Setting, meaning: Meaning, text: &str) -> Result<Vec<(Strin
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::table;
+    use crate::table;
 
     fn layer(pairs: &[(Alias, &str)]) -> (Layer, Vec<ConfigError>) {
         let (mut layer, mut errors) = (Layer::new(LayerKind::Environment), Vec::new());

@@ -6,7 +6,7 @@
 //! together before any port opens.
 //!
 //! ```
-//! use waystation::config::{Config, LayerKind, Sources};
+//! use waystation_config::{Config, LayerKind, Sources};
 //!
 //! let mut sources = Sources::default();
 //! sources.environment.insert("RELAY_LISTEN_ADDR".into(), "127.0.0.1:9000".into());
@@ -16,7 +16,7 @@
 //!
 //! let errors = Config::from_pairs([("RELAY_MAX_CONNECTIONS", "many"), ("RELAY_LOG_FORMAT", "xml")]).unwrap_err();
 //! assert_eq!(errors.0.len(), 2, "{errors}");
-//! # Ok::<(), waystation::config::ConfigErrors>(())
+//! # Ok::<(), waystation_config::ConfigErrors>(())
 //! ```
 
 mod admin;
@@ -42,7 +42,8 @@ mod p2p;
 mod parse;
 mod peer_url;
 mod postgres;
-pub(crate) mod postgres_url;
+#[doc(hidden)]
+pub mod postgres_url;
 mod proxy_protocol;
 mod public_ips;
 mod redacted;
@@ -74,32 +75,35 @@ use ipnet::IpNet;
 use rustls::RootCertStore;
 
 pub use admin::AdminConfig;
-pub(crate) use as_given::ExplainedErrors;
+#[doc(hidden)]
+pub use as_given::ExplainedErrors;
 pub use auth::AuthConfig;
-pub(crate) use auth::TokenSettings;
+#[doc(hidden)]
+pub use auth::TokenSettings;
 pub use cluster::ClusterConfig;
 pub use error::{ConfigError, ConfigErrors};
 pub use federation::FederationConfig;
 pub use federation_auth::{FederationAuth, FederationAuth as FederationProof, Reach};
-pub(crate) use issuers::Issuer;
+#[doc(hidden)]
+pub use issuers::Issuer;
 pub use issuers::JwksSource;
 pub use kind::{Kind, Unit};
-pub(crate) use layer::has_invalid_port;
+#[doc(hidden)]
+pub use layer::has_invalid_port;
 pub use log_format::LogFormat;
 pub use origin::{LayerKind, Origin};
-pub(crate) use outbound::client_outbound;
 pub use parse::{MIN_SECRET_BYTES, Pins};
 pub use peer_url::PeerUrl;
 pub use postgres::PostgresConfig;
 pub use postgres_url::{PostgresUrl, PostgresUrlError};
 pub use redacted::{RedactedValue, RedactedValue as Shown};
-pub(crate) use redacted::{shown_path, shown_url};
 pub use reservation_peers::ReservationPeers;
 pub use secret::Secret;
 pub use service_set::{Service, ServiceSet};
 pub use setting::{Alias, Meaning, Setting};
 pub use sources::{FILE_VARIABLE, Sources, process_environment};
-pub(crate) use spelling::{log_filter, seconds, unquoted};
+#[doc(hidden)]
+pub use spelling::log_filter;
 pub use table::gif::GifConfig;
 pub use table::gossip::GossipConfig;
 pub use table::limits::Limits;
@@ -116,12 +120,12 @@ pub use tls::{AcmeChallenge, AcmeConfig, CertificateSource, TlsConfig};
 pub use turn::TurnConfig;
 pub use turn_users::{TurnPassword, TurnUsers};
 
-use crate::security::outbound::Outbound;
-use crate::security::peer_key::PeerKey;
-use crate::security::proxy_protocol::Policies;
 use from_files::FromFiles;
 use telemetry::Telemetry;
 use values::Values;
+use waystation_outbound::Outbound;
+use waystation_security::peer_key::PeerKey;
+use waystation_security::proxy_protocol::Policies;
 
 /// All settings, complete and checked.
 #[derive(Debug, Clone)]
@@ -227,7 +231,8 @@ impl Config {
     }
 
     /// Like [`Config::load`], but the text of an error also has the names that the operator has typed, and the values.
-    pub(crate) fn load_explained(sources: &Sources) -> Result<Self, ExplainedErrors> {
+    #[doc(hidden)]
+    pub fn load_explained(sources: &Sources) -> Result<Self, ExplainedErrors> {
         let mut errors = Vec::new();
         let layers = sources.layers(&mut errors);
         let mut values = merge(layers, &errors).map_err(ConfigErrors::from)?;
@@ -261,7 +266,8 @@ impl Config {
     ///
     /// # Errors
     /// If the settings file cannot be read, or one of the two addresses is invalid.
-    pub(crate) fn probe_address(sources: &Sources) -> Result<SocketAddr, ConfigErrors> {
+    #[doc(hidden)]
+    pub fn probe_address(sources: &Sources) -> Result<SocketAddr, ConfigErrors> {
         let mut errors = Vec::new();
         let layers = sources.layers(&mut errors);
         let ports = [table::LISTEN_ADDR.name, table::METRICS_ADDR.name];
@@ -281,37 +287,42 @@ impl Config {
     }
 
     /// Reads the address of the client port. Other settings may be missing or invalid.
-    pub(crate) fn client_address(sources: &Sources) -> Result<SocketAddr, ConfigErrors> {
+    #[doc(hidden)]
+    pub fn client_address(sources: &Sources) -> Result<SocketAddr, ConfigErrors> {
         Ok(values_of(sources, &[table::LISTEN_ADDR.name])?.address(&table::LISTEN_ADDR)?)
     }
 
     /// Reads the name of the schema in PostgreSQL. Other settings may be missing or invalid.
-    pub(crate) fn postgres_schema(sources: &Sources) -> Result<String, ConfigErrors> {
+    #[doc(hidden)]
+    pub fn postgres_schema(sources: &Sources) -> Result<String, ConfigErrors> {
         let values = values_of(sources, &[table::POSTGRES_SCHEMA.name])?;
         Ok(values.required(&table::POSTGRES_SCHEMA, parse::schema)?)
     }
 
     /// Reads the data directory and the directory of backups. Other settings may be missing or invalid: the files with
     /// secrets may exist only while the node runs.
-    pub(crate) fn directories(sources: &Sources) -> Result<(PathBuf, PathBuf), ConfigErrors> {
+    #[doc(hidden)]
+    pub fn directories(sources: &Sources) -> Result<(PathBuf, PathBuf), ConfigErrors> {
         let values = values_of(sources, &[table::DATA_DIR.name, table::BACKUP_DIR.name])?;
         Ok((values.required(&table::DATA_DIR, parse::path)?, admin::backups(&values)?))
     }
 
     /// Reads what is needed to sign a token. Other settings may be missing or invalid.
-    pub(crate) fn for_tokens(sources: &Sources) -> Result<TokenSettings, ExplainedErrors> {
+    #[doc(hidden)]
+    pub fn for_tokens(sources: &Sources) -> Result<TokenSettings, ExplainedErrors> {
         let settings = [&table::AUTH_SECRET, &table::AUTH_SECRET_FILE, &table::AUTH_AUDIENCE, &table::AUTH_ISSUER];
         let values = values_of(sources, &settings.map(|setting| setting.name))?;
         TokenSettings::read(&values).map_err(|error| ExplainedErrors::new(vec![error], &values))
     }
 
     /// Reads what is needed to check a token. Other settings may be missing or invalid.
-    pub(crate) fn for_admission(sources: &Sources) -> Result<(Option<AuthConfig>, Outbound), ExplainedErrors> {
+    #[doc(hidden)]
+    pub fn for_admission(sources: &Sources) -> Result<(Option<AuthConfig>, Outbound), ExplainedErrors> {
         let names = table::SETTINGS.iter().map(|setting| setting.name).filter(|name| name.starts_with("RELAY_AUTH_"));
         let values = values_of(sources, &Vec::from_iter(names.chain([table::OUTBOUND_CA_FILE.name])))?;
         let explain = |error| ExplainedErrors::new(vec![error], &values);
         let auth = AuthConfig::read(&values).map_err(explain)?;
-        Ok((auth, Outbound { roots: outbound::roots(&values).map_err(explain)?, proxy: outbound::proxy(sources) }))
+        Ok((auth, Outbound::new(outbound::roots(&values).map_err(explain)?, &sources.environment)))
     }
 
     /// Loads the defaults with `pairs` as the environment and no file, for tests and demonstrations.
@@ -324,12 +335,14 @@ impl Config {
     }
 
     /// Returns the rules for outgoing calls.
-    pub(crate) fn outbound(&self) -> Outbound {
-        Outbound { roots: self.outbound_roots.clone(), proxy: outbound::proxy(&self.sources) }
+    #[doc(hidden)]
+    pub fn outbound(&self) -> Outbound {
+        Outbound::new(self.outbound_roots.clone(), &self.sources.environment)
     }
 
     /// Says whether admission is on, and for which of the node's services.
-    pub(crate) fn admission(&self) -> String {
+    #[doc(hidden)]
+    pub fn admission(&self) -> String {
         let Some(auth) = &self.auth else { return "off".to_owned() };
         let is_closed = |service: &Service| self.services.has(*service) && auth.services.has(*service);
         let closed = Vec::from_iter(Service::ALL.into_iter().filter(is_closed).map(Service::name));

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use super::parse;
-use crate::security::outbound::is_in_domain;
+use waystation_outbound::is_in_domain;
 
 /// Most names in `RELAY_TLS_DOMAINS`. A node gossips a few bytes about each.
 pub(super) const MAX_DOMAINS: usize = 20;

@@ -3,7 +3,7 @@
 use ipnet::IpNet;
 
 use super::parse::{MIN_SECRET_BYTES, items};
-use crate::security::address_range::AddressRange;
+use waystation_security::address_range::AddressRange;
 
 /// Most bytes of an entry that an error shows: two full IPv6 addresses, and some mistakes.
 const MAX_SHOWN_BYTES: usize = 100;
@@ -45,7 +45,7 @@ pub(super) fn invalid_entry(text: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     const LISTS: [&str; 3] = ["RELAY_TRUSTED_PROXIES", "RELAY_TURN_ALLOWED_PEERS", "RELAY_TURN_DENIED_PEERS"];
 

@@ -7,10 +7,10 @@ use multiaddr::{Multiaddr, Protocol};
 use super::error::ConfigError;
 use super::service_set::Service;
 use super::services;
-use super::spelling::unquoted;
 use super::values::Values;
 use super::{check, parse, table};
-use crate::security::peer_key::PeerKey;
+use waystation_domain::spelling::unquoted;
+use waystation_security::peer_key::PeerKey;
 
 /// The variable with which Dusk's relay sets its only port.
 const DUSK_PORT: &str = "DUSK_RELAY_PORT";
@@ -149,7 +149,7 @@ fn ip(host: &Protocol<'_>) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn one_port_is_for_tcp_and_quic_on_all_addresses_unless_others_are_given() {

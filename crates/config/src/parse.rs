@@ -11,10 +11,10 @@ use tracing_subscriber::EnvFilter;
 
 pub(super) use super::networks::networks;
 use super::secret::Secret;
-use crate::domain::ids::NodeId;
-use crate::domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
-use crate::security::noise::StaticKey;
-use crate::security::relay_certificate::KeyDigest;
+use waystation_crypto::noise::StaticKey;
+use waystation_domain::ids::NodeId;
+use waystation_domain::limits::{MAX_PUBLIC_URL_BYTES, MAX_TOPIC_BYTES, MAX_TOPICS};
+use waystation_security::relay_certificate::KeyDigest;
 
 /// Minimum length of a shared secret, in bytes: 128 bits if they are random.
 pub const MIN_SECRET_BYTES: usize = 16;

@@ -27,7 +27,8 @@ impl fmt::Display for PeerUrl {
 
 impl PeerUrl {
     /// The path at which a client port accepts other clusters.
-    pub(crate) const WEBSOCKET_PATH: &str = "/federation";
+    #[doc(hidden)]
+    pub const WEBSOCKET_PATH: &str = "/federation";
 
     /// Parses an `http`, `https`, `ws` or `wss` URL that has no path, or one that ends in `/federation`.
     #[must_use]
@@ -60,7 +61,8 @@ impl PeerUrl {
     }
 
     /// The URL of the WebSocket for clusters. It omits a default port, which some proxies do not expect in `Host`.
-    pub(crate) fn websocket(&self) -> String {
+    #[doc(hidden)]
+    pub fn websocket(&self) -> String {
         let (scheme, port) = if self.tls { ("wss", ":443") } else { ("ws", ":80") };
         let host = self.address.strip_suffix(port).unwrap_or(&self.address);
         format!("{scheme}://{host}{}", self.path.as_deref().unwrap_or(Self::WEBSOCKET_PATH))

@@ -4,10 +4,10 @@ use super::error::ConfigError;
 use super::kind::Kind;
 use super::postgres_url::{Parameters, PostgresUrl, VARIABLES};
 use super::sources::Sources;
-use super::spelling::unquoted;
 use super::table::{POSTGRES_CONNECTIONS, POSTGRES_SCHEMA, POSTGRES_URL, POSTGRES_URL_FILE, STORAGE_BACKEND};
 use super::values::Values;
 use super::{check, parse};
+use waystation_domain::spelling::unquoted;
 
 /// The value of `RELAY_STORAGE_BACKEND` that selects PostgreSQL.
 pub(super) const BACKEND: &str = "postgres";
@@ -85,9 +85,9 @@ pub(super) fn notes(values: &Values, config: Option<&PostgresConfig>) -> Vec<Str
 
 #[cfg(test)]
 mod tests {
-    use crate::config::postgres_url::{Roots, SslMode};
-    use crate::config::{Config, StorageBackend};
-    use crate::security::reload::Check;
+    use crate::postgres_url::{Roots, SslMode};
+    use crate::{Config, StorageBackend};
+    use waystation_security::reload::Check;
 
     const BACKEND: (&str, &str) = ("RELAY_STORAGE_BACKEND", "postgres");
     const URL: (&str, &str) = ("RELAY_POSTGRES_URL", "postgres://app:s3cret@db/app");

@@ -1,7 +1,7 @@
 //! The ports at which trusted proxies send the PROXY protocol.
 
 use super::parse;
-use crate::security::proxy_protocol::{Policies, Policy};
+use waystation_security::proxy_protocol::{Policies, Policy};
 
 /// The ports that `RELAY_PROXY_PROTOCOL` may list, in the order of the fields of [`Policies`].
 const PORTS: [&str; 3] = ["clients", "p2p", "turn"];
@@ -24,7 +24,7 @@ pub(super) fn policies(text: &str) -> Option<Policies> {
 mod tests {
     use super::Policy::{Ignored, Optional, Refused, Required};
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     fn of_ports(text: &str) -> Option<[Policy; 3]> {
         let Policies { clients, p2p, turn } = Config::from_pairs([("RELAY_PROXY_PROTOCOL", text)]).ok()?.proxy_protocol;

@@ -62,7 +62,7 @@ impl PublicIps {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     /// The host in credentials, then the outside and the inside addresses.
     fn read(public: &str, listen: &str) -> Option<String> {

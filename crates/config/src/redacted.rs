@@ -1,16 +1,12 @@
 //! Values of settings as they may be printed, with secrets redacted.
 
-use std::path::{Path, PathBuf};
-
 use super::kind::Kind;
 use super::parse::{self, MIN_SECRET_BYTES};
 use super::setting::Setting;
+use waystation_domain::text::has_credentials;
 
 /// Replaces a redacted value.
 const HIDDEN: &str = "(hidden)";
-
-/// Replaces a path or URL in a message.
-const NOT_SHOWN: &str = "(not shown, as it may be a secret)";
 
 /// Ends of names under which secrets are set, or files that hold them.
 const FOR_SECRETS: [&str; 4] = ["_FILE", "_KEY", "_SECRET", "_TOKEN"];
@@ -49,27 +45,6 @@ pub(super) fn refused(setting: &Setting, name: &str, text: &str) -> String {
     if may_be_secret { "something else (not shown)".to_owned() } else { format!("{text:?}") }
 }
 
-/// A path for a message. The secret itself may have been set in place of its file, so a path is shown only if the file
-/// or its folder exists, or if it names a configuration file.
-pub(crate) fn shown_path(path: &Path) -> PathBuf {
-    // Any text is a path in the working folder, and one that begins with a slash is a path in the root folder.
-    let folder = path.parent().filter(|folder| folder.file_name().is_some());
-    let is_path = path.exists()
-        || folder.is_some_and(Path::is_dir)
-        || path.extension().is_some_and(|extension| extension == "toml");
-    if is_path { path.to_owned() } else { NOT_SHOWN.into() }
-}
-
-/// A URL or address for a message, unless it may contain credentials.
-pub(crate) fn shown_url(url: &str) -> &str {
-    if has_credentials(url) { NOT_SHOWN } else { url }
-}
-
-/// Whether a text has a part that carries credentials in URLs: a user, a query or a fragment.
-fn has_credentials(text: &str) -> bool {
-    text.contains(['@', '?', '#'])
-}
-
 /// Redacts a URL: it may have a user and a password before its host, and a token in its query.
 fn url(text: &str) -> RedactedValue {
     let hidden = || RedactedValue { text: HIDDEN.to_owned(), hidden: true };
@@ -87,7 +62,7 @@ fn url(text: &str) -> RedactedValue {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn secrets_are_redacted() {

@@ -58,7 +58,8 @@ reloadable! { |config|
 
 impl Config {
     /// Takes the value of one setting from `new`. Returns false, and does nothing, if that needs a restart.
-    pub(crate) fn reload(&mut self, name: &'static str, new: &mut Self) -> bool {
+    #[doc(hidden)]
+    pub fn reload(&mut self, name: &'static str, new: &mut Self) -> bool {
         // This default changes only when admission is turned on or off, which needs a restart.
         let is_default = |config: &Self| config.origins.get(name).is_some_and(|of| of.layer == LayerKind::Default);
         if name == "RELAY_RATE_LIMIT" && is_default(self) && is_default(new) {
@@ -78,8 +79,8 @@ impl Config {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Kind;
-    use crate::config::table::SETTINGS;
+    use crate::Kind;
+    use crate::table::SETTINGS;
 
     #[test]
     fn a_relay_that_is_still_open_does_not_get_the_rate_of_admitted_clients() {
@@ -90,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_reloaded_setting_has_the_same_effect_as_at_the_start_and_the_manual_lists_it() {
-        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/incidents.md")).unwrap();
+        let manual = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/incidents.md")).unwrap();
         let admission = ("RELAY_AUTH_SECRET", "a-secret-of-the-application-with-32-bytes");
         for (name, _) in RELOADABLE {
             let value = match SETTINGS.iter().find(|setting| setting.name == *name).expect(name).kind {

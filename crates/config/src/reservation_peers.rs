@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use multiaddr::{Multiaddr, PeerId, Protocol};
 
 use super::error::ConfigError;
-use super::spelling::unquoted;
 use super::values::Values;
 use super::{check, parse, table};
-use crate::security::reload::{Fault, Reloaded};
+use waystation_domain::spelling::unquoted;
+use waystation_security::reload::{Fault, Reloaded};
 
 /// The peers that may take a reservation: those of both lists, or all if there is neither.
 #[derive(Debug, Clone, Default)]
@@ -70,7 +70,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn a_file_has_ids_and_addresses_as_people_write_them() {

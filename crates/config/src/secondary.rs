@@ -76,7 +76,7 @@ pub(super) fn needs(values: &Values, first: &[&Setting], secondary: &Setting) ->
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     const OLD: &str = "0123456789abcdef";
     const NEW: &str = "fedcba9876543210";

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use crate::security::reload::Reloaded;
+use waystation_security::reload::Reloaded;
 
 /// A secret that the operator sets. Prints as `Secret(…)`; only [`Secret::expose`] returns its bytes.
 #[derive(Clone)]
@@ -52,7 +52,7 @@ impl fmt::Debug for Secret {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::reload::{Check, Reload};
+    use waystation_security::reload::{Check, Reload};
 
     #[test]
     fn a_secret_is_not_printed() {

@@ -11,12 +11,12 @@ use super::error::ConfigError;
 use super::ignored_variables::{self, is_service_link};
 use super::layer::{Layer, ignored};
 use super::origin::LayerKind;
-use super::redacted::shown_path;
 use super::setting::{Alias, Meaning, Setting, canonical_key};
-use super::spelling;
 use super::table::{self, SETTINGS};
 use super::telemetry::{self, Telemetry};
-use crate::security::file;
+use waystation_domain::spelling::unquoted;
+use waystation_platform::file;
+use waystation_platform::file::shown_path;
 
 /// The environment variable that names the configuration file. It is not a setting, because a file cannot name itself.
 pub const FILE_VARIABLE: &str = "RELAY_CONFIG";
@@ -44,9 +44,8 @@ impl Sources {
         environment: BTreeMap<String, OsString>,
         flags: BTreeMap<&'static str, String>,
     ) -> Self {
-        let path = |value: &OsString| -> PathBuf {
-            value.to_str().map_or_else(|| value.into(), |text| spelling::unquoted(text).into())
-        };
+        let path =
+            |value: &OsString| -> PathBuf { value.to_str().map_or_else(|| value.into(), |text| unquoted(text).into()) };
         let named = || environment.get(FILE_VARIABLE).map(path).filter(|path| !path.as_os_str().is_empty());
         Self { file: file.or_else(named), environment, flags }
     }
@@ -68,7 +67,7 @@ impl Sources {
             .collect();
         let is_unknown = |(name, value): &(&String, &OsString)| {
             let text = value.to_string_lossy();
-            let is_set = !spelling::unquoted(&text).is_empty();
+            let is_set = !unquoted(&text).is_empty();
             is_set && name.starts_with("RELAY_") && !known.contains(name.as_str()) && !is_service_link(name, &text)
         };
         self.environment.iter().filter(is_unknown).map(|(name, _)| name.clone()).collect()
@@ -94,7 +93,7 @@ impl Sources {
             variables.sort_by_key(|alias| ignored_variables::rank(setting, alias.name));
             for alias in variables {
                 let Some(value) = self.environment.get(alias.name) else { continue };
-                let reason = ignored_variables::reason(alias, spelling::unquoted(&value.to_string_lossy()));
+                let reason = ignored_variables::reason(alias, unquoted(&value.to_string_lossy()));
                 match (reason, value.to_str()) {
                     (Some(reason), _) => layer.notes.push(format!("{} is ignored: {reason}", alias.name)),
                     (None, Some(text)) => layer.set(setting, alias, text, errors),

@@ -7,7 +7,7 @@
 /// `=> field: Type`, and those in its braces, which are computed from `values`.
 macro_rules! settings {
     ($part:ident; $($id:ident = $setting:expr;)*) => {
-        $(pub(in crate::config) static $id: Setting = $setting;)*
+        $(pub(crate) static $id: Setting = $setting;)*
 
         pub(super) static $part: &[&Setting] = &[$(&$id),*];
     };
@@ -29,12 +29,12 @@ macro_rules! settings {
         }
 
         impl $config {
-            pub(in crate::config) fn read(
-                $values: &crate::config::values::Values,
-            ) -> Result<Self, crate::config::ConfigError> {
+            pub(crate) fn read(
+                $values: &crate::values::Values,
+            ) -> Result<Self, crate::ConfigError> {
                 Ok(Self {
                     $($own: $value,)*
-                    $($($field: crate::config::typed::Typed::read($values, &$id)?,)?)*
+                    $($($field: crate::typed::Typed::read($values, &$id)?,)?)*
                 })
             }
         }

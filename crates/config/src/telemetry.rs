@@ -16,9 +16,9 @@ use super::error::ConfigError;
 use super::ignored_variables::is_service_link;
 use super::parse;
 use super::setting::Setting;
-use super::spelling;
 use super::table::{OTLP_ENDPOINT, TRACE_SAMPLE_RATIO};
 use super::values::Values;
+use waystation_domain::spelling::unquoted;
 
 const DISABLED: &str = "OTEL_SDK_DISABLED";
 const EXPORTER: &str = "OTEL_TRACES_EXPORTER";
@@ -168,7 +168,7 @@ impl<'a> Telemetry<'a> {
 
     /// The value of a variable; an empty one counts as unset.
     fn text(&self, name: &str) -> Option<&'a str> {
-        let text = spelling::unquoted(self.environment.get(name)?.to_str()?);
+        let text = unquoted(self.environment.get(name)?.to_str()?);
         (!text.is_empty()).then_some(text)
     }
 
@@ -276,7 +276,7 @@ fn headers(text: &str) -> Option<HeaderMap> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     use super::*;
 

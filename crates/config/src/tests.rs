@@ -301,7 +301,7 @@ fn settings_of_logs_metrics_and_noise_are_read() {
     let all = config(&[]);
     assert!(all.metrics.listen.is_none() && all.metrics.token.is_none() && all.metrics.public);
     assert!(all.noise.key.is_none() && !all.noise.required);
-    let key = crate::security::noise::StaticKey::from_private([7; 32]).unwrap();
+    let key = waystation_crypto::noise::StaticKey::from_private([7; 32]).unwrap();
     let text = base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(key.to_bytes());
     let all = config(&[
         ("RELAY_METRICS_ADDR", "localhost:8081"),

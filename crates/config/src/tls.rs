@@ -9,11 +9,11 @@ use super::check::{direct_or_file, reloaded};
 use super::error::ConfigError;
 use super::secret::Secret;
 use super::setting::Setting;
-use super::spelling::unquoted;
 use super::values::Values;
 use super::{names, parse, table};
-use crate::security::reload::Reloaded;
-use crate::security::server_certificate::ServerCertificate;
+use waystation_domain::spelling::unquoted;
+use waystation_security::reload::Reloaded;
+use waystation_security::server_certificate::ServerCertificate;
 
 /// The port that serves all clients over TLS.
 #[derive(Debug, Clone)]
@@ -158,7 +158,7 @@ fn missing(setting: &Setting, why: &str) -> ConfigError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use crate::Config;
 
     fn error(pairs: &[(&str, &str)]) -> String {
         Config::from_pairs(pairs.iter().copied()).unwrap_err().to_string()

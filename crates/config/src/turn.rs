@@ -17,9 +17,9 @@ use super::turn_users::TurnUsers;
 use super::typed::Typed;
 use super::values::Values;
 use super::{check, networks, parse, secondary, table};
-use crate::security::address_range::AddressRange;
-use crate::security::pem;
-use crate::security::reload::Reloaded;
+use waystation_security::address_range::AddressRange;
+use waystation_security::pem;
+use waystation_security::reload::Reloaded;
 
 /// The least value of a node's limit of allocations that is set to 0. It limits connections too, which need no port.
 const MIN_UNLIMITED: usize = 10_000;
@@ -112,7 +112,8 @@ impl TurnConfig {
 
 impl table::TurnServerConfig {
     /// The value of `allocations` that stands for no limit.
-    pub(crate) fn unlimited_allocations(&self) -> usize {
+    #[doc(hidden)]
+    pub fn unlimited_allocations(&self) -> usize {
         unlimited_allocations(&self.ports)
     }
 }
@@ -199,7 +200,7 @@ pub(super) fn tls(values: &Values) -> Result<Option<(u16, Reloaded<ServerConfig>
 
 #[cfg(test)]
 mod tests {
-    use crate::config::{Config, TurnConfig};
+    use crate::{Config, TurnConfig};
 
     const SECRET: &str = "0123456789abcdef";
 

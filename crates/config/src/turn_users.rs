@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::fmt;
 
-use super::spelling::unquoted;
-use crate::security::reload::Fault;
+use waystation_domain::spelling::unquoted;
+use waystation_security::reload::Fault;
 
 /// Longest user name, in bytes (RFC 8489, section 14.3).
 const MAX_NAME_BYTES: usize = 508;

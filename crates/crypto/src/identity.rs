@@ -32,7 +32,6 @@ pub struct ClientId(pub [u8; PUBLIC_KEY_BYTES]);
 
 /// Why a text is no id or no secret. The messages never quote the text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyError {
     /// The id is not 64 hex digits.
     #[error("an id is 64 hex digits, as `waystation id` prints them")]

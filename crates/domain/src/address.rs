@@ -13,7 +13,7 @@ pub struct AddressKey(IpAddr);
 impl AddressKey {
     /// The key shared by all addresses that are not tracked because the table is full. No client has it: the
     /// unspecified address is no source address (RFC 1122, section 3.2.1.3).
-    pub(super) const OVERFLOW: Self = Self(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
+    pub const OVERFLOW: Self = Self(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
 }
 
 impl From<IpAddr> for AddressKey {

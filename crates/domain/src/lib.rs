@@ -1,6 +1,17 @@
 //! Pure rules: they do no input or output, read no clock and make no random numbers. The caller passes in the current
 //! time (`now`) and fresh identifiers, so tests can call every rule directly.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`ids`], [`principal`], [`address`] | the ids of nodes and clients, and the address under which a client is counted |
+//! | [`mailbox`], [`offload`] | the keys, order and quotas of blobs, and how many to move to other clusters |
+//! | [`placement`] | which nodes own a key |
+//! | [`clock`], [`backoff`] | timestamps, epochs, and the pauses between attempts |
+//! | [`limits`], [`fair_share`], [`key_counts`] | fixed limits, and how users share what runs short |
+//! | [`spelling`], [`text`], [`causes`] | reads values as people type them, and makes text and errors fit to print |
 
+pub mod address;
+pub mod backoff;
 pub mod causes;
 pub mod clock;
 pub mod fair_share;
@@ -11,6 +22,7 @@ pub mod mailbox;
 pub mod offload;
 pub mod placement;
 pub mod principal;
+pub mod spelling;
 pub mod text;
 
 use sha2::{Digest, Sha256};

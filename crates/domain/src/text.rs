@@ -1,4 +1,7 @@
-//! Makes untrusted text from clients and other servers safe to put into a log line or a terminal.
+//! Makes untrusted text safe to put into a log line or a terminal, and keeps credentials out of both.
+
+/// Replaces a path or URL in a message.
+pub const NOT_SHOWN: &str = "(not shown, as it may be a secret)";
 
 /// Longest excerpt, in characters.
 const MAX_CHARS: usize = 200;
@@ -13,6 +16,16 @@ pub fn excerpt(text: &str) -> String {
     }
     line.extend(characters.next().map(|_| '…'));
     line
+}
+
+/// A URL or address for a message, unless it may contain credentials.
+pub fn shown_url(url: &str) -> &str {
+    if has_credentials(url) { NOT_SHOWN } else { url }
+}
+
+/// Whether a text has a part that carries credentials in URLs: a user, a query or a fragment.
+pub fn has_credentials(text: &str) -> bool {
+    text.contains(['@', '?', '#'])
 }
 
 #[cfg(test)]

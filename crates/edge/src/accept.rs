@@ -30,13 +30,12 @@ use super::paths::tidy_path;
 use super::refusal::Refused;
 use super::refuse::Rejecter;
 use super::tls::{self, Opened, Tls};
-use crate::observe::metrics::count;
-use crate::observe::work::Work;
-use crate::platform;
-use crate::runtime::listener::{Listener, Socket};
-use crate::security::address::AddressKey;
-use crate::security::admission::Refusal;
-use crate::security::proxy_protocol::{self, Policy, Source};
+use waystation_domain::address::AddressKey;
+use waystation_observe::metrics::count;
+use waystation_observe::work::Work;
+use waystation_runtime::listener::{Listener, Socket};
+use waystation_security::admission::Refusal;
+use waystation_security::proxy_protocol::{self, Policy, Source};
 
 /// Longest head of a request, in bytes. A token may take half of it.
 const MAX_HEAD_BYTES: usize = 32 * 1024;
@@ -113,8 +112,8 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     };
     edge.metrics.work.served(Work::Connections);
     // This frees connections whose client is gone or reads nothing, also while they speak HTTP.
-    let timed = platform::set_tcp_user_timeout(&stream, edge.settings.write_timeout);
-    if let Err(error) = timed.and(platform::limit_unsent(&stream)) {
+    let timed = waystation_platform::set_tcp_user_timeout(&stream, edge.settings.write_timeout);
+    if let Err(error) = timed.and(waystation_platform::limit_unsent(&stream)) {
         tracing::debug!(%error, "cannot set socket options");
     }
     // A port for both families shows IPv4 clients in mapped form, and TURN tells clients their address.

@@ -22,8 +22,8 @@ use tower::Service;
 
 use super::errors::BodyError;
 use super::settings::EdgeSettings;
-use crate::runtime::budget::{Account, Direction, Permit, SMALL_BYTES, Stall};
-use crate::runtime::pace::Pace;
+use waystation_runtime::budget::{Account, Direction, Permit, SMALL_BYTES, Stall};
+use waystation_runtime::pace::Pace;
 
 /// Most bytes of a body that are read and discarded: twice the highest `RELAY_MAX_MESSAGE_SIZE`.
 const MAX_DISCARDED_BYTES: usize = 128 << 20;
@@ -200,7 +200,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::runtime::budget::Budget;
+    use waystation_runtime::budget::Budget;
 
     async fn json(request: Request, settings: &EdgeSettings) -> Result<Utf8Bytes, BodyError> {
         super::json(request, settings, &Budget::unlimited().account(())).await

@@ -7,12 +7,12 @@ use http::{Extensions, HeaderMap, Request};
 use parking_lot::Mutex;
 
 use super::Edge;
-use crate::observe::metrics::Counted;
-use crate::observe::metrics::Metrics;
-use crate::runtime::budget::Account;
-use crate::security::address::AddressKey;
-use crate::security::admission::{Connections, Permit};
-use crate::security::subject::Subject;
+use waystation_domain::address::AddressKey;
+use waystation_observe::metrics::Counted;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::budget::Account;
+use waystation_security::admission::{Connections, Permit};
+use waystation_security::subject::Subject;
 
 /// The TCP connection of a request; an extension of every request.
 ///

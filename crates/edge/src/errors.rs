@@ -10,7 +10,7 @@ use http::{HeaderValue, Method, StatusCode};
 use serde::Serialize;
 use serde_json::json;
 
-use crate::security::limiter::RateLimited;
+use waystation_security::limiter::RateLimited;
 
 /// Returns a response with a JSON body.
 #[must_use]
@@ -62,21 +62,20 @@ impl IntoResponse for BodyError {
     }
 }
 
-impl IntoResponse for RateLimited {
-    fn into_response(self) -> Response {
-        let seconds = self.retry_after_secs();
-        let message = format!("Rate limit exceeded for your address. Try again in {seconds} seconds.");
-        // The members besides `error` have the format of Fastify, for clients that read those.
-        let body = json!({
-            "error": {"code": "RELAY_RATE_LIMITED", "message": message},
-            "statusCode": 429,
-            "code": "FST_ERR_RATE_LIMITED",
-            "message": message,
-        });
-        let mut response = json(StatusCode::TOO_MANY_REQUESTS, &body);
-        response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
-        response
-    }
+/// The response to a request from an address that has used up its budget.
+pub fn rate_limited(limited: RateLimited) -> Response {
+    let seconds = limited.retry_after_secs();
+    let message = format!("Rate limit exceeded for your address. Try again in {seconds} seconds.");
+    // The members besides `error` have the format of Fastify, for clients that read those.
+    let body = json!({
+        "error": {"code": "RELAY_RATE_LIMITED", "message": message},
+        "statusCode": 429,
+        "code": "FST_ERR_RATE_LIMITED",
+        "message": message,
+    });
+    let mut response = json(StatusCode::TOO_MANY_REQUESTS, &body);
+    response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
+    response
 }
 
 /// Returns 404 for a path without a route, or without one for this method. `uri` includes the query.
@@ -125,7 +124,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_to_a_rate_limited_request_has_the_time_to_retry() {
-        let response = RateLimited { retry_after: Duration::from_millis(1500) }.into_response();
+        let response = rate_limited(RateLimited { retry_after: Duration::from_millis(1500) });
         assert_eq!(response.status(), 429);
         assert_eq!(response.headers()[RETRY_AFTER], "2");
         let body: serde_json::Value = serde_json::from_str(&text(response).await).unwrap();

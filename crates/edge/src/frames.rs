@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{BufMut, Bytes};
 use tokio::io::AsyncWrite;
 
-use crate::runtime::outbox::Outgoing;
+use waystation_runtime::outbox::Outgoing;
 
 /// Most bytes read from the socket at once. One buffer of this size serves all connections of a thread. Bytes that do
 /// not fit into the connection's own buffer are kept in `unread` until they do. So an idle connection uses little

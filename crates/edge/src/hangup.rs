@@ -16,8 +16,8 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf};
 
-use crate::runtime::budget::{Budget, Stall};
-use crate::runtime::listener::{Socket, tcp_of};
+use waystation_runtime::budget::{Budget, Stall};
+use waystation_runtime::listener::{Socket, tcp_of};
 
 /// The socket of a connection while it speaks HTTP. Only the connection's task takes the lock.
 pub(super) struct HttpSocket {

@@ -1,9 +1,17 @@
-//! The client port and the TLS port ([`tls`]): the accept loop, admission limits, and one task for each WebSocket. Also the separate admin port
-//! ([`admin`]).
+//! The client port, the TLS port and the admin port, which pass their requests to the services.
 //!
 //! A connection begins as HTTP/1.1 ([`accept`]) and is served by an `axum` router. A handler that switches to WebSocket
 //! passes its request to [`upgrade::upgrade`]. From then on the connection is one [`socket::Socket`] and its
-//! [`Protocol`](crate::runtime::protocol::Protocol), and all memory of the HTTP server is freed.
+//! [`Protocol`](waystation_runtime::protocol::Protocol), and all memory of the HTTP server is freed.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`accept`], [`tls`], `libp2p_peers`, `refuse` | accepts or refuses a connection, and finds out what it is for |
+//! | [`routes`], [`paths`], [`cors`], [`body`] | the HTTP routes, and reading their requests |
+//! | [`auth`], [`client`], [`rate`], `blocked` | who a client is, and whether it is admitted |
+//! | [`upgrade`], [`socket`], `wire`, `frames`, `timeouts` | a WebSocket, from its handshake to its end |
+//! | [`errors`], `problem`, `refusal` | the responses and reasons for a refusal |
+//! | [`admin`] | the gRPC API for operators |
 
 pub mod accept;
 pub mod admin;
@@ -39,16 +47,16 @@ use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::config::Config;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::runtime::budget::Budget;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::address::AddressKey;
-use crate::security::admission::Admission;
-use crate::security::blocklist::Blocklist;
-use crate::security::proxies::TrustedProxies;
 use refusal::Refused;
+use waystation_config::Config;
+use waystation_domain::address::AddressKey;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::budget::Budget;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::Admission;
+use waystation_security::blocklist::Blocklist;
+use waystation_security::proxies::TrustedProxies;
 
 pub use settings::EdgeSettings;
 

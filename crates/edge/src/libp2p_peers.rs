@@ -11,8 +11,8 @@ use tokio::io::AsyncReadExt;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
-use crate::p2p::Host;
-use crate::runtime::listener::Socket;
+use waystation_p2p::Host;
+use waystation_runtime::listener::Socket;
 
 /// The length of `/multistream/1.0.0\n`, with which a peer begins. A mailbox client begins with 0.
 const FIRST_BYTE: u8 = 0x13;

@@ -3,16 +3,17 @@
 
 use axum::extract::{Request, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 
 use super::Edge;
 use super::client::ClientInfo;
+use super::errors::rate_limited;
 use super::refusal::Refused;
-use crate::security::address::AddressKey;
-use crate::security::admission::Admission;
-use crate::security::limiter::RateLimited;
-use crate::security::proxies;
-use crate::security::subject::Subject;
+use waystation_domain::address::AddressKey;
+use waystation_security::admission::Admission;
+use waystation_security::limiter::RateLimited;
+use waystation_security::proxies;
+use waystation_security::subject::Subject;
 
 /// Extension of a request that has been charged to its client's address.
 #[derive(Debug, Clone, Copy)]
@@ -22,7 +23,7 @@ struct Charged;
 pub async fn requests_per_address(State(edge): State<Edge>, mut request: Request, next: Next) -> Response {
     match charge(&edge, &mut request, Admission::request) {
         Ok(()) => next.run(request).await,
-        Err(refused) => refused.into_response(),
+        Err(refused) => rate_limited(refused),
     }
 }
 
@@ -30,7 +31,7 @@ pub async fn requests_per_address(State(edge): State<Edge>, mut request: Request
 pub async fn polls_per_address(State(edge): State<Edge>, request: Request, next: Next) -> Response {
     match charge_budget(&edge, &request, Admission::poll) {
         Ok(()) => next.run(request).await,
-        Err(refused) => refused.into_response(),
+        Err(refused) => rate_limited(refused),
     }
 }
 

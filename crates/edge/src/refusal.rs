@@ -1,6 +1,6 @@
 //! Why the public port refuses a connection or a request, and why it closes a WebSocket.
 
-use crate::observe::refusals::refusals;
+use waystation_observe::refusals;
 
 refusals! {
     /// Why a connection or an HTTP request is refused.

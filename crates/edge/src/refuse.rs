@@ -19,8 +19,8 @@ use tower::Service;
 
 use super::Edge;
 use super::refusal::Refused;
-use crate::security::admission::Refusal;
-use crate::security::proxy_protocol::{self, Policy};
+use waystation_security::admission::Refusal;
+use waystation_security::proxy_protocol::{self, Policy};
 
 /// Most rejected connections that get a response at one time; further ones are just closed.
 const MAX_ANSWERED: usize = 64;

@@ -3,8 +3,8 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use crate::config::Limits;
-use crate::security::proxy_protocol::Policy;
+use waystation_config::Limits;
+use waystation_security::proxy_protocol::Policy;
 
 /// All limits of a connection. The defaults suit the shipped clients.
 #[derive(Debug, Clone)]
@@ -17,7 +17,7 @@ pub struct EdgeSettings {
     pub send_queue_bytes: usize,
     /// Messages and pings that one WebSocket may send in a minute; one more closes it with 1008.
     pub messages_per_minute: Option<NonZeroU32>,
-    /// Timeout for the head of a request and for the switch to WebSocket, and the [`Pace`](crate::runtime::pace) of a body.
+    /// Timeout for the head of a request and for the switch to WebSocket, and the [`Pace`](waystation_runtime::pace) of a body.
     pub handshake_timeout: Duration,
     /// How long a connection may wait for its next request. Load balancers keep theirs for 60 seconds. The relay must
     /// not close first: a request sent at that moment would be lost.
@@ -38,7 +38,7 @@ pub struct EdgeSettings {
     pub silence_timeout: Duration,
     /// Silence after a probe, a ping sent on request, after which the connection is cut.
     pub probe_timeout: Duration,
-    /// Timeout of a message that has begun, which its [progress extends](crate::runtime::pace).
+    /// Timeout of a message that has begun, which its [progress extends](waystation_runtime::pace).
     pub message_timeout: Duration,
     /// Time-out for the client to answer a close.
     pub close_timeout: Duration,

@@ -26,14 +26,14 @@ use super::frames::FrameQueue;
 use super::refusal::Closed;
 use super::timeouts::SocketTimeouts;
 use super::wire::{MessageLimits, Wire};
-use crate::observe::metrics::Counted;
-use crate::observe::metrics::count;
-use crate::runtime::budget::Stall;
-use crate::runtime::listener;
-use crate::runtime::outbox::{Next, Outbox, Outgoing};
-use crate::runtime::protocol::{Incoming, Protocol, Step};
-use crate::security::limiter::ConnectionLimiter;
 use ticker::Ticker;
+use waystation_observe::metrics::Counted;
+use waystation_observe::metrics::count;
+use waystation_runtime::budget::Stall;
+use waystation_runtime::listener;
+use waystation_runtime::outbox::{Next, Outbox, Outgoing};
+use waystation_runtime::protocol::{Incoming, Protocol, Step};
+use waystation_security::limiter::ConnectionLimiter;
 
 /// Size of the buffer that tungstenite reads into, in bytes. tungstenite allocates and clears it at the first read, so
 /// its default of 128 KiB would be the cost of each idle connection. System calls read more than this at once (see

@@ -24,11 +24,11 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
-use crate::observe::metrics::Reason;
-use crate::runtime::budget::Budget;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Step};
-use crate::security::admission::AdmissionLimits;
+use waystation_observe::metrics::Reason;
+use waystation_runtime::budget::Budget;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::{Incoming, Protocol, Step};
+use waystation_security::admission::AdmissionLimits;
 
 type Client = WebSocketStream<MaybeTlsStream<TcpStream>>;
 
@@ -62,7 +62,7 @@ impl Protocol for Echo {
             }
             Incoming::Binary(bytes) => {
                 let copy = bytes::Bytes::copy_from_slice(bytes);
-                let _ = self.outbox.push(crate::runtime::outbox::Outgoing::Binary(copy));
+                let _ = self.outbox.push(waystation_runtime::outbox::Outgoing::Binary(copy));
                 Step::Continue
             }
         }

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use super::settings::EdgeSettings;
-use crate::runtime::pace;
+use waystation_runtime::pace;
 
 /// The kernel is asked for its progress once it has got this many bytes. The slowest client reads fewer long before it
 /// must answer a ping.

@@ -19,14 +19,14 @@ use tokio_util::either::Either;
 use super::Edge;
 use super::refusal::TlsRefused;
 use super::refuse;
-use crate::acme::{self, Acme};
-use crate::observe::metrics::count;
-use crate::observe::refusals::Refusal;
-use crate::p2p::Host;
-use crate::runtime::listener::{Socket, TLS_HANDSHAKE};
-use crate::security::reload::Reloaded;
-use crate::security::server_certificate::ServerCertificate;
-use crate::turn::TurnServer;
+use waystation_acme::Acme;
+use waystation_observe::metrics::count;
+use waystation_observe::refusals::Refusal;
+use waystation_p2p::Host;
+use waystation_runtime::listener::{Socket, TLS_HANDSHAKE};
+use waystation_security::reload::Reloaded;
+use waystation_security::server_certificate::ServerCertificate;
+use waystation_turn::TurnServer;
 
 /// The last first byte of STUN (RFC 7983, section 7).
 const LAST_OF_STUN: u8 = 3;
@@ -152,7 +152,7 @@ struct Hello {
 impl Hello {
     fn of(hello: &ClientHello<'_>) -> Self {
         // RFC 8737, section 3: the authority names no other protocol.
-        let is_challenge = hello.alpn().is_some_and(|protocols| protocols.eq([acme::ALPN.as_bytes()]));
+        let is_challenge = hello.alpn().is_some_and(|protocols| protocols.eq([waystation_acme::ALPN.as_bytes()]));
         Self { name: hello.server_name().map(str::to_owned), is_challenge }
     }
 }

@@ -19,20 +19,21 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use super::Edge;
 use super::client::{ClientConnection, ClientInfo, account_of};
+use super::errors::rate_limited;
 use super::hangup::HttpSocket;
 use super::libp2p_peers::{self, Handover};
 use super::rate;
 use super::refusal::Refused;
 use super::socket::Socket;
-use crate::federation::Federation;
-use crate::observe::metrics::count;
-use crate::runtime::budget::Account;
-use crate::runtime::listener;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::Protocol;
-use crate::runtime::websocket::WebSocket;
-use crate::security::admission::Admission;
-use crate::security::subject::Subject;
+use waystation_federation::Federation;
+use waystation_observe::metrics::count;
+use waystation_runtime::budget::Account;
+use waystation_runtime::listener;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::Protocol;
+use waystation_runtime::websocket::WebSocket;
+use waystation_security::admission::Admission;
+use waystation_security::subject::Subject;
 
 /// The only WebSocket version.
 const VERSION_13: HeaderValue = HeaderValue::from_static("13");
@@ -103,7 +104,7 @@ fn switch<F: Future<Output = ()> + Send + 'static>(
     finish: impl FnOnce(PendingUpgrade, OnUpgrade) -> F,
 ) -> Response {
     if let Err(refused) = rate::charge(edge, &mut request, Admission::upgrade) {
-        return refused.into_response();
+        return rate_limited(refused);
     }
     let accept = match accept_key(&request) {
         Ok(accept) => accept,

@@ -17,8 +17,8 @@ use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
 use super::frames::SCRATCH;
-use crate::runtime::budget::{Account, Acquire, Direction, Permit, SMALL_BYTES, Stall};
-use crate::runtime::listener::Socket;
+use waystation_runtime::budget::{Account, Acquire, Direction, Permit, SMALL_BYTES, Stall};
+use waystation_runtime::listener::Socket;
 
 /// Most bytes of control frames that wait for the socket. A frame has 127 at most. If a client keeps sending pings
 /// without reading the pongs, only its last pings are answered (RFC 6455, section 5.5.3).
@@ -230,7 +230,7 @@ mod tests {
     use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
 
     use super::*;
-    use crate::runtime::budget::Budget;
+    use waystation_runtime::budget::Budget;
 
     /// Encodes a message as fragments of these lengths, each with a ping before it.
     fn encode(fragments: &[usize], into: &mut Vec<u8>) {

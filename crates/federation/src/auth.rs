@@ -18,13 +18,13 @@ use tokio::sync::watch;
 
 use super::trust_on_first_use::FirstKeys;
 pub use super::trust_on_first_use::Rejected;
-use crate::cluster::quota::Tenant;
-use crate::config::Pins;
-use crate::domain::ids::NodeId;
-use crate::security::federation_tls::{FederationTls, PresentedCertificates};
-use crate::security::relay_certificate::{RelayCertificate, RelayMatch};
-use crate::security::reload::Reloaded;
-use crate::security::tls::ClusterTls;
+use waystation_cluster::quota::Tenant;
+use waystation_config::Pins;
+use waystation_domain::ids::NodeId;
+use waystation_security::federation_tls::{FederationTls, PresentedCertificates};
+use waystation_security::relay_certificate::{RelayCertificate, RelayMatch};
+use waystation_security::reload::Reloaded;
+use waystation_security::tls::ClusterTls;
 
 /// How often the certificate of the other side of a link is checked again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -209,7 +209,7 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::security::relay_certificate::KeyDigest;
+    use waystation_security::relay_certificate::KeyDigest;
 
     fn of(names: &[&str]) -> RelayCertificate {
         let params = CertificateParams::new(names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>()).unwrap();

@@ -19,16 +19,16 @@ use super::pulls::pull;
 use super::read_limits::ClusterCodec;
 use super::side::{SideChannel, Traffic};
 use super::{Federation, Inner};
-use crate::cluster::federation_api::{Answers, Caller, ClusterName, FederationClient};
-use crate::cluster::links::circuits::{PART_LIMIT, PARTS, status};
-use crate::cluster::links::{AskError, LinkRefused, RemoteHalf};
-use crate::cluster::proto::{
+use waystation_cluster::federation_api::{Answers, Caller, ClusterName, FederationClient};
+use waystation_cluster::links::circuits::{PART_LIMIT, PARTS, status};
+use waystation_cluster::links::{AskError, LinkRefused, RemoteHalf};
+use waystation_cluster::proto::{
     self, CircuitOpen, CircuitPart, MailMoveOutcome, MailMoved, MailMoving, PullPage, circuit_part::Part, frame::Body,
     reply,
 };
-use crate::cluster::quota::Tenant;
-use crate::domain::ids::StoreId;
-use crate::domain::offload::StorageCapacity;
+use waystation_cluster::quota::Tenant;
+use waystation_domain::ids::StoreId;
+use waystation_domain::offload::StorageCapacity;
 
 const OFFLOAD: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Offload");
 const CIRCUIT: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Circuit");
@@ -242,12 +242,12 @@ mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
-    use crate::config::{Config, PeerUrl};
-    use crate::federation::connection::{Address, Route};
-    use crate::federation::drain::tests::federation;
-    use crate::federation::progress::Progress;
-    use crate::federation::queue::Queue;
-    use crate::observe::metrics::Metrics;
+    use crate::connection::{Address, Route};
+    use crate::drain::tests::federation;
+    use crate::progress::Progress;
+    use crate::queue::Queue;
+    use waystation_config::{Config, PeerUrl};
+    use waystation_observe::metrics::Metrics;
 
     #[tokio::test]
     async fn after_an_offer_has_failed_the_next_one_opens_a_new_connection() {

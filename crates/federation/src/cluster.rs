@@ -15,15 +15,15 @@ use super::pulls::Pulls;
 use super::queue::Queue;
 use super::side::{SideChannel, Traffic};
 use super::status::ClusterStatus;
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::links::pending_requests::PendingRequests;
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::reply;
-use crate::config::PeerUrl;
-use crate::domain::clock::Millis;
-use crate::domain::offload::StorageCapacity;
-use crate::observe::metrics::{ClusterLabel, Metrics};
-use crate::runtime::time;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::links::pending_requests::PendingRequests;
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::reply;
+use waystation_config::PeerUrl;
+use waystation_domain::clock::Millis;
+use waystation_domain::offload::StorageCapacity;
+use waystation_observe::metrics::{ClusterLabel, Metrics};
+use waystation_platform::time;
 
 /// How long a cluster still counts as serving after its link has ended: another of its nodes may answer at once.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
@@ -54,7 +54,6 @@ pub struct FederatedCluster {
 
 /// How this node uses a listed URL.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Role {
     /// The URL has a link of its own, or should have one.
     #[default]
@@ -367,7 +366,7 @@ mod tests {
     use std::task::Poll;
 
     use super::*;
-    use crate::federation::proto::Ping;
+    use crate::proto::Ping;
 
     fn cluster() -> FederatedCluster {
         let (name, url) = (ClusterName("http://eu:7446".into()), PeerUrl::parse("http://eu:7446").unwrap());

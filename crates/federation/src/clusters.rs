@@ -6,8 +6,8 @@ use tokio::sync::watch;
 
 use super::cluster::FederatedCluster;
 use super::{ClusterStatus, Federation, outbound};
-use crate::cluster::federation_api::ClusterName;
-use crate::config::PeerUrl;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_config::PeerUrl;
 
 /// Once there are this many clusters, none can be added.
 const MAX_CLUSTERS: usize = 256;

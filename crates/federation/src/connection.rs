@@ -16,10 +16,10 @@ use tower::{ServiceExt, service_fn};
 
 use super::transport::{Io, Transport};
 use super::{Inner, tunnel};
-use crate::cluster::links::accept::TLS_TIMEOUT;
-use crate::cluster::links::stream::{Origin, connect_any};
-use crate::config::PeerUrl;
-use crate::security::federation_tls::{PresentedCertificates, handshake_error_label};
+use waystation_cluster::links::accept::TLS_TIMEOUT;
+use waystation_cluster::links::stream::{Origin, connect_any};
+use waystation_config::PeerUrl;
+use waystation_security::federation_tls::{PresentedCertificates, handshake_error_label};
 
 /// Time-out for TCP connections. A host that is down does not answer them, and has to be called again when it is back.
 const TCP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -152,12 +152,12 @@ mod tests {
     use tonic::transport::Uri;
 
     use super::*;
-    use crate::config::{Config, FederationConfig};
-    use crate::federation::ClusterAuth;
-    use crate::federation::drain::tests::federation_with;
-    use crate::observe::metrics::Metrics;
-    use crate::security::cluster_secret::ClusterSecret;
-    use crate::security::tls::ClusterTls;
+    use crate::ClusterAuth;
+    use crate::drain::tests::federation_with;
+    use waystation_config::{Config, FederationConfig};
+    use waystation_observe::metrics::Metrics;
+    use waystation_security::cluster_secret::ClusterSecret;
+    use waystation_security::tls::ClusterTls;
 
     #[tokio::test]
     async fn a_node_that_hangs_is_not_waited_for_though_it_accepts_connections() {

@@ -24,8 +24,8 @@ use super::proto::{Batch, Hello};
 use super::queue::Queue;
 use super::read_limits::{Admission, BATCH_LIMIT, ClusterCodec, LimitedBody, OnTooLong};
 use super::transport::TransportInfo;
-use crate::cluster::quota::Tenant;
-use crate::config::PeerUrl;
+use waystation_cluster::quota::Tenant;
+use waystation_config::PeerUrl;
 
 const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Link");
 

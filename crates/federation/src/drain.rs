@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use super::proto::{Capacity, Leaving, frame::Body};
 use super::queue::Queue;
 use super::{Federation, Inner};
-use crate::cluster::links::LinkRefused;
+use waystation_cluster::links::LinkRefused;
 
 /// How often the capacity of this cluster is checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -129,13 +129,13 @@ pub mod tests {
     use tokio::net::TcpSocket;
 
     use super::*;
-    use crate::cluster::Cluster;
-    use crate::config::{Config, FederationConfig};
-    use crate::federation::proto::{Batch, Mail};
-    use crate::federation::{ClusterAuth, FederationSettings};
-    use crate::observe::metrics::Metrics;
-    use crate::runtime::supervisor::Supervisor;
-    use crate::store::MemoryRecords;
+    use crate::proto::{Batch, Mail};
+    use crate::{ClusterAuth, FederationSettings};
+    use waystation_cluster::Cluster;
+    use waystation_config::{Config, FederationConfig};
+    use waystation_observe::metrics::Metrics;
+    use waystation_runtime::supervisor::Supervisor;
+    use waystation_store::MemoryRecords;
 
     /// Long, so that a busy machine does not fail the test.
     const TIMEOUT: Duration = Duration::from_secs(30);

@@ -16,10 +16,10 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Status;
 
-use crate::cluster::links::RemoteHalf;
-use crate::cluster::links::circuits::PART_LIMIT;
-use crate::cluster::proto::{CircuitPart, circuit_part::Part};
-use crate::runtime::supervisor::Supervisor;
+use waystation_cluster::links::RemoteHalf;
+use waystation_cluster::links::circuits::PART_LIMIT;
+use waystation_cluster::proto::{CircuitPart, circuit_part::Part};
+use waystation_runtime::supervisor::Supervisor;
 
 /// The data that may be in flight in one direction, and what a part counts for besides its bytes: at most 2048 parts.
 const WINDOW_BYTES: usize = 512 << 10;

@@ -4,10 +4,10 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::proto::{Mail, Vault, frame};
-use crate::cluster::proto::{Principal, frame::Body, reply};
-use crate::domain::ids::StoreId;
-use crate::store::MAX_KEY_BYTES;
-use crate::wire::dcp::claim::MAX_CLAIM_BYTES;
+use waystation_cluster::proto::{Principal, frame::Body, reply};
+use waystation_domain::ids::StoreId;
+use waystation_store::MAX_KEY_BYTES;
+use waystation_wire::dcp::claim::MAX_CLAIM_BYTES;
 
 /// Wraps a frame of the services for a link: as one about vaults, or else about mailboxes.
 pub fn wrap(store: Option<&StoreId>, body: Body) -> frame::Body {

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use super::Inner;
 use super::proto::Hello;
-use crate::domain::ids::NodeRun;
+use waystation_domain::ids::NodeRun;
 
 /// Most members in a hello.
 pub const MAX_MEMBERS: usize = 256;

@@ -10,9 +10,9 @@ use super::identity::Names;
 use super::proto::frame::Body;
 use super::queue::Queue;
 use super::read_limits::READ_QUOTA;
-use crate::cluster::federation_api::Caller;
-use crate::cluster::proto::{Done, Reply, reply};
-use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::proto::{Done, Reply, reply};
+use waystation_cluster::quota::{Limits, Permit, Permits, Tenant};
 
 /// Links. A node has one to each address that it calls and, for a while, those that it has lost.
 const LINKS: Limits = Limits { tenant: 64, all: 256 };
@@ -153,7 +153,7 @@ impl Link {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::metrics::Metrics;
+    use waystation_observe::metrics::Metrics;
 
     #[test]
     fn the_requests_of_a_tenant_are_counted_over_all_its_links() {

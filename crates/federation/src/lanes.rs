@@ -13,7 +13,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prost::Message;
 
 use super::proto::{Frame, Piece};
-use crate::cluster::links::{LinkRefused, QUEUE_BYTES};
+use waystation_cluster::links::{LinkRefused, QUEUE_BYTES};
 
 /// Frames up to this length are sent at once, unless others wait in their lane.
 const SMALL_BYTES: usize = 8 << 10;

@@ -76,17 +76,17 @@ use rustls::RootCertStore;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 
-use crate::cluster::Cluster;
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::view::Member;
-use crate::config::FederationConfig;
-use crate::domain::ids::{ClusterId, NodeId, Region};
-use crate::domain::limits::MAX_PUBLIC_URL_BYTES;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{Metrics, count};
-use crate::runtime::supervisor::Supervisor;
-use crate::security::federation_tls::PresentedCertificates;
-use crate::store::Records;
+use waystation_cluster::Cluster;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::view::Member;
+use waystation_config::FederationConfig;
+use waystation_domain::ids::{ClusterId, NodeId, Region};
+use waystation_domain::limits::MAX_PUBLIC_URL_BYTES;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::{Metrics, count};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::federation_tls::PresentedCertificates;
+use waystation_store::Records;
 
 pub use auth::ClusterAuth;
 pub use cluster::Role;

@@ -15,8 +15,8 @@ use super::auth::Side;
 use super::progress::{Progress, TRANSFER_LIMIT};
 use super::proto::{Hello, OffloadPart};
 use super::transport::TransportInfo;
-use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
-use crate::cluster::quota::Permit;
+use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
+use waystation_cluster::quota::Permit;
 
 /// Blobs of one stream that are stored concurrently, so that they share group commits.
 const CHUNK_BLOBS: usize = 256;

@@ -18,9 +18,9 @@ use super::identity::Names;
 use super::proto::{Frame, Ping, frame};
 use super::reassembly::Reassembly;
 use super::side::{SideChannel, Traffic};
-use crate::cluster::proto::reply;
-use crate::domain::causes::with_selected_causes;
-use crate::runtime::backoff::Backoff;
+use waystation_cluster::proto::reply;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::causes::with_selected_causes;
 
 /// How often a URL that was set aside is dialled again, because it may lead to a different cluster by now.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -266,10 +266,10 @@ mod tests {
     use rcgen::{CertificateParams, KeyPair};
 
     use super::*;
-    use crate::config::Pins;
-    use crate::federation::auth::ClusterAuth;
-    use crate::security::federation_tls::FederationTls;
-    use crate::security::reload::{Check, Reload, Reloaded};
+    use crate::auth::ClusterAuth;
+    use waystation_config::Pins;
+    use waystation_security::federation_tls::FederationTls;
+    use waystation_security::reload::{Check, Reload, Reloaded};
 
     const HOUR: Duration = Duration::from_secs(3600);
 

@@ -6,9 +6,9 @@ use std::sync::atomic::Ordering;
 
 use super::identity::Names;
 use super::{ClusterStatus, Federation, Inner};
-use crate::cluster::federation_api::ClusterName;
-use crate::domain::principal::Principal;
-use crate::observe::problems::{Kind, Problem};
+use waystation_cluster::federation_api::ClusterName;
+use waystation_domain::principal::Principal;
+use waystation_observe::problems::{Kind, Problem};
 
 /// Most missing links that are reported, and the longest identity in such a report. Other clusters supply this data, so
 /// it must be bounded.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::cluster::links::AskError;
+use waystation_cluster::links::AskError;
 
 /// The number of received bytes that counts as progress. The pings of an idle connection take minutes to add up to it.
 const STEP_BYTES: usize = 4 << 10;

@@ -18,8 +18,8 @@ use super::progress::{GaveUp, TIMEOUTS_PER_ANSWER, TRANSFER_LIMIT};
 use super::proto::PullRequest;
 use super::read_limits::{ClusterCodec, PAGE_LIMIT};
 use super::side::{SideChannel, Traffic};
-use crate::cluster::links::AskError;
-use crate::cluster::proto::PullPage;
+use waystation_cluster::links::AskError;
+use waystation_cluster::proto::PullPage;
 
 const PULL: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Pull");
 

@@ -13,15 +13,15 @@ use super::frames::{is_outcome, lane_of};
 use super::lanes::Lanes;
 use super::proto::{Batch, Frame, Hello, frame::Body};
 use super::read_limits::BATCH_BYTES;
-use crate::cluster::links::queue::{FrameBuffer, FrameQueue};
-use crate::cluster::links::{LinkRefused, QUEUE_BYTES};
-use crate::observe::metrics::Metrics;
+use waystation_cluster::links::queue::{FrameBuffer, FrameQueue};
+use waystation_cluster::links::{LinkRefused, QUEUE_BYTES};
+use waystation_observe::metrics::Metrics;
 
 /// Memory that a frame uses besides its own bytes.
 const FRAME_OVERHEAD_BYTES: usize = 128;
 
 /// Frames that are encoded when they are sent, because the gRPC server takes no bytes.
-impl FrameBuffer for Vec<Frame> {
+impl FrameBuffer for Batch {
     type Frame = Frame;
 
     const BATCH_BYTES: usize = BATCH_BYTES;
@@ -31,7 +31,7 @@ impl FrameBuffer for Vec<Frame> {
     }
 
     fn add(&mut self, frame: Frame, _: usize) {
-        self.push(frame);
+        self.frames.push(frame);
     }
 
     fn take(&mut self) -> Self {
@@ -42,7 +42,7 @@ impl FrameBuffer for Vec<Frame> {
 /// The sending end of the queue; clones share it.
 #[derive(Clone)]
 pub struct Queue {
-    frames: Arc<FrameQueue<Vec<Frame>>>,
+    frames: Arc<FrameQueue<Batch>>,
     pacing: Arc<Mutex<Pacing>>,
     metrics: Arc<Metrics>,
     _open: Arc<DropGuard>,
@@ -131,7 +131,7 @@ impl Queue {
 
 /// The receiving end of the queue.
 struct Batches {
-    frames: Arc<FrameQueue<Vec<Frame>>>,
+    frames: Arc<FrameQueue<Batch>>,
     pacing: Arc<Mutex<Pacing>>,
     /// Resolves when the sending end is dropped.
     dropped: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -152,7 +152,7 @@ impl Stream for Batches {
         match batch {
             Poll::Ready(batch) => {
                 self.metrics.federation.frames_sent.inc_by(batch.frames as u64);
-                Poll::Ready(Some(Batch { hello: None, frames: batch.buffer }))
+                Poll::Ready(Some(batch.buffer))
             }
             Poll::Pending if is_dropped => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
@@ -172,9 +172,9 @@ mod tests {
     use futures::StreamExt;
 
     use super::*;
-    use crate::cluster::proto::{Refused, Reply, frame};
-    use crate::federation::frames::wrap;
-    use crate::federation::proto::{Mail, Ping};
+    use crate::frames::wrap;
+    use crate::proto::{Mail, Ping};
+    use waystation_cluster::proto::{Refused, Reply, frame};
 
     fn numbers(batch: Option<Batch>) -> Vec<u64> {
         batch.unwrap().frames.iter().map(|frame| frame.ask).collect()

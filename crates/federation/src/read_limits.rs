@@ -17,8 +17,8 @@ use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::Sleep;
 use tonic::Status;
 
-use crate::cluster::links::bounded_codec::BoundedCodec;
-use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
+use waystation_cluster::links::bounded_codec::BoundedCodec;
+use waystation_cluster::quota::{Limits, Permit, Permits, Tenant};
 
 /// Longest message from a sender that is not admitted yet, in bytes: it introduces itself, or asks for a page.
 pub const FIRST_LIMIT: usize = 16 << 10;

@@ -12,8 +12,8 @@ use super::progress::Progress;
 use super::proto::{Batch, Frame, Piece, frame::Body};
 use super::queue::Queue;
 use super::read_limits::{BATCH_BYTES, BATCH_LIMIT, RETRY_INTERVAL};
-use crate::cluster::links::bounded_codec::decode;
-use crate::cluster::quota::{Permit, Tenant};
+use waystation_cluster::links::bounded_codec::decode;
+use waystation_cluster::quota::{Permit, Tenant};
 
 /// Most incomplete frames on a link. A correct sender's lanes cannot hold more frames that need several pieces.
 const MAX_INCOMPLETE: usize = WAITING_BYTES / PIECE_BYTES;

@@ -14,7 +14,7 @@ use super::cluster::{FederatedCluster, Role};
 use super::identity::{MAX_MEMBERS, Names};
 use super::proto::{LinkedCluster, Report, ReportedProblem, frame::Body};
 use super::queue::Queue;
-use crate::observe::problems::Problem;
+use waystation_observe::problems::Problem;
 
 /// Most problems in a report.
 const MAX_PROBLEMS: usize = 16;
@@ -28,7 +28,6 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A setting or key that must be the same in all regions of one application.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Agreement {
     /// The name under which clusters exchange the value, so it must never change. A cluster that does not report this
     /// name is not compared.

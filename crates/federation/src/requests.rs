@@ -16,11 +16,11 @@ use super::proto::{Batch, Frame, Hello, Mail, Vault, frame};
 use super::queue::Queue;
 use super::reassembly::Reassembly;
 use super::transport::TransportInfo;
-use crate::cluster::convert;
-use crate::cluster::federation_api::Caller;
-use crate::cluster::links::pending_requests;
-use crate::cluster::presence::Located;
-use crate::cluster::proto::{self, Locate, OwnersFound, OwnersQuery, frame::Body, reply};
+use waystation_cluster::convert;
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::links::pending_requests;
+use waystation_cluster::presence::Located;
+use waystation_cluster::proto::{self, Locate, OwnersFound, OwnersQuery, frame::Body, reply};
 
 /// Most names in one query for owners.
 const MAX_NAMES: usize = 256;
@@ -145,7 +145,7 @@ async fn answer_owners(inner: Arc<Inner>, caller: Caller, ask: u64, query: Owner
 /// Takes over rows from the last node of the caller's cluster.
 async fn place_rows(inner: Arc<Inner>, caller: Caller, ask: u64, moved: proto::MoveRows) {
     let reply = match inner.cluster.services.rows.get() {
-        Some(handler) => handler.place_rows(moved).await,
+        Some(handler) => handler.clone().place_rows(moved).await,
         // The caller would take any other error for a release that does not know the frame.
         None => pending_requests::busy(),
     };
@@ -185,11 +185,11 @@ mod tests {
     use tonic::codec::Codec;
 
     use super::*;
-    use crate::cluster::quota::Tenant;
-    use crate::config::{Config, FederationConfig};
-    use crate::federation::drain::tests::federation;
-    use crate::federation::read_limits::ClusterCodec;
-    use crate::observe::metrics::Metrics;
+    use crate::drain::tests::federation;
+    use crate::read_limits::ClusterCodec;
+    use waystation_cluster::quota::Tenant;
+    use waystation_config::{Config, FederationConfig};
+    use waystation_observe::metrics::Metrics;
 
     #[tokio::test]
     async fn a_caller_may_be_silent_for_longer_than_the_time_out_of_the_node_that_it_calls() {

@@ -24,17 +24,17 @@ use super::queue::Queue;
 use super::read_limits::{Admission, BATCH_LIMIT, LimitedBody, OnTooLong};
 use super::transport::{Transport, TransportInfo};
 use super::{Inner, offload, requests};
-use crate::cluster::links::accept;
-use crate::cluster::links::circuits::{PART_LIMIT, PARTS};
-use crate::cluster::links::response_permit::{WithPermits, until_sent};
-use crate::cluster::links::stream::{NodeStream, Origin};
-use crate::cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
-use crate::cluster::quota::{CallingRelay, Permit, Permits, Tenant};
-use crate::config::FederationAuth;
-use crate::domain::mailbox::MailboxKey;
-use crate::observe::metrics::Counted;
-use crate::security::federation_tls::handshake_error_label;
-use crate::security::quota::Quota;
+use waystation_cluster::links::accept;
+use waystation_cluster::links::circuits::{PART_LIMIT, PARTS};
+use waystation_cluster::links::response_permit::{WithPermits, until_sent};
+use waystation_cluster::links::stream::{NodeStream, Origin};
+use waystation_cluster::proto::{CircuitPart, PullPage, circuit_part::Part};
+use waystation_cluster::quota::{CallingRelay, Permit, Permits, Tenant};
+use waystation_config::FederationAuth;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_observe::metrics::Counted;
+use waystation_security::federation_tls::handshake_error_label;
+use waystation_security::quota::Quota;
 
 /// Most concurrent calls on one connection, authenticated or not. Further ones wait.
 const MAX_STREAMS: u32 = 320;
@@ -297,9 +297,9 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
-    use crate::config::Config;
-    use crate::federation::drain::tests::federation;
-    use crate::observe::metrics::Metrics;
+    use crate::drain::tests::federation;
+    use waystation_config::Config;
+    use waystation_observe::metrics::Metrics;
 
     // Frame types of HTTP/2 (RFC 9113, section 6).
     const HEADERS: u8 = 1;

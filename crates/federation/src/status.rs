@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::cluster::Role;
 use super::proto::{Capacity, Report};
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// The state of a federated cluster, for operators.
 #[derive(Debug, Clone, PartialEq)]

@@ -9,8 +9,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
 use super::progress::Progress;
-use crate::cluster::links::stream::Origin;
-use crate::cluster::quota::Permit;
+use waystation_cluster::links::stream::Origin;
+use waystation_cluster::quota::Permit;
 
 /// A stream of bytes in both directions.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -10,13 +10,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::cluster::proto::SharedRecord;
-use crate::cluster::replicated_records::ReplicatedRecords;
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeId;
-use crate::runtime::time;
-use crate::security::relay_certificate::KeyDigest;
-use crate::store::{RecordKind, Records, StoreError};
+use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeId;
+use waystation_platform::time;
+use waystation_security::relay_certificate::KeyDigest;
+use waystation_store::{RecordKind, Records, StoreError};
 
 /// Kinds of shared records: the key of a relay, and the relay of a key.
 const KEY_OF: &str = "relay-key";

@@ -23,14 +23,13 @@ use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 use super::connection::ConnectError;
 use super::transport::Transport;
 use super::{Federation, Inner};
-use crate::cluster::links::accept::{TLS_TIMEOUT, quota_exceeded};
-use crate::cluster::links::stream::Origin;
-use crate::cluster::quota::{Limits, Permits, Tenant};
-use crate::config::PeerUrl;
-use crate::runtime::listener::Socket;
-use crate::runtime::websocket::WebSocket;
-use crate::security::federation_tls::{PresentedCertificates, handshake_error_label};
-use crate::security::outbound;
+use waystation_cluster::links::accept::{TLS_TIMEOUT, quota_exceeded};
+use waystation_cluster::links::stream::Origin;
+use waystation_cluster::quota::{Limits, Permits, Tenant};
+use waystation_config::PeerUrl;
+use waystation_runtime::listener::Socket;
+use waystation_runtime::websocket::WebSocket;
+use waystation_security::federation_tls::{PresentedCertificates, handshake_error_label};
 
 /// Limits on the WebSockets whose callers have yet to authenticate, per address and in total. Each may buffer one
 /// message of 256 KiB.
@@ -109,9 +108,9 @@ pub async fn open(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<Compat
 
 async fn handshake(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<WebSocket, tungstenite::Error> {
     let mut request = url.websocket().into_client_request()?;
-    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(outbound::USER_AGENT));
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
     let socket = if url.tls {
-        let tls = outbound::tls(inner.settings.roots.clone()).map_err(io::Error::other)?;
+        let tls = waystation_outbound::tls(inner.settings.roots.clone()).map_err(io::Error::other)?;
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
         Socket::Right(Box::new(TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?.into()))
     } else {

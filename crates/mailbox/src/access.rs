@@ -21,14 +21,14 @@ use super::nodes::{Nodes, Remote};
 use super::parts::Parts;
 use super::refusal::{AccessRefusal, HandshakeRefusal};
 use super::session::{Channel, Identity, MailboxKind, Registry, SHARDS, Session, handshake_ack};
-use crate::cluster::claims::Proof;
-use crate::cluster::index::Topic;
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::{Kind, Principal};
-use crate::runtime::backoff::Backoff;
-use crate::wire::vauchi::proof::{Proof as Signed, TIME_SKEW_SECS};
+use waystation_cluster::claims::Proof;
+use waystation_cluster::index::Topic;
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_domain::backoff::Backoff;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::{Kind, Principal};
+use waystation_wire::vauchi::proof::{Proof as Signed, TIME_SKEW_SECS};
 
 /// Time after its signature for which a nonce is remembered: the allowed time skew, and a minute for differences
 /// between the nodes' clocks.
@@ -362,11 +362,11 @@ mod tests {
     use async_trait::async_trait;
 
     use super::*;
-    use crate::mailbox::context::tests::context;
-    use crate::security::ed25519::SigningKey;
-    use crate::store::tests::Hooks;
-    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records, StoreError};
-    use crate::wire::vauchi::handshake::Handshake;
+    use crate::context::tests::context;
+    use waystation_crypto::ed25519::SigningKey;
+    use waystation_store::testing::Hooks;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records, StoreError};
+    use waystation_wire::vauchi::handshake::Handshake;
 
     /// The first look-up of a token's owner fails.
     struct FailsOnce(AtomicBool);
@@ -385,7 +385,7 @@ mod tests {
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
         let access = AccessControl::new(&Parts::new(context(records.clone()), &blobs, &records));
         let proof =
-            Signed::sign(&SigningKey::from_seed(&[7; 32]).unwrap(), [7; 32], crate::runtime::time::now().0 / 1000);
+            Signed::sign(&SigningKey::from_seed(&[7; 32]).unwrap(), [7; 32], waystation_platform::time::now().0 / 1000);
         let handshake = Handshake { routing_token: Some("new".into()), ..Handshake::plain("client", None) };
         let who = Identity::new(&handshake, Some(proof.key), Ipv4Addr::LOCALHOST.into());
         assert_eq!(access.claim(&who, &proof).await, Ok(()));

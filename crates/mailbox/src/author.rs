@@ -9,9 +9,9 @@ use bytes::Bytes;
 
 use super::context::Context;
 use super::session::{MailboxKind, Session};
-use crate::cluster::proto::MailAuthor;
-use crate::domain::principal::Principal;
-use crate::store::StoreError;
+use waystation_cluster::proto::MailAuthor;
+use waystation_domain::principal::Principal;
+use waystation_store::StoreError;
 
 /// Returns the author to record when a session deletes blobs in one of its mailboxes. Returns `None` if the mailbox is
 /// named by a client id that the session has proven: no other key can own that id, so the deletion is never void.
@@ -59,7 +59,7 @@ mod tests {
     use std::future::ready;
 
     use super::*;
-    use crate::mailbox::session::tests::session;
+    use crate::session::tests::session;
 
     /// Whether a session's deletions are void at a store whose only key binding is that of `bound` to `key`.
     async fn spares(session: &Session, kind: MailboxKind, bound: Principal, key: u8) -> bool {

@@ -9,20 +9,20 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
 use super::refusal::BlobRefusal;
-use crate::cluster::Cluster;
-use crate::cluster::federation_api::FederationClient;
-use crate::config::{Config, Limits, MailboxConfig, Service};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::Quota;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::runtime::alarm::Alarm;
-use crate::runtime::budget::Budget;
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::noise::MAX_FRAME_BYTES;
-use crate::store::{MAX_BODY_BYTES, Moment, StoreError};
-use crate::wire::vauchi::extensions;
+use waystation_cluster::Cluster;
+use waystation_cluster::federation_api::FederationClient;
+use waystation_config::{Config, Limits, MailboxConfig, Service};
+use waystation_crypto::noise::MAX_FRAME_BYTES;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::Quota;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::alarm::Alarm;
+use waystation_runtime::budget::Budget;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::{MAX_BODY_BYTES, Moment, StoreError};
+use waystation_wire::vauchi::extensions;
 
 /// The bytes of a frame that are reserved for the JSON in front of raw contents. This is enough for ids of 64 digits
 /// and a UUID.
@@ -197,11 +197,11 @@ fn quota(config: &MailboxConfig) -> Quota {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::cluster::claims::bindings::Binding;
-    use crate::cluster::view::Member;
-    use crate::domain::clock::Epoch;
-    use crate::domain::principal::Principal;
-    use crate::store::Records;
+    use waystation_cluster::claims::bindings::Binding;
+    use waystation_cluster::view::Member;
+    use waystation_domain::clock::Epoch;
+    use waystation_domain::principal::Principal;
+    use waystation_store::Records;
 
     /// The context of a node that is alone, with the default settings.
     pub fn context(records: Arc<dyn Records>) -> Context {

@@ -1,6 +1,6 @@
 //! Vauchi mailbox service: stores blobs for offline recipients until they acknowledge them.
 //!
-//! Clients speak version 1 of Vauchi's protocol, see [`wire::vauchi`](crate::wire::vauchi).
+//! Clients speak version 1 of Vauchi's protocol, see [`wire::vauchi`](waystation_wire::vauchi).
 //!
 //! The service consists of parts. Each owns its state, and uses only parts that stand below it in this table.
 //!
@@ -46,7 +46,7 @@ mod service;
 mod session;
 mod span;
 
-use crate::cluster::federation_api::ClusterName;
+use waystation_cluster::federation_api::ClusterName;
 
 pub use connection::{MailboxProtocol, Post};
 pub use local_store::{LargestMailboxes, MAX_LARGEST};

@@ -10,7 +10,7 @@ use super::nodes::Nodes;
 use super::purges::Purges;
 use super::senders::Senders;
 use super::session::Registry;
-use crate::store::{Mailboxes, Records};
+use waystation_store::{Mailboxes, Records};
 
 /// The parts, each of which uses only those above it. Clones share them.
 #[derive(Clone)]

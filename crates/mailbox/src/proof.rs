@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
+use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey};
 
 /// The decoded record of a recovery proof.
 pub struct StoredProof {

@@ -1,12 +1,12 @@
 //! The reasons for which clients are refused, with their metric labels, the settings behind them, and what a client
 //! with the extension `answers` is told.
 
-use crate::cluster::claims::ClaimError;
-use crate::domain::mailbox::QuotaExceeded;
-use crate::observe::refusals::refusals;
-use crate::wire::vauchi::extensions::Reason;
-use crate::wire::vauchi::handshake::HandshakeError;
-use crate::wire::vauchi::proof::ProofError;
+use waystation_cluster::claims::ClaimError;
+use waystation_domain::mailbox::QuotaExceeded;
+use waystation_observe::refusals;
+use waystation_wire::vauchi::extensions::Reason;
+use waystation_wire::vauchi::handshake::HandshakeError;
+use waystation_wire::vauchi::proof::ProofError;
 
 refusals! {
     /// A reason to close a connection before it has a session.

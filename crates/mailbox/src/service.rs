@@ -19,26 +19,26 @@ use super::purges::{self, PurgeError};
 use super::push::WebPush;
 use super::server::Server;
 use super::session::{SHARDS, Session};
-use crate::cluster::Cluster;
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::links::AskError;
-use crate::cluster::proto::MailEntry;
-use crate::cluster::remote::Remote;
-use crate::config::Config;
-use crate::domain::ids::{NodeId, StoreId};
-use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
-use crate::observe::metrics::Metrics;
-use crate::runtime::budget::Budget;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::rounds::Round;
-use crate::runtime::session_info::{self, PageQuery, SessionInfo};
-use crate::runtime::supervisor::Supervisor;
-use crate::security::admission::Admission;
-use crate::security::noise::Responder;
-use crate::security::subject::Subject;
-use crate::store::{Mailboxes, Moment, Record, Records, StoreError, UsageCursor};
-use crate::wire::vauchi::extensions::Failure;
+use waystation_cluster::Cluster;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::links::AskError;
+use waystation_cluster::proto::MailEntry;
+use waystation_cluster::remote::Remote;
+use waystation_config::Config;
+use waystation_crypto::noise::Responder;
+use waystation_domain::ids::{NodeId, StoreId};
+use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::budget::Budget;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::rounds::Round;
+use waystation_runtime::session_info::{self, PageQuery, SessionInfo};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::Admission;
+use waystation_security::subject::Subject;
+use waystation_store::{Mailboxes, Moment, Record, Records, StoreError, UsageCursor};
+use waystation_wire::vauchi::extensions::Failure;
 
 /// Dependencies of the service.
 pub struct MailboxParts {
@@ -167,12 +167,12 @@ impl MailboxService {
     }
 
     /// Returns the other databases that may have blobs, and have no live node.
-    pub(crate) fn absent_databases(&self) -> Vec<StoreId> {
+    pub fn absent_databases(&self) -> Vec<StoreId> {
         self.inner.parts.store.absent_databases()
     }
 
     /// Returns the record which tells the other stores that this database has no blobs left.
-    pub(crate) fn evacuated_record(&self) -> (Bytes, Record) {
+    pub fn evacuated_record(&self) -> (Bytes, Record) {
         self.inner.parts.store.evacuated_record()
     }
 

@@ -4,12 +4,12 @@
 //! nodes that do not trace. Spans contain no names, ids or addresses of clients, and no sizes.
 
 use super::refusal::BlobRefusal;
-use crate::domain::digest;
-use crate::domain::mailbox::BlobId;
-use crate::observe::refusals::Refusal;
-pub use crate::observe::trace::Timer;
-use crate::observe::trace::{DerivedTrace, Outcome};
-use crate::store::{Put, StoreError, StoredBlob};
+use waystation_domain::digest;
+use waystation_domain::mailbox::BlobId;
+use waystation_observe::refusals::Refusal;
+pub use waystation_observe::trace::Timer;
+use waystation_observe::trace::{DerivedTrace, Outcome};
+use waystation_store::{Put, StoreError, StoredBlob};
 
 /// Number of bytes at the end of a blob that enter its trace id. They hold the tag of a ciphertext, and bound the cost.
 const TAIL_BYTES: usize = 256;
@@ -66,7 +66,7 @@ pub fn deliver(timer: Option<Timer>, traces: &[DerivedTrace], is_written: bool) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::{MessageKey, Stamp};
+    use waystation_domain::mailbox::{MessageKey, Stamp};
 
     fn id(stamp: u64) -> BlobId {
         BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("sender", "recipient", "1"))

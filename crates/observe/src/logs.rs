@@ -22,8 +22,8 @@ use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
 use super::trace::{self, Traces};
-use crate::config::{LogConfig, LogFormat};
 use queue::LogQueue;
+use waystation_config::{LogConfig, LogFormat};
 
 /// Time-out for writing the last lines before the process ends.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -148,7 +148,10 @@ impl Drop for FlushOnDrop {
 }
 
 /// Builds the subscriber; log lines go to `writer`, coloured if `ansi`.
-fn subscriber<W>(
+///
+/// # Errors
+/// [`LogError::Level`].
+pub fn subscriber<W>(
     config: &LogConfig,
     traces: &Traces,
     ansi: bool,
@@ -183,14 +186,14 @@ fn filter(level: &str) -> Result<EnvFilter, LogError> {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use tracing::subscriber::with_default;
 
     use super::*;
 
     /// Collects the log lines of a test.
     #[derive(Clone, Default)]
-    pub struct Lines(Arc<Mutex<Vec<u8>>>);
+    struct Lines(Arc<Mutex<Vec<u8>>>);
 
     impl Lines {
         fn take(&self) -> String {
@@ -209,7 +212,7 @@ pub(crate) mod tests {
     }
 
     /// Returns a subscriber, the handle of its level, and the lines that it writes.
-    pub fn set_up(level: &str, format: LogFormat) -> (impl Subscriber + Send + Sync, LogHandle, Lines) {
+    fn set_up(level: &str, format: LogFormat) -> (impl Subscriber + Send + Sync, LogHandle, Lines) {
         let lines = Lines::default();
         let writer = lines.clone();
         let config = LogConfig { level: level.to_owned(), format };

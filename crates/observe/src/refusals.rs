@@ -13,9 +13,9 @@ use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 
 use super::log_limiter::LogLimiter;
-use crate::config::Config;
-use crate::config::table::SETTINGS;
-use crate::security::address::AddressKey;
+use waystation_config::Config;
+use waystation_config::table::SETTINGS;
+use waystation_domain::address::AddressKey;
 
 /// Printed for a setting without a value.
 const UNSET: &str = "(unset)";
@@ -31,6 +31,7 @@ pub trait Refusal {
 
 /// Defines an enum that implements [`Refusal`]. Each variant has its label, and the settings behind it, if any:
 /// `Full = "full", "RELAY_MAX_CONNECTIONS";`. The name of a setting that does not exist fails to compile.
+#[macro_export]
 macro_rules! refusals {
     (
         $(#[$about:meta])*
@@ -42,22 +43,21 @@ macro_rules! refusals {
             $(#[doc = concat!("Counted as `", $label, "`.")] $(#[$details])* $variant,)*
         }
 
-        impl $crate::observe::refusals::Refusal for $name {
+        impl $crate::refusals::Refusal for $name {
             fn label(&self) -> &'static str {
                 match self {
                     $(Self::$variant => $label,)*
                 }
             }
 
-            fn settings(&self) -> &'static [$crate::observe::refusals::SettingId] {
+            fn settings(&self) -> &'static [$crate::refusals::SettingId] {
                 match self {
-                    $(Self::$variant => const { &[$($crate::observe::refusals::SettingId::of($setting)),*] },)*
+                    $(Self::$variant => const { &[$($crate::refusals::SettingId::of($setting)),*] },)*
                 }
             }
         }
     };
 }
-pub(crate) use refusals;
 
 /// A setting, by its position in the table of all settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -175,7 +175,6 @@ impl RefusalLog {
     }
 
     /// Returns the number of refusals since the last line of a setting.
-    #[cfg(test)]
     pub fn since_last_line(&self, setting: &str) -> u64 {
         self.refused[SettingId::of(setting).0].load(Ordering::Relaxed)
     }

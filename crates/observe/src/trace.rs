@@ -30,12 +30,12 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::Layer;
 use tracing_subscriber::registry::LookupSpan;
 
-use crate::config::TraceConfig;
-use crate::domain::ids::NodeId;
 pub use derived::{DerivedSpan, DerivedTrace, Outcome, Timer};
 use derived::{Ids, TracerLayer};
 use export::Exporter;
 pub(super) use export::is_logged_by_exporter;
+use waystation_config::TraceConfig;
+use waystation_domain::ids::NodeId;
 
 /// The service name in traces, and the prefix of the targets of its spans.
 const SERVICE: &str = "waystation";
@@ -53,7 +53,7 @@ static EXPORTERS: AtomicUsize = AtomicUsize::new(0);
 #[derive(Debug, thiserror::Error)]
 pub enum TraceError {
     /// The collector's address cannot be used.
-    #[error("cannot send traces to {}: {reason}; give the URL of an OTLP collector", crate::config::shown_url(&.endpoint.to_string()))]
+    #[error("cannot send traces to {}: {reason}; give the URL of an OTLP collector", waystation_domain::text::shown_url(&.endpoint.to_string()))]
     Endpoint {
         /// The address.
         endpoint: Uri,
@@ -219,7 +219,7 @@ mod tests {
     use tracing_subscriber::registry::Registry;
 
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn spans_that_are_not_ours_and_spans_for_debugging_are_not_traced() {
         traced(Sampler::AlwaysOn, || {
-            assert_eq!(traceparent_of(&tracing::info_span!(target: "h2", "frame")), None);
+            assert_eq!(traceparent_of(&tracing::upstream::info_span!(target: "h2", "frame")), None);
             assert_eq!(traceparent_of(&tracing::debug_span!("detail")), None);
             assert_eq!(traceparent_of(&Span::none()), None);
         });

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::problems::{Kind, Problems};
-use crate::config::{Service, ServiceSet};
+use waystation_config::{Service, ServiceSet};
 
 /// Work counts as failing once it has failed this many times, over at least [`MIN_DURATION`].
 const MIN_FAILURES: u32 = 3;

@@ -12,8 +12,11 @@ mod proxy;
 mod resolver;
 mod verifier;
 
+use std::collections::BTreeMap;
 use std::error::Error;
+use std::ffi::OsString;
 use std::fmt::Debug;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,15 +32,21 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tower::{BoxError, ServiceExt};
 
-use crate::domain::causes::with_causes;
-use crate::domain::clock::Millis;
 use connector::Connector;
 pub use proxy::Proxy;
 pub use resolver::{Forbidden, Resolver, is_in_domain, is_loopback};
 use verifier::Verifier;
+use waystation_crypto::pem;
+use waystation_domain::causes::with_causes;
+use waystation_domain::clock::Millis;
+use waystation_platform::file;
 
 /// The relay's `User-Agent`. The firewalls of some providers refuse a request without this header.
 pub const USER_AGENT: &str = concat!("waystation/", env!("CARGO_PKG_VERSION"));
+
+/// Limit of the size of the operator's bundle, in bytes. The public authorities take a quarter of that, so a longer
+/// file was named by mistake.
+const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
 /// An HTTP client. Clones share its connections. It follows no redirects.
 pub type OutboundClient = Client<HttpsConnector<Connector>, Full<Bytes>>;
@@ -53,6 +62,12 @@ pub struct Outbound {
 }
 
 impl Outbound {
+    /// Returns rules with the proxy that the variables in `environment` specify, if any.
+    #[must_use]
+    pub fn new(roots: Arc<RootCertStore>, environment: &BTreeMap<String, OsString>) -> Self {
+        Self { roots, proxy: Proxy::from_environment(environment).map(Arc::new) }
+    }
+
     /// Returns rules without a proxy.
     #[must_use]
     pub fn direct(roots: RootCertStore) -> Self {
@@ -112,6 +127,18 @@ impl Outbound {
 #[must_use]
 pub fn public_roots() -> RootCertStore {
     RootCertStore { roots: webpki_roots::TLS_SERVER_ROOTS.to_vec() }
+}
+
+/// Adds the certificate authorities in the PEM file `bundle` to `roots`.
+///
+/// # Errors
+/// A description of why the file cannot be used.
+pub fn add_roots(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String> {
+    let bundle = file::read(bundle, MAX_BUNDLE_BYTES)?;
+    for (index, certificate) in pem::certificates(&bundle)?.into_iter().enumerate() {
+        roots.add(certificate).map_err(|error| format!("certificate {} cannot be used: {error}", index + 1))?;
+    }
+    Ok(())
 }
 
 /// Returns the TLS settings for calls to servers whose certificates come from `roots`.

@@ -1,5 +1,7 @@
 //! Parses the conventional variables `HTTPS_PROXY` and `NO_PROXY`, and decides which outgoing calls use the proxy.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt;
 use std::net::IpAddr;
 
@@ -10,6 +12,7 @@ use ipnet::IpNet;
 use percent_encoding::percent_decode_str;
 
 use super::resolver::{is_in_domain, literal};
+use waystation_domain::spelling::unquoted;
 
 /// A proxy, and the hosts that are called without it.
 pub struct Proxy {
@@ -22,6 +25,17 @@ pub struct Proxy {
 }
 
 impl Proxy {
+    /// Reads the two variables. Returns `None` if there is no proxy, or one that cannot be used.
+    pub(super) fn from_environment(environment: &BTreeMap<String, OsString>) -> Option<Self> {
+        Self::parse(variable(environment, "HTTPS_PROXY")?, variable(environment, "NO_PROXY").unwrap_or_default())
+    }
+
+    /// Whether `HTTPS_PROXY` is set to a proxy that cannot be used.
+    #[must_use]
+    pub fn is_unusable(environment: &BTreeMap<String, OsString>) -> bool {
+        variable(environment, "HTTPS_PROXY").is_some() && Self::from_environment(environment).is_none()
+    }
+
     /// Parses the values of the two variables. Returns `None` for a proxy of another kind, such as SOCKS.
     #[must_use]
     pub fn parse(url: &str, exceptions: &str) -> Option<Self> {
@@ -67,6 +81,12 @@ impl fmt::Debug for Proxy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Proxy").field("uri", &self.uri).finish_non_exhaustive()
     }
+}
+
+/// Reads an environment variable whose name may also be in lower case.
+fn variable<'a>(environment: &'a BTreeMap<String, OsString>, name: &str) -> Option<&'a str> {
+    let value = |name: &str| Some(unquoted(environment.get(name)?.to_str()?)).filter(|text| !text.is_empty());
+    value(name).or_else(|| value(&name.to_ascii_lowercase()))
 }
 
 #[cfg(test)]

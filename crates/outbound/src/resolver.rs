@@ -14,7 +14,7 @@ use ipnet::IpNet;
 use tokio::sync::Semaphore;
 use tower::BoxError;
 
-use crate::security::address::{canonical, is_global};
+use waystation_domain::address::{canonical, is_global};
 
 /// Most DNS look-ups at once. Each occupies one of the blocking threads that also read the store, and a client can
 /// choose a name whose DNS server never answers.

@@ -8,9 +8,9 @@ use std::time::Duration;
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 
-use crate::config::Config;
-use crate::observe::problems::Kind;
-use crate::security::address::is_global;
+use waystation_config::Config;
+use waystation_domain::address::is_global;
+use waystation_observe::problems::Kind;
 
 use super::addresses::{Addresses, Scope, peer_of, scope};
 use super::context::Context;
@@ -103,7 +103,7 @@ fn endpoint(address: &Multiaddr) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::p2p::addresses::tests::{addresses, member};
+    use crate::addresses::tests::{addresses, member};
 
     #[test]
     fn a_machine_behind_nat_is_told_the_addresses_to_set() {

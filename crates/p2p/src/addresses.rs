@@ -7,10 +7,10 @@ use libp2p::{Multiaddr, PeerId};
 use parking_lot::RwLock;
 use tokio::sync::watch;
 
-use crate::cluster::node_info::MAX_EXTRA_BYTES;
-use crate::cluster::view::View;
-use crate::domain::ids::NodeId;
-use crate::security::address::is_global;
+use waystation_cluster::node_info::MAX_EXTRA_BYTES;
+use waystation_cluster::view::View;
+use waystation_domain::address::is_global;
+use waystation_domain::ids::NodeId;
 
 /// Key under which a node publishes its libp2p addresses to the cluster. They are separated by spaces.
 pub const NODE_INFO_KEY: &str = "p2p.addrs";
@@ -242,9 +242,9 @@ pub(super) fn scope(address: &Multiaddr) -> Scope {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::cluster::node_info::NodeInfo;
-    use crate::cluster::view::Member;
-    use crate::domain::ids::{Generation, NodeRun};
+    use waystation_cluster::node_info::NodeInfo;
+    use waystation_cluster::view::Member;
+    use waystation_domain::ids::{Generation, NodeRun};
 
     pub fn member(node: &str, published: &str) -> Member {
         let run = NodeRun { node: node.parse().unwrap(), generation: Generation(1) };

@@ -15,10 +15,10 @@ use libp2p::swarm::DialError as SwarmDialError;
 use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::config::Config;
-use crate::security::address::is_global;
-use crate::security::limiter::AddressLimiter;
-use crate::wire::p2p::autonat::{self, Dial, DialError, DialRequest, DialStatus, MAX_REQUEST_BYTES, Outcome};
+use waystation_config::Config;
+use waystation_domain::address::is_global;
+use waystation_security::limiter::AddressLimiter;
+use waystation_wire::p2p::autonat::{self, Dial, DialError, DialRequest, DialStatus, MAX_REQUEST_BYTES, Outcome};
 
 use super::framing;
 use super::ip::ip_of;

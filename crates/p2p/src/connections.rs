@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::streams::Connection;
-use crate::domain::clock::Millis;
-use crate::runtime::session_info::PageQuery;
+use waystation_domain::clock::Millis;
+use waystation_runtime::session_info::PageQuery;
 
 /// Maximum number of connections that wait to be closed.
 const MAX_CLOSING: usize = 1024;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::Cluster;
-use crate::observe::metrics::Metrics;
-use crate::runtime::supervisor::Supervisor;
+use waystation_cluster::Cluster;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::supervisor::Supervisor;
 
 /// Interval at which idle connections and old gossip are removed.
 pub const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
@@ -38,7 +38,7 @@ impl Context {
 #[cfg(test)]
 pub mod tests {
     use super::*;
-    use crate::store::MemoryRecords;
+    use waystation_store::MemoryRecords;
 
     /// The context of a node that is alone.
     pub fn context() -> Context {

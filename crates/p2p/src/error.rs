@@ -2,7 +2,7 @@
 
 use libp2p::Multiaddr;
 
-use crate::store::StoreError;
+use waystation_store::StoreError;
 
 use super::identity::KeyError;
 use super::swarm::SwarmError;

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::runtime::pace::Pace;
-use crate::wire::p2p::delimited::{Length, LengthError};
+use waystation_runtime::pace::Pace;
+use waystation_wire::p2p::delimited::{Length, LengthError};
 
 use super::refusal::StreamRefusal;
 

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId};
 
-use crate::cluster::Cluster;
-use crate::cluster::membership::{GOSSIP_DELAY, Membership};
-use crate::config::Config;
-use crate::observe::metrics::Metrics;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::listener::{Socket, TlsPort};
-use crate::runtime::session_info::{PageQuery, SessionInfo};
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::admission::{Admission, AdmissionLimits};
-use crate::store::Records;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::{GOSSIP_DELAY, Membership};
+use waystation_config::Config;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::listener::{Socket, TlsPort};
+use waystation_runtime::session_info::{PageQuery, SessionInfo};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::{Admission, AdmissionLimits};
+use waystation_store::Records;
 
 use super::address_checks;
 use super::addresses::Addresses;

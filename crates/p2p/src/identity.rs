@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 
 use libp2p::identity::Keypair;
 
-use crate::config::{Config, StorageBackend};
-use crate::security::file;
-use crate::security::peer_key::PeerKey;
-use crate::store::data_dir::{GIVEN_P2P_KEY, P2P_KEY};
+use waystation_config::{Config, StorageBackend};
+use waystation_platform::file;
+use waystation_security::peer_key::PeerKey;
+use waystation_store::data_dir::{GIVEN_P2P_KEY, P2P_KEY};
 
 /// Name of the key file in the data directory. It holds libp2p's protobuf message `PrivateKey`: 68 bytes for Ed25519.
 pub const FILE: &str = P2P_KEY;

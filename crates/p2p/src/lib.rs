@@ -48,8 +48,8 @@ mod yamux;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::cluster::Cluster;
-use crate::cluster::proto::{DirectoryPut, RendezvousPut, frame::Body};
+use waystation_cluster::Cluster;
+use waystation_cluster::proto::{DirectoryPut, RendezvousPut, frame::Body};
 
 pub use error::HostError;
 pub use host::{Host, HostParts};

@@ -11,9 +11,9 @@ use libp2p::{Multiaddr, Swarm};
 use nix::ifaddrs::getifaddrs;
 use socket2::{Domain, Socket, Type};
 
-use crate::config::{Config, LayerKind};
-use crate::runtime::bind_error;
-use crate::runtime::loopback::has_ipv6;
+use waystation_config::{Config, LayerKind};
+use waystation_runtime::bind_error;
+use waystation_runtime::loopback::has_ipv6;
 
 use super::boxed::Boxed;
 use super::error::HostError;

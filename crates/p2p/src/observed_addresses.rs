@@ -13,8 +13,8 @@ use ipnet::IpNet;
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
 
-use crate::domain::clock::Millis;
-use crate::security::address::is_global;
+use waystation_domain::address::is_global;
+use waystation_domain::clock::Millis;
 
 /// Number of different networks that must report an address to confirm it.
 const MIN_NETWORKS: usize = 4;

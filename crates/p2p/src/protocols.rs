@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use libp2p::{PeerId, Stream, StreamProtocol};
 
-use crate::runtime::time;
+use waystation_platform::time;
 
 use super::autonat::{self, AutoNat};
 use super::circuit::{Circuits, HOP};

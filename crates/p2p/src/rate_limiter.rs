@@ -6,8 +6,8 @@ use std::num::NonZeroU32;
 use libp2p::PeerId;
 use sha2::{Digest, Sha256};
 
-use crate::security::address::AddressKey;
-use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
+use waystation_domain::address::AddressKey;
+use waystation_security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
 
 use super::streams::Connection;
 

@@ -1,6 +1,6 @@
 //! Why connections and streams are refused, whatever their protocol. Each service has its own reasons for requests.
 
-use crate::observe::refusals::refusals;
+use waystation_observe::refusals;
 
 refusals! {
     /// Why a connection is refused.

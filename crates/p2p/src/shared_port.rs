@@ -14,8 +14,8 @@ use libp2p::core::transport::{DialOpts, ListenerId, Transport, TransportError, T
 use libp2p::multiaddr::Protocol;
 use tokio::sync::mpsc;
 
-use crate::observe::metrics::Metrics;
-use crate::runtime::listener::{Socket, TlsPort};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::listener::{Socket, TlsPort};
 
 use super::refusal::ConnectionRefusal;
 use super::websocket::WebSocket;

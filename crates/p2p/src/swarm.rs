@@ -11,8 +11,8 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::{Swarm, SwarmBuilder, identify, noise, ping, tls, yamux};
 
-use crate::config::Config;
-use crate::security::proxies::TrustedProxies;
+use waystation_config::Config;
+use waystation_security::proxies::TrustedProxies;
 
 use super::boxed::Boxed;
 use super::noise_or_tls::NoiseOrTls;

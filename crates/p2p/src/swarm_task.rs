@@ -11,10 +11,10 @@ use libp2p::swarm::{ConnectionId, SwarmEvent};
 use libp2p::{Multiaddr, Swarm, identify, ping};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::cluster::membership::Membership;
-use crate::observe::log_limiter::LogLimiter;
-use crate::runtime::time;
-use crate::wire::p2p::peer_record::LEGACY;
+use waystation_cluster::membership::Membership;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_platform::time;
+use waystation_wire::p2p::peer_record::LEGACY;
 
 use super::addresses::{Addresses, NODE_INFO_KEY};
 use super::autonat::{DialCommand, DialResult};

@@ -21,11 +21,10 @@ use libp2p::multiaddr::Protocol;
 use libp2p::tcp::Config;
 use libp2p::tcp::tokio::{TcpStream, Transport as TcpTransport};
 
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::platform;
-use crate::security::proxies::TrustedProxies;
-use crate::security::proxy_protocol::{self, HeaderError, Policy, Source};
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_security::proxies::TrustedProxies;
+use waystation_security::proxy_protocol::{self, HeaderError, Policy, Source};
 
 use super::ip::ip_of;
 use super::refusal::ConnectionRefusal;
@@ -179,7 +178,7 @@ pub async fn detect_websocket(stream: TcpStream, metrics: &Metrics) -> io::Resul
 /// quarter of an hour.
 fn end_if_silent(opened: io::Result<TcpStream>) -> io::Result<TcpStream> {
     if let Ok(stream) = &opened
-        && let Err(error) = platform::set_tcp_user_timeout(&stream.0, SILENCE_TIMEOUT)
+        && let Err(error) = waystation_platform::set_tcp_user_timeout(&stream.0, SILENCE_TIMEOUT)
     {
         tracing::debug!(%error, "cannot set socket options");
     }

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use libp2p::{Stream, StreamProtocol};
 
-use crate::config::{Config, Secret};
-use crate::domain::clock::Millis;
-use crate::observe::metrics::Metrics;
-use crate::observe::refusals::refusals;
-use crate::runtime::time;
-use crate::security::turn_password::turn_password;
-use crate::wire::p2p::turn_credentials::{MAX_REQUEST_BYTES, Request, Response};
+use waystation_config::{Config, Secret};
+use waystation_domain::clock::Millis;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::refusals;
+use waystation_platform::time;
+use waystation_security::turn_password::turn_password;
+use waystation_wire::p2p::turn_credentials::{MAX_REQUEST_BYTES, Request, Response};
 
 use super::framing;
 use super::rate_limiter::{ONE, Payer, RateLimiter};

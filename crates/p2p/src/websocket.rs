@@ -8,9 +8,9 @@ use std::io;
 
 use tokio::net::TcpStream;
 
-use crate::observe::metrics::Metrics;
-use crate::runtime::listener::Socket;
-pub use crate::runtime::websocket::{MAX_MESSAGE_BYTES, WebSocket};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::listener::Socket;
+pub use waystation_runtime::websocket::{MAX_MESSAGE_BYTES, WebSocket};
 
 /// Answers the handshake of a client.
 ///

@@ -13,7 +13,7 @@ use libp2p::core::UpgradeInfo;
 use libp2p::core::upgrade::{InboundConnectionUpgrade, OutboundConnectionUpgrade};
 use libp2p::yamux::{Config, Muxer};
 
-use crate::wire::p2p::yamux::{HEADER_BYTES, Header};
+use waystation_wire::p2p::yamux::{HEADER_BYTES, Header};
 
 use super::read_filter::{Filtered, ReadFilter};
 

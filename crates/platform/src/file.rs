@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
+
+use waystation_domain::text::NOT_SHOWN;
 
 /// The contents of the pipes that [`read`] has read, by device and inode.
 static PIPES: Mutex<BTreeMap<(u64, u64), Vec<u8>>> = Mutex::new(BTreeMap::new());
@@ -45,7 +47,7 @@ fn read_repeatedly(path: &Path, most: u64) -> io::Result<Vec<u8>> {
 
 /// Converts text after a byte-order mark to UTF-8. Random bytes that begin like a mark stay unchanged: a secret may be
 /// such.
-pub(crate) fn in_utf8(bytes: Vec<u8>) -> Vec<u8> {
+pub fn in_utf8(bytes: Vec<u8>) -> Vec<u8> {
     let units = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, odd) = rest.as_chunks::<2>();
         let units: Vec<u16> = pairs.iter().map(|pair| unit(*pair)).collect();
@@ -90,6 +92,17 @@ pub fn write_private(folder: &Path, name: &str, temporary: &str, bytes: &[u8]) -
     out.sync_all()?;
     std::fs::rename(&temporary, folder.join(name))?;
     File::open(folder)?.sync_all()
+}
+
+/// A path for a message. The secret itself may have been set in place of its file, so a path is shown only if the file
+/// or its folder exists, or if it names a configuration file.
+pub fn shown_path(path: &Path) -> PathBuf {
+    // Any text is a path in the working folder, and one that begins with a slash is a path in the root folder.
+    let folder = path.parent().filter(|folder| folder.file_name().is_some());
+    let is_path = path.exists()
+        || folder.is_some_and(Path::is_dir)
+        || path.extension().is_some_and(|extension| extension == "toml");
+    if is_path { path.to_owned() } else { NOT_SHOWN.into() }
 }
 
 #[cfg(test)]

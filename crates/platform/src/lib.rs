@@ -1,19 +1,23 @@
-//! Everything that differs between Linux and macOS.
+//! The operating system: its clocks and files, and everything that differs between Linux and macOS.
 //!
-//! | File | Contents |
-//! | --- | --- |
+//! | module | content |
+//! |---|---|
 //! | `linux`, `macos` | the same items for each system; `scripts/macos-check.sh` checks the second file on Linux |
-//! | `memory` | the memory limit of the container or machine, which is known only on Linux |
-//! | `usage` | the CPU time, memory and open files of a process, which are known only on Linux |
+//! | [`time`] | the wall clock and the monotonic clock |
+//! | [`mod@file`] | reads files as people save them, and writes private ones |
+//! | [`memory`] | the memory limit of the container or machine, which is known only on Linux |
+//! | [`usage`] | the CPU time, memory and open files of a process, which are known only on Linux |
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("Waystation needs Linux or macOS. Elsewhere, build and run it in a container.");
 
+pub mod file;
 #[cfg(target_os = "linux")]
 mod linux;
 #[cfg(target_os = "macos")]
 mod macos;
 pub mod memory;
+pub mod time;
 pub mod usage;
 
 use std::io;

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// The wall clock, in milliseconds since 1970 (UTC).
 #[must_use]

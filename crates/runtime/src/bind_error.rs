@@ -3,7 +3,7 @@
 use std::io::{Error, ErrorKind};
 use std::net::SocketAddr;
 
-use crate::platform::LIST_PORTS_COMMAND;
+use waystation_platform::LIST_PORTS_COMMAND;
 
 /// Opening a port below this one needs a privilege, unless `net.ipv4.ip_unprivileged_port_start` is lowered.
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;

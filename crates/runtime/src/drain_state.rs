@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::time;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Phase of a drain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -1,9 +1,16 @@
-//! Infrastructure of the process: supervised tasks, backoff, time, drain state, readiness, the accept loop, and the
-//! interface of connections.
+//! The building blocks with which the services run their tasks and connections.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`supervisor`], [`standby`], [`rounds`], [`slot`] | tasks, the workers that run them, and parts that start later |
+//! | [`join_phase`], [`readiness`], [`drain_state`], [`alarm`] | the phases of a node, from its start to its drain |
+//! | [`listener`], [`bind_error`], [`loopback`] | opening ports and accepting connections |
+//! | [`protocol`], [`websocket`], [`session_info`] | the interface between a connection and its service |
+//! | [`outbox`], [`ack_delay`], [`pace`] | the send queue of a connection, and the timeouts of transfers |
+//! | [`budget`] | the memory for messages in transit |
 
-pub(crate) mod ack_delay;
+pub mod ack_delay;
 pub mod alarm;
-pub mod backoff;
 pub mod bind_error;
 pub mod budget;
 pub mod drain_state;
@@ -17,7 +24,6 @@ pub mod readiness;
 pub mod rounds;
 pub mod session_info;
 pub mod slot;
-pub(crate) mod standby;
+pub mod standby;
 pub mod supervisor;
-pub mod time;
 pub mod websocket;

@@ -12,9 +12,9 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 
-use super::backoff::Backoff;
 use super::supervisor::Supervisor;
-use crate::observe::log_limiter::LogLimiter;
+use waystation_domain::backoff::Backoff;
+use waystation_observe::log_limiter::LogLimiter;
 
 /// The first byte of a TLS handshake. No STUN or HTTP request begins with it.
 pub const TLS_HANDSHAKE: u8 = 0x16;

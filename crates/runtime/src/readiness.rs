@@ -68,7 +68,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::runtime::drain_state::{DrainOptions, NextStep, Remaining};
+    use crate::drain_state::{DrainOptions, NextStep, Remaining};
 
     #[tokio::test]
     async fn a_node_is_ready_from_joining_until_a_drain() {

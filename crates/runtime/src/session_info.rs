@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::outbox::Outbox;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Selects a page of a service's sessions. Sessions are split into parts, and each one stays in its part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

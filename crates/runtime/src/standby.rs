@@ -35,6 +35,7 @@ pub struct Standby {
 }
 
 impl Standby {
+    /// Begins to put the spare workers of this runtime on standby.
     pub fn start(runtime: &Handle) -> Self {
         let (stop, stopped) = mpsc::channel();
         runtime.spawn(follow_load(runtime.metrics(), stopped));

@@ -18,8 +18,8 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::time;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// A handle of all tasks of a node. Clones share it.
 #[derive(Clone, Default)]

@@ -5,10 +5,10 @@
 use std::num::NonZeroU32;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use super::address::AddressKey;
 use super::limiter::{AddressLimiter, DigestKey, RateLimited};
 use super::quota::{self, Quota};
-use crate::domain::fair_share;
+use waystation_domain::address::AddressKey;
+use waystation_domain::fair_share;
 
 /// The limits of [`Admission`].
 #[derive(Debug, Clone, Copy)]
@@ -133,8 +133,9 @@ impl Admission {
         }
     }
 
-    #[cfg(test)]
-    pub(crate) fn unlimited() -> Self {
+    /// Returns an admission that refuses nobody.
+    #[must_use]
+    pub fn unlimited() -> Self {
         Self::new(AdmissionLimits {
             connections: usize::MAX,
             connections_per_address: usize::MAX,

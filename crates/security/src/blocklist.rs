@@ -17,7 +17,6 @@ pub const BLOCKED: (u16, &str) = (4403, "blocked");
 
 /// The client or network to which a block applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Target {
     /// A key, a subject or an address, by its digest.
     Digest(DigestKey),

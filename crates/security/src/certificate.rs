@@ -5,7 +5,7 @@ use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use x509_parser::parse_x509_certificate;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Longest common name (RFC 5280, appendix A.1: `ub-common-name`).
 const MAX_NAME_BYTES: usize = 64;

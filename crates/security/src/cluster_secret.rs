@@ -12,7 +12,7 @@ use std::fmt;
 
 use aws_lc_rs::hkdf::{HKDF_SHA256, Prk, Salt};
 
-use crate::domain::ids::ClusterId;
+use waystation_domain::ids::ClusterId;
 
 /// Shortest secret, in bytes.
 pub const MIN_SECRET_BYTES: usize = 16;
@@ -107,7 +107,7 @@ impl ClusterSecret {
         self.derive(AUTHORITY, cluster)
     }
 
-    /// Derives the private half of the [`StaticKey`](super::noise::StaticKey) that all nodes of the cluster share.
+    /// Derives the private half of the [`StaticKey`](waystation_crypto::noise::StaticKey) that all nodes of the cluster share.
     ///
     /// # Errors
     /// [`SecretError::Derivation`].

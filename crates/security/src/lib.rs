@@ -1,20 +1,25 @@
 //! Admission, rate limits, authentication, and the keys, certificates and secrets that they use.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`admission`], [`limiter`], [`quota`] | limits on connections, on rates, and on what a client holds |
+//! | [`subject`], [`blocklist`], [`address_range`] | the users and networks that are limited or blocked |
+//! | [`proxies`], [`proxy_protocol`] | the address of a client behind a proxy |
+//! | [`jwk`], [`jwk_set`] | the public keys that verify tokens |
+//! | [`cluster_secret`], [`seal`], [`tls`] | the secret of a cluster, and the encryption of stored secrets and of links |
+//! | [`federation_tls`], [`relay_certificate`] | mutual TLS between clusters |
+//! | [`pem`], [`certificate`], [`server_certificate`], [`reload`] | the certificates of ports, and rereading their files |
+//! | [`peer_key`], [`turn_password`], [`web_push`] | the keys of libp2p, TURN and Web Push |
 
-pub mod address;
 pub mod address_range;
 pub mod admission;
 pub mod blocklist;
 pub mod certificate;
 pub mod cluster_secret;
-pub mod ed25519;
 pub mod federation_tls;
-pub mod file;
-pub mod identity;
 pub mod jwk;
 pub mod jwk_set;
 pub mod limiter;
-pub mod noise;
-pub mod outbound;
 pub mod peer_key;
 pub mod pem;
 pub mod proxies;

@@ -17,9 +17,9 @@ use governor::state::{InMemoryState, NotKeyed, StateStore};
 use governor::{Quota, RateLimiter};
 use parking_lot::Mutex;
 
-use super::address::AddressKey;
-use crate::domain::digest;
-use crate::domain::mailbox::MailboxKey;
+use waystation_domain::address::AddressKey;
+use waystation_domain::digest;
+use waystation_domain::mailbox::MailboxKey;
 
 /// The time between two sweeps of a [`KeyedLimiter`].
 const SWEEP_SECS: u64 = 60;

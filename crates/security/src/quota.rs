@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use crate::domain::key_counts::KeyCounts;
+use waystation_domain::key_counts::KeyCounts;
 
 /// Counts what is in use, by key. A key whose count is zero takes no memory. Clones share the counts.
 ///

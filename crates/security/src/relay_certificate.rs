@@ -11,7 +11,7 @@ use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};
 use webpki::EndEntityCert;
 
-use crate::domain::ids::NodeId;
+use waystation_domain::ids::NodeId;
 
 /// Prefix of a relay's name in a certificate.
 const RELAY: &str = "urn:waystation:relay:";

@@ -13,9 +13,11 @@ use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
 
-use super::{certificate, file, pem};
-use crate::domain::clock::Millis;
-use crate::domain::digest;
+use super::certificate;
+use waystation_crypto::pem;
+use waystation_domain::clock::Millis;
+use waystation_domain::digest;
+use waystation_platform::file;
 
 /// Most bytes of a file. A longer one is no key, certificate or token.
 const MAX_FILE_BYTES: u64 = 256 * 1024;

@@ -3,7 +3,7 @@
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 
 use super::cluster_secret::{ClusterSecret, SecretError};
-use crate::domain::ids::ClusterId;
+use waystation_domain::ids::ClusterId;
 
 /// The keys of a cluster's secrets in the store.
 pub struct Seal {

@@ -15,7 +15,7 @@ use x509_parser::time::ASN1Time;
 
 use super::pem::{CERTIFICATE, KEY, PemFiles};
 use super::reload::Fault;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// The protocols that clients may name in ALPN. The port does not speak HTTP/2, and browsers name nothing for TURN, so
 /// the first bytes inside TLS decide what a connection is.

@@ -22,7 +22,7 @@ use rustls_pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
 
 use super::cluster_secret::{ClusterSecret, SecretError};
 use super::federation_tls::{PresentedCertificates, client, server};
-use crate::domain::ids::{ClusterId, NodeId};
+use waystation_domain::ids::{ClusterId, NodeId};
 
 /// The name in each node's certificate, for connecting to any node.
 pub const ANY_NODE: &str = "node.waystation.internal";
@@ -161,7 +161,7 @@ fn verifier(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::pem::ALPN;
+    use crate::pem::ALPN;
     use std::io;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio_rustls::{TlsAcceptor, TlsConnector};

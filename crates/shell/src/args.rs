@@ -1,7 +1,5 @@
 //! The command lines of `waystation id`, `send` and `receive`. `--help` prints the doc comments here.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,14 +8,18 @@ use anyhow::{Context, anyhow};
 use clap::{Args, ValueEnum};
 use http::HeaderValue;
 
-use crate::cli::token::{MAX_INPUT_BYTES, as_pasted, ttl};
-use crate::cli::{Failure, path};
-use crate::client::dialer::{Relay, TokenSource};
-use crate::client::mailbox_url::MailboxUrl;
-use crate::config::{Config, Sources, client_outbound, seconds, shown_path, shown_url, unquoted};
-use crate::runtime::loopback::reached_from_here;
-use crate::security::file;
-use crate::security::identity::{ClientId, KeyError};
+use crate::Environment;
+use crate::process::Failure;
+use crate::values::{MAX_INPUT_BYTES, as_pasted, path, ttl};
+use waystation_client::dialer::{Relay, TokenSource};
+use waystation_client::mailbox_url::MailboxUrl;
+use waystation_crypto::identity::{ClientId, KeyError};
+use waystation_domain::spelling::seconds;
+use waystation_domain::spelling::unquoted;
+use waystation_domain::text::shown_url;
+use waystation_outbound::{Outbound, add_roots, public_roots};
+use waystation_platform::file;
+use waystation_platform::file::shown_path;
 
 /// The variable with the token. It has no flag, because other users of a machine can read a command line.
 const TOKEN_VARIABLE: &str = "WAYSTATION_TOKEN";
@@ -27,7 +29,7 @@ const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The argument that all three commands have.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct KeyArgs {
+pub struct KeyArgs {
     /// The file with your secret key
     #[arg(long, env = "WAYSTATION_KEY_FILE", hide_env_values = true, value_name = "FILE", value_parser = path)]
     pub(super) key: PathBuf,
@@ -54,7 +56,7 @@ pub(super) struct RelayArgs {
 
 /// The arguments of `waystation send`.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct SendArgs {
+pub struct SendArgs {
     #[command(flatten)]
     pub(super) key: KeyArgs,
     /// The ids of the recipients, as `waystation id` prints them
@@ -75,7 +77,7 @@ pub(in crate::cli) struct SendArgs {
 
 /// The arguments of `waystation receive`.
 #[derive(Debug, Args)]
-pub(in crate::cli) struct ReceiveArgs {
+pub struct ReceiveArgs {
     #[command(flatten)]
     pub(super) key: KeyArgs,
     /// Stay connected, and print messages as they arrive
@@ -111,18 +113,21 @@ pub(super) enum Discard {
 
 impl RelayArgs {
     /// Reads the files that the arguments name. A client that `follows` its mailbox keeps trying forever by default.
-    pub(super) fn relay(self, environment: BTreeMap<String, OsString>, follows: bool) -> Result<Relay, Failure> {
-        let sources = Sources::new(None, environment, BTreeMap::new());
+    pub(super) fn relay(self, environment: &Environment, follows: bool) -> Result<Relay, Failure> {
         let given = self.urls.iter().flat_map(|list| unquoted(list).split([',', ' ', '\n']));
         let mut urls = given.map(unquoted).filter(|text| !text.is_empty()).map(url).collect::<Result<Vec<_>, _>>()?;
         if urls.is_empty() {
-            urls.push(url(&format!("ws://{}", reached_from_here(Config::client_address(&sources)?)))?);
+            let address = (environment.local_node)(&environment.variables).map_err(Failure::Usage)?;
+            urls.push(url(&format!("ws://{address}"))?);
         }
-        let ca = self.ca.filter(|path| !path.as_os_str().is_empty());
-        let outbound = client_outbound(&sources, ca.as_deref()).map_err(|reason| {
-            anyhow!("cannot use {} as certificate authorities: {reason}", shown_path(&ca.unwrap_or_default()).display())
-        })?;
-        let variable = sources.environment.get(TOKEN_VARIABLE).map(|token| token.as_encoded_bytes().to_vec());
+        let mut roots = public_roots();
+        if let Some(ca) = self.ca.filter(|path| !path.as_os_str().is_empty()) {
+            add_roots(&mut roots, &ca).map_err(|reason| {
+                anyhow!("cannot use {} as certificate authorities: {reason}", shown_path(&ca).display())
+            })?;
+        }
+        let outbound = Outbound::new(roots.into(), &environment.variables);
+        let variable = environment.variables.get(TOKEN_VARIABLE).map(|token| token.as_encoded_bytes().to_vec());
         let token = token_source(self.token_file.filter(|path| !path.as_os_str().is_empty()), variable);
         // A wrong file is reported once here, instead of once for each node.
         token().map_err(anyhow::Error::msg)?;

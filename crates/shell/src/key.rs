@@ -8,8 +8,8 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 
 use super::status::note;
-use crate::security::file;
-use crate::security::identity::{Identity, SECRET_PREFIX};
+use waystation_crypto::identity::{Identity, SECRET_PREFIX};
+use waystation_platform::file;
 
 /// A key has 90 characters, so a much longer file was named by mistake.
 const MAX_FILE_BYTES: u64 = 4096;

@@ -16,8 +16,8 @@ use serde_json::json;
 
 use super::status::note;
 use super::stdout::Stdout;
-use crate::client::assembly::Message;
-use crate::security::file;
+use waystation_client::assembly::Message;
+use waystation_platform::file;
 
 /// The result of writing a message.
 pub(super) enum Written {

@@ -1,7 +1,5 @@
 //! `waystation receive`: writes the messages in a mailbox, and has the relay delete each one after it is written.
 
-use std::collections::BTreeMap;
-use std::ffi::OsString;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,12 +13,13 @@ use super::args::Discard;
 use super::output::{Output, Written};
 use super::status::Status;
 use super::{ReceiveArgs, cancelled_by_signal, key};
-use crate::cli::{Failure, block_on};
-use crate::client::Observer;
-use crate::client::assembly::{Incomplete, Message};
-use crate::client::dialer::Dialer;
-use crate::client::inbox::{Event, Inbox};
-use crate::client::reasons::explain;
+use crate::Environment;
+use crate::process::{Failure, block_on};
+use waystation_client::Observer;
+use waystation_client::assembly::{Incomplete, Message};
+use waystation_client::dialer::Dialer;
+use waystation_client::inbox::{Event, Inbox};
+use waystation_client::reasons::explain;
 
 /// The time that the relay gets to confirm the last acknowledgments before the command exits.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,7 +44,7 @@ struct Receiver {
 }
 
 /// Runs the command.
-pub(in crate::cli) fn receive(arguments: ReceiveArgs, environment: BTreeMap<String, OsString>) -> Result<(), Failure> {
+pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), Failure> {
     let ReceiveArgs { key, follow, count, senders, output, json, discard, relay } = arguments;
     if follow && discard.contains(&Discard::Incomplete) {
         return Err(Failure::Usage(anyhow!(

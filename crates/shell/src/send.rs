@@ -1,7 +1,6 @@
 //! `waystation send`: encrypts standard input or files for the recipients, and succeeds once the relay has stored them.
 
-use std::collections::{BTreeMap, HashSet};
-use std::ffi::OsString;
+use std::collections::HashSet;
 use std::fs::File;
 use std::io::{IsTerminal, Read, Write, stdin, stdout};
 use std::path::{Path, PathBuf};
@@ -15,10 +14,11 @@ use serde_json::json;
 
 use super::status::{Status, note};
 use super::{SendArgs, cancelled_by_signal, key};
-use crate::cli::{Failure, block_on};
-use crate::client::dialer::Dialer;
-use crate::client::outbox::{Outbox, Outcome};
-use crate::wire::blob::MAX_MESSAGE_BYTES;
+use crate::Environment;
+use crate::process::{Failure, block_on};
+use waystation_client::dialer::Dialer;
+use waystation_client::outbox::{Outbox, Outcome};
+use waystation_wire::blob::MAX_MESSAGE_BYTES;
 
 /// The most recipients of one command, as in the JavaScript library.
 const MAX_RECIPIENTS: usize = 1000;
@@ -33,7 +33,7 @@ enum Input {
 }
 
 /// Runs the command. It fails unless every message is stored for every recipient.
-pub(in crate::cli) fn send(arguments: SendArgs, environment: BTreeMap<String, OsString>) -> Result<(), Failure> {
+pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failure> {
     let SendArgs { key, mut recipients, files, ttl, json, relay } = arguments;
     let mut seen = HashSet::new();
     recipients.retain(|recipient| seen.insert(*recipient));

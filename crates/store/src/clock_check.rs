@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
-use crate::domain::clock::{MAX_CLOCK_LEAD, Millis};
+use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};
 
 /// The last comparison of the callers' clock with others.
 #[derive(Debug, Default)]

@@ -40,7 +40,7 @@
 //!    putting the same message again returns [`Put::Duplicate`]. After the message was acknowledged or purged, `put`
 //!    returns [`Put::Tombstone`] until the tombstone expires. After that, or once the blob has expired, the message
 //!    counts as new.
-//! 3. **A mailbox is sorted by [`BlobPosition`](crate::domain::mailbox::BlobPosition)**: by rank, then by id. Ids grow
+//! 3. **A mailbox is sorted by [`BlobPosition`](waystation_domain::mailbox::BlobPosition)**: by rank, then by id. Ids grow
 //!    in the order of storing, also over restarts and when the clock runs backwards. So of two blobs of one rank the
 //!    later comes second, and a reader that continues after the last position it saw misses no blob that was put. A
 //!    blob imported from another store keeps its position, which may be before the reader's. A page shows the mailbox
@@ -116,8 +116,8 @@ mod sweep_cursor;
 
 #[cfg(test)]
 mod contract;
-#[cfg(test)]
-pub mod tests;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 pub use error::StoreError;
 pub use kinds::RecordKind;

@@ -4,7 +4,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::StoreError;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Longest key, in bytes: a prefix and two ids of the longest kind fit.
 pub const MAX_KEY_BYTES: usize = 1024;

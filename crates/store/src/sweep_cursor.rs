@@ -10,8 +10,8 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 
 use super::clock_check::ClockCheck;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 
 /// The progress of a process's sweeps.
 #[derive(Debug, Default)]

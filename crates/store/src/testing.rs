@@ -1,14 +1,11 @@
 //! Records in memory with hooks, for all tests.
 
-#[path = "../../tests/support/postgres.rs"]
-pub mod postgres;
-
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use super::{Applied, MemoryRecords, Record, Records, StoreError, Write};
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// The future of a function that serves as a hook.
 pub type Outcome = BoxFuture<'static, Result<(), StoreError>>;

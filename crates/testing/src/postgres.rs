@@ -4,13 +4,9 @@
 //! Unit tests and benches include this file by its path, so it uses nothing else of `tests/support/`.
 
 // Each program that includes the file uses a part of it.
-#![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-#[path = "postgres/folder.rs"]
 mod folder;
-#[path = "postgres/pgbouncer.rs"]
 pub mod pgbouncer;
-#[path = "postgres/system.rs"]
 mod system;
 
 use std::fs;

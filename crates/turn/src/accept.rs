@@ -13,11 +13,11 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::either::Either;
 
-use crate::runtime::listener::{Listener, Socket, TLS_HANDSHAKE};
-use crate::runtime::supervisor::Supervisor;
-use crate::security::address::AddressKey;
-use crate::security::admission::{Permit, Refusal};
-use crate::security::proxy_protocol::{self, HeaderError};
+use waystation_domain::address::AddressKey;
+use waystation_runtime::listener::{Listener, Socket, TLS_HANDSHAKE};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::{Permit, Refusal};
+use waystation_security::proxy_protocol::{self, HeaderError};
 
 use super::client::Transport;
 use super::refusal::TurnRefusal;

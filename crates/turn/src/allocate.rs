@@ -11,10 +11,10 @@ use turn_types::attribute::{
     AdditionalAddressFamily, AddressErrorCode, EvenPort, RequestedTransport, ReservationToken, XorRelayedAddress,
 };
 
-use crate::domain::clock::Millis;
-use crate::observe::work::Work;
-use crate::security::address::AddressKey;
-use crate::security::proxy_protocol::Policy;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_observe::work::Work;
+use waystation_security::proxy_protocol::Policy;
 
 use super::addresses::Addresses;
 use super::allocation::{Allocation, Relay};

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use stun_types::message::TransactionId;
 
-use crate::config::TurnPassword;
-use crate::domain::clock::Millis;
+use waystation_config::TurnPassword;
+use waystation_domain::clock::Millis;
 
 use super::auth::{Credentials, Username};
 use super::client::Ingress;

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::FrameHandler;
-use crate::cluster::links::Links;
-use crate::cluster::proto::{frame::Body, reply};
-use crate::domain::ids::NodeRun;
-use crate::runtime::time;
+use waystation_cluster::FrameHandler;
+use waystation_cluster::links::Links;
+use waystation_cluster::proto::{frame::Body, reply};
+use waystation_domain::ids::NodeRun;
+use waystation_platform::time;
 
 use super::queries;
 use super::shared::Shared;

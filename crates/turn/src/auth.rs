@@ -3,10 +3,10 @@
 
 use stun_types::message::Message;
 
-use crate::config::{Secret, TurnPassword};
-use crate::domain::clock::Millis;
-use crate::security::address::AddressKey;
-use crate::security::turn_password::turn_password;
+use waystation_config::{Secret, TurnPassword};
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_security::turn_password::turn_password;
 
 use super::integrity::Key;
 use super::quota::UserDigest;

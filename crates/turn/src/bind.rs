@@ -8,7 +8,6 @@ use socket2::{Domain, Protocol, Socket, Type};
 use super::family::Family;
 use super::shared::Shared;
 use super::udp_socket::UdpSocket;
-use crate::platform;
 
 /// Size of the socket buffers that are requested, because datagrams come in bursts. The kernel grants less if
 /// `net.core.rmem_max` is lower.
@@ -75,7 +74,7 @@ fn new_socket(address: SocketAddr) -> io::Result<Socket> {
     }
     // By default Linux sets "don't fragment" on IPv4. A router before a narrow path then drops the datagram, and tells
     // this node and not the client (RFC 8656, section 14).
-    platform::allow_fragments(&socket);
+    waystation_platform::allow_fragments(&socket);
     socket.set_nonblocking(true)?;
     Ok(socket)
 }

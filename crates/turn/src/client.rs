@@ -3,7 +3,7 @@
 use std::hash::{Hash, Hasher};
 use std::net::{IpAddr, SocketAddr};
 
-use crate::domain::ids::NodeRun;
+use waystation_domain::ids::NodeRun;
 
 /// The transport between a client and the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

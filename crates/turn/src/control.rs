@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::auth::Username;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 use super::allocation::Allocation;
 use super::client::{Client, Transport};

@@ -5,7 +5,7 @@ use std::time::Duration;
 use stun_types::attribute::Nonce;
 use stun_types::message::{Message, MessageClass};
 
-use crate::observe::metrics::count;
+use waystation_observe::metrics::count;
 
 use super::client::Client;
 use super::look_ups::{Answer, Location, Purpose, Question};

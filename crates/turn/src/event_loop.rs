@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use nix::errno::Errno;
 use tokio::sync::oneshot;
 
-use crate::platform::PollEvent;
-use crate::runtime::supervisor::Supervisor;
+use waystation_platform::PollEvent;
+use waystation_runtime::supervisor::Supervisor;
 
 use super::buffers::{Buffers, MAX_DATAGRAMS};
 use super::client::Client;

@@ -15,9 +15,9 @@
 
 use std::net::SocketAddr;
 
-use crate::domain::ids::NodeRun;
-use crate::observe::metrics::count;
-use crate::wire::turn_link::{Kind, Opened};
+use waystation_domain::ids::NodeRun;
+use waystation_observe::metrics::count;
+use waystation_wire::turn_link::{Kind, Opened};
 
 use super::client::{Client, Ingress, Transport};
 use super::look_ups::Location;

@@ -6,7 +6,7 @@ use stun_types::message::{
     IntegrityAlgorithm, IntegrityKey, LongTermKeyCredentials, Message, MessageWrite, MessageWriteExt, MessageWriteVec,
 };
 
-use crate::config::TurnPassword;
+use waystation_config::TurnPassword;
 
 use super::socket_io::STUN_HEADER_BYTES;
 

@@ -91,17 +91,17 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 
-use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
-use crate::cluster::view::View;
-use crate::config::Secret;
-use crate::config::TurnServerConfig;
-use crate::observe::metrics::Metrics;
-use crate::runtime::bind_error;
-use crate::runtime::listener::{Socket, TlsPort};
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::blocklist::Blocklist;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::Membership;
+use waystation_cluster::view::View;
+use waystation_config::Secret;
+use waystation_config::TurnServerConfig;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::bind_error;
+use waystation_runtime::listener::{Socket, TlsPort};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::blocklist::Blocklist;
 
 pub use client::{Client, Transport};
 pub use control::{AllocationInfo, Selector, Unresponsive};

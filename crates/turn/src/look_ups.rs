@@ -8,8 +8,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
 
 use super::client::{Client, Transport};
 use super::quota::UserDigest;

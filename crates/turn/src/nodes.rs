@@ -9,14 +9,14 @@ use foldhash::fast::RandomState;
 use rand::seq::IteratorRandom;
 use tokio::sync::Notify;
 
-use crate::cluster::membership::Membership;
-use crate::cluster::view::View;
-use crate::domain::ids::{Generation, NodeId, NodeRun};
-use crate::wire::turn_link::{self, KeyId, Kind, LinkKey, Opened, Rejected, ReplayWindow};
+use waystation_cluster::membership::Membership;
+use waystation_cluster::view::View;
+use waystation_domain::ids::{Generation, NodeId, NodeRun};
+use waystation_wire::turn_link::{self, KeyId, Kind, LinkKey, Opened, Rejected, ReplayWindow};
 
 use super::server_info::ServerInfo;
 use super::settings::{LinkSettings, TurnSettings};
-use crate::security::address::canonical;
+use waystation_domain::address::canonical;
 
 /// Metadata key of a node's `LinkInfo`.
 pub const LINK_INFO_KEY: &str = "turn.link";

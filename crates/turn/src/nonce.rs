@@ -6,7 +6,7 @@ use subtle::ConstantTimeEq;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Time for which a nonce is accepted.
 const LIFETIME: Duration = Duration::from_secs(3600);

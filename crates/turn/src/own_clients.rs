@@ -8,12 +8,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::RwLock;
 
-use crate::cluster::index::{Index, Listing, Topic};
-use crate::cluster::proto::{TurnClient, TurnClients};
-use crate::cluster::resync::Resync;
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
+use waystation_cluster::index::{Index, Listing, Topic};
+use waystation_cluster::proto::{TurnClient, TurnClients};
+use waystation_cluster::resync::Resync;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
 
 use super::client::{Client, Transport};
 use super::quota::UserDigest;
@@ -224,7 +224,7 @@ impl Drop for Announcement {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::Generation;
+    use waystation_domain::ids::Generation;
 
     #[test]
     fn changes_for_an_unreachable_node_take_little_memory_and_become_a_resync() {

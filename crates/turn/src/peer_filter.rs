@@ -8,9 +8,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-use crate::config::TurnServerConfig;
-use crate::security::address::{canonical, is_global};
-use crate::security::address_range::AddressRange;
+use waystation_config::TurnServerConfig;
+use waystation_domain::address::{canonical, is_global};
+use waystation_security::address_range::AddressRange;
 
 use super::refusal::TurnRefusal;
 
@@ -82,7 +82,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     fn allows(filter: &PeerFilter, ip: &str) -> bool {
         filter.allows(ip.parse().unwrap())

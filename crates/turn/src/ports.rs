@@ -9,7 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rand::seq::SliceRandom;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 use super::family::Family;
 use super::quota::UserDigest;

@@ -9,14 +9,14 @@ use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::cluster::Cluster;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::turn_query::Subject;
-use crate::cluster::proto::{TurnFound, TurnQuery, frame::Body, reply};
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
-use crate::runtime::time;
+use waystation_cluster::Cluster;
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::turn_query::Subject;
+use waystation_cluster::proto::{TurnFound, TurnQuery, frame::Body, reply};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
+use waystation_platform::time;
 
 use super::look_ups::{Answer, Location, Question};
 use super::own_clients::{address_key, write_address};

@@ -15,11 +15,11 @@ use governor::{Quota as Rate, RateLimiter};
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::config::TurnServerConfig;
-use crate::domain::clock::Millis;
-use crate::domain::placement::KeyHash;
-use crate::security::address::AddressKey;
-use crate::security::quota::{self, Quota};
+use waystation_config::TurnServerConfig;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::placement::KeyHash;
+use waystation_security::quota::{self, Quota};
 
 use super::direction::Direction;
 use super::refusal::TurnRefusal;

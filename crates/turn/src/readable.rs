@@ -1,7 +1,7 @@
 //! The sources of events that wake up a worker.
 
 use super::family::Family;
-use crate::platform::{PollEvent, Poller};
+use waystation_platform::{PollEvent, Poller};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Readable {

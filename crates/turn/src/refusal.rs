@@ -2,7 +2,7 @@
 
 use stun_types::attribute::ErrorCode;
 
-use crate::observe::refusals::refusals;
+use waystation_observe::refusals;
 
 use super::responses::Code;
 

@@ -7,7 +7,7 @@ use stun_types::message::{Message, MessageWrite, MessageWriteExt, MessageWriteVe
 use turn_types::attribute::{Data, XorPeerAddress};
 use turn_types::message::DATA;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 use super::allocation::Allocation;
 use super::client::{Client, Ingress};

@@ -6,9 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use parking_lot::RwLock;
 use smallvec::SmallVec;
 
-use crate::cluster::proto::{TurnClient, TurnClients};
-use crate::domain::ids::NodeRun;
-use crate::domain::key_counts::KeyCounts;
+use waystation_cluster::proto::{TurnClient, TurnClients};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::key_counts::KeyCounts;
 
 use super::quota::UserDigest;
 

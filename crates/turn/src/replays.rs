@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use stun_types::message::TransactionId;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Most requests that are remembered. A call sends some dozens before its nonce expires.
 const MAX_REQUESTS: usize = 64;

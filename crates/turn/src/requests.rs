@@ -15,8 +15,8 @@ use stun_types::message::{BINDING, Message, MessageWrite, MessageWriteExt, Messa
 use turn_types::attribute::{ChannelNumber, Lifetime, RequestedAddressFamily, XorPeerAddress};
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
-use crate::observe::metrics::count;
-use crate::security::address::AddressKey;
+use waystation_domain::address::AddressKey;
+use waystation_observe::metrics::count;
 
 use super::allocation::{Allocation, DEFAULT_LIFETIME, MAX_LIFETIME};
 use super::auth::Credentials;

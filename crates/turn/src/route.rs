@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::nodes::Nodes;
 use super::refusal::{DropReason, TurnRefusal};
 use super::shared::Shared;
-use crate::security::address::canonical;
+use waystation_domain::address::canonical;
 
 /// The next hop of data for a peer.
 pub enum Route {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use nix::libc::{EINVAL, EIO, EMSGSIZE};
 use smallvec::SmallVec;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 use super::buffers::HEADROOM;
 use super::refusal::DropReason;
@@ -219,7 +219,7 @@ mod tests {
     use std::net::{Ipv4Addr, UdpSocket as StdSocket};
 
     use super::*;
-    use crate::turn::socket_io::MAX_DATAGRAM_BYTES;
+    use crate::socket_io::MAX_DATAGRAM_BYTES;
 
     /// The numbers of datagrams in each message. Datagrams are given by flow and size.
     fn runs(datagrams: &[(usize, usize)], refused: usize) -> Vec<usize> {

@@ -9,8 +9,8 @@ use prometheus_client::metrics::counter::Counter;
 use stun_types::message::{Message, MessageClass};
 use turn_types::message::{CHANNEL_BIND, CREATE_PERMISSION, REFRESH, SEND};
 
-use crate::domain::clock::Millis;
-use crate::observe::metrics::{DirectionLabel, Metrics, TurnMetrics};
+use waystation_domain::clock::Millis;
+use waystation_observe::metrics::{DirectionLabel, Metrics, TurnMetrics};
 
 use super::allocation::{Allocation, Relay};
 use super::client::{Client, Ingress};

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use crate::config::{Secret, TurnServerConfig};
-use crate::runtime::listener::TlsPort;
-use crate::security::proxies::TrustedProxies;
-use crate::security::proxy_protocol::Policy;
+use waystation_config::{Secret, TurnServerConfig};
+use waystation_runtime::listener::TlsPort;
+use waystation_security::proxies::TrustedProxies;
+use waystation_security::proxy_protocol::Policy;
 
 use super::PeerFilter;
 

@@ -12,16 +12,16 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::{Notify, mpsc};
 
-use crate::cluster::view::View;
-use crate::config::Secret;
-use crate::domain::clock::Millis;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{DirectionLabel, Metrics};
-use crate::observe::refusals::Refusal as _;
-use crate::security::address::AddressKey;
-use crate::security::admission::{Admission, AdmissionLimits};
-use crate::security::blocklist::Blocklist;
-use crate::security::limiter::{DigestKey, KeyedLimiter};
+use waystation_cluster::view::View;
+use waystation_config::Secret;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::{DirectionLabel, Metrics};
+use waystation_observe::refusals::Refusal as _;
+use waystation_security::admission::{Admission, AdmissionLimits};
+use waystation_security::blocklist::Blocklist;
+use waystation_security::limiter::{DigestKey, KeyedLimiter};
 
 use super::addresses::Addresses;
 use super::family::Family;

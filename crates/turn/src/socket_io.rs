@@ -3,8 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
 
 use super::client::Client;
 use super::family::Family;

@@ -104,7 +104,7 @@ fn message_bytes(buffer: &[u8]) -> Option<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::turn::relay::padded;
+    use crate::relay::padded;
 
     #[test]
     fn the_length_of_a_message_includes_its_padding() {

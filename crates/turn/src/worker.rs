@@ -15,9 +15,9 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
-use crate::domain::ids::NodeRun;
-use crate::platform::Poller;
-use crate::runtime::time;
+use waystation_domain::ids::NodeRun;
+use waystation_platform::Poller;
+use waystation_platform::time;
 
 use super::bind::{bind_relay, relay_ip};
 use super::buffers::HEADROOM;

@@ -3,11 +3,11 @@
 use super::service::VaultService;
 use super::state::Session;
 use super::vaults::SHARDS;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::VaultId;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::session_info::{self, PageQuery, SessionInfo};
-use crate::security::blocklist::BLOCKED;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::VaultId;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::session_info::{self, PageQuery, SessionInfo};
+use waystation_security::blocklist::BLOCKED;
 
 /// The last part holds the vaults of session mode.
 const SESSION_MODE_PART: usize = SHARDS;

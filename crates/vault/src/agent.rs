@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::clock::Millis;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::subject::Subject;
-use crate::wire::dcp::envelope::{RecordId, Unchecked};
-use crate::wire::dcp::frame::{self, Frame};
-use crate::wire::dcp::{session, usual};
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_security::subject::Subject;
+use waystation_wire::dcp::envelope::{RecordId, Unchecked};
+use waystation_wire::dcp::frame::{self, Frame};
+use waystation_wire::dcp::{session, usual};
 
 use super::record::{NewRequest, Submitter};
 use super::refusal::Refusal;

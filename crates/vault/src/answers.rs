@@ -7,12 +7,12 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::convert;
-use crate::cluster::proto::{Done, ForwardAnswer, Poll, PollResult, frame::Body, poll_result::State, reply};
-use crate::cluster::view::View;
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::runtime::time;
+use waystation_cluster::convert;
+use waystation_cluster::proto::{Done, ForwardAnswer, Poll, PollResult, frame::Body, poll_result::State, reply};
+use waystation_cluster::view::View;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_platform::time;
 
 use super::frames;
 use super::lookup::FIND_TIMEOUT;

@@ -7,17 +7,17 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cluster::Cluster;
-use crate::config::{Config, VaultConfig};
-use crate::domain::clock::Millis;
-use crate::observe::metrics::Metrics;
-use crate::runtime::alarm::Alarm;
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::admission::Admission;
-use crate::security::limiter::RateLimited;
-use crate::security::subject::Subject;
+use waystation_cluster::Cluster;
+use waystation_config::{Config, VaultConfig};
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::alarm::Alarm;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::Admission;
+use waystation_security::limiter::RateLimited;
+use waystation_security::subject::Subject;
 
 use super::federation::Federation;
 use super::refusal::Limit;

@@ -8,11 +8,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::cluster::proto::{Find, frame::Body};
-use crate::cluster::remote::Remote;
-use crate::domain::limits::AGENT_TIMEOUT;
-use crate::runtime::protocol::Rest;
-use crate::runtime::time;
+use waystation_cluster::proto::{Find, frame::Body};
+use waystation_cluster::remote::Remote;
+use waystation_domain::limits::AGENT_TIMEOUT;
+use waystation_platform::time;
+use waystation_runtime::protocol::Rest;
 
 use super::service::VaultService;
 use super::state::VaultState;

@@ -12,10 +12,10 @@ use parking_lot::Mutex;
 
 use super::frames;
 use super::vaults::Vaults;
-use crate::cluster::proto::{Done, ReserveMemory, frame::Body, reply};
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::runtime::budget::{Acquire, Budget, Direction, SMALL_BYTES};
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::proto::{Done, ReserveMemory, frame::Body, reply};
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_runtime::budget::{Acquire, Budget, Direction, SMALL_BYTES};
+use waystation_wire::dcp::envelope::RecordId;
 
 /// How long the agent's node waits for memory before it replies "not yet". Without a reply it would count as silent.
 const MEMORY_WAIT: Duration = Duration::from_millis(500);

@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::convert;
-use crate::cluster::proto::{self, Bits, Deliver, frame::Body, refused::Reason};
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::observe::trace;
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::convert;
+use waystation_cluster::proto::{self, Bits, Deliver, frame::Body, refused::Reason};
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_observe::trace;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::record::{Location, Origin, PollToken, Record, Submitter};
 use super::refusal::Refusal;

@@ -7,15 +7,15 @@ use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::claims::ClaimError;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::{RequestId, VaultId};
-use crate::runtime::time;
-use crate::wire::dcp::envelope::{EnvelopeError, RecordId, Unchecked};
-use crate::wire::dcp::fields::{self, Fields};
-use crate::wire::dcp::frame;
-use crate::wire::dcp::registration::{ProofRequired, Verified, verify_proof};
+use waystation_cluster::claims::ClaimError;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::{RequestId, VaultId};
+use waystation_platform::time;
+use waystation_wire::dcp::envelope::{EnvelopeError, RecordId, Unchecked};
+use waystation_wire::dcp::fields::{self, Fields};
+use waystation_wire::dcp::frame;
+use waystation_wire::dcp::registration::{ProofRequired, Verified, verify_proof};
 
 use super::pairing::{Pairing, PairingResponse};
 use super::record::{NewRequest, PollToken, Submitter};
@@ -212,7 +212,7 @@ impl VaultService {
     }
 
     /// `POST /v1/mobile/vaults/{vault_id}/online`: the vault counts as connected without a socket, for
-    /// [`HEARTBEAT_TIMEOUT`](crate::domain::limits::HEARTBEAT_TIMEOUT).
+    /// [`HEARTBEAT_TIMEOUT`](waystation_domain::limits::HEARTBEAT_TIMEOUT).
     pub async fn post_online(&self, vault: &str, body: &[u8]) -> HttpResponse {
         let has_key = Fields::parse(body).is_some_and(|fields| fields.text("public_key").is_some());
         if !has_key {
@@ -265,7 +265,7 @@ impl VaultService {
     /// dies.
     fn replicate(&self, vault: &VaultId, request: &RequestId, id: RecordId) {
         let view = self.parts.context.cluster.nodes();
-        let hash = crate::domain::placement::KeyHash::of(&[b"guard", request.as_str().as_bytes()]);
+        let hash = waystation_domain::placement::KeyHash::of(&[b"guard", request.as_str().as_bytes()]);
         let replica = view.owners(hash).find(|owner| owner.run != self.parts.context.cluster.me);
         if let Some(replica) = replica.map(|owner| Remote::Node(owner.run.clone())) {
             self.parts

@@ -4,9 +4,9 @@
 use moka::policy::EvictionPolicy;
 use moka::sync::Cache;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::RequestId;
-use crate::domain::limits::{MAX_ID_BYTES, REQUEST_TTL};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::RequestId;
+use waystation_domain::limits::{MAX_ID_BYTES, REQUEST_TTL};
 
 /// Most requests whose time-outs are remembered: a few megabytes.
 const MAX_REQUESTS: u64 = 10_000;

@@ -9,15 +9,15 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::presence::Located;
-use crate::cluster::proto::{FetchRequests, FetchedRequests, frame::Body, reply};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::domain::limits::{HEARTBEAT_TIMEOUT, MAX_ID_BYTES};
-use crate::domain::principal::{Liveness, Principal};
-use crate::runtime::time;
-use crate::wire::dcp::frame;
-use crate::wire::dcp::registration::Verified;
+use waystation_cluster::presence::Located;
+use waystation_cluster::proto::{FetchRequests, FetchedRequests, frame::Body, reply};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_domain::limits::{HEARTBEAT_TIMEOUT, MAX_ID_BYTES};
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_platform::time;
+use waystation_wire::dcp::frame;
+use waystation_wire::dcp::registration::Verified;
 
 use super::vaults::Vaults;
 

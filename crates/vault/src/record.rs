@@ -6,11 +6,11 @@ use smallvec::SmallVec;
 use subtle::ConstantTimeEq;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Millis;
-use crate::domain::ids::RequestId;
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::RequestId;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::waiter::Waiter;
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::ids::{RequestId, VaultId};
-use crate::observe::refusals::refusals;
+use waystation_domain::ids::{RequestId, VaultId};
+use waystation_observe::refusals;
 
 refusals! {
     /// A setting that has made this node refuse an agent or a vault. The client gets a [`Refusal`] or another error.

@@ -5,18 +5,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::cluster::claims::{ClaimError, Proof};
-use crate::cluster::convert;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{Adopt, Adopted, frame::Body, reply};
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
-use crate::domain::limits::NONCE_RETENTION;
-use crate::domain::principal::{Liveness, Principal};
-use crate::runtime::outbox::Outbox;
-use crate::wire::dcp::frame;
-use crate::wire::dcp::registration::Verified;
+use waystation_cluster::claims::{ClaimError, Proof};
+use waystation_cluster::convert;
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{Adopt, Adopted, frame::Body, reply};
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::limits::NONCE_RETENTION;
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::frame;
+use waystation_wire::dcp::registration::Verified;
 
 use super::state::{HandoverReply, Session};
 use super::vaults::Vaults;
@@ -122,14 +122,14 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::cluster::Cluster;
-    use crate::cluster::federation_api::tests::FakeClient;
-    use crate::observe::metrics::Metrics;
-    use crate::runtime::supervisor::Supervisor;
-    use crate::runtime::time;
-    use crate::security::ed25519::PublicKey;
-    use crate::vault::VaultService;
-    use crate::vault::service::tests::Receiver;
+    use crate::VaultService;
+    use crate::service::tests::Receiver;
+    use waystation_cluster::Cluster;
+    use waystation_cluster::testing::FakeClient;
+    use waystation_crypto::ed25519::PublicKey;
+    use waystation_observe::metrics::Metrics;
+    use waystation_platform::time;
+    use waystation_runtime::supervisor::Supervisor;
 
     #[tokio::test]
     async fn a_new_name_is_claimed_although_a_node_does_not_say_whether_it_is_bound() {

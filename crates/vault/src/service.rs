@@ -4,20 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
-use crate::cluster::proto::{frame::Body, reply};
-use crate::cluster::remote::Remote;
-use crate::cluster::view::View;
-use crate::cluster::{Cluster, FrameHandler, convert};
-use crate::config::Config;
-use crate::domain::ids::{NodeRun, RequestId};
-use crate::domain::principal::Kind;
-use crate::observe::metrics::Metrics;
-use crate::runtime::budget::Budget;
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::admission::Admission;
-use crate::wire::dcp::frame;
-use crate::wire::dcp::registration::RegistrationError;
+use waystation_cluster::proto::{frame::Body, reply};
+use waystation_cluster::remote::Remote;
+use waystation_cluster::view::View;
+use waystation_cluster::{Cluster, FrameHandler, convert};
+use waystation_config::Config;
+use waystation_domain::ids::{NodeRun, RequestId};
+use waystation_domain::principal::Kind;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::budget::Budget;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::admission::Admission;
+use waystation_wire::dcp::frame;
+use waystation_wire::dcp::registration::RegistrationError;
 
 use super::answers::Answers;
 use super::context::ServiceContext;
@@ -238,20 +238,20 @@ impl VaultService {
     pub(super) fn alone() -> Self {
         let metrics = Metrics::new();
         let supervisor = Supervisor::new();
-        let records = Arc::new(crate::store::MemoryRecords::new(1 << 20));
+        let records = Arc::new(waystation_store::MemoryRecords::new(1 << 20));
         Self::on(Cluster::alone(records, &metrics, &supervisor), metrics, supervisor)
     }
 
     /// A service without vaults, on this node.
     pub(super) fn on(cluster: Cluster, metrics: Arc<Metrics>, supervisor: Supervisor) -> Self {
-        use crate::security::admission::AdmissionLimits;
+        use waystation_security::admission::AdmissionLimits;
         let limits = AdmissionLimits {
             connections: 1,
             connections_per_address: 1,
             requests_per_minute: std::num::NonZeroU32::MIN,
             tracked_addresses: 1,
         };
-        let config = crate::config::Config::from_pairs([]).unwrap();
+        let config = waystation_config::Config::from_pairs([]).unwrap();
         let admission = Arc::new(Admission::new(limits));
         Self::new(&config, cluster, admission, Budget::unlimited(), metrics, supervisor)
     }
@@ -262,10 +262,10 @@ pub(super) mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::domain::clock::Epoch;
-    use crate::domain::ids::VaultId;
-    use crate::runtime::outbox::Outbox;
-    use crate::wire::dcp::session::SessionId;
+    use waystation_domain::clock::Epoch;
+    use waystation_domain::ids::VaultId;
+    use waystation_runtime::outbox::Outbox;
+    use waystation_wire::dcp::session::SessionId;
 
     /// Passes on the frames that a node is sent.
     pub struct Receiver(pub mpsc::UnboundedSender<Body>);

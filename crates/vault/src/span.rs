@@ -3,7 +3,7 @@
 
 use tracing::Span;
 
-use crate::observe::trace;
+use waystation_observe::trace;
 
 /// The span of a request from an agent; none while tracing is off.
 pub fn request() -> Span {

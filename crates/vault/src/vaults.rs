@@ -11,15 +11,15 @@ use foldhash::fast::RandomState;
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use crate::cluster::index::Topic;
-use crate::cluster::proto::frame::Body;
-use crate::config::VaultConfig;
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::domain::principal::Principal;
-use crate::observe::work::Work;
-use crate::runtime::time;
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::frame::Body;
+use waystation_config::VaultConfig;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_domain::principal::Principal;
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::context::ServiceContext;
 use super::limit::VaultLimit;
@@ -268,13 +268,13 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::cluster::proto::{Accepted, Deliver, Notify, refused::Reason};
-    use crate::cluster::{Cluster, FrameHandler, convert};
-    use crate::observe::metrics::Metrics;
-    use crate::runtime::supervisor::Supervisor;
-    use crate::vault::service::tests::Receiver;
-    use crate::vault::state::Effect;
-    use crate::vault::{VaultService, frames};
+    use crate::service::tests::Receiver;
+    use crate::state::Effect;
+    use crate::{VaultService, frames};
+    use waystation_cluster::proto::{Accepted, Deliver, Notify, refused::Reason};
+    use waystation_cluster::{Cluster, FrameHandler, convert};
+    use waystation_observe::metrics::Metrics;
+    use waystation_runtime::supervisor::Supervisor;
 
     #[tokio::test]
     async fn frames_are_not_kept_for_a_link_that_is_down() {

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::RequestId;
-use crate::runtime::outbox::Outbox;
-use crate::wire::dcp::frame;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::RequestId;
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::frame;
 
 use super::refusal::Refusal;
 

@@ -11,8 +11,8 @@ use std::fmt;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 
-use crate::security::ed25519::PUBLIC_KEY_BYTES;
-use crate::security::identity::{BoxKey, ClientId, Identity, KEY_BYTES, KeyError, NONCE_BYTES, TAG_BYTES};
+use waystation_crypto::ed25519::PUBLIC_KEY_BYTES;
+use waystation_crypto::identity::{BoxKey, ClientId, Identity, KEY_BYTES, KeyError, NONCE_BYTES, TAG_BYTES};
 
 /// The largest message, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 100_000_000;

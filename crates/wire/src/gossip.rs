@@ -24,7 +24,7 @@ use std::fmt;
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use sha2::{Digest, Sha256};
 
-use crate::domain::ids::ClusterId;
+use waystation_domain::ids::ClusterId;
 
 pub use reassembler::Reassembler;
 

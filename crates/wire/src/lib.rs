@@ -1,5 +1,12 @@
 //! Wire formats: converts bytes from outside to domain types and back, with one module for each protocol. This code
 //! does no input or output.
+//!
+//! | module | content |
+//! |---|---|
+//! | [`dcp`], [`expo`] | the vault service's protocol, and its push notifications |
+//! | [`vauchi`], [`blob`] | the mailbox protocol, and the encrypted blobs that clients put into it |
+//! | [`p2p`] | the protocols of libp2p peers |
+//! | [`gossip`], [`turn_link`] | the encrypted datagrams between the nodes of a cluster |
 
 pub mod blob;
 pub mod dcp;

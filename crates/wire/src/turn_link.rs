@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use aws_lc_rs::hmac;
 
-use crate::domain::ids::NodeRun;
+use waystation_domain::ids::NodeRun;
 
 /// Most data of one datagram: the largest UDP payload over IPv4 (65,507 bytes) without header, addresses and tag.
 pub const MAX_DATA_BYTES: usize = 65_507 - HEADER_BYTES - MAX_ADDRESSES_BYTES - TAG_BYTES;
@@ -245,7 +245,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::ids::Generation;
+    use waystation_domain::ids::Generation;
 
     fn run(node: &str, generation: u64) -> NodeRun {
         NodeRun { node: node.parse().unwrap(), generation: Generation(generation) }

@@ -5,7 +5,7 @@ use clap::Parser;
 
 use super::args::{Call, ClustersCommand};
 use crate::cli::args::{Arguments, Command};
-use crate::observe::problems::Kind;
+use waystation_observe::problems::Kind;
 
 /// The placeholder that advice uses for the admin port of the affected node.
 const ADDRESS: &str = "ADDRESS";

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::cli::path;
-use crate::config::{log_filter, seconds, unquoted};
+use waystation_config::log_filter;
+use waystation_domain::spelling::{seconds, unquoted};
+use waystation_shell::values::path;
 
 /// The admin port of a node with default settings.
 const DEFAULT_ADDRESS: &str = "127.0.0.1:9091";

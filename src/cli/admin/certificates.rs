@@ -2,9 +2,9 @@
 
 use super::AdminCli;
 use super::print::{duration, printable};
-use crate::domain::clock::Millis;
-use crate::edge::admin::proto::{Certificate, ListCertificatesRequest, RenewCertificateRequest};
-use crate::runtime::time;
+use waystation_domain::clock::Millis;
+use waystation_edge::admin::proto::{Certificate, ListCertificatesRequest, RenewCertificateRequest};
+use waystation_platform::time;
 
 const HEADINGS: [&str; 6] = ["names", "source", "expires", "next order", "serial", "issuer"];
 

@@ -13,10 +13,11 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Request, Status};
 
 use super::args::Target;
-use crate::config::{shown_path, shown_url};
-use crate::edge::admin::proto::admin_client::AdminClient;
-use crate::runtime::loopback::reached_from_here;
-use crate::security::file;
+use crate::admin_client::AdminClient;
+use waystation_domain::text::shown_url;
+use waystation_platform::file;
+use waystation_platform::file::shown_path;
+use waystation_runtime::loopback::reached_from_here;
 
 /// Time-out for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 //! the stores' files. Both print the result, and fail if a node has not confirmed.
 
 use super::{AdminCli, undone};
-use crate::edge::admin::proto::{CompactRequest, EraseRequest};
+use waystation_edge::admin::proto::{CompactRequest, EraseRequest};
 
 impl AdminCli {
     pub(super) async fn erase(&mut self, id: String) -> anyhow::Result<()> {

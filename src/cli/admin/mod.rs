@@ -32,8 +32,8 @@ pub use verification::VerifyDisplay;
 use self::args::{AllocationsChange, Call, PurgeArgs};
 use self::print::Table;
 use self::unknown::Counts;
-use crate::edge::admin::proto::purge_mailbox_request::Mailbox;
-use crate::edge::admin::proto::{
+use waystation_edge::admin::proto::purge_mailbox_request::Mailbox;
+use waystation_edge::admin::proto::{
     DisconnectSessionRequest, DrainRequest, GetLogFilterRequest, OffloadNowRequest, PurgeMailboxRequest,
     ReloadConfigRequest, SetLogFilterRequest, UndrainRequest,
 };

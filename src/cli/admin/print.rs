@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// A table whose columns are as wide as their longest cell.
 pub(super) struct Table {

@@ -8,8 +8,8 @@ use serde_json::json;
 use super::print::{bytes, duration, printable};
 use super::unknown::Counts;
 use super::{AdminCli, print_json, problems};
-use crate::edge::admin::names::label;
-use crate::edge::admin::proto::{
+use waystation_edge::admin::names::label;
+use waystation_edge::admin::proto::{
     ClusterStatusRequest, ClusterStatusResponse, ListMetricsRequest, MoveIn, NodeMetrics, NodeStatusRequest,
     NodeStatusResponse, Phase,
 };

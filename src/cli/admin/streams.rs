@@ -10,13 +10,13 @@ use tonic::Streaming;
 use super::print::{ago, bytes, printable};
 use super::unknown::Counts;
 use super::{AdminCli, lists, print_json, undone};
-use crate::domain::clock::Millis;
-use crate::edge::admin::names::label;
-use crate::edge::admin::proto::{
+use waystation_domain::clock::Millis;
+use waystation_edge::admin::names::label;
+use waystation_edge::admin::proto::{
     BackupRequest, DrainRequest, DrainStatusRequest, DrainStatusResponse, OffloadNowRequest, Phase,
     VerifyBackupRequest, WatchDrainRequest, WatchMembersRequest,
 };
-use crate::runtime::time;
+use waystation_platform::time;
 
 /// Interval at which a progress bar is redrawn while the node sends nothing.
 const TICK: Duration = Duration::from_millis(200);

@@ -5,7 +5,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::print::{bytes, printable};
 use super::print_json;
-use crate::edge::admin::proto::{VerifyProgress, VerifyReport};
+use waystation_edge::admin::proto::{VerifyProgress, VerifyReport};
 
 const BYTES: &str = "{bar:40} {binary_bytes} of {binary_total_bytes} {msg}";
 const ENTRIES: &str = "{bar:40} {human_pos} of {human_len} entries, {msg}";

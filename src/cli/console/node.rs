@@ -8,8 +8,8 @@ use tonic::{Code, Response, Status};
 
 use super::series;
 use crate::cli::admin::{Client, Connector, Target, describe, is_changed};
-use crate::domain::causes::with_causes;
-use crate::edge::admin::proto::{
+use waystation_domain::causes::with_causes;
+use waystation_edge::admin::proto::{
     ClusterStatusRequest, DescribeNodeRequest, DescribeNodeResponse, GetConfigRequest, ListMailboxesRequest,
     ListMembersRequest, ListMetricsRequest, ListMetricsResponse, ListPeersRequest, ListProblemsRequest,
     ListProblemsResponse, ListSessionsRequest, Member, NodeStatusRequest, Peer,

@@ -11,9 +11,9 @@ use tokio::sync::{Mutex, Notify, watch};
 use super::history::History;
 use super::node::{AdminPort, Reading};
 use super::roster::Roster;
-use crate::domain::clock::Millis;
-use crate::edge::admin::proto::ListProblemsResponse;
-use crate::runtime::time;
+use waystation_domain::clock::Millis;
+use waystation_edge::admin::proto::ListProblemsResponse;
+use waystation_platform::time;
 
 /// Interval of readings. It doubles in a cluster of more than [`FEW_NODES`], because the node asks each of them.
 const INTERVAL: Duration = Duration::from_secs(1);

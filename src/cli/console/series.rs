@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::cli::admin::DATABASE_UP;
-use crate::edge::admin::proto::{NodeMetrics, NodeStatusResponse};
+use waystation_edge::admin::proto::{NodeMetrics, NodeStatusResponse};
 
 const WEBSOCKETS: &str = "waystation_edge_websockets";
 const P2P_CONNECTIONS: &str = "waystation_p2p_connections";
@@ -131,7 +131,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::observe::metrics::Metrics;
+    use waystation_observe::metrics::Metrics;
 
     #[test]
     fn every_metric_that_is_read_exists() {
@@ -139,7 +139,7 @@ mod tests {
         let mut registered = String::new();
         // The library leaves out a family without series, so its definition is looked up.
         for area in ["edge", "vault", "mailbox", "p2p", "federation", "node", "postgres"] {
-            let path = format!("{}/src/observe/metrics/{area}.rs", env!("CARGO_MANIFEST_DIR"));
+            let path = format!("{}/crates/observe/src/metrics/{area}.rs", env!("CARGO_MANIFEST_DIR"));
             registered += &std::fs::read_to_string(path).unwrap();
         }
         for name in metric_names() {

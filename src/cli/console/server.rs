@@ -20,7 +20,7 @@ use tokio::task::JoinSet;
 
 use super::guard;
 use super::poller::Poller;
-use crate::runtime::listener::Listener;
+use waystation_runtime::listener::Listener;
 
 /// Most open connections; further ones wait to be accepted. A browser opens six at most.
 const MAX_CONNECTIONS: usize = 64;

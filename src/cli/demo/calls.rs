@@ -13,8 +13,8 @@ use turn_types::attribute::{ChannelNumber, Lifetime, RequestedTransport, XorPeer
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, REFRESH};
 
 use super::session::{Session, payload};
-use crate::runtime::time;
-use crate::security::turn_password::turn_password;
+use waystation_platform::time;
+use waystation_security::turn_password::turn_password;
 
 /// The channel of the other client.
 const CHANNEL: u16 = 0x4000;

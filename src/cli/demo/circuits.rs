@@ -16,8 +16,8 @@ use libp2p::{noise, tcp, yamux};
 use tokio::task::JoinSet;
 
 use super::session::{Entrance, Session, payload};
-use crate::wire::p2p::circuit::{HopRequest, MAX_MESSAGE_BYTES, grants_request, hop_request, stop_accept};
-use crate::wire::p2p::delimited::Length;
+use waystation_wire::p2p::circuit::{HopRequest, MAX_MESSAGE_BYTES, grants_request, hop_request, stop_accept};
+use waystation_wire::p2p::delimited::Length;
 
 /// The lines of multistream-select, by which the two ends of a stream agree on its protocol.
 const MULTISTREAM: &str = "/multistream/1.0.0\n";

@@ -10,9 +10,9 @@ use futures::TryFutureExt;
 use tokio::sync::watch;
 
 use super::session::Entrance;
-use crate::config::{Config, PeerUrl};
 use crate::node::Node;
-use crate::security::noise::StaticKey;
+use waystation_config::{Config, PeerUrl};
+use waystation_crypto::noise::StaticKey;
 
 /// Size of the cluster.
 pub const NODES: usize = 3;

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, stdin};
 
 use tokio::sync::mpsc;
 
-use crate::platform::is_in_foreground;
+use waystation_platform::is_in_foreground;
 
 /// Returns the lines of standard input. There are none for a job in the background of a terminal, which would be
 /// stopped if it read.

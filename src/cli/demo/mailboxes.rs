@@ -4,10 +4,10 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use super::session::{Entrance, Session, payload};
-use crate::client::connection::{MailboxClient, uuid};
-use crate::client::socket::ConnectOptions;
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::payload::{Acknowledgment, ClientPayload, EncryptedUpdate, Status};
+use waystation_client::connection::{MailboxClient, uuid};
+use waystation_client::socket::ConnectOptions;
+use waystation_wire::vauchi::incoming::Incoming;
+use waystation_wire::vauchi::payload::{Acknowledgment, ClientPayload, EncryptedUpdate, Status};
 
 /// How long the recipient is offline, and then online.
 const OFFLINE: Duration = Duration::from_secs(4);

@@ -28,11 +28,10 @@ use self::cluster::{DemoCluster, NODES};
 use self::session::Entrance;
 use super::admin::Target;
 use super::console;
-use crate::bench::client::{AgentClient, VaultClient};
-use crate::bench::frames::Head;
-use crate::bench::identity::VaultIdentity;
-use crate::client::socket::ConnectOptions;
-use crate::platform;
+use waystation_bench::client::{AgentClient, VaultClient};
+use waystation_bench::frames::Head;
+use waystation_bench::identity::VaultIdentity;
+use waystation_client::socket::ConnectOptions;
 
 /// Timeout for each step.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -45,7 +44,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 pub async fn demo(once: bool) -> anyhow::Result<()> {
     let stop = super::stop_signal()?;
     // All nodes and their clients share this process, and a shell on macOS allows it only 256 files.
-    if let Err(error) = platform::raise_open_files_limit() {
+    if let Err(error) = waystation_platform::raise_open_files_limit() {
         say!("cannot raise the soft limit of open files: {error}");
     }
     let mut cluster = DemoCluster::new(!once);
@@ -82,7 +81,7 @@ async fn stay_up(cluster: &mut DemoCluster, first: &Entrance, second: &Entrance)
     say!("ws://{}/ws-client, and press Ctrl+C to stop", second.clients);
     say!("\nthe console is at http://{}/\n", listener.local_addr()?);
     say!("it shows a second region, and a little traffic: vault requests, blobs, libp2p circuits and TURN calls");
-    if !platform::HAS_TURN_SERVER {
+    if !waystation_platform::HAS_TURN_SERVER {
         say!("the calls are left out on this machine, because the built-in TURN server needs Linux");
     }
     say!("for a web app with messages, photos and calls, run `make chat` in another terminal, and open its links");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use multiaddr::Multiaddr;
 use tokio::time::Instant;
 
-use crate::client::url::RelayUrl;
+use waystation_client::url::RelayUrl;
 
 /// The addresses of a running node.
 #[derive(Debug, Clone)]

@@ -4,10 +4,10 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::session::{Session, payload};
-use crate::bench::client::{AgentClient, VaultClient};
-use crate::bench::frames::Head;
-use crate::bench::identity::VaultIdentity;
-use crate::client::socket::ConnectOptions;
+use waystation_bench::client::{AgentClient, VaultClient};
+use waystation_bench::frames::Head;
+use waystation_bench::identity::VaultIdentity;
+use waystation_client::socket::ConnectOptions;
 
 /// The share of requests that name a vault which is not connected, so that the console has refusals to show.
 const MISDIRECTED: f64 = 0.04;

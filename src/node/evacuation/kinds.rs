@@ -1,7 +1,7 @@
 //! The kinds of rows that a node keeps beside its blobs, and where each goes when the node is evacuated.
 
-use crate::domain::placement::OWNERS;
-use crate::store::RecordKind;
+use waystation_domain::placement::OWNERS;
+use waystation_store::RecordKind;
 
 /// A kind of row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

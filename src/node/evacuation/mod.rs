@@ -29,16 +29,16 @@ use tokio::sync::{OwnedSemaphorePermit, RwLock};
 
 use super::last_database;
 use super::stores::Stores;
-use crate::cluster::Cluster;
-use crate::cluster::proto::StoredRecord;
-use crate::cluster::proto::row::Row;
-use crate::mailbox::MailboxService;
-use crate::observe::log_limiter::LogLimiter;
-use crate::runtime::drain_state::{DrainState, Phase};
-use crate::store::{Record, RecordKind, Records, StoreError};
 use kinds::{BINDINGS, Kind, Placement, Rule};
 use rows::Cursor;
 use send::{Target, does_store_stay, keep_newer};
+use waystation_cluster::Cluster;
+use waystation_cluster::proto::StoredRecord;
+use waystation_cluster::proto::row::Row;
+use waystation_mailbox::MailboxService;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_runtime::drain_state::{DrainState, Phase};
+use waystation_store::{Record, RecordKind, Records, StoreError};
 
 /// Delay before the node tries again to hand over the rest.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -97,7 +97,7 @@ impl Evacuation {
             no_new_bindings: Mutex::default(),
             log: Mutex::new(LogLimiter::once_a_minute()),
         });
-        cluster.services.rows.fill(Arc::new(this.clone()));
+        cluster.services.rows.fill(this.clone());
         this
     }
 

@@ -9,14 +9,13 @@ use futures::future::{BoxFuture, try_join_all};
 use super::kinds::Kind;
 use super::send::keep_newer;
 use super::{Evacuation, rows};
-use crate::cluster::claims::bindings;
-use crate::cluster::links::RowHandler;
-use crate::cluster::proto::row::Row;
-use crate::cluster::proto::{Done, MoveRows, StoredRecord, reply};
-use crate::domain::clock::{Epoch, Millis};
-use crate::p2p;
-use crate::runtime::time;
-use crate::store::{Record, StoreError};
+use waystation_cluster::claims::bindings;
+use waystation_cluster::links::RowHandler;
+use waystation_cluster::proto::row::Row;
+use waystation_cluster::proto::{Done, MoveRows, StoredRecord, reply};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_platform::time;
+use waystation_store::{Record, StoreError};
 
 /// Most rows in one frame: four times as many as this release sends.
 const MAX_ROWS: usize = 1024;
@@ -26,15 +25,13 @@ const COUNTER_BITS: u32 = 16;
 
 const UNKNOWN: &str = "it does not know this kind of record: upgrade it";
 
-impl RowHandler for Arc<Evacuation> {
-    fn store_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body> {
-        let this = self.clone();
-        async move { this.store(decode(moved)?).await }.map(to_reply).boxed()
+impl RowHandler for Evacuation {
+    fn store_rows(self: Arc<Self>, moved: MoveRows) -> BoxFuture<'static, reply::Body> {
+        async move { self.store(decode(moved)?).await }.map(to_reply).boxed()
     }
 
-    fn place_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body> {
-        let this = self.clone();
-        async move { this.place(decode(moved)?).await }.map(to_reply).boxed()
+    fn place_rows(self: Arc<Self>, moved: MoveRows) -> BoxFuture<'static, reply::Body> {
+        async move { self.place(decode(moved)?).await }.map(to_reply).boxed()
     }
 }
 
@@ -103,7 +100,7 @@ impl Evacuation {
         let record = Record { value: stored.value, expires: stored.expires_ms.map(Millis) };
         if !self.mailbox.move_record_in(&key, &record).await? {
             self.records_of(kind).put_new(key.clone(), record.clone(), time::now()).await?;
-            p2p::load_table_record(&self.cluster, &key, record.value);
+            waystation_p2p::load_table_record(&self.cluster, &key, record.value);
         }
         Ok(())
     }

@@ -5,16 +5,15 @@ use prost::Message;
 
 use super::Evacuation;
 use super::kinds::Kind;
-use crate::acme;
-use crate::cluster::claims::bindings;
-use crate::cluster::copies::is_progress_record;
-use crate::cluster::proto::row::Row;
-use crate::cluster::proto::{MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
-use crate::cluster::{convert, replicated_records};
-use crate::domain::placement::KeyHash;
-use crate::federation::is_trust_record;
-use crate::runtime::time;
-use crate::store::{MAX_KEY_BYTES, Record, RecordKind, StoreError};
+use waystation_cluster::claims::bindings;
+use waystation_cluster::copies::is_progress_record;
+use waystation_cluster::proto::row::Row;
+use waystation_cluster::proto::{MailEntry, MailPurge, SharedRecord, StoreShared, StoredRecord, frame::Body};
+use waystation_cluster::{convert, replicated_records};
+use waystation_domain::placement::KeyHash;
+use waystation_federation::is_trust_record;
+use waystation_platform::time;
+use waystation_store::{MAX_KEY_BYTES, Record, RecordKind, StoreError};
 
 /// Records that are read, and sent to another node, at a time.
 const PAGE: usize = 256;
@@ -115,7 +114,7 @@ pub fn crossing(row: Row) -> Option<Row> {
         // Whom to block is for the operator of each cluster to decide.
         Row::Replicated(record) if record.kind == replicated_records::BLOCK => None,
         // Private keys stay in their cluster, even sealed ones.
-        Row::Replicated(record) if record.kind == acme::RECORD_KIND => None,
+        Row::Replicated(record) if record.kind == waystation_acme::RECORD_KIND => None,
         // Only this cluster knows the name of the destination, which has the blob and delivers it by itself.
         Row::Entry(entry) if !entry.there.is_empty() => entry.ack_pending.then(|| {
             Row::Entry(MailEntry { there: Bytes::new(), destination: Bytes::new(), ack_pending: false, ..entry })

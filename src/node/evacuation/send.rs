@@ -7,16 +7,15 @@ use futures::{TryStreamExt, stream};
 
 use super::kinds::{Kind, Placement};
 use super::{Evacuation, rows};
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::row::Row;
-use crate::cluster::proto::{self, MoveRows, StoredRecord, frame::Body, reply};
-use crate::cluster::remote::Remote;
-use crate::cluster::view::{Member, View};
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::{self, KeyHash};
-use crate::p2p;
-use crate::store::RecordKind;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::row::Row;
+use waystation_cluster::proto::{self, MoveRows, StoredRecord, frame::Body, reply};
+use waystation_cluster::remote::Remote;
+use waystation_cluster::view::{Member, View};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::{self, KeyHash};
+use waystation_store::RecordKind;
 
 /// Timeout for a node to make a page of rows durable.
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -185,7 +184,7 @@ fn shares(rows: &[Row], placement: Placement, targets: &[Target], view: &View) -
                 owners.take(count).copied().collect()
             }
             (Placement::Rendezvous, Row::Record(record)) => {
-                let holders = p2p::nodes_for_registration(record.value.clone(), view);
+                let holders = waystation_p2p::nodes_for_registration(record.value.clone(), view);
                 nodes.iter().filter(|(_, hash)| holders.contains(hash)).map(|(at, _)| *at).collect()
             }
             (Placement::Rendezvous | Placement::Everywhere | Placement::Nowhere, _) => Vec::new(),

@@ -2,11 +2,11 @@
 //!
 //! Each node gossips `NAME=VALUE` pairs. A name may have several values, and two nodes agree on it if they share one.
 
-use crate::cluster::membership::Membership;
-use crate::config::Config;
-use crate::federation::Agreement;
 use crate::node::agreements;
-use crate::observe::problems::{Kind, Problems};
+use waystation_cluster::membership::Membership;
+use waystation_config::Config;
+use waystation_federation::Agreement;
+use waystation_observe::problems::{Kind, Problems};
 
 /// The comparison, with the text that this node has last gossiped.
 pub struct AdmissionCheck {

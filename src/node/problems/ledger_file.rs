@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::task::JoinHandle;
 
-use crate::security::file;
-use crate::store::data_dir::KNOWN_STORES;
+use waystation_platform::file;
+use waystation_store::data_dir::KNOWN_STORES;
 
 /// Most bytes that are read: more than the largest ledger has.
 const MAX_BYTES: u64 = 1 << 20;

@@ -3,9 +3,9 @@
 
 use std::time::{Duration, Instant};
 
-use crate::observe::metrics::Metrics;
-use crate::observe::problems::Kind;
-use crate::observe::refusals::SettingId;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
+use waystation_observe::refusals::SettingId;
 
 /// The limits that clients share, except those that have their own kind of problem.
 const SHARED: &[SettingId] = &[

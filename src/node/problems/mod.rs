@@ -30,11 +30,11 @@ use self::admission::AdmissionCheck;
 use self::stand_in::StandIn;
 use self::store::{StoreCheck, Writability};
 use super::load::REPORT_INTERVAL;
-use crate::cluster::membership::Membership;
-use crate::federation::Federation;
-use crate::observe::metrics::Metrics;
-use crate::observe::problems::{Kind, Problem};
-use crate::runtime::time;
+use waystation_cluster::membership::Membership;
+use waystation_federation::Federation;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::{Kind, Problem};
+use waystation_platform::time;
 
 /// Keeps the list of problems current.
 pub struct ProblemReport {

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::ledger::{Origin, Statement};
-use crate::domain::ids::{NodeId, NodeRun};
-use crate::security::file;
-use crate::store::backup::FirstStart;
-use crate::store::{Opening, RocksStore};
+use waystation_domain::ids::{NodeId, NodeRun};
+use waystation_platform::file;
+use waystation_store::backup::FirstStart;
+use waystation_store::{Opening, RocksStore};
 
 const FILE: &str = "STAMP";
 

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::cluster::membership::Membership;
-use crate::config::{Config, Service, ServiceSet};
-use crate::edge::auth::Auth;
-use crate::runtime::readiness::Readiness;
+use waystation_cluster::membership::Membership;
+use waystation_config::{Config, Service, ServiceSet};
+use waystation_edge::auth::Auth;
+use waystation_runtime::readiness::Readiness;
 
 /// How long another node must have been healthy while this one was not. Nodes notice a shared failure at slightly
 /// different times, and gossip takes a moment.
@@ -78,8 +78,8 @@ fn covers(offer: &str, services: ServiceSet) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runtime::drain_state::DrainState;
-    use crate::runtime::join_phase::JoinPhase;
+    use waystation_runtime::drain_state::DrainState;
+    use waystation_runtime::join_phase::JoinPhase;
 
     #[test]
     fn a_node_steps_back_once_it_has_been_replaceable_for_three_seconds_and_returns_at_once() {

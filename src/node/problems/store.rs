@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use crate::node::load::gauge;
 use crate::node::stores::Stores;
-use crate::observe::log_limiter;
-use crate::observe::metrics::Metrics;
-use crate::observe::problems::Kind;
-use crate::store::RocksStore;
+use waystation_observe::log_limiter;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::problems::Kind;
+use waystation_store::RocksStore;
 
 /// How long writes must have worked before a node owns names again. Each change makes all nodes hand names over, so a
 /// disk that fails on and off must not cause many.

@@ -4,12 +4,12 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::credentials::Advertised;
 use super::public::can_allocate;
-use crate::cluster::Cluster;
-use crate::cluster::membership::Membership;
-use crate::cluster::view::View;
-use crate::config::Config;
-use crate::runtime::supervisor::Supervisor;
-use crate::turn::TurnServer;
+use waystation_cluster::Cluster;
+use waystation_cluster::membership::Membership;
+use waystation_cluster::view::View;
+use waystation_config::Config;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_turn::TurnServer;
 
 /// Joins the TURN servers of the cluster's other nodes.
 pub fn join(config: &Config, server: &TurnServer, cluster: &Cluster, membership: &Membership, supervisor: &Supervisor) {
@@ -58,12 +58,12 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::cluster::membership::{MembershipConfig, Resolver};
-    use crate::cluster::partition::Partition;
-    use crate::config::ClusterConfig;
-    use crate::domain::ids::{Generation, NodeRun};
-    use crate::observe::metrics::Metrics;
-    use crate::security::cluster_secret::ClusterSecret;
+    use waystation_cluster::membership::{MembershipConfig, Resolver};
+    use waystation_cluster::partition::Partition;
+    use waystation_config::ClusterConfig;
+    use waystation_domain::ids::{Generation, NodeRun};
+    use waystation_observe::metrics::Metrics;
+    use waystation_security::cluster_secret::ClusterSecret;
 
     /// Long, so that a busy machine does not fail a test.
     const TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::public::Ips;
-use crate::cluster::node_info::with_port;
-use crate::config::{Config, LayerKind, Secret, TurnConfig};
-use crate::p2p::TurnCredentialsSettings;
-use crate::turn::{ServerInfo, TurnServer};
+use waystation_cluster::node_info::with_port;
+use waystation_config::{Config, LayerKind, Secret, TurnConfig};
+use waystation_p2p::TurnCredentialsSettings;
+use waystation_turn::{ServerInfo, TurnServer};
 
 /// The host that clients are told, if it is set.
 pub struct Advertised(Option<String>);

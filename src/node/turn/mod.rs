@@ -15,16 +15,15 @@ use self::credentials::Advertised;
 pub use self::public::can_allocate;
 use self::public::{Ips, PublicAddresses};
 use super::error::StartError;
-use crate::cluster::membership::Resolver;
-use crate::config::{Config, Secret, TurnServerConfig};
-use crate::observe::metrics::Metrics;
-use crate::p2p::TurnCredentialsSettings;
-use crate::platform;
-use crate::runtime::listener::TlsPort;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::cluster_secret::{ClusterSecret, SecretError};
-use crate::security::proxies::TrustedProxies;
-use crate::turn::{LinkSettings, PeerFilter, TurnServer, TurnSettings};
+use waystation_cluster::membership::Resolver;
+use waystation_config::{Config, Secret, TurnServerConfig};
+use waystation_observe::metrics::Metrics;
+use waystation_p2p::TurnCredentialsSettings;
+use waystation_runtime::listener::TlsPort;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::cluster_secret::{ClusterSecret, SecretError};
+use waystation_security::proxies::TrustedProxies;
+use waystation_turn::{LinkSettings, PeerFilter, TurnServer, TurnSettings};
 
 /// Starts the TURN server, unless another program is the server, and returns the settings for credentials. `tls` is the
 /// node's TLS port for all clients. Membership starts first, so that gossip gets its port.
@@ -42,7 +41,7 @@ pub async fn start(
     let Some(server) = &turn.server else {
         return Ok((None, credentials::of_other_server(config, turn.host.clone().filter(|_| turn.enabled))));
     };
-    if !platform::HAS_TURN_SERVER {
+    if !waystation_platform::HAS_TURN_SERVER {
         tracing::warn!(
             "the built-in TURN server needs Linux, so this node serves neither TURN nor STUN: set \
              RELAY_TURN_EXTERNAL=true to hand out credentials for another server, or RELAY_TURN_ENABLED=false"

@@ -5,10 +5,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use crate::cluster::membership::Resolver;
-use crate::config::{TurnConfig, TurnServerConfig};
-use crate::security::address::AddressKey;
-use crate::turn::{Family, PeerFilter, TurnServer};
+use waystation_cluster::membership::Resolver;
+use waystation_config::{TurnConfig, TurnServerConfig};
+use waystation_domain::address::AddressKey;
+use waystation_turn::{Family, PeerFilter, TurnServer};
 
 /// An address of each family, IPv4 first.
 pub type Ips = [Option<IpAddr>; 2];
@@ -188,7 +188,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     #[tokio::test]
     async fn the_address_follows_the_name_and_outlasts_a_failed_look_up() {

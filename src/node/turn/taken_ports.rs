@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use tokio::net::UdpSocket;
 
-use crate::config::{Config, TurnServerConfig};
-use crate::turn::ServerError;
+use waystation_config::{Config, TurnServerConfig};
+use waystation_turn::ServerError;
 
 /// The default of the ports for UDP and TCP.
 const DEFAULT_PORT: u16 = 3478;

@@ -12,7 +12,7 @@ use tonic_reflection::pb::v1::ServerReflectionRequest;
 use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
-use waystation::edge::admin::proto::admin_client::AdminClient;
+use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::{DrainRequest, GetLogFilterRequest, NodeStatusRequest, SetLogFilterRequest};
 
 use crate::support::admin::{LONG_DRAIN, admin, channel, run};

@@ -1,7 +1,7 @@
 //! Operators list federated clusters, and add and remove them.
 
 use tonic::{Code, Streaming};
-use waystation::edge::admin::proto::admin_client::AdminClient;
+use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::{
     AddPeerRequest, ListPeersRequest, Peer, PeerChange, PeerEvent, PeerState, RemovePeerRequest, WatchPeersRequest,
 };

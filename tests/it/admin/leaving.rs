@@ -4,7 +4,7 @@ use std::process::Output;
 
 use serde_json::json;
 use waystation::cluster::proto::frame::Body;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::{Record, Records, RocksStore};
 
 use crate::support::admin::{printed, run};

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use futures::future::join_all;
-use waystation::edge::admin::proto::admin_client::AdminClient;
+use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::{ListProblemsRequest, ListProblemsResponse, Problem};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::{Records, RocksStore};
 
 use crate::postgres::database::Database;

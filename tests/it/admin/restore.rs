@@ -9,6 +9,7 @@ use std::process::Stdio;
 use tempfile::TempDir;
 use tokio::process::Command;
 
+use crate::stored::folders_with;
 use crate::support::admin::{printed, run};
 use crate::support::p2p::{P2P, relay_id};
 use crate::support::{LONG_TIMEOUT, Process, TestMailbox, TestNode, get, id, on_disk, within};
@@ -245,9 +246,8 @@ async fn a_backup_without_a_list_is_verified_as_far_as_it_can_be_and_restored() 
 
 #[tokio::test]
 async fn the_data_of_every_released_version_is_restored() {
-    for name in ["format-4-of-0.1.0", "format-4-of-0.1.1", "format-4-of-0.2.0", "format-4-of-0.2.1"] {
+    for folder in folders_with("data.tar.gz") {
         let (unpacked, data) = (TempDir::new().unwrap(), TempDir::new().unwrap());
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").join(name);
         let archive = folder.join("data.tar.gz");
         assert!(
             Command::new("tar")

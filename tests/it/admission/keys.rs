@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use futures::future::join_all;
 use serde_json::{Value, json};
+use waystation::crypto::ed25519::SigningKey;
 use waystation::observe::problems::Kind;
-use waystation::security::ed25519::SigningKey;
 
 use super::{SECRET, base64url, expect_close, jwt, signed_with, socket, token, verdict};
 use crate::support::https_server::HttpsServer;

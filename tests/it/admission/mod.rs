@@ -17,7 +17,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{EncodingKey, Header};
 use serde_json::{Value, json};
 use tokio::process::Command;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::application::Application;
 use crate::support::mailbox::{proof, with};

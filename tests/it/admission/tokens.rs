@@ -3,7 +3,7 @@
 
 use serde_json::json;
 use tokio::process::Command;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use super::{SECRET, expect_close, mailbox, signed_with, socket, token, verdict};
 use crate::node::traces::collector;

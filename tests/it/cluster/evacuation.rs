@@ -11,14 +11,14 @@ use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 use tempfile::TempDir;
+use waystation::admin_client::AdminClient;
 use waystation::cluster::claims::bindings::{Binding, Bindings};
 use waystation::cluster::proto::MailPurge;
 use waystation::domain::clock::{Epoch, Millis};
 use waystation::domain::mailbox::{BlobId, MailboxKey, MessageKey, Stamp};
 use waystation::domain::principal::Principal;
-use waystation::edge::admin::proto::admin_client::AdminClient;
 use waystation::edge::admin::proto::{DrainRequest, DrainStatusResponse, WatchDrainRequest};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::RecordKind::{Nonce, Profile, Registration, RelayKey, SeenStore};
 use waystation::store::{ForwardingEntry, Mailboxes, Moment, PageLimit, Record, RecordKind, Records, RocksStore};
 

@@ -1,7 +1,7 @@
 //! Vaults move from node to node, or their nodes die: accepted requests wait for them, and follow.
 
 use serde_json::json;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::cluster::{LONG_GRACE, expect_requests, kill, polled};
 use crate::support::pairing::{claim, submit_claim};

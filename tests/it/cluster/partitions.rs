@@ -7,7 +7,7 @@ use waystation::cluster::links::AskError;
 use waystation::cluster::presence::Located;
 use waystation::cluster::proto::{MailHolds, frame::Body};
 use waystation::domain::principal::Principal;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::time;
 
 use crate::support::cluster::{

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde_json::json;
 use waystation::domain::principal::Principal;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::cluster::{LONG_GRACE, kill, others_know};
 use crate::support::mailbox::with;

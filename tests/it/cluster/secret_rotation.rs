@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use waystation::bench::client::AgentClient;
 use waystation::bench::frames::{Head, error_of};
 use waystation::client::socket::ConnectOptions;
-use waystation::security::noise::{Initiator, KEY_BYTES};
+use waystation::crypto::noise::{Initiator, KEY_BYTES};
 use waystation::wire::vauchi::frame::NOISE_MAGIC;
 
 use crate::support::cluster::{SECRET, live_nodes_are};

@@ -4,7 +4,7 @@
 use serde_json::{Value, json};
 use waystation::cluster::proto::refused::Reason;
 use waystation::cluster::proto::{self, Bits, Deliver, Refused, Standing, frame::Body, reply};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::envelope::RecordId;
 
 use crate::support::fake_cluster::{FakeCluster, FakeLink, located, patient_node};

@@ -231,7 +231,7 @@ async fn a_client_that_accepts_hints_gets_them_after_its_blobs_instead_of_moved_
         for hint in hints {
             assert_eq!(hint["relay_url"], "wss://there.example");
             assert!(moved.contains(hint["blob_id"].as_str().unwrap()));
-            let ends = waystation::runtime::time::now().0 / 1000 + 7_776_000;
+            let ends = waystation::platform::time::now().0 / 1000 + 7_776_000;
             assert!(hint["expires_at_secs"].as_u64().unwrap().abs_diff(ends) < 600);
         }
         recipient.settle().await;

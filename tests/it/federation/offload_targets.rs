@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use waystation::cluster::federation_api::ClusterName;
 use waystation::edge::admin::proto::{DrainRequest, OffloadNowRequest};
 use waystation::mailbox::Goal;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::admin::{LONG_DRAIN, admin};
 use crate::support::backends::{apply, is_store_shared, on_both_backends};

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use waystation::cluster::proto::{frame::Body, reply};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_cluster::{FakeCluster, located};

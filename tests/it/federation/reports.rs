@@ -2,9 +2,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use waystation::crypto::noise::StaticKey;
 use waystation::edge::admin::proto::{ListPeersRequest, Peer};
 use waystation::observe::problems::Kind;
-use waystation::security::noise::StaticKey;
 
 use crate::support::admin::{admin, printed};
 use crate::support::federation::{federated_clusters, other_cluster, two_clusters};

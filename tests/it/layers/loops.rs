@@ -1,4 +1,4 @@
-//! Folders of one module never import each other in a loop.
+//! Folders of one crate never import each other in a loop.
 //!
 //! A folder has the files directly in it, and the file that declares them. Within it, files may import each other,
 //! except in [`WITHOUT_LOOPS`]. A re-exported name counts as imported from the file that defines it, so that a `mod.rs`
@@ -7,11 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use super::first_name;
 use super::imports::{Import, imports};
 use super::sources::Source;
 
-/// Modules whose files do not import each other in a loop either.
+/// Crates whose files do not import each other in a loop either.
 const WITHOUT_LOOPS: [&str; 2] = ["config", "turn"];
 
 #[test]
@@ -38,7 +37,7 @@ impl Modules {
         Self(sources.iter().map(|source| (source.module(), imported(source))).collect())
     }
 
-    /// The imports between files of one module of the crate's root. The layers judge all others.
+    /// The imports between files of one member, of `cli` or of `node`. Cargo judges all others.
     fn imports(&self) -> BTreeSet<Used> {
         let mut all = BTreeSet::new();
         for (by, imports) in &self.0 {
@@ -54,7 +53,9 @@ impl Modules {
     /// `path`, as `module` writes it, from the root of the crate. Names of other crates have none.
     fn absolute(&self, module: &str, path: &str) -> Option<String> {
         if let Some(path) = path.strip_prefix("crate::") {
-            return Some(path.to_owned());
+            // The modules of a member are listed below its name, and those of the root package under their own.
+            let is_member = !["cli", "node"].contains(&first_name(module));
+            return Some(if is_member { format!("{}::{path}", first_name(module)) } else { path.to_owned() });
         }
         let inner = path.trim_start_matches("super::").trim_start_matches("self::");
         let is_child =
@@ -139,6 +140,10 @@ impl Modules {
     }
 }
 
+fn first_name(path: &str) -> &str {
+    path.split("::").next().unwrap_or(path)
+}
+
 /// The module that declares `module`; empty for the root of the crate.
 fn parent(module: &str) -> &str {
     module.rsplit_once("::").map_or("", |(parent, _)| parent)
@@ -150,18 +155,18 @@ fn a_loop_is_described_by_the_items_that_close_it() {
         let source = |(path, text): &(&str, &str)| Source { path: (*path).to_owned(), text: (*text).to_owned() };
         Modules::new(&texts.iter().map(source).collect::<Vec<_>>()).describe_loops()
     };
-    let parent = ("src/a/mod.rs", "mod b;\nmod d;\nmod e;\npub use b::C;");
-    let child = ("src/a/b/mod.rs", "use crate::a::d::D;\npub struct C;");
-    let same_folder = ("src/a/e.rs", "use super::d::D;\npub struct E;");
-    assert_eq!(describe(&[parent, child, same_folder, ("src/a/d.rs", "use super::e::E;\npub struct D;")]), "");
+    let parent = ("crates/a/src/lib.rs", "mod b;\nmod d;\nmod e;\npub use b::C;");
+    let child = ("crates/a/src/b/mod.rs", "use crate::d::D;\npub struct C;");
+    let same_folder = ("crates/a/src/e.rs", "use super::d::D;\npub struct E;");
+    assert_eq!(describe(&[parent, child, same_folder, ("crates/a/src/d.rs", "use super::e::E;\npub struct D;")]), "");
     assert_eq!(
-        describe(&[parent, child, ("src/a/b/f.rs", ""), ("src/a/d.rs", "use super::C;\npub struct D;")]),
+        describe(&[parent, child, ("crates/a/src/b/f.rs", ""), ("crates/a/src/d.rs", "use super::C;\npub struct D;")]),
         "{\"a\", \"a::b\"} import each other. Move one of these items, or do without its imports:\n    \
              a::d::D is imported by a::b\n    \
              a::b::C is imported by a::d\n"
     );
     assert_eq!(
-        describe(&[("src/turn/f.rs", "use super::g::G;"), ("src/turn/g.rs", "use super::f::F;")]),
+        describe(&[("crates/turn/src/f.rs", "use super::g::G;"), ("crates/turn/src/g.rs", "use super::f::F;")]),
         "{\"turn::f\", \"turn::g\"} import each other. Move one of these items, or do without its imports:\n    \
              turn::g::G is imported by turn::f\n    \
              turn::f::F is imported by turn::g\n"

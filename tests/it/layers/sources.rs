@@ -11,11 +11,13 @@ pub struct Source {
 }
 
 impl Source {
-    /// All files below `src/`.
+    /// All files of the workspace's crates.
     pub fn all() -> Vec<Self> {
         let mut sources = Vec::new();
         Self::collect("src", &mut sources);
-        assert!(sources.len() > 50, "only {} files found below src", sources.len());
+        Self::collect("crates", &mut sources);
+        sources.sort_by(|one, other| one.path.cmp(&other.path));
+        assert!(sources.len() > 500, "only {} source files were found", sources.len());
         sources
     }
 
@@ -29,17 +31,16 @@ impl Source {
                 sources.push(Self { path, text: fs::read_to_string(entry.path()).unwrap() });
             }
         }
-        sources.sort_by(|one, other| one.path.cmp(&other.path));
     }
 
-    /// Its module, from the root of the crate: `a::b` of `src/a/b.rs` and of `src/a/b/mod.rs`.
+    /// Its module: `a::b` for `src/a/b.rs`, `src/a/b/mod.rs` and `crates/a/src/b.rs`.
     pub fn module(&self) -> String {
-        let steps = self.path.trim_start_matches("src/").trim_end_matches(".rs");
-        steps.strip_suffix("/mod").unwrap_or(steps).replace('/', "::")
+        let steps = self.path.trim_start_matches("crates/").trim_end_matches(".rs").replacen("src/", "", 1);
+        steps.trim_end_matches("/mod").trim_end_matches("/lib").replace('/', "::")
     }
 
     /// Its lines with their numbers, without comments.
-    pub fn code(&self) -> impl Iterator<Item = (usize, &str)> {
+    fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = self.text.lines().map(|line| line.find("//").map_or(line, |at| &line[..at]));
         lines.enumerate().map(|(index, line)| (index + 1, line))
     }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio_tungstenite::tungstenite::Message;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::MAX_BODY_BYTES;
 
 use crate::support::application::{Application, handshake, update};

@@ -1,8 +1,8 @@
 //! Challenge-response proofs of a key, which are valid on one connection only and so cannot be replayed.
 
 use serde_json::{Value, json};
-use waystation::runtime::time::now;
-use waystation::security::ed25519::SigningKey;
+use waystation::crypto::ed25519::SigningKey;
+use waystation::platform::time::now;
 
 use crate::support::TestNode;
 use crate::support::application::{Application, handshake};

@@ -5,7 +5,7 @@
 
 use tempfile::TempDir;
 use waystation::domain::mailbox::{BlobId, MessageKey, Stamp};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{all_meet, heal, split};

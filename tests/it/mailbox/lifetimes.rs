@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::json;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::application::{Application, handshake, update};
 use crate::support::backends::{apply, on_both_backends};

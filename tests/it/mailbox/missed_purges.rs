@@ -13,7 +13,7 @@ use waystation::cluster::proto::{MailPurge, frame::Body};
 use waystation::cluster::remote::Remote;
 use waystation::domain::clock::Millis;
 use waystation::domain::mailbox::MailboxKey;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
-use waystation::security::noise::Transport;
+use waystation::crypto::noise::Transport;
 
 use crate::support::application::start_noise;
 use crate::support::backends::{apply, on_both_backends};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use waystation::cluster::FrameHandler;
 use waystation::domain::mailbox::MailboxKey;
-use waystation::runtime::time::monotonic;
+use waystation::platform::time::monotonic;
 
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::{heal, kill, split};

@@ -6,7 +6,7 @@ use serde_json::json;
 use waystation::cluster::proto::{BindingFound, MailAck, MailAuthor, MailPurge, frame::Body, reply};
 use waystation::cluster::remote::Remote;
 use waystation::domain::mailbox::{BlobId, MailboxKey};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use crate::support::cluster::{heal, split};
 use crate::support::fake_federation::FakeFederation;

@@ -18,7 +18,7 @@ use waystation::domain::clock::Millis;
 use waystation::domain::ids::NodeRun;
 use waystation::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
 use waystation::observe::problems::Kind;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::{Mailboxes, Moment, NewBlob, Put, RocksStore};
 
 use crate::support::cluster::all_meet;

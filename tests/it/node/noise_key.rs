@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use waystation::security::noise::StaticKey;
+use waystation::crypto::noise::StaticKey;
 
 use crate::support::cluster::SECRET;
 use crate::support::{TestNode, get, on_disk};

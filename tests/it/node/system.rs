@@ -9,8 +9,8 @@ use std::process::Stdio;
 use futures::future::join_all;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
+use waystation::admin_client::AdminClient;
 use waystation::edge::admin::proto::SetLogFilterRequest;
-use waystation::edge::admin::proto::admin_client::AdminClient;
 
 use crate::support::admin::channel;
 use crate::support::{

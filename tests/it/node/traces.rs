@@ -150,11 +150,11 @@ async fn the_spans_of_a_message_form_one_trace_across_nodes() {
     let (first, second) = (start(&endpoint, "node-1"), start(&endpoint, "node-2"));
 
     let carried = with_default(Registry::default().with(first.layer()), || {
-        let span = tracing::info_span!(target: "waystation::vault", "accept");
+        let span = tracing::upstream::info_span!(target: "waystation::vault", "accept");
         trace::traceparent_of(&span).unwrap()
     });
     with_default(Registry::default().with(second.layer()), || {
-        let span = tracing::info_span!(target: "waystation::vault", "deliver");
+        let span = tracing::upstream::info_span!(target: "waystation::vault", "deliver");
         trace::set_parent(&span, &carried);
         span.in_scope(|| ());
     });
@@ -182,7 +182,7 @@ async fn an_unreachable_collector_does_not_delay_a_shutdown() {
     drop(listener);
     let traces = start(&endpoint, "node-1");
     with_default(Registry::default().with(traces.layer()), || {
-        tracing::info_span!(target: "waystation::vault", "accept").in_scope(|| ());
+        tracing::upstream::info_span!(target: "waystation::vault", "accept").in_scope(|| ());
     });
     let end = tokio::time::timeout(TIMEOUT, traces.shutdown(Duration::from_millis(100))).await.unwrap();
     assert!(end.is_err(), "the span cannot have been sent");

@@ -9,7 +9,7 @@ use waystation::config::Config;
 use waystation::domain::clock::Millis;
 use waystation::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
 use waystation::observe::metrics::Metrics;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::{Mailboxes, Moment, NewBlob, PostgresStore, Put};
 
 use crate::support::cluster::all_meet;

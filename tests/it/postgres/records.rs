@@ -6,7 +6,7 @@ use bytes::Bytes;
 use waystation::cluster::claims::bindings::{Binding, Bindings};
 use waystation::domain::clock::Epoch;
 use waystation::domain::principal::Principal;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::store::Records;
 
 use super::database::Database;

@@ -1,7 +1,7 @@
 //! `send` keeps to the relay's limits, and fails only for the recipients whom it cannot serve.
 
 use tokio::io::{AsyncBufReadExt, BufReader};
-use waystation::security::identity::Identity;
+use waystation::crypto::identity::Identity;
 
 use super::{Shell, ended, json_lines};
 use crate::support::{free_address, in_time};

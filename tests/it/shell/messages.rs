@@ -1,11 +1,17 @@
 //! Text, files, several recipients and lifetimes, between `send` and `receive`.
 
 use std::fs;
+use std::net::SocketAddr;
 
-use serde_json::json;
+use futures::{StreamExt, TryStreamExt};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader};
+use tokio::net::TcpListener;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::{accept_async, connect_async};
 
 use super::{Shell, interrupted, json_lines};
+use crate::support::mailbox::prefixed;
 use crate::support::node::TestNode;
 use crate::support::process::Process;
 use crate::support::release::released;
@@ -106,11 +112,34 @@ async fn a_node_that_is_down_is_not_taken_for_an_empty_mailbox() {
     assert_eq!(received.stdout, b"near\n");
 }
 
+/// Starts a proxy through which the node offers only the extensions that 0.2.1 had, and returns its address.
+async fn with_first_features(node: SocketAddr) -> SocketAddr {
+    fn hide_features(message: Message) -> Message {
+        let Message::Binary(frame) = &message else { return message };
+        let mut header: Value = serde_json::from_slice(&frame[4..]).unwrap_or_default();
+        let Some(features) = header.pointer_mut("/payload/features") else { return message };
+        *features = json!(["answers", "raw"]);
+        Message::binary(prefixed(&header.to_string()))
+    }
+
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (to_client, from_client) = accept_async(client).await.unwrap().split();
+            let (to_node, from_node) = connect_async(format!("ws://{node}")).await.unwrap().0.split();
+            tokio::spawn(from_client.forward(to_node));
+            tokio::spawn(from_node.map_ok(hide_features).forward(to_client));
+        }
+    });
+    address
+}
+
 #[tokio::test]
 #[ignore = "needs the last release"]
 async fn an_older_node_carries_files_for_several_recipients_but_refuses_a_lifetime() {
     let node = Process::start_binary(&released(), &[]).await;
-    let shell = Shell::new(node.public).await;
+    let shell = Shell::new(with_first_features(node.public).await).await;
     let (photo, carol) = (shell.random_file("photo", 1_500_000), shell.id("carol").await);
     shell.succeeds(&format!("waystation send --key alice.key --file photo $BOB {carol}")).await;
     shell.fails("waystation send --key alice.key --ttl 1h $BOB", 1, "too old").await;

@@ -10,7 +10,7 @@ use axum::routing::{get, post};
 use http::StatusCode;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::time::format;
 
 use super::{NAME, listed, node_at_443};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use waystation::edge::admin::proto::Certificate;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 
 use super::{NAME, expect_line, listed, problem, shared_certificate};
 use crate::support::admin::{printed, run};

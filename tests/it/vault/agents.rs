@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio_tungstenite::tungstenite::Message;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::time;
 
 use crate::support::metrics::counter_is;

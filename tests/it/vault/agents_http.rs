@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::time;
 
 use crate::support::{ELSEWHERE, TestNode, VAULT, envelope, get, http, one_of_each, post};

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpListener;
 use waystation::domain::clock::Millis;
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::invite::Invite;
 use waystation::wire::dcp::time;
 

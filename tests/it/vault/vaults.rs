@@ -1,7 +1,7 @@
 //! Vaults on `/ws`: registration, several sockets of one vault, reconnects, and owners of names.
 
 use serde_json::{Value, json};
-use waystation::runtime::time::now;
+use waystation::platform::time::now;
 use waystation::wire::dcp::registration::Registration;
 use waystation::wire::dcp::time;
 

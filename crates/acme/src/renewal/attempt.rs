@@ -5,13 +5,13 @@ use instant_acme::{Account, Order, OrderStatus};
 use rcgen::KeyPair;
 
 use super::{ATTEMPT_TIMEOUT, Renewal, usable};
-use crate::acme::backoff::{self, Prompt};
-use crate::acme::failure::{Cause, Failure};
-use crate::acme::records::{Attempt, Certificate, OpenOrder, Stored};
-use crate::acme::{announcement, order};
-use crate::config::AcmeChallenge;
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use crate::backoff::{self, Prompt};
+use crate::failure::{Cause, Failure};
+use crate::records::{Attempt, Certificate, OpenOrder, Stored};
+use crate::{announcement, order};
+use waystation_config::AcmeChallenge;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// An order is given up when so many attempts have failed to complete it, whatever the authority says of it.
 const MAX_FAILURES_OF_ORDER: u32 = 5;

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use super::{Renewal, usable};
-use crate::acme::failure::Failure;
-use crate::acme::records::{Certificate, InEffect, Records, Stored, Value};
-use crate::runtime::time;
-use crate::security::server_certificate::ServerCertificate;
+use crate::failure::Failure;
+use crate::records::{Certificate, InEffect, Records, Stored, Value};
+use waystation_platform::time;
+use waystation_security::server_certificate::ServerCertificate;
 
 /// The nodes whose copies of the records are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Renewal {
             tracing::info!(
                 name = self.name,
                 issuer = best.issuer,
-                expires = %crate::wire::dcp::time::format(best.not_after),
+                expires = %waystation_wire::dcp::time::format(best.not_after),
                 "serving the former certificate until RELAY_ACME_DIRECTORY has issued one"
             );
             self.former = Some(Arc::new(best));

@@ -1,10 +1,10 @@
 //! Reports the state of a name's certificate to the TLS port, the operator and the other nodes.
 
 use super::{Renewal, Shared};
-use crate::acme::announcement;
-use crate::acme::status::NameStatus;
-use crate::domain::clock::Millis;
-use crate::observe::problems::{Kind, MAX_DETAIL_BYTES};
+use crate::announcement;
+use crate::status::NameStatus;
+use waystation_domain::clock::Millis;
+use waystation_observe::problems::{Kind, MAX_DETAIL_BYTES};
 
 /// The suffix of a problem's detail that was truncated.
 const TRUNCATED: &str = "… (`waystation admin certificates` shows the rest)";
@@ -17,7 +17,7 @@ impl Renewal {
         let error = self.store_error.clone().or_else(|| self.pending()?.error.clone());
         let detail = error.as_ref().map(|error| match &certificate {
             Some(old) => {
-                let expires = crate::wire::dcp::time::format(old.not_after);
+                let expires = waystation_wire::dcp::time::format(old.not_after);
                 format!("cannot renew the certificate of {}, which is valid until {expires}: {error}", self.name)
             }
             None => format!("cannot get a certificate for {}: {error}", self.name),

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use super::Renewal;
-use crate::acme::announcement;
-use crate::cluster::view::View;
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use crate::announcement;
+use waystation_cluster::view::View;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Nodes that start together take turns at this interval, so that the others see the attempt of the first.
 const TURN: Duration = Duration::from_secs(2);

@@ -21,9 +21,9 @@ use super::error::BenchError;
 use super::load::finish;
 use super::process::require_open_files;
 use super::report::Latency;
-use crate::client::mailbox_url::MailboxUrl;
 use recipient::Recipient;
 use sender::Sender;
+use waystation_client::mailbox_url::MailboxUrl;
 
 pub use report::MailboxReport;
 

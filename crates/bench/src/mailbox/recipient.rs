@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use crate::bench::counters::{Counters, Event};
-use crate::bench::vault::reconnect_with_backoff;
-use crate::client::connection::{MailboxClient, uuid};
-use crate::client::error::ClientError;
-use crate::client::mailbox_url::MailboxUrl;
-use crate::client::socket::ConnectOptions;
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::payload::{Acknowledgment, ClientPayload, Status};
+use crate::counters::{Counters, Event};
+use crate::vault::reconnect_with_backoff;
+use waystation_client::connection::{MailboxClient, uuid};
+use waystation_client::error::ClientError;
+use waystation_client::mailbox_url::MailboxUrl;
+use waystation_client::socket::ConnectOptions;
+use waystation_wire::vauchi::incoming::Incoming;
+use waystation_wire::vauchi::payload::{Acknowledgment, ClientPayload, Status};
 
 /// A client that receives blobs.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::bench::report::{Latency, ProcessCost, ratio, write_counts};
+use crate::report::{Latency, ProcessCost, ratio, write_counts};
 
 /// The result of the mailbox benchmark.
 #[derive(Debug, Clone, Serialize)]
@@ -89,8 +89,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::bench::histogram::Histogram;
-    use crate::bench::process::Usage;
+    use crate::histogram::Histogram;
+    use crate::process::Usage;
 
     fn report(stored: u64) -> MailboxReport {
         let usage = |ms| Usage { cpu: Duration::from_millis(ms), resident_bytes: 1 << 20, ..Usage::default() };

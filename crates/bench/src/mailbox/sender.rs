@@ -8,15 +8,15 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use super::MailboxLoad;
-use crate::bench::counters::{Counters, Event};
-use crate::bench::in_flight::{InFlight, REFILL_INTERVAL};
-use crate::bench::vault::reconnect_with_backoff;
-use crate::client::connection::MailboxClient;
-use crate::client::error::ClientError;
-use crate::client::mailbox_url::MailboxUrl;
-use crate::client::socket::ConnectOptions;
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::payload::{ClientPayload, EncryptedUpdate, Status};
+use crate::counters::{Counters, Event};
+use crate::in_flight::{InFlight, REFILL_INTERVAL};
+use crate::vault::reconnect_with_backoff;
+use waystation_client::connection::MailboxClient;
+use waystation_client::error::ClientError;
+use waystation_client::mailbox_url::MailboxUrl;
+use waystation_client::socket::ConnectOptions;
+use waystation_wire::vauchi::incoming::Incoming;
+use waystation_wire::vauchi::payload::{ClientPayload, EncryptedUpdate, Status};
 
 /// A client that stores blobs.
 #[derive(Debug)]
@@ -129,8 +129,8 @@ impl Sender {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::wire::vauchi::outgoing::{Outgoing, RelayPayload};
+    use waystation_domain::clock::Millis;
+    use waystation_wire::vauchi::outgoing::{Outgoing, RelayPayload};
 
     fn answer(message_id: &str, status: Status) -> bytes::Bytes {
         let payload = RelayPayload::Acknowledgment { message_id, status };

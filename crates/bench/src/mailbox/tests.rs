@@ -10,13 +10,13 @@ use tokio_tungstenite::accept_async;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::*;
-use crate::client::connection::uuid;
-use crate::domain::clock::Millis;
-use crate::security::noise::{Responder, StaticKey};
-use crate::wire::vauchi::frame::{NOISE_MAGIC, starts_noise};
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::outgoing::{Outgoing, RelayPayload};
-use crate::wire::vauchi::payload::{ClientPayload, Status};
+use waystation_client::connection::uuid;
+use waystation_crypto::noise::{Responder, StaticKey};
+use waystation_domain::clock::Millis;
+use waystation_wire::vauchi::frame::{NOISE_MAGIC, starts_noise};
+use waystation_wire::vauchi::incoming::Incoming;
+use waystation_wire::vauchi::outgoing::{Outgoing, RelayPayload};
+use waystation_wire::vauchi::payload::{ClientPayload, Status};
 
 /// The mock relay's answer to a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -11,21 +11,21 @@ use futures::future::try_join_all;
 
 use super::bindings::{Binding, Merged, binding_found, bound, bound_from};
 use super::{Claims, PAGE};
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{Bound, frame::Body, reply};
-use crate::cluster::view::Member;
-use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::{Kind, Principal};
-use crate::runtime::backoff::Backoff;
-use crate::store::StoreError;
+use crate::index::Topic;
+use crate::proto::{Bound, frame::Body, reply};
+use crate::view::Member;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::{Kind, Principal};
+use waystation_store::StoreError;
 
 /// Retry delays, from first to longest, while the store fails.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 
 impl Claims {
     /// Starts the task that announces bindings which their maker could not announce.
-    pub(in crate::cluster) fn start(&self) {
+    pub(crate) fn start(&self) {
         if !self.inner.is_store_shared {
             return;
         }

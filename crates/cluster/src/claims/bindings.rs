@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::cluster::convert;
-use crate::cluster::proto::{BindingFound, Bound};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::placement::KeyHash;
-use crate::domain::principal::{Kind, Principal};
-use crate::runtime::time;
-use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
+use crate::convert;
+use crate::proto::{BindingFound, Bound};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::placement::KeyHash;
+use waystation_domain::principal::{Kind, Principal};
+use waystation_platform::time;
+use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
 const PREFIX: &[u8] = RecordKind::Binding.prefix().as_bytes();
 
@@ -215,7 +215,7 @@ impl Bindings {
         attempt: &Bytes,
         until: Millis,
     ) -> Result<bool, StoreError> {
-        let hash = crate::domain::digest(&[&[principal.kind.byte()], principal.name.as_bytes(), nonce]);
+        let hash = waystation_domain::digest(&[&[principal.kind.byte()], principal.name.as_bytes(), nonce]);
         let key = Bytes::from([RecordKind::Nonce.prefix().as_bytes(), &hash].concat());
         if self.records.put_new(key.clone(), Record::until(attempt.clone(), until), time::now()).await? {
             return Ok(true);
@@ -278,7 +278,7 @@ fn decode(value: &Bytes) -> Option<Binding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::MemoryRecords;
+    use waystation_store::MemoryRecords;
 
     fn binding(key: &'static [u8], at: u64) -> Binding {
         Binding { key: Bytes::from_static(key), bound_at: Epoch(at) }

@@ -15,13 +15,13 @@ use tokio::sync::watch;
 
 use super::Claims;
 use super::compare::CompareError;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::BindingsSpread;
-use crate::cluster::view::{Member, View};
-use crate::domain::ids::NodeRun;
-use crate::observe::problems::Kind;
-use crate::runtime::backoff::Backoff;
-use crate::store::StoreError;
+use crate::index::Topic;
+use crate::proto::BindingsSpread;
+use crate::view::{Member, View};
+use waystation_domain::backoff::Backoff;
+use waystation_domain::ids::NodeRun;
+use waystation_observe::problems::Kind;
+use waystation_store::StoreError;
 
 /// Backoff (first and longest delay) for trying again while this node does not follow the best-ranked node.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -86,7 +86,7 @@ impl Claims {
     }
 
     /// Whether this store has all bindings of its cluster, except for those that are spreading just now.
-    pub(in crate::cluster) fn has_all(&self) -> bool {
+    pub(crate) fn has_all(&self) -> bool {
         let view = self.view();
         let has_same_nodes = |earlier: &Arc<View>| view.others().all(|node| earlier.is_live(&node.run));
         self.inner.cluster_size.get().is_some()
@@ -96,7 +96,7 @@ impl Claims {
 
     /// Reports that frames between this node and `node` may have been lost. If `node` is the upstream, the two stores
     /// are compared again.
-    pub(in crate::cluster) fn may_have_missed(&self, node: &NodeRun) {
+    pub(crate) fn may_have_missed(&self, node: &NodeRun) {
         if self.inner.neighbours.lock().follows(node) {
             self.fall_behind();
         }
@@ -130,7 +130,7 @@ impl Claims {
 
     /// Keeps this store equal to the other stores until `views` closes. The caller must open the links to the nodes of
     /// a view before it publishes that view.
-    pub(in crate::cluster) async fn keep_up(&self, views: watch::Receiver<Arc<View>>) {
+    pub(crate) async fn keep_up(&self, views: watch::Receiver<Arc<View>>) {
         tokio::select! {
             () = self.follow_views(views) => {}
             () = self.send_batches() => {}

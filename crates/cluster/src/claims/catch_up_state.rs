@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::OnceCell;
 
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, Records, StoreError};
+use waystation_platform::time;
+use waystation_store::{Record, RecordKind, Records, StoreError};
 
 /// The two values that the record can have.
 const NEW: &[u8] = b"new";
@@ -54,7 +54,7 @@ impl CatchUpState {
     }
 
     /// Marks the store as caught up without reading it, so that tests need no seeds.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn assume_caught_up(&self) {
         drop(self.is_new.set(AtomicBool::new(false)));
     }
@@ -82,7 +82,7 @@ fn key() -> Bytes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::MemoryRecords;
+    use waystation_store::MemoryRecords;
 
     async fn bind(records: &Arc<dyn Records>) {
         records.put("bind/vname".into(), Record::lasting("binding"), time::now()).await.unwrap();

@@ -10,14 +10,14 @@ use futures::future::join_all;
 
 use super::Claims;
 use super::bindings::{Binding, bound};
-use crate::cluster::convert;
-use crate::cluster::proto::claim_verdict::Outcome;
-use crate::cluster::proto::{self, ClaimVerdict, frame::Body, reply};
-use crate::cluster::view::{Member, View};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::Principal;
-use crate::observe::work::Work;
+use crate::convert;
+use crate::proto::claim_verdict::Outcome;
+use crate::proto::{self, ClaimVerdict, frame::Body, reply};
+use crate::view::{Member, View};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
+use waystation_observe::work::Work;
 
 /// Timeout for an owner node to decide on a claim. It may have to ask all nodes itself.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);

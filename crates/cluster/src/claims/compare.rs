@@ -10,10 +10,10 @@ use bytes::Bytes;
 
 use super::bindings::{Row, bound};
 use super::{Claims, PAGE, PAGE_TIMEOUT};
-use crate::cluster::links::AskError;
-use crate::cluster::proto::{BindingsCompare, BindingsCompared, BindingsSpread, frame::Body, reply};
-use crate::domain::ids::NodeRun;
-use crate::store::StoreError;
+use crate::links::AskError;
+use crate::proto::{BindingsCompare, BindingsCompared, BindingsSpread, frame::Body, reply};
+use waystation_domain::ids::NodeRun;
+use waystation_store::StoreError;
 
 /// Why a comparison has ended early.
 #[derive(Debug, thiserror::Error)]

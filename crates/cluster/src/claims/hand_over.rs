@@ -11,12 +11,12 @@ use futures::future::join_all;
 
 use super::bindings::{Row, bound};
 use super::{Claims, NODE_TIMEOUT};
-use crate::cluster::handover::Handover;
-use crate::cluster::proto::{frame::Body, reply};
-use crate::cluster::view::{Member, View};
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::Principal;
-use crate::store::StoreError;
+use crate::handover::Handover;
+use crate::proto::{frame::Body, reply};
+use crate::view::{Member, View};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
+use waystation_store::StoreError;
 
 /// The number of bindings that are sent at a time, each in a request of its own, and the delay between such pages.
 const PAGE: usize = 500;
@@ -41,7 +41,7 @@ impl Claims {
     }
 
     /// Waits until there is a reason for [`Claims::hand_over`] without a change of the view.
-    pub(in crate::cluster) async fn has_unstored(&self) {
+    pub(crate) async fn has_unstored(&self) {
         self.inner.unstored.notified().await;
     }
 

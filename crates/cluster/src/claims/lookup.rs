@@ -13,16 +13,16 @@ use futures::StreamExt;
 
 use super::bindings::{Binding, binding_found};
 use super::{ClaimError, Claims, NODE_TIMEOUT};
-use crate::cluster::convert;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{self, BindingFound, frame::Body, reply};
-use crate::cluster::view::{Member, View};
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::Principal;
-use crate::observe::work::Work;
-use crate::runtime::time;
-use crate::store::{MAX_PAGE_RECORDS, StoreError};
+use crate::convert;
+use crate::index::Topic;
+use crate::proto::{self, BindingFound, frame::Body, reply};
+use crate::view::{Member, View};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_store::{MAX_PAGE_RECORDS, StoreError};
 
 /// Timeout for reading the store when a federated cluster asks which key owns a name. A database that is down would
 /// delay the reply until that cluster has given up, and it would then treat the name as free.
@@ -72,7 +72,7 @@ impl Claims {
     }
 
     /// Like [`Claims::key_here`], but returns the whole binding, including its epoch.
-    pub(in crate::cluster) async fn binding_here(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
+    pub(crate) async fn binding_here(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
         self.inner.bindings.get(principal).await
     }
 

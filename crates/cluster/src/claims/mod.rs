@@ -44,23 +44,23 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, Semaphore, watch};
 
 use super::copy_queues::CopyQueues;
-use crate::cluster::context::Context;
-use crate::cluster::handover::LaggingNodes;
-use crate::cluster::index::Index;
-use crate::cluster::links::Links;
-use crate::cluster::pauses::Pauses;
-use crate::cluster::presence::Presence;
-use crate::cluster::resync::Resync;
-use crate::cluster::view::View;
-use crate::domain::clock::{Epoch, HybridClock};
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::Principal;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::observe::work::Work;
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::store::{Records, StoreError};
+use crate::context::Context;
+use crate::handover::LaggingNodes;
+use crate::index::Index;
+use crate::links::Links;
+use crate::pauses::Pauses;
+use crate::presence::Presence;
+use crate::resync::Resync;
+use crate::view::View;
+use waystation_domain::clock::{Epoch, HybridClock};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::{Records, StoreError};
 
 use bindings::Bindings;
 use catch_up::{ClusterSize, Progress};
@@ -184,7 +184,7 @@ impl Claims {
     }
 
     /// Marks the store as caught up, as if it had been in its cluster before.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn assume_caught_up(&self) {
         self.inner.catch_up_state.assume_caught_up();
     }

@@ -4,13 +4,13 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::bindings::{self, Binding, bound};
 use super::{Claims, MAX_BINDS};
-use crate::cluster::proto::frame::Body;
-use crate::domain::principal::Principal;
-use crate::store::{Record, StoreError};
+use crate::proto::frame::Body;
+use waystation_domain::principal::Principal;
+use waystation_store::{Record, StoreError};
 
 impl Claims {
-    /// See [`Cluster::move_in`](crate::cluster::Cluster::move_in).
-    pub(in crate::cluster) async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
+    /// See [`Cluster::move_in`](crate::Cluster::move_in).
+    pub(crate) async fn move_in(&self, key: &[u8], record: &Record) -> Result<bool, StoreError> {
         let Some((principal, binding)) = bindings::parse(key, record) else { return Ok(false) };
         let merged = self.inner.bindings.merge(&principal, binding).await?;
         if merged.has_new_key() {

@@ -7,8 +7,8 @@
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
-use crate::cluster::proto::{BindingsSpread, Bound};
-use crate::domain::ids::NodeRun;
+use crate::proto::{BindingsSpread, Bound};
+use waystation_domain::ids::NodeRun;
 
 /// Most bindings that are queued for one neighbour. The queues share their entries, so all together take about 8 MiB.
 pub const MAX_WAITING: usize = 1 << 15;
@@ -130,7 +130,7 @@ impl Neighbours {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::Member;
+    use crate::view::Member;
 
     fn runs() -> [NodeRun; 3] {
         ["a", "b", "c"].map(|node| Member::test(node, 1).run)

@@ -7,13 +7,13 @@ use tokio::sync::oneshot;
 use super::Claims;
 use super::bindings::{Binding, bound};
 use super::spread::Source;
-use crate::cluster::convert;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::claim_verdict::Outcome;
-use crate::cluster::proto::{self, ClaimVerdict, frame::Body};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::principal::{Kind, Principal};
-use crate::store::StoreError;
+use crate::convert;
+use crate::index::Topic;
+use crate::proto::claim_verdict::Outcome;
+use crate::proto::{self, ClaimVerdict, frame::Body};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::principal::{Kind, Principal};
+use waystation_store::StoreError;
 
 /// A claim cannot be decided at the moment. If a store error is the cause, it has already been logged.
 struct Undecided;

@@ -11,14 +11,14 @@ use futures::future::try_join_all;
 use super::bindings::{Binding, Merged, bound, bound_from};
 use super::neighbours::Batch;
 use super::{Claims, PAGE, PAGE_TIMEOUT};
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::links::AskError;
-use crate::cluster::proto::{BindingsSpread, BindingsTaken, Bound, frame::Body, reply, row::Row};
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::Principal;
-use crate::runtime::time;
-use crate::store::StoreError;
+use crate::federation_api::ClusterName;
+use crate::links::AskError;
+use crate::proto::{BindingsSpread, BindingsTaken, Bound, frame::Body, reply, row::Row};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
+use waystation_platform::time;
+use waystation_store::StoreError;
 
 /// How long a node collects bindings before it sends a batch that is not full.
 const BATCH_DELAY: Duration = Duration::from_millis(300);
@@ -55,7 +55,7 @@ impl Claims {
 
     /// Like [`Claims::learn`], for a binding from a federated cluster, which can take a name only from a key that was
     /// bound after `watermark`. Returns the binding that the name has now.
-    pub(in crate::cluster) async fn learn_from_cluster(
+    pub(crate) async fn learn_from_cluster(
         &self,
         principal: &Principal,
         binding: Binding,

@@ -16,14 +16,14 @@ use tokio::time::{Instant, sleep};
 
 use super::send::Sender;
 use super::{BATCH_ROWS, Copies, SPREAD_TIME};
-use crate::cluster::claims::bindings;
-use crate::cluster::federation_api::Caller;
-use crate::cluster::links::pending_requests;
-use crate::cluster::proto::{CompareRows, RowsCompared, SharedRecord, frame::Body, reply, row::Row};
-use crate::cluster::replicated_records;
-use crate::domain::placement::KeyHash;
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, StoreError};
+use crate::claims::bindings;
+use crate::federation_api::Caller;
+use crate::links::pending_requests;
+use crate::proto::{CompareRows, RowsCompared, SharedRecord, frame::Body, reply, row::Row};
+use crate::replicated_records;
+use waystation_domain::placement::KeyHash;
+use waystation_platform::time;
+use waystation_store::{Record, RecordKind, StoreError};
 
 /// The number of rows in a page, and the number of pages in flight.
 const PAGE: usize = 1_024;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Copies;
-use crate::cluster::federation_api::ClusterName;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::Principal;
+use crate::federation_api::ClusterName;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::Principal;
 
 /// Most conflicts that are tracked for one cluster. Further names in conflict still keep their keys, but are not
 /// listed.

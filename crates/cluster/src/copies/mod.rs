@@ -42,10 +42,10 @@ use super::federation_api::{Caller, ClusterName, FederationApi, FederationHandle
 use super::proto::frame::Body;
 use super::replicated_records::ReplicatedRecords;
 use super::resync::Resync;
-use crate::domain::ids::StoreId;
-use crate::observe::metrics::Metrics;
-use crate::runtime::supervisor::Supervisor;
-use crate::store::Records;
+use waystation_domain::ids::StoreId;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::Records;
 
 pub use progress::is_progress_record;
 

@@ -10,13 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Copies;
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::links::AskError;
-use crate::cluster::proto::SharedRecord;
-use crate::domain::clock::Epoch;
-use crate::domain::principal::Principal;
-use crate::runtime::time;
-use crate::store::StoreError;
+use crate::federation_api::ClusterName;
+use crate::links::AskError;
+use crate::proto::SharedRecord;
+use waystation_domain::clock::Epoch;
+use waystation_domain::principal::Principal;
+use waystation_platform::time;
+use waystation_store::StoreError;
 
 /// The kind of the records whose version is a cluster's watermark.
 const WATERMARK: &str = "peer-watermark";

@@ -11,16 +11,16 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED};
-use crate::cluster::claims::bindings::{Binding, bound, bound_from};
-use crate::cluster::federation_api::{Caller, ClusterName};
-use crate::cluster::links::pending_requests;
-use crate::cluster::proto::{self, Bound, CopyRows, RowsCopied, SharedRecord, frame::Body, reply, row::Row};
-use crate::cluster::replicated_records::{COPIED, SUBSCRIPTION};
-use crate::domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::{Kind, Principal};
-use crate::runtime::time;
-use crate::store::StoreError;
+use crate::claims::bindings::{Binding, bound, bound_from};
+use crate::federation_api::{Caller, ClusterName};
+use crate::links::pending_requests;
+use crate::proto::{self, Bound, CopyRows, RowsCopied, SharedRecord, frame::Body, reply, row::Row};
+use crate::replicated_records::{COPIED, SUBSCRIPTION};
+use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::{Kind, Principal};
+use waystation_platform::time;
+use waystation_store::StoreError;
 
 /// Longest name that is accepted. A client's name has up to 256 bytes, plus a short prefix.
 const MAX_NAME_BYTES: usize = 320;

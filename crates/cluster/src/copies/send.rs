@@ -16,17 +16,17 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED, RemoteCluster, SPREAD_TIME};
-use crate::cluster::claims::bindings::bound;
-use crate::cluster::convert;
-use crate::cluster::copy_queues::CopyQueue;
-use crate::cluster::federation_api::{ClusterName, FederationClient};
-use crate::cluster::links::AskError;
-use crate::cluster::proto::{self, CopyRows, frame::Body, reply, row::Row};
-use crate::domain::clock::Epoch;
-use crate::domain::principal::Principal;
-use crate::observe::log_limiter;
-use crate::runtime::backoff::Backoff;
-use crate::store::StoreError;
+use crate::claims::bindings::bound;
+use crate::convert;
+use crate::copy_queues::CopyQueue;
+use crate::federation_api::{ClusterName, FederationClient};
+use crate::links::AskError;
+use crate::proto::{self, CopyRows, frame::Body, reply, row::Row};
+use waystation_domain::backoff::Backoff;
+use waystation_domain::clock::Epoch;
+use waystation_domain::principal::Principal;
+use waystation_observe::log_limiter;
+use waystation_store::StoreError;
 
 /// Timeout for a cluster to compare or store some rows.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -1,134 +1,13 @@
 //! Requests to a cluster whose answers the test decides.
 
-use std::collections::VecDeque;
-
-use futures::FutureExt;
-use futures::future::ready;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::cluster::proto::{Done, OwnersFound};
+use crate::proto::{Done, OwnersFound};
+use crate::testing::{FakeClient, eu};
 
 /// Long, so that a busy machine does not fail a test.
 const TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A client with one federated cluster, which has room for blobs.
-#[derive(Default)]
-pub struct FakeClient {
-    /// Whether the link to the cluster is up. Otherwise it has just ended.
-    is_linked: bool,
-    /// The answers to the next requests. Further requests time out.
-    answers: Mutex<VecDeque<Result<reply::Body, AskError>>>,
-    /// Until when the last request is waited for.
-    until: Mutex<Option<Instant>>,
-}
-
-impl FakeClient {
-    /// A client whose link is up, and whose requests all time out.
-    pub fn linked() -> Self {
-        Self { is_linked: true, ..Self::default() }
-    }
-
-    /// A client whose cluster is too busy to answer.
-    pub fn busy() -> Self {
-        let answers = std::iter::repeat_n(Err(AskError::Busy), 100).collect();
-        Self { answers: Mutex::new(answers), ..Self::default() }
-    }
-}
-
-impl FederationClient for FakeClient {
-    fn linked_clusters(&self) -> Vec<ClusterName> {
-        self.is_linked.then(eu).into_iter().collect()
-    }
-
-    fn all_clusters(&self) -> Vec<ClusterName> {
-        vec![eu()]
-    }
-
-    fn serving_clusters(&self) -> Vec<ClusterName> {
-        vec![eu()]
-    }
-
-    fn send(&self, _: &ClusterName, _: Option<&StoreId>, _: Body) -> Result<(), LinkRefused> {
-        Err(LinkRefused::Gone)
-    }
-
-    fn ask(
-        &self,
-        _: &ClusterName,
-        _: Option<&StoreId>,
-        _: Body,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<reply::Body, AskError>> {
-        *self.until.lock() = Some(Instant::now() + timeout);
-        ready(self.answers.lock().pop_front().unwrap_or(Err(AskError::TimedOut))).boxed()
-    }
-
-    fn pull(
-        &self,
-        _: &ClusterName,
-        _: &StoreId,
-        _: PullRequest,
-        _: Duration,
-    ) -> BoxFuture<'static, Result<PullPage, AskError>> {
-        ready(Err(AskError::TimedOut)).boxed()
-    }
-
-    fn storage_capacities(&self) -> Vec<(ClusterName, StorageCapacity)> {
-        vec![(eu(), StorageCapacity { used: 0, max: 1 << 40 })]
-    }
-
-    fn knows(&self, _: &ClusterName) -> bool {
-        true
-    }
-
-    fn public_url(&self, _: &ClusterName) -> Option<String> {
-        None
-    }
-
-    fn offload(&self, _: &ClusterName, _: Vec<MailMoving>, _: Duration) -> BoxFuture<'static, Answers> {
-        ready((Vec::new(), Some(AskError::TimedOut))).boxed()
-    }
-
-    fn circuit(
-        &self,
-        _: &ClusterName,
-        _: CircuitOpen,
-        _: Duration,
-    ) -> BoxFuture<'static, Result<Result<RemoteHalf, i32>, AskError>> {
-        ready(Err(AskError::TimedOut)).boxed()
-    }
-
-    fn notify(&self, _: Caller, _: &StoreId, _: Body) -> Result<(), LinkRefused> {
-        Err(LinkRefused::Gone)
-    }
-
-    fn reply(&self, _: Caller, _: u64, _: reply::Body) {}
-
-    fn identity(&self, cluster: &ClusterName) -> Option<String> {
-        Some(cluster.to_string())
-    }
-
-    fn caller_identity(&self, _: Caller) -> Option<String> {
-        None
-    }
-
-    fn cluster_with(&self, _: &str) -> Option<ClusterName> {
-        None
-    }
-
-    fn takes_copies(&self, _: &ClusterName) -> Option<bool> {
-        Some(false)
-    }
-
-    fn tenant(&self, _: Caller) -> Option<Tenant> {
-        None
-    }
-}
-
-fn eu() -> ClusterName {
-    ClusterName("http://eu:7446".into())
-}
 
 fn federation(answers: impl IntoIterator<Item = Result<reply::Body, AskError>>) -> (FederationApi, Arc<FakeClient>) {
     let (federation, answers) = (FederationApi::default(), Mutex::new(answers.into_iter().collect()));

@@ -96,7 +96,7 @@ mod tests {
 
     use super::super::exchange::{Exchange, Received};
     use super::*;
-    use crate::wire::gossip::MAX_PAYLOAD_BYTES;
+    use waystation_wire::gossip::MAX_PAYLOAD_BYTES;
 
     fn heartbeat() -> Heartbeat {
         let report = |node| vec![Report::new(node, 9, Duration::from_millis(10))];

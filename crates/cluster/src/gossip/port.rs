@@ -11,11 +11,11 @@ use tokio::sync::mpsc;
 
 use super::heartbeat::Heartbeat;
 use super::receivers::Receivers;
-use crate::cluster::partition::Partition;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{Metrics, count};
-use crate::observe::problems::Kind;
-use crate::wire::gossip::{MAX_DATAGRAM_BYTES, Reassembler, Rejected, SealError, Sealer};
+use crate::partition::Partition;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::{Metrics, count};
+use waystation_observe::problems::Kind;
+use waystation_wire::gossip::{MAX_DATAGRAM_BYTES, Reassembler, Rejected, SealError, Sealer};
 
 /// Most messages that wait for the library: those of about two seconds of quick gossip, and at most 8 MiB.
 const MAX_WAITING_MESSAGES: usize = 128;
@@ -203,7 +203,7 @@ fn is_passing(error: &io::Error) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::gossip::{Accepts, UNFRAGMENTED_BYTES};
+    use waystation_wire::gossip::{Accepts, UNFRAGMENTED_BYTES};
 
     #[tokio::test]
     async fn a_node_that_has_sent_a_heartbeat_gets_datagrams_that_need_no_fragments() {

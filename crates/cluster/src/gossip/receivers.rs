@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 use std::net::{IpAddr, SocketAddr};
 
-use crate::wire::gossip::Accepts;
+use waystation_wire::gossip::Accepts;
 
 /// Most addresses that are remembered. Beyond it all are forgotten, and the next short message of each node tells again.
 const MAX_ADDRESSES: usize = 4096;

@@ -15,9 +15,9 @@ use tokio::sync::{Notify, mpsc};
 
 use super::exchange::{Exchange, Received};
 use super::port::{Payload, Port, Sealed};
-use crate::cluster::partition::Partition;
-use crate::observe::metrics::Metrics;
-use crate::wire::gossip::Sealer;
+use crate::partition::Partition;
+use waystation_observe::metrics::Metrics;
+use waystation_wire::gossip::Sealer;
 
 /// Shortest time between two SYNs to one address: half a gossip interval. A SYN asks for an exchange of gossip.
 ///

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::cluster::view::{Member, View};
-use crate::domain::placement::{self, KeyHash};
+use crate::view::{Member, View};
+use waystation_domain::placement::{self, KeyHash};
 
 /// Nodes whose views have one digest agree on the owners, and on the position of each member.
 pub struct Members {

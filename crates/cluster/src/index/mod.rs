@@ -35,10 +35,10 @@ use super::links::Links;
 use super::pauses::Pauses;
 use super::proto::{IndexReply, IndexUpdate};
 use super::view::{Member, View};
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
-use crate::observe::metrics::Metrics;
-use crate::runtime::time;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
 
 use state::{Candidates, Io, State, TIMEOUT};
 use topic::Entry;

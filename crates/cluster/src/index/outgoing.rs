@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use super::own::SHARDS;
 use super::topic::{Entry, Topics};
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
 
 /// Most updates without a reply beside which a handover goes on. With [`PAGE`](super::state::PAGE), they take a
 /// thirtieth of a link's queue.

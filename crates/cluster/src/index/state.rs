@@ -16,11 +16,11 @@ use super::outgoing::{Health, Outgoing};
 use super::own::{OwnEntries, SHARDS};
 use super::tables::Tables;
 use super::topic::{Entry, Topics};
-use crate::cluster::proto::{IndexReply, IndexUpdate, frame::Body};
-use crate::cluster::view::{Member, View};
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
+use crate::proto::{IndexReply, IndexUpdate, frame::Body};
+use crate::view::{Member, View};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
 
 /// Time after which a node that owes a reply is late.
 pub const TIMEOUT: Duration = Duration::from_millis(500);

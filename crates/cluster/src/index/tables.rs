@@ -3,9 +3,9 @@
 use foldhash::{HashMap, HashSet};
 
 use super::topic::{Entry, Topics};
-use crate::cluster::proto::IndexUpdate;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
+use crate::proto::IndexUpdate;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
 
 /// Most entries of one node: 300 MB. A node with more is asked for every key that this one owns.
 pub const MAX_ENTRIES: usize = 1 << 24;

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::state::Candidates;
 use super::topic::{Entry, Topic, Topics};
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::{KeyHash, weight};
 use network::{NODES, Network};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::{KeyHash, weight};
 
 const KEYS: u64 = 6;
 const STEPS: usize = 1_500;

@@ -2,7 +2,7 @@
 
 use std::ops::BitOr;
 
-use crate::domain::placement::KeyHash;
+use waystation_domain::placement::KeyHash;
 
 /// What a node has of a key. The numbers are on the wire, and must stay below 16.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

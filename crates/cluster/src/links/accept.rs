@@ -10,10 +10,10 @@ use rustls::ServerConfig;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::runtime::listener::{Listener, secure};
-use crate::runtime::supervisor::Supervisor;
-use crate::security::address::AddressKey;
-use crate::security::quota::Quota;
+use waystation_domain::address::AddressKey;
+use waystation_runtime::listener::{Listener, secure};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::quota::Quota;
 
 use super::client::MAX_CONNECT_TIMEOUT;
 use super::stream::NodeStream;

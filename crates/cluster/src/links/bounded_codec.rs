@@ -142,7 +142,7 @@ impl<B: Buf> Buf for Counting<B> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::proto::{Batch, Frame, MailHinted, MailKnown, Notify, OwnersFound, Reply, frame::Body, reply};
+    use crate::proto::{Batch, Frame, MailHinted, MailKnown, Notify, OwnersFound, Reply, frame::Body, reply};
 
     fn reads(message: &impl Message) -> usize {
         let bytes = Bytes::from(message.encode_to_vec());

@@ -22,9 +22,9 @@ use tonic::client::Grpc;
 use tonic::{Request, Status, Streaming};
 use tonic_prost::ProstCodec;
 
-use crate::cluster::proto::{CircuitEnd, CircuitOpen, CircuitPart, circuit_part::Part};
-use crate::cluster::quota::CallingRelay;
-use crate::domain::ids::NodeRun;
+use crate::proto::{CircuitEnd, CircuitOpen, CircuitPart, circuit_part::Part};
+use crate::quota::CallingRelay;
+use waystation_domain::ids::NodeRun;
 
 use super::client::{circuits_channel, hello};
 use super::{AskError, Inner, Link, Links};

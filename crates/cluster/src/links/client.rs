@@ -15,11 +15,11 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-use crate::cluster::proto::{Hello, PROTOCOL};
-use crate::observe::problems::Kind;
-use crate::runtime::backoff::Backoff;
-use crate::runtime::time;
-use crate::security::tls::ClusterTls;
+use crate::proto::{Hello, PROTOCOL};
+use waystation_domain::backoff::Backoff;
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_security::tls::ClusterTls;
 
 use super::codec::LinkCodec;
 use super::stream::{NodeStream, connect_any};

@@ -7,7 +7,7 @@ use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
 use tonic_prost::ProstDecoder;
 
 use super::queue::FrameBuffer;
-use crate::cluster::proto::{Frame, Welcome, frame::Body};
+use crate::proto::{Frame, Welcome, frame::Body};
 
 /// Most bytes in a batch of more than one frame: eight times the chunk that tonic writes.
 pub const BATCH_BYTES: usize = 256 << 10;

@@ -11,8 +11,8 @@ use tokio::sync::oneshot;
 use tokio::time::error::Elapsed;
 use tonic::Status;
 
-use crate::cluster::proto::reply;
-use crate::domain::ids::NodeRun;
+use crate::proto::reply;
+use waystation_domain::ids::NodeRun;
 
 /// Text of the reply of an overloaded node. All releases use it, so it must not change.
 const BUSY: &str = "busy";
@@ -154,7 +154,7 @@ impl Drop for PendingReply {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::proto::Done;
+    use crate::proto::Done;
 
     #[tokio::test]
     async fn a_reply_finds_its_request_and_a_dropped_request_is_forgotten() {

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::cluster::semaphores::Semaphores;
-use crate::domain::ids::NodeId;
+use crate::semaphores::Semaphores;
+use waystation_domain::ids::NodeId;
 
 /// Most replies of this node that are being read from its store, written, or not yet sent. Further requests wait.
 const PULLS: usize = 64;

@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::task::yield_now;
 
 use super::LinkRefused;
-use crate::runtime::ack_delay::AckDelay;
+use waystation_runtime::ack_delay::AckDelay;
 
 /// How long an acknowledgment may wait to share a write with the next frame, in milliseconds. The delay is short
 /// because an HTTP call may be waiting for the acknowledgment.
@@ -236,8 +236,8 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::cluster::links::codec::BATCH_BYTES;
-    use crate::cluster::proto::{self, Frame, Notify, frame::Body};
+    use crate::links::codec::BATCH_BYTES;
+    use crate::proto::{self, Frame, Notify, frame::Body};
 
     fn queue(limit: usize) -> FrameQueue<BytesMut> {
         FrameQueue::new(limit, Gauge::default())

@@ -13,14 +13,14 @@ use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::cluster::proto::circuit_part::Part;
-use crate::cluster::proto::cluster_server::Cluster;
-use crate::cluster::proto::{
+use crate::proto::circuit_part::Part;
+use crate::proto::cluster_server::Cluster;
+use crate::proto::{
     Batch, CircuitPart, Frame, MoveReply, MoveRequest, PullPage, PullRequest, Welcome, frame::Body, reply,
 };
-use crate::domain::ids::NodeRun;
-use crate::observe::metrics::Counted;
-use crate::runtime::time;
+use waystation_domain::ids::NodeRun;
+use waystation_observe::metrics::Counted;
+use waystation_platform::time;
 
 use super::client::MAX_CONNECT_TIMEOUT;
 use super::response_permit::until_sent;
@@ -158,13 +158,13 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::cluster::ClusterSettings;
-    use crate::cluster::node_info::NodeInfo;
-    use crate::cluster::partition::Partition;
-    use crate::cluster::view::{Member, View};
-    use crate::domain::ids::Generation;
-    use crate::observe::metrics::Metrics;
-    use crate::runtime::supervisor::Supervisor;
+    use crate::ClusterSettings;
+    use crate::node_info::NodeInfo;
+    use crate::partition::Partition;
+    use crate::view::{Member, View};
+    use waystation_domain::ids::Generation;
+    use waystation_observe::metrics::Metrics;
+    use waystation_runtime::supervisor::Supervisor;
 
     /// Starts a run of a node that accepts links.
     async fn start(name: &str, generation: u64) -> (Links, Member) {

@@ -16,13 +16,13 @@ use prost::Message;
 use tonic::client::Grpc;
 use tonic::{Request, Status};
 
-use crate::cluster::proto::{
+use crate::proto::{
     Batch, Frame, Hello, MailMoved, MailMoving, MoveReply, MoveRequest, PullPage, PullRequest, Reply, frame::Body,
     reply,
 };
-use crate::cluster::view::Member;
-use crate::domain::ids::NodeRun;
-use crate::runtime::time;
+use crate::view::Member;
+use waystation_domain::ids::NodeRun;
+use waystation_platform::time;
 
 use super::bounded_codec::NodeCodec;
 use super::client::{channel, hello};

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tonic::{Request, Status};
 
-use crate::cluster::proto::cluster_server::ClusterServer;
-use crate::cluster::proto::{Hello, PROTOCOL};
-use crate::domain::ids::{Generation, NodeRun};
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::count;
+use crate::proto::cluster_server::ClusterServer;
+use crate::proto::{Hello, PROTOCOL};
+use waystation_domain::ids::{Generation, NodeRun};
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::count;
 
 use super::client::{CIRCUITS_WINDOW, HTTP2_FRAME_BYTES};
 use super::response_permit::WithPermits;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 
-use crate::cluster::proto::{AdminQuery, MailMoved, MailMoving, MoveRows, PullPage, PullRequest, frame::Body, reply};
-use crate::cluster::view::View;
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::runtime::slot::Slot;
-use crate::store::StoreError;
+use crate::proto::{AdminQuery, MailMoved, MailMoving, MoveRows, PullPage, PullRequest, frame::Body, reply};
+use crate::view::View;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_runtime::slot::Slot;
+use waystation_store::StoreError;
 
 /// A service that exchanges frames with the same service on other nodes. Called in the order of arrival; must not
 /// block.
@@ -48,10 +48,10 @@ pub trait MailboxHandler: Send + Sync {
 /// Handler for the rows of an evacuated node. It replies with `Done` once all are durable.
 pub trait RowHandler: Send + Sync {
     /// Stores the rows of a node of this cluster here.
-    fn store_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
+    fn store_rows(self: Arc<Self>, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
 
     /// Stores the rows of a federated cluster at those nodes of this one where they belong.
-    fn place_rows(&self, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
+    fn place_rows(self: Arc<Self>, moved: MoveRows) -> BoxFuture<'static, reply::Body>;
 }
 
 /// Handler for the queries of other nodes' admin ports.

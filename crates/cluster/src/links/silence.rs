@@ -7,7 +7,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// A node is silent once it has left a request unanswered and has sent nothing for this long. The failure detector
 /// waits as long for a heartbeat.

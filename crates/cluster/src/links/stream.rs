@@ -13,9 +13,9 @@ use tokio_rustls::TlsStream;
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
-use crate::cluster::quota::Permit;
-use crate::runtime::listener::Socket;
-use crate::security::federation_tls::PresentedCertificates;
+use crate::quota::Permit;
+use waystation_runtime::listener::Socket;
+use waystation_security::federation_tls::PresentedCertificates;
 
 /// How long an address may take to answer before the next one is tried.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);

@@ -11,7 +11,7 @@ use futures::stream::FuturesOrdered;
 
 use super::MembershipError;
 use super::resolver::{Resolver, reaches};
-use crate::observe::log_limiter::LogLimiter;
+use waystation_observe::log_limiter::LogLimiter;
 
 /// Pause before a name that does not resolve, or a seed without a route, is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use super::Shared;
 use super::resolver::Resolver;
-use crate::cluster::node_info::NodeInfo;
-use crate::cluster::view::{Member, View};
+use crate::node_info::NodeInfo;
+use crate::view::{Member, View};
 
 /// Interval at which the address is checked. It is also checked when the view changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

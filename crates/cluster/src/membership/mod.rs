@@ -37,7 +37,7 @@ use self::seeds::Leads;
 pub use self::start::{MembershipConfig, MembershipError};
 use super::node_info::{EXTRA_PREFIX, Load, MAX_EXTRAS, Standing, is_fit_to_publish};
 use super::view::{Superseded, View};
-use crate::domain::ids::NodeRun;
+use waystation_domain::ids::NodeRun;
 
 /// After this long, the other nodes know what a node has published. With up to three of them, all know it after the
 /// first interval.

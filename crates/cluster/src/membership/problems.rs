@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Membership;
 use super::roster::Absence;
-use crate::cluster::node_info::{ADMISSION, Load, NodeInfo, OFFER, PROBLEMS, STORES};
-use crate::domain::ids::{Generation, NodeId, NodeRun};
-use crate::observe::problems::Problem;
+use crate::node_info::{ADMISSION, Load, NodeInfo, OFFER, PROBLEMS, STORES};
+use waystation_domain::ids::{Generation, NodeId, NodeRun};
+use waystation_observe::problems::Problem;
 
 /// Most bytes of problems that a node publishes. A node that joins gets those of all others.
 const MAX_BYTES: usize = 4096;
@@ -58,7 +58,6 @@ pub struct PublishedStores {
 
 /// A node run that had a store of its own and is no longer live.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AbsentRun {
     /// The node, and the run of it.
     pub run: NodeRun,

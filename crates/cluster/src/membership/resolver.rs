@@ -43,14 +43,14 @@ impl fmt::Debug for Resolver {
 
 impl Resolver {
     /// Resolves names with `lookup`.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn by(lookup: impl Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static) -> Self {
         let lookup = move |name: String| futures::future::ready(lookup(&name)).boxed();
         Self { lookup: Arc::new(lookup), ..Self::default() }
     }
 
     /// Finds routes with `source`.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn with_sources(self, source: impl Fn(SocketAddr) -> io::Result<IpAddr> + Send + Sync + 'static) -> Self {
         Self { source: Arc::new(move |_, address| source(address)), ..self }
     }

@@ -6,9 +6,9 @@ use chitchat::{Chitchat, ChitchatId, NodeState, Serializable};
 
 use super::detector::{Detector, Verdict};
 use super::problems::had_blobs;
-use crate::cluster::node_info::{HEARTBEATS, LEFT, LOAD, flag};
-use crate::domain::clock::Millis;
-use crate::domain::placement::{KeyHash, weight};
+use crate::node_info::{HEARTBEATS, LEFT, LOAD, flag};
+use waystation_domain::clock::Millis;
+use waystation_domain::placement::{KeyHash, weight};
 
 /// All nodes that gossip knows.
 #[derive(Debug, Default)]

@@ -16,9 +16,9 @@ use tokio::sync::watch;
 use super::detector::{Action, Detector, HEARTBEAT_INTERVAL};
 use super::roster::{Change, Reader, Roster, key_of};
 use super::{INTERVAL, Shared};
-use crate::cluster::gossip::Port;
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use crate::gossip::Port;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Nodes with which a round exchanges gossip, as in the library's own rounds.
 const FAN_OUT: usize = 3;

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use super::Shared;
 use super::resolver::Resolver;
-use crate::observe::log_limiter::LogLimiter;
+use waystation_observe::log_limiter::LogLimiter;
 
 /// Interval between look-ups while this node knows no other.
 const LOOKUP_ALONE: Duration = Duration::from_secs(1);

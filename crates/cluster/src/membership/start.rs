@@ -18,17 +18,17 @@ use super::rounds::Rounds;
 use super::seeds::{Leads, Seeds};
 use super::view_updater::ViewUpdater;
 use super::{DEAD_MEMORY, Membership, Shared, address, address_change};
-use crate::cluster::gossip::SealedTransport;
-use crate::cluster::node_info::{HEARTBEATS, NodeInfo, PROBLEMS, STORES, flag, with_port};
-use crate::cluster::partition::Partition;
-use crate::cluster::view::{Member, View};
-use crate::config::ClusterConfig;
-use crate::domain::ids::{ClusterId, NodeRun, StoreId};
-use crate::observe::metrics::Metrics;
-use crate::runtime::bind_error;
-use crate::runtime::supervisor::Supervisor;
-use crate::security::cluster_secret::{ClusterSecret, SecretError};
-use crate::wire::gossip::{SealError, Sealer};
+use crate::gossip::SealedTransport;
+use crate::node_info::{HEARTBEATS, NodeInfo, PROBLEMS, STORES, flag, with_port};
+use crate::partition::Partition;
+use crate::view::{Member, View};
+use waystation_config::ClusterConfig;
+use waystation_domain::ids::{ClusterId, NodeRun, StoreId};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::bind_error;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::cluster_secret::{ClusterSecret, SecretError};
+use waystation_wire::gossip::{SealError, Sealer};
 
 /// Interval of the gossip library's own rounds, which go on at rest. They spread the load of nodes that nobody follows.
 const REST_INTERVAL: Duration = Duration::from_secs(5);

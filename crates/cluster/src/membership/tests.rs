@@ -5,17 +5,17 @@ use tokio::net::UdpSocket;
 
 use super::start::chitchat_config;
 use super::*;
-use crate::cluster::gossip::SealedTransport;
-use crate::cluster::node_info::NodeInfo;
-use crate::cluster::partition::Partition;
-use crate::cluster::proto::PROTOCOL;
-use crate::config::{ClusterConfig, Config};
-use crate::domain::ids::{ClusterId, Generation};
-use crate::domain::placement::KeyHash;
-use crate::observe::metrics::{MemberState, Metrics, Reason};
-use crate::runtime::supervisor::Supervisor;
-use crate::security::cluster_secret::ClusterSecret;
-use crate::wire::gossip::Sealer;
+use crate::gossip::SealedTransport;
+use crate::node_info::NodeInfo;
+use crate::partition::Partition;
+use crate::proto::PROTOCOL;
+use waystation_config::{ClusterConfig, Config};
+use waystation_domain::ids::{ClusterId, Generation};
+use waystation_domain::placement::KeyHash;
+use waystation_observe::metrics::{MemberState, Metrics, Reason};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::cluster_secret::ClusterSecret;
+use waystation_wire::gossip::Sealer;
 
 const SECRET: &[u8] = b"correct horse battery staple";
 

@@ -10,11 +10,11 @@ use tokio::sync::watch;
 
 use super::roster::{Absence, Roster};
 use super::{GOSSIP_DELAY, MembershipError, Shared};
-use crate::cluster::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
-use crate::cluster::view::{Member, Superseded, View};
-use crate::domain::ids::{Generation, NodeRun};
-use crate::observe::metrics::{MemberState, Metrics, count};
-use crate::observe::problems::Kind;
+use crate::node_info::{LEFT, NodeInfo, NodeInfoError, flag};
+use crate::view::{Member, Superseded, View};
+use waystation_domain::ids::{Generation, NodeRun};
+use waystation_observe::metrics::{MemberState, Metrics, count};
+use waystation_observe::problems::Kind;
 
 /// Interval at which nodes with incomplete metadata are checked.
 const RECHECK: Duration = Duration::from_secs(5);

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::{Liveness, Principal};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::{Liveness, Principal};
 
 /// Most nodes kept for one principal. If more serve it, requests go to the ones with the newest sessions.
 const MAX_SESSIONS: usize = 8;
@@ -188,8 +188,8 @@ impl Directory {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::Generation;
     use proptest::prelude::*;
+    use waystation_domain::ids::Generation;
 
     const GRACE: Duration = Duration::from_secs(15);
 

@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 
-use crate::cluster::convert;
-use crate::cluster::index::Topic;
-use crate::cluster::links::Answer;
-use crate::cluster::proto::{self, frame::Body, reply};
-use crate::cluster::view::View;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
-use crate::domain::principal::{Kind, Liveness, Principal};
-use crate::observe::metrics::count;
-use crate::runtime::time;
+use crate::convert;
+use crate::index::Topic;
+use crate::links::Answer;
+use crate::proto::{self, frame::Body, reply};
+use crate::view::View;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::{Kind, Liveness, Principal};
+use waystation_observe::metrics::count;
+use waystation_platform::time;
 
 use super::{Location, Presence};
 
@@ -177,7 +177,7 @@ impl Presence {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::view::Member;
+    use crate::view::Member;
 
     const GRACE: Duration = Duration::from_secs(15);
 

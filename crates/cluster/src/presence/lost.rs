@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::directory::VIEW_LAG;
-use crate::cluster::view::{Member, View};
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeId, NodeRun};
-use crate::domain::placement::{self, KeyHash};
+use crate::view::{Member, View};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeId, NodeRun};
+use waystation_domain::placement::{self, KeyHash};
 
 /// A node counts as cut off from this one once its link has been silent for this long. A node that has simply died
 /// leaves the view sooner.

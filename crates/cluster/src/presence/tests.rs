@@ -3,8 +3,8 @@
 use futures::FutureExt;
 
 use super::*;
-use crate::cluster::ClusterSettings;
-use crate::cluster::partition::Partition;
+use crate::ClusterSettings;
+use crate::partition::Partition;
 
 const GRACE: Duration = Duration::from_secs(15);
 

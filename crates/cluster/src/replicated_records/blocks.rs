@@ -15,13 +15,13 @@ use prost::Message;
 use tokio::sync::watch;
 
 use super::{NODE_TIMEOUT, PAGE, ReplicatedRecords};
-use crate::cluster::proto::frame::Body;
-use crate::cluster::proto::{SharedRecord, StoreShared, StoredBlock};
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
-use crate::runtime::time;
-use crate::security::blocklist::{Blocklist, Target};
-use crate::store::StoreError;
+use crate::proto::frame::Body;
+use crate::proto::{SharedRecord, StoreShared, StoredBlock};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
+use waystation_platform::time;
+use waystation_security::blocklist::{Blocklist, Target};
+use waystation_store::StoreError;
 
 /// The kind of the records. Their id is their [`Target`].
 pub const BLOCK: &str = "block";
@@ -161,7 +161,7 @@ impl ReplicatedRecords {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::limiter::DigestKey;
+    use waystation_security::limiter::DigestKey;
 
     #[test]
     fn a_full_list_takes_no_new_target_and_an_old_version_does_not_undo_an_unblock() {

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use super::{NODE_TIMEOUT, PAGE, PAUSE, PREFIX, ReplicatedRecords, TAG_PREFIX, decode, hash};
-use crate::cluster::handover::Handover;
-use crate::cluster::links::AskError;
-use crate::cluster::proto::{StoreShared, frame::Body};
-use crate::cluster::view::View;
-use crate::runtime::time;
-use crate::store::{Record, StoreError};
+use crate::handover::Handover;
+use crate::links::AskError;
+use crate::proto::{StoreShared, frame::Body};
+use crate::view::View;
+use waystation_platform::time;
+use waystation_store::{Record, StoreError};
 
 impl ReplicatedRecords {
     /// Sends records to their new owner nodes, with a delay between pages to leave the links free for other traffic. A
@@ -46,8 +46,8 @@ impl ReplicatedRecords {
         Ok(lagging.is_empty())
     }
 
-    /// See [`Cluster::move_in`](crate::cluster::Cluster::move_in).
-    pub(in crate::cluster) async fn move_in(&self, key: &[u8], row: &Record) -> Result<bool, StoreError> {
+    /// See [`Cluster::move_in`](crate::Cluster::move_in).
+    pub(crate) async fn move_in(&self, key: &[u8], row: &Record) -> Result<bool, StoreError> {
         if let Some(record) = key.starts_with(PREFIX.as_bytes()).then(|| decode(row)).flatten() {
             return self.merge(&record).await.map(|()| true);
         }

@@ -16,13 +16,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{NODE_TIMEOUT, PAGE, ReplicatedRecords, decode, row};
-use crate::cluster::proto::{PushSlots, SharedRecord, frame::Body};
-use crate::cluster::view::{Member, View};
-use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::MailboxKey;
-use crate::observe::log_limiter;
-use crate::runtime::time;
-use crate::store::StoreError;
+use crate::proto::{PushSlots, SharedRecord, frame::Body};
+use crate::view::{Member, View};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_observe::log_limiter;
+use waystation_platform::time;
+use waystation_store::StoreError;
 
 /// The kind of the records that are push subscriptions. Their id is the key of the mailbox in hexadecimal.
 pub const SUBSCRIPTION: &str = "web-push";
@@ -131,7 +131,7 @@ impl ReplicatedRecords {
     }
 
     /// Adds slots that another node has sent.
-    pub(in crate::cluster) fn add_slots(&self, from: &NodeRun, PushSlots { slots, ends_list }: PushSlots) {
+    pub(crate) fn add_slots(&self, from: &NodeRun, PushSlots { slots, ends_list }: PushSlots) {
         {
             let mut state = self.subscribers.state.lock();
             slots.into_iter().for_each(|slot| state.all.insert(slot));
@@ -151,7 +151,7 @@ impl ReplicatedRecords {
     }
 
     /// Keeps the filters of all pushing nodes up to date. It does no work until the cluster has such a node.
-    pub(in crate::cluster) async fn spread_subscribers(&self) {
+    pub(crate) async fn spread_subscribers(&self) {
         let mut views = self.view.clone();
         if views.wait_for(|view| view.members.values().any(|node| pushes(&node))).await.is_err() {
             return;

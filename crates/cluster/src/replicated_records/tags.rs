@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{PAGE, ReplicatedRecords, TAG_PREFIX, tag_prefix};
-use crate::cluster::index::Topic;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
-use crate::runtime::backoff::Backoff;
-use crate::runtime::time;
-use crate::store::StoreError;
+use crate::index::Topic;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
+use waystation_platform::time;
+use waystation_store::StoreError;
 
 /// Interval at which tags whose records have expired leave the index.
 const INTERVAL: Duration = Duration::from_secs(600);
@@ -28,7 +28,7 @@ impl ReplicatedRecords {
     }
 
     /// Reads the tags of the store into the index, now and at each [`INTERVAL`].
-    pub(in crate::cluster) async fn list_tags(&self) {
+    pub(crate) async fn list_tags(&self) {
         if self.is_store_shared() {
             return self.index.set_loaded(Topic::Tags);
         }

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::*;
-use crate::cluster::claims::ClaimError;
+use crate::claims::ClaimError;
 
 const KEY: Bytes = Bytes::from_static(b"key");
 

@@ -7,10 +7,10 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 
 use super::{Node, memory, settles, show_each_other, until};
-use crate::cluster::claims::bindings::{Binding, Bindings};
-use crate::cluster::claims::{ClaimError, Proof};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::principal::Principal;
+use crate::claims::bindings::{Binding, Bindings};
+use crate::claims::{ClaimError, Proof};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::principal::Principal;
 
 #[tokio::test]
 async fn a_node_that_missed_the_older_binding_of_a_name_accepts_its_key_and_no_other() {

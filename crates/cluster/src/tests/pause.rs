@@ -5,9 +5,9 @@ use std::pin::pin;
 use futures::poll;
 
 use super::*;
-use crate::cluster::claims::ClaimError;
-use crate::cluster::proto::StoreShared;
-use crate::runtime::time;
+use crate::claims::ClaimError;
+use crate::proto::StoreShared;
+use waystation_platform::time;
 
 #[tokio::test]
 async fn names_and_records_are_in_doubt_until_a_paused_node_sees_all_others_again() {

@@ -3,8 +3,8 @@
 use async_trait::async_trait;
 
 use super::*;
-use crate::cluster::claims::ClaimError;
-use crate::store::tests::Hooks;
+use crate::claims::ClaimError;
+use waystation_store::testing::Hooks;
 
 /// Lets a write return only once the disk is fast again.
 struct SlowDisk(watch::Receiver<bool>);

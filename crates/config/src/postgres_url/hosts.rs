@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::error::PostgresUrlError;
 use super::names::Given;
-use crate::config::parse;
+use crate::parse;
 
 const DEFAULT_PORT: u16 = 5432;
 
@@ -18,7 +18,7 @@ const MAX_HOSTS: usize = 16;
 
 /// One server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Host {
+pub enum Host {
     Tcp {
         /// A host name or an IP address, which the server's certificate must have.
         name: String,

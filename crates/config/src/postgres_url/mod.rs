@@ -18,12 +18,12 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 pub use error::PostgresUrlError;
-pub(crate) use hosts::Host;
+pub use hosts::Host;
 pub(super) use names::VARIABLES;
-pub(crate) use parameters::{ChannelBinding, Parameters};
-pub(crate) use tls::{Roots, SslMode, Tls};
+pub use parameters::{ChannelBinding, Parameters};
+pub use tls::{Roots, SslMode, Tls};
 
-use crate::security::reload::{Reload, Reloaded};
+use waystation_security::reload::{Reload, Reloaded};
 
 /// A parsed connection string of libpq, as a URL or as `name=value` pairs. It prints its user, hosts and database only.
 #[derive(Clone)]
@@ -55,7 +55,8 @@ impl PostgresUrl {
     }
 
     /// The parameters for the next connection.
-    pub(crate) fn current(&self) -> Arc<Parameters> {
+    #[doc(hidden)]
+    pub fn current(&self) -> Arc<Parameters> {
         match &self.0 {
             Source::Fixed(parameters) => parameters.clone(),
             Source::File(file) => file.current(),

@@ -38,7 +38,7 @@ const USED: [&str; 27] = [
 
 /// The variables of libpq that give a parameter which the URL leaves out. A Secret that an operator of Kubernetes has
 /// written can thus be used as it is.
-pub(crate) const VARIABLES: [(&str, &str); 6] = [
+pub const VARIABLES: [(&str, &str); 6] = [
     ("PGPASSWORD", "password"),
     ("PGSSLMODE", "sslmode"),
     ("PGSSLROOTCERT", "sslrootcert"),

@@ -7,7 +7,7 @@ use super::hosts::Host;
 use super::names::Given;
 use super::syntax;
 use super::tls::{SslMode, Tls};
-use crate::config::secret::Secret;
+use crate::secret::Secret;
 
 /// Limit of the size of a URL, in bytes. A token of a cloud that serves as the password has a few thousand.
 const MAX_URL_BYTES: usize = 16 * 1024;
@@ -26,7 +26,7 @@ const MAX_KEEPALIVE_COUNT: u32 = 127;
 
 /// The checked parameters.
 #[derive(Debug, Clone)]
-pub(crate) struct Parameters {
+pub struct Parameters {
     pub hosts: Vec<Host>,
     /// `None`: the name of the process's user.
     pub user: Option<String>,
@@ -49,7 +49,7 @@ pub(crate) struct Parameters {
 
 /// Whether SCRAM proves that both sides see the same certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ChannelBinding {
+pub enum ChannelBinding {
     Disable,
     Prefer,
     Require,
@@ -57,7 +57,7 @@ pub(crate) enum ChannelBinding {
 
 /// TCP keepalives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Keepalive {
+pub struct Keepalive {
     pub idle: Duration,
     pub interval: Duration,
     pub count: u32,
@@ -96,7 +96,7 @@ impl Parameters {
             password: given.text("password").map(|password| Secret::new(password.as_bytes())),
             database: text("dbname"),
             options: text("options"),
-            application_name: application_name.unwrap_or_else(|| env!("CARGO_PKG_NAME").to_owned()),
+            application_name: application_name.unwrap_or_else(|| "waystation".to_owned()),
             tls,
             channel_binding,
             connect_timeout: seconds(&given, "connect_timeout", CONNECT_TIMEOUT_SECS)?,

@@ -7,7 +7,7 @@ use super::names::Given;
 
 /// The values of `sslmode`, weakest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SslMode {
+pub enum SslMode {
     /// No TLS.
     Disable,
     /// TLS if the server refuses a connection without it.
@@ -24,7 +24,7 @@ pub(crate) enum SslMode {
 
 /// The authorities of which one must have issued the server's certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Roots {
+pub enum Roots {
     /// The public ones.
     System,
     /// Those in a file.
@@ -33,7 +33,7 @@ pub(crate) enum Roots {
 
 /// How connections over TCP are protected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tls {
+pub struct Tls {
     pub mode: SslMode,
     /// `None`: any certificate is accepted; never so in the modes that verify.
     pub roots: Option<Roots>,

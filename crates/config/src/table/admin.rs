@@ -1,7 +1,7 @@
 //! Definitions of the settings of the admin port and of backups.
 
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
+use crate::kind::Kind;
+use crate::setting::Setting;
 
 settings! {
     ADMIN;

@@ -1,8 +1,8 @@
 //! Definitions of the settings of admission by tokens.
 
 use super::kinds::{TIB, bytes, count, per_minute};
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
+use crate::kind::Kind;
+use crate::setting::Setting;
 
 settings! {
     AUTH;

@@ -1,8 +1,8 @@
 //! Definitions of the settings of the node as a member of its cluster.
 
 use super::kinds::seconds;
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
+use crate::kind::Kind;
+use crate::setting::Setting;
 
 settings! {
     CLUSTER;

@@ -1,8 +1,8 @@
 //! Definitions of the settings of the federation with other clusters.
 
 use super::kinds::{choice, seconds};
-use crate::config::kind::Kind;
-use crate::config::setting::{Alias, Setting};
+use crate::kind::Kind;
+use crate::setting::{Alias, Setting};
 
 settings! {
     FEDERATION;

@@ -6,9 +6,9 @@ use std::time::Duration;
 use http::Uri;
 
 use super::kinds::{GIB, bytes, choice, per_minute, seconds};
-use crate::config::kind::Kind;
-use crate::config::setting::{Alias, Setting};
-use crate::config::{Secret, check};
+use crate::kind::Kind;
+use crate::setting::{Alias, Setting};
+use crate::{Secret, check};
 
 settings! {
     GIF;
@@ -77,7 +77,7 @@ settings! {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     #[test]
     fn the_key_may_come_from_a_file_and_is_not_shown() {

@@ -3,10 +3,10 @@
 use std::num::NonZeroU32;
 
 use super::kinds::{GIB, KIB, TIB, bytes, per_minute};
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
-use crate::config::values::Values;
-use crate::config::{ConfigError, parse};
+use crate::kind::Kind;
+use crate::setting::Setting;
+use crate::values::Values;
+use crate::{ConfigError, parse};
 
 settings! {
     GOSSIP;
@@ -78,7 +78,7 @@ fn kib(values: &Values, setting: &Setting) -> Result<NonZeroU32, ConfigError> {
 
 #[cfg(test)]
 mod tests {
-    use crate::config::Config;
+    use crate::Config;
 
     fn topics(text: &str) -> Option<Vec<String>> {
         Config::from_pairs([("RELAY_P2P_GOSSIP_TOPICS", text)]).ok().map(|config| config.p2p.gossip.topics)

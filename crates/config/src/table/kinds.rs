@@ -1,6 +1,6 @@
 //! Short constructors for [`Kind`], and units of bytes, for the tables of settings.
 
-use crate::config::kind::{Kind, Unit};
+use crate::kind::{Kind, Unit};
 
 pub(super) const KIB: u64 = 1 << 10;
 pub(super) const MIB: u64 = 1 << 20;

@@ -4,8 +4,8 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::kinds::{GIB, KIB, MIB, bytes, count, per_minute, seconds};
-use crate::config::kind::{Kind, Unit};
-use crate::config::setting::{Alias, Setting};
+use crate::kind::{Kind, Unit};
+use crate::setting::{Alias, Setting};
 
 settings! {
     LIMITS;

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use super::kinds::{MIB, TIB, bytes, count, per_minute, seconds};
-use crate::config::check;
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
-use crate::security::noise::StaticKey;
+use crate::check;
+use crate::kind::Kind;
+use crate::setting::Setting;
+use waystation_crypto::noise::StaticKey;
 
 settings! {
     MAILBOX;

@@ -1,7 +1,7 @@
 //! Definitions of the settings that size a node's memory.
 
 use super::kinds::{MIB, TIB, bytes};
-use crate::config::setting::Setting;
+use crate::setting::Setting;
 
 settings! {
     MEMORY;

@@ -1,8 +1,8 @@
 //! Definitions of the settings of the node, its store, and its outgoing calls.
 
 use super::kinds::{GIB, MIB, TIB, bytes, seconds};
-use crate::config::kind::Kind;
-use crate::config::setting::{Alias, Setting};
+use crate::kind::Kind;
+use crate::setting::{Alias, Setting};
 
 settings! {
     NODE;

@@ -3,9 +3,9 @@
 use std::net::SocketAddr;
 
 use super::kinds::choice;
-use crate::config::kind::Kind;
-use crate::config::setting::{Alias, Setting};
-use crate::config::{LogFormat, Secret, check};
+use crate::kind::Kind;
+use crate::setting::{Alias, Setting};
+use crate::{LogFormat, Secret, check};
 
 settings! {
     LOGS;

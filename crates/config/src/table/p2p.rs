@@ -7,9 +7,9 @@ use multiaddr::{Multiaddr, PeerId};
 
 use super::gossip::GossipConfig;
 use super::kinds::{KIB, MIB, TIB, bytes, count, per_minute, seconds};
-use crate::config::kind::{Kind, Unit};
-use crate::config::p2p::listen;
-use crate::config::setting::{Alias, Setting};
+use crate::kind::{Kind, Unit};
+use crate::p2p::listen;
+use crate::setting::{Alias, Setting};
 
 settings! {
     P2P;

@@ -1,8 +1,8 @@
 //! Definitions of the settings of the PostgreSQL backend.
 
 use super::kinds::count;
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
+use crate::kind::Kind;
+use crate::setting::Setting;
 
 settings! {
     POSTGRES;

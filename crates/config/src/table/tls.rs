@@ -1,8 +1,8 @@
 //! Definitions of the settings of the TLS port, and of its certificates.
 
 use super::kinds::choice;
-use crate::config::kind::Kind;
-use crate::config::setting::Setting;
+use crate::kind::Kind;
+use crate::setting::Setting;
 
 settings! {
     TLS;

@@ -8,15 +8,15 @@ use ipnet::IpNet;
 use rustls::ServerConfig;
 
 use super::kinds::{count, seconds};
-use crate::config::kind::{Kind, Unit};
-use crate::config::parse;
-use crate::config::setting::{Alias, Setting};
-use crate::config::turn::{
+use crate::kind::{Kind, Unit};
+use crate::parse;
+use crate::setting::{Alias, Setting};
+use crate::turn::{
     address_rate, allocations, fixed_user_quota, peers, ports, public_ips, quota, secondary_secret, tls, users,
 };
-use crate::config::{Secret, TurnUsers};
-use crate::security::address_range::AddressRange;
-use crate::security::reload::Reloaded;
+use crate::{Secret, TurnUsers};
+use waystation_security::address_range::AddressRange;
+use waystation_security::reload::Reloaded;
 
 settings! {
     TURN;

@@ -6,8 +6,8 @@ use std::time::Duration;
 use http::Uri;
 
 use super::kinds::{MIB, TIB, bytes, count, per_minute, seconds};
-use crate::config::kind::Kind;
-use crate::config::setting::{Alias, Setting};
+use crate::kind::Kind;
+use crate::setting::{Alias, Setting};
 
 settings! {
     VAULT;

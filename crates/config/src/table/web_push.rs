@@ -7,10 +7,10 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::kinds::{per_minute, seconds};
-use crate::config::kind::{Kind, Unit};
-use crate::config::setting::Setting;
-use crate::config::{check, names, parse};
-use crate::security::web_push::VapidKey;
+use crate::kind::{Kind, Unit};
+use crate::setting::Setting;
+use crate::{check, names, parse};
+use waystation_security::web_push::VapidKey;
 
 settings! {
     WEB_PUSH;

@@ -209,7 +209,7 @@ fn quotes_are_a_part_of_a_secret_and_cause_a_warning() {
 fn a_noise_key_may_have_quotes_and_either_alphabet_in_its_setting_and_its_file() {
     use base64::Engine;
 
-    let key = crate::security::noise::StaticKey::from_private([7; 32]).unwrap();
+    let key = waystation_crypto::noise::StaticKey::from_private([7; 32]).unwrap();
     let text = format!("\"{}\"", base64::engine::general_purpose::STANDARD.encode(key.to_bytes()));
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), &text).unwrap();

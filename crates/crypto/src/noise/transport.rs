@@ -58,7 +58,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::security::noise::{Initiator, KEY_BYTES, MAX_MESSAGE_BYTES, Responder, StaticKey};
+    use crate::noise::{Initiator, KEY_BYTES, MAX_MESSAGE_BYTES, Responder, StaticKey};
 
     /// Returns the client's transport and the relay's.
     fn pair() -> (Transport, Transport) {

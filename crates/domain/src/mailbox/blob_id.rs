@@ -6,7 +6,7 @@ use std::str::FromStr;
 use uuid::{Uuid, Variant};
 
 use super::MessageKey;
-use crate::domain::clock::Millis;
+use crate::clock::Millis;
 
 /// The largest timestamp that fits into 48 bits, in the year 10889.
 const MAX_MILLIS: u64 = (1 << 48) - 1;

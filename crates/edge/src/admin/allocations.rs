@@ -8,7 +8,7 @@ use super::proto::end_allocations_request::Which;
 use super::proto::{self, Allocation, EndAllocationsRequest, ListAllocationsRequest, ListAllocationsResponse};
 use super::service::Service;
 use super::sessions::page_size;
-use crate::turn::{AllocationInfo, Selector, Transport, TurnServer, Unresponsive};
+use waystation_turn::{AllocationInfo, Selector, Transport, TurnServer, Unresponsive};
 
 /// Returns the allocations that a request selects.
 pub(super) fn selector(request: &EndAllocationsRequest) -> Result<Selector, Status> {

@@ -11,10 +11,10 @@ use subtle::ConstantTimeEq;
 use tonic::service::Interceptor;
 use tonic::{Extensions, Request, Status};
 
-use crate::config::Secret;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{Call, Metrics, count};
-use crate::security::reload::Reloaded;
+use waystation_config::Secret;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::{Call, Metrics, count};
+use waystation_security::reload::Reloaded;
 
 /// The client of a connection, as far as the connection identifies it.
 #[derive(Debug, Clone)]

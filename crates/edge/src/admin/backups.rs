@@ -19,11 +19,11 @@ use tonic::Status;
 use super::proto::{BackupInfo, BackupProgress, VerifyProgress};
 use super::service::Service;
 use super::verify::verify_slowly;
-use crate::config::ClusterConfig;
-use crate::domain::ids::{MAX_NAME_BYTES, NodeId};
-use crate::store::RocksStore;
-use crate::store::backup::{self, Progress};
-use crate::store::data_dir::STORE;
+use waystation_config::ClusterConfig;
+use waystation_domain::ids::{MAX_NAME_BYTES, NodeId};
+use waystation_store::RocksStore;
+use waystation_store::backup::{self, Progress};
+use waystation_store::data_dir::STORE;
 
 /// Interval of progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -339,7 +339,7 @@ fn failed(what: &str, error: &io::Error) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     /// Makes empty backups below `root`, and returns their paths.
     fn create_backups(root: &Path, names: impl Iterator<Item = usize>) -> Vec<PathBuf> {

@@ -8,11 +8,11 @@ use tonic::Status;
 use super::client::{Client, hash_of};
 use super::proto::{BlockInfo, BlockResponse, NodeFailure};
 use super::service::Service;
-use crate::cluster::proto::StoredBlock;
-use crate::cluster::proto::admin_query::Request;
-use crate::cluster::replicated_records::MAX_BLOCKS;
-use crate::runtime::time;
-use crate::security::blocklist::Target;
+use waystation_cluster::proto::StoredBlock;
+use waystation_cluster::proto::admin_query::Request;
+use waystation_cluster::replicated_records::MAX_BLOCKS;
+use waystation_platform::time;
+use waystation_security::blocklist::Target;
 
 impl Service {
     /// Blocks a client for `seconds`, or indefinitely. The response lists the nodes that have not confirmed the block.

@@ -4,9 +4,9 @@ use tonic::Status;
 
 use super::proto::Certificate;
 use super::service::Service;
-use crate::acme::{NameStatus, RenewError};
-use crate::edge::tls::Certificates;
-use crate::security::server_certificate::ServerCertificate;
+use crate::tls::Certificates;
+use waystation_acme::{NameStatus, RenewError};
+use waystation_security::server_certificate::ServerCertificate;
 
 impl Service {
     pub(super) fn certificates(&self) -> Vec<Certificate> {

@@ -9,11 +9,11 @@ use ipnet::IpNet;
 use multiaddr::PeerId;
 use tonic::Status;
 
-use crate::config::unquoted;
-use crate::domain::mailbox::SenderKey;
-use crate::edge::auth::policy::MAX_SUBJECT_BYTES;
-use crate::security::blocklist::Target;
-use crate::security::limiter::DigestKey;
+use crate::auth::policy::MAX_SUBJECT_BYTES;
+use waystation_domain::mailbox::SenderKey;
+use waystation_domain::spelling::unquoted;
+use waystation_security::blocklist::Target;
+use waystation_security::limiter::DigestKey;
 
 /// The kinds of client, in the order in which they are tried when the text has no prefix.
 const KINDS: [&str; 4] = ["network", "key", "sender", "subject"];

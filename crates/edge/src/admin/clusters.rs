@@ -7,9 +7,9 @@ use tonic::Status;
 use super::proto::{Conflict, Peer, PeerChange, PeerEvent, PeerProblem, PeerState};
 use super::service::Service;
 use super::watch::{Change, Entries, watch};
-use crate::cluster::federation_api::ClusterName;
-use crate::config::{Kind, PeerUrl};
-use crate::federation::{AddClusterError, ClusterStatus, Federation, Role};
+use waystation_cluster::federation_api::ClusterName;
+use waystation_config::{Kind, PeerUrl};
+use waystation_federation::{AddClusterError, ClusterStatus, Federation, Role};
 
 /// Most conflicts in a response.
 const MAX_CONFLICTS: usize = 10_000;

@@ -10,9 +10,9 @@ use futures::future::join_all;
 
 use super::proto::{CompactResponse, Compacted, NodeFailure};
 use super::service::Service;
-use crate::cluster::proto::CompactStep;
-use crate::cluster::proto::admin_query::Request;
-use crate::cluster::view::Member;
+use waystation_cluster::proto::CompactStep;
+use waystation_cluster::proto::admin_query::Request;
+use waystation_cluster::view::Member;
 
 /// How long one step waits for the compaction before it replies that the compaction is still running.
 const STEP_TIME: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use tonic::Status;
 
 use super::proto::DismissNodeResponse;
 use super::service::Service;
-use crate::domain::ids::NodeId;
+use waystation_domain::ids::NodeId;
 
 /// The admin port's interface to the part of the node that tracks lost nodes and lost data.
 #[async_trait]

@@ -8,7 +8,7 @@ use tonic::Status;
 use super::auth::Caller;
 use super::proto::{self, DrainRequest, DrainStatusResponse};
 use super::service::Service;
-use crate::runtime::drain_state::{DrainOptions, Phase, Progress};
+use waystation_runtime::drain_state::{DrainOptions, Phase, Progress};
 
 impl Service {
     /// Returns the time-out of a drain: the request's, else that of the settings.

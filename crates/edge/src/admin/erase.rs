@@ -9,7 +9,7 @@ use tonic::Status;
 use super::client::{public_key, tidy};
 use super::proto::{EraseResponse, NodeFailure};
 use super::service::Service;
-use crate::mailbox::MAX_NAME_BYTES;
+use waystation_mailbox::MAX_NAME_BYTES;
 
 impl Service {
     pub(super) async fn erase_user(&self, id: &str) -> Result<EraseResponse, Status> {

@@ -18,13 +18,13 @@ use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
 use super::auth::Connection;
-use crate::observe::metrics::Counted;
-use crate::observe::metrics::{Metrics, count};
-use crate::runtime::listener::{Listener, Slot, Socket, secure};
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time::now;
-use crate::security::certificate::{common_name, expiry};
-use crate::security::reload::Reloaded;
+use waystation_observe::metrics::Counted;
+use waystation_observe::metrics::{Metrics, count};
+use waystation_platform::time::now;
+use waystation_runtime::listener::{Listener, Slot, Socket, secure};
+use waystation_runtime::supervisor::Supervisor;
+use waystation_security::certificate::{common_name, expiry};
+use waystation_security::reload::Reloaded;
 
 /// Most open connections, including those in their TLS handshake.
 pub const MAX_CONNECTIONS: usize = 64;
@@ -165,7 +165,7 @@ mod tests {
     use tonic_health::pb::health_client::HealthClient;
 
     use super::*;
-    use crate::security::pem;
+    use waystation_security::pem;
 
     /// The port over TLS, and a client. Both have the same certificate, which is also the only authority.
     struct Tls {

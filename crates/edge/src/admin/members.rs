@@ -9,7 +9,7 @@ use tonic::Status;
 use super::proto::{Member, MemberChange, MemberEvent};
 use super::service::Service;
 use super::watch::{Change, Entries, watch};
-use crate::cluster::view::{self, View};
+use waystation_cluster::view::{self, View};
 
 impl Service {
     /// Returns the live nodes, sorted by id.

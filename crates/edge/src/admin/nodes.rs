@@ -14,11 +14,11 @@ use super::proto::{
     ListMetricsResponse, ListSessionsRequest, NodeFailure, NodeMetrics,
 };
 use super::service::Service;
-use crate::cluster::links::{AdminHandler, AskError};
-use crate::cluster::proto::admin_query::Request;
-use crate::cluster::proto::{AdminQuery, frame::Body, reply};
-use crate::cluster::view::Member;
-use crate::domain::ids::NodeId;
+use waystation_cluster::links::{AdminHandler, AskError};
+use waystation_cluster::proto::admin_query::Request;
+use waystation_cluster::proto::{AdminQuery, frame::Body, reply};
+use waystation_cluster::view::Member;
+use waystation_domain::ids::NodeId;
 
 /// Timeout for the metrics of another node. One that hangs must not hold up those of the rest.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(1);

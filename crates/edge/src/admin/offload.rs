@@ -7,7 +7,6 @@ use tonic::Status;
 
 use super::proto::{OffloadNowRequest, OffloadProgress, OffloadedTo};
 use super::service::Service;
-use crate::mailbox;
 
 /// Most progress reports that wait for a slow reader; further ones are dropped.
 const QUEUED_REPORTS: usize = 16;
@@ -35,7 +34,7 @@ impl Service {
             let moved = match dry_run {
                 true => mailbox.offload_plan(down_to).await,
                 false => {
-                    let goal = mailbox::Goal::Fast(down_to);
+                    let goal = waystation_mailbox::Goal::Fast(down_to);
                     mailbox.offload(goal, |progress| drop(progress_sender.try_send(Ok(message(progress, false))))).await
                 }
             };
@@ -47,7 +46,7 @@ impl Service {
     }
 }
 
-fn message(progress: &mailbox::OffloadProgress, done: bool) -> OffloadProgress {
+fn message(progress: &waystation_mailbox::OffloadProgress, done: bool) -> OffloadProgress {
     let to = progress.to.iter().map(|(cluster, (blobs, bytes))| OffloadedTo {
         peer: cluster.to_string(),
         blobs: *blobs,
@@ -55,6 +54,6 @@ fn message(progress: &mailbox::OffloadProgress, done: bool) -> OffloadProgress {
     });
     let mut to: Vec<_> = to.collect();
     to.sort_by(|a, b| a.peer.cmp(&b.peer));
-    let mailbox::OffloadProgress { blobs, bytes, refused, left, .. } = *progress;
+    let waystation_mailbox::OffloadProgress { blobs, bytes, refused, left, .. } = *progress;
     OffloadProgress { blobs, bytes, refused, bytes_left: left, to, done }
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::proto::{self, ListProblemsResponse};
 use super::service::Service;
-use crate::domain::ids::NodeId;
-use crate::observe::problems::{Kind, Problem};
+use waystation_domain::ids::NodeId;
+use waystation_observe::problems::{Kind, Problem};
 
 /// The advice for a kind that only a later release knows.
 const UNKNOWN_KIND: &str = "Ask a node that reports it, which runs a later release.";

@@ -1,4 +1,4 @@
-//! Generated messages, server and client of `proto/waystation/admin/v1`.
+//! Generated messages and server of `proto/waystation/admin/v1`.
 
 #![allow(missing_docs, reason = "generated; the .proto file is the documentation")]
 

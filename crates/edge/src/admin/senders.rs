@@ -15,13 +15,13 @@ use tonic::Status;
 
 use super::proto::{ListSendersRequest, ListSendersResponse, NodeFailure, PurgeSenderProgress, Sender};
 use super::service::Service;
-use crate::cluster::proto::PurgeSenderStep;
-use crate::cluster::proto::admin_query::Request;
-use crate::cluster::view::Member;
-use crate::domain::mailbox::SenderKey;
-use crate::mailbox::SenderInfo;
-use crate::security::limiter::DigestKey;
-use crate::store::UsageCursor;
+use waystation_cluster::proto::PurgeSenderStep;
+use waystation_cluster::proto::admin_query::Request;
+use waystation_cluster::view::Member;
+use waystation_domain::mailbox::SenderKey;
+use waystation_mailbox::SenderInfo;
+use waystation_security::limiter::DigestKey;
+use waystation_store::UsageCursor;
 
 /// The default and the maximum length of the list.
 const DEFAULT_SENDERS: u32 = 20;

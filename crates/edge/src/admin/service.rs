@@ -31,8 +31,8 @@ use super::proto::{
     VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
-use crate::runtime::drain_state::DrainOptions;
-use crate::turn::Selector;
+use waystation_runtime::drain_state::DrainOptions;
+use waystation_turn::Selector;
 
 /// The gRPC service of the admin port.
 pub(super) struct Service {

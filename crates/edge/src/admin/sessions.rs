@@ -9,10 +9,10 @@ use super::proto::{
     self, ListMailboxesRequest, ListMailboxesResponse, ListSessionsRequest, ListSessionsResponse, Mailbox, Session,
 };
 use super::service::Service;
-use crate::domain::digest;
-use crate::domain::mailbox::{MailboxKey, Usage};
-use crate::mailbox::{MAX_LARGEST, MAX_NAME_BYTES};
-use crate::runtime::session_info::{PageQuery, SessionInfo};
+use waystation_domain::digest;
+use waystation_domain::mailbox::{MailboxKey, Usage};
+use waystation_mailbox::{MAX_LARGEST, MAX_NAME_BYTES};
+use waystation_runtime::session_info::{PageQuery, SessionInfo};
 
 /// Sessions or allocations in a page: the default and the limit.
 const PAGE_SIZE: (usize, usize) = (100, 1000);

@@ -7,11 +7,11 @@ use tonic::Status;
 
 use super::proto::{LogFilter, ReloadConfigResponse, Reloaded, Setting, Task};
 use super::service::Service;
-use crate::cluster::proto::admin_query::Request;
-use crate::config::table::SETTINGS;
-use crate::config::{Config, Kind};
-use crate::observe::logs::LogHandle;
-use crate::observe::refusals::lowered;
+use waystation_cluster::proto::admin_query::Request;
+use waystation_config::table::SETTINGS;
+use waystation_config::{Config, Kind};
+use waystation_observe::logs::LogHandle;
+use waystation_observe::refusals::lowered;
 
 /// The setting that a call can change, and its origin after a call has changed it.
 const LOG_LEVEL: (&str, &str) = ("RELAY_LOG_LEVEL", "SetLogFilter");
@@ -40,7 +40,7 @@ impl Service {
     /// Returns the settings in effect, without secrets.
     pub(super) fn settings(&self) -> Vec<Setting> {
         let Config { shown, origins, .. } = &*self.parts.settings.current();
-        let message = |setting: &&crate::config::Setting| {
+        let message = |setting: &&waystation_config::Setting| {
             let value = shown.get(setting.name);
             Setting {
                 name: setting.name.to_owned(),

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use super::drain::phase;
 use super::proto::{ClusterStatusResponse, NodeStatusResponse, RecordCount};
 use super::service::Service;
-use crate::turn::TurnServer;
+use waystation_turn::TurnServer;
 
 /// Time-out for reading what the store holds. If the disk hangs, operators need the rest of the status.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -68,7 +68,7 @@ impl Service {
     pub(super) fn cluster(&self) -> ClusterStatusResponse {
         let view = self.parts.membership.view();
         let draining = view.members.values().filter(|member| member.info.draining).count();
-        let count = |of: &dyn Fn(&crate::cluster::view::Member) -> String| {
+        let count = |of: &dyn Fn(&waystation_cluster::view::Member) -> String| {
             let mut counts = HashMap::<String, u32>::new();
             view.members.values().for_each(|member| *counts.entry(of(member)).or_default() += 1);
             counts

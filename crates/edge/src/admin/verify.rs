@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use super::proto::{VerifyProgress, VerifyReport};
-use crate::store::backup::{self, BackupError, Progress, Verified};
+use waystation_store::backup::{self, BackupError, Progress, Verified};
 
 /// Longest pause between two stretches of reading.
 const MAX_PAUSE: Duration = Duration::from_millis(100);

@@ -3,17 +3,18 @@
 
 use super::proto::{Disk, Vitals};
 use super::service::Service;
-use crate::config::{self, StorageBackend};
-use crate::platform::usage::Usage;
+use waystation_config::StorageBackend;
+use waystation_platform::usage::Usage;
 
 impl Service {
     pub(super) fn vitals(&self) -> Vitals {
         let parts = &self.parts;
         // TURN may be enabled although an external server provides it, and then this node does not offer it.
-        let is_offered = |service: &config::Service| {
-            parts.config.services.has(*service) && (*service != config::Service::Turn || parts.turn.is_some())
+        let is_offered = |service: &waystation_config::Service| {
+            parts.config.services.has(*service)
+                && (*service != waystation_config::Service::Turn || parts.turn.is_some())
         };
-        let offered = config::Service::ALL.into_iter().filter(is_offered);
+        let offered = waystation_config::Service::ALL.into_iter().filter(is_offered);
         let usage = Usage::own().ok();
         Vitals {
             ready: parts.readiness.is_ready(),

@@ -6,10 +6,10 @@ use super::key_fetcher::KeyFetcher;
 use super::policy::{Policy, Verified};
 use super::refusal::{AuthRefusal, Fault};
 use super::token::Token;
-use crate::config::{AuthConfig, Issuer};
-use crate::runtime::time;
-use crate::security::jwk_set::JwkSet;
-use crate::security::outbound::Outbound;
+use waystation_config::{AuthConfig, Issuer};
+use waystation_outbound::Outbound;
+use waystation_platform::time;
+use waystation_security::jwk_set::JwkSet;
 
 /// Fetches the keys of the token's issuer, and verifies the token as a node would.
 ///

@@ -14,11 +14,12 @@ use hyper::body::Incoming;
 use serde::Deserialize;
 use url::Url;
 
-use crate::config::{AuthConfig, Issuer, JwksSource, shown_url};
-use crate::domain::causes::with_causes;
-use crate::domain::text::excerpt;
-use crate::security::jwk_set::JwkSet;
-use crate::security::outbound::{self, Forbidden, Outbound, OutboundClient, Resolver};
+use waystation_config::{AuthConfig, Issuer, JwksSource};
+use waystation_domain::causes::with_causes;
+use waystation_domain::text::excerpt;
+use waystation_domain::text::shown_url;
+use waystation_outbound::{Forbidden, Outbound, OutboundClient, Resolver};
+use waystation_security::jwk_set::JwkSet;
 
 /// The timeout for downloading one document, including redirects. It is short because clients may be waiting.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +55,7 @@ impl KeyFetcher {
         let (url, discovers) = match &issuer.public_keys {
             Some(JwksSource::Url(url)) => (url.clone(), None),
             Some(JwksSource::Discovery(url)) => (url.clone(), issuer.name.clone()),
-            Some(JwksSource::File(_)) | None => return Ok(None),
+            _ => return Ok(None),
         };
         let http = outbound.restricted_client(Resolver::local(config.http_networks.clone()), TIMEOUT)?;
         Ok(Some(Self { url, discovers, outbound: outbound.clone(), https: outbound.client(TIMEOUT)?, http }))
@@ -113,7 +114,7 @@ impl KeyFetcher {
     async fn get(&self, url: &Uri) -> Result<Response<Incoming>, String> {
         let request = Request::get(url)
             .header(ACCEPT, "application/jwk-set+json, application/json")
-            .header(USER_AGENT, outbound::USER_AGENT)
+            .header(USER_AGENT, waystation_outbound::USER_AGENT)
             .body(Full::default())
             .map_err(|error| error.to_string())?;
         let client = if url.scheme_str() == Some("https") { &self.https } else { &self.http };

@@ -11,14 +11,14 @@ use tokio::sync::watch;
 
 use super::key_fetcher::KeyFetcher;
 use super::saved_keys::SavedKeys;
-use crate::config::shown_url;
-use crate::domain::clock::Millis;
-use crate::observe::metrics::{Metrics, count};
-use crate::observe::problems::Kind;
-use crate::runtime::backoff::Backoff;
-use crate::runtime::time;
-use crate::security::jwk_set::JwkSet;
-use crate::security::limiter::ConnectionLimiter;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::clock::Millis;
+use waystation_domain::text::shown_url;
+use waystation_observe::metrics::{Metrics, count};
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_security::jwk_set::JwkSet;
+use waystation_security::limiter::ConnectionLimiter;
 
 /// The time between two fetches, and so the longest time for which a withdrawn key still admits tokens.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -128,7 +128,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     #[tokio::test]
     async fn a_token_that_has_just_missed_a_fetch_causes_no_other() {

@@ -27,27 +27,26 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::Edge;
-use crate::config::{AuthConfig, Service, ServiceSet};
-use crate::domain::clock::Millis;
-use crate::observe::log_limiter;
-use crate::observe::refusals::Refusal;
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::jwk_set::JwkSet;
-use crate::security::limiter::{DigestKey, KeyedLimiter};
-use crate::security::outbound::Outbound;
-use crate::security::quota::Quota;
-use crate::security::subject::Subject;
 pub use check::check;
 use key_fetcher::KeyFetcher;
 use key_server::KeyServer;
 use policy::{Policy, Rejected, Verified};
 pub use refusal::{AuthRefusal, Fault};
-pub(crate) use request::bearer;
 pub(super) use request::token_of;
 pub use saved_keys::SavedKeys;
 pub(super) use socket::Denial;
 use token::Token;
+use waystation_config::{AuthConfig, Service, ServiceSet};
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_observe::log_limiter;
+use waystation_observe::refusals::Refusal;
+use waystation_outbound::Outbound;
+use waystation_platform::time;
+use waystation_security::jwk_set::JwkSet;
+use waystation_security::limiter::{DigestKey, KeyedLimiter};
+use waystation_security::quota::Quota;
+use waystation_security::subject::Subject;
 
 /// Checks the tokens of a node's clients, and keeps the limits of their subjects.
 pub struct Auth {

@@ -4,9 +4,9 @@ use std::ops::Range;
 
 use super::refusal::{AuthRefusal, Fault};
 use super::token::Token;
-use crate::config::{AuthConfig, Issuer, Secret};
-use crate::domain::clock::Millis;
-use crate::security::jwk_set::JwkSet;
+use waystation_config::{AuthConfig, Issuer, Secret};
+use waystation_domain::clock::Millis;
+use waystation_security::jwk_set::JwkSet;
 
 /// The longest claim `sub`, in bytes. OpenID Connect allows 255.
 pub const MAX_SUBJECT_BYTES: usize = 256;

@@ -6,9 +6,10 @@ use axum::response::{IntoResponse, Response};
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderValue, StatusCode};
 
-use crate::edge::problem::Problem;
-use crate::observe::refusals::{Refusal, refusals};
-use crate::security::blocklist::BLOCKED;
+use crate::problem::Problem;
+use waystation_observe::refusals;
+use waystation_observe::refusals::Refusal;
+use waystation_security::blocklist::BLOCKED;
 
 /// The `Retry-After` of a temporary refusal, for which no exact time is known.
 const RETRY_AFTER: Duration = Duration::from_secs(5);

@@ -11,10 +11,11 @@ use http::header::AUTHORIZATION;
 use percent_encoding::percent_decode_str;
 
 use super::Auth;
-use crate::edge::client::ClientInfo;
-use crate::edge::problem::Problem;
-use crate::edge::rate;
-use crate::security::admission::Admission;
+use crate::client::ClientInfo;
+use crate::problem::Problem;
+use crate::rate;
+use waystation_domain::spelling::bearer;
+use waystation_security::admission::Admission;
 
 /// Returns the token in a request's `Authorization` header, or else in its query. Browsers cannot set headers on a
 /// WebSocket, so they have to use the query.
@@ -27,16 +28,9 @@ pub fn token_of(request: &Request) -> Option<String> {
     in_header.map(str::to_owned).or_else(in_query).filter(|token| !token.is_empty())
 }
 
-/// Returns the token in `Bearer TOKEN`.
-pub fn bearer(credentials: &str) -> Option<&str> {
-    const SCHEME: &str = "Bearer ";
-    let (scheme, token) = credentials.split_at_checked(SCHEME.len())?;
-    scheme.eq_ignore_ascii_case(SCHEME).then(|| token.trim())
-}
-
 impl Auth {
     /// Makes `routes` refuse requests without a valid token. An admitted request gets its `Subject` as an extension.
-    pub(in crate::edge) fn guard<S: Clone + Send + Sync + 'static>(self: &Arc<Self>, routes: Router<S>) -> Router<S> {
+    pub(crate) fn guard<S: Clone + Send + Sync + 'static>(self: &Arc<Self>, routes: Router<S>) -> Router<S> {
         routes.route_layer(from_fn_with_state(self.clone(), require_token))
     }
 }

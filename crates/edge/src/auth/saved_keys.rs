@@ -8,13 +8,13 @@ use std::time::Duration;
 use anyhow::Context;
 use http::Uri;
 
-use crate::cluster::proto::SharedRecord;
-use crate::cluster::replicated_records::ReplicatedRecords;
-use crate::domain::clock::Millis;
-use crate::domain::digest;
-use crate::runtime::time;
-use crate::security::jwk_set::JwkSet;
-use crate::security::seal::{Opened, Seal};
+use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::ReplicatedRecords;
+use waystation_domain::clock::Millis;
+use waystation_domain::digest;
+use waystation_platform::time;
+use waystation_security::jwk_set::JwkSet;
+use waystation_security::seal::{Opened, Seal};
 
 const KIND: &str = "jwk-set";
 

@@ -8,19 +8,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Context;
 use std::time::Duration;
 
-use super::request::bearer;
 use super::{Admitted, Auth, AuthRefusal};
-use crate::config::Service;
-use crate::domain::clock::Millis;
-use crate::observe::refusals::Refusal;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::limiter::DigestKey;
-use crate::security::quota::Permit;
-use crate::security::subject::Subject;
-use crate::wire::dcp::session;
+use waystation_config::Service;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::spelling::bearer;
+use waystation_observe::refusals::Refusal;
+use waystation_platform::time;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_security::limiter::DigestKey;
+use waystation_security::quota::Permit;
+use waystation_security::subject::Subject;
+use waystation_wire::dcp::session;
 
 /// The admission of one WebSocket. It counts towards its subject's connection limit until it is dropped.
 pub struct Grant {
@@ -41,7 +41,7 @@ pub struct Denial {
 
 impl Auth {
     /// Checks the token of a WebSocket handshake, and counts the connection for its subject.
-    pub(in crate::edge) async fn admit_socket(
+    pub(crate) async fn admit_socket(
         self: &Arc<Self>,
         token: Option<String>,
         address: AddressKey,

@@ -10,10 +10,10 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::refusal::{AuthRefusal, Fault};
-use crate::config::Secret;
-use crate::domain::text::excerpt;
-use crate::security::jwk::{Algorithm, MIN_RSA_BITS, PublicKey};
-use crate::security::jwk_set::JwkSet;
+use waystation_config::Secret;
+use waystation_domain::text::excerpt;
+use waystation_security::jwk::{Algorithm, MIN_RSA_BITS, PublicKey};
+use waystation_security::jwk_set::JwkSet;
 
 /// The longest token, in bytes. Most have one or two thousand, but a Microsoft Entra token with 200 groups has 12,000.
 pub const MAX_TOKEN_BYTES: usize = 16 * 1024;

@@ -5,7 +5,7 @@ use axum::extract::{Path, State};
 use axum::routing::get;
 use http::StatusCode;
 
-use crate::acme::Challenges;
+use waystation_acme::Challenges;
 
 /// Returns the route. It neither waits for the node to join its cluster nor charges an address: behind a load balancer,
 /// clients could use up the requests of the authority.

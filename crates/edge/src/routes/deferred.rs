@@ -10,7 +10,7 @@ use tokio::sync::SetOnce;
 use tower::ServiceExt;
 
 use super::health;
-use crate::observe::metrics::Metrics;
+use waystation_observe::metrics::Metrics;
 
 /// The routes of a port, which are set once the node has them. Clones share them.
 #[derive(Clone)]

@@ -9,13 +9,13 @@ use axum::response::Response;
 use http::StatusCode;
 use serde_json::json;
 
-use crate::config::{Service, ServiceSet};
-use crate::edge::errors;
-use crate::edge::refusal::Refused;
-use crate::observe::metrics::Metrics;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::Step;
-use crate::wire::dcp::session;
+use crate::errors;
+use crate::refusal::Refused;
+use waystation_config::{Service, ServiceSet};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::Step;
+use waystation_wire::dcp::session;
 
 /// The error code that agents and vaults know for a relay that cannot serve them.
 const CODE: &str = "RELAY_UNAVAILABLE";

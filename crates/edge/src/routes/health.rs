@@ -12,13 +12,13 @@ use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
 
 use super::Services;
-use crate::config::Service;
-use crate::edge::errors::json as json_response;
-use crate::observe::metrics::Metrics;
-use crate::runtime::join_phase::JoinPhase;
-use crate::runtime::readiness::Readiness;
-use crate::runtime::time;
-use crate::wire::dcp::time::format;
+use crate::errors::json as json_response;
+use waystation_config::Service;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_runtime::readiness::Readiness;
+use waystation_wire::dcp::time::format;
 
 /// Time-out for counting blobs. Kubernetes gives a probe one second by default, and a disk that hangs is no reason to
 /// restart a node that serves vaults and calls.

@@ -5,10 +5,10 @@ use axum::response::Response;
 use http::header::UPGRADE;
 
 use super::{Services, websocket};
-use crate::config::{PeerUrl, Service};
-use crate::edge::errors;
-use crate::edge::upgrade::upgrade_cluster;
-use crate::federation::Federation;
+use crate::errors;
+use crate::upgrade::upgrade_cluster;
+use waystation_config::{PeerUrl, Service};
+use waystation_federation::Federation;
 
 /// Upgrades a WebSocket handshake. All other requests get 404.
 pub async fn socket(State(services): State<Services>, OriginalUri(uri): OriginalUri, request: Request) -> Response {

@@ -11,16 +11,16 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{Services, disabled};
-use crate::config::Service;
-use crate::edge::client::{ClientInfo, account_of};
-use crate::edge::errors::{self, BodyError};
-use crate::edge::problem::Problem;
-use crate::edge::refusal::Refused;
-use crate::edge::{body, rate};
-use crate::mailbox::Post;
-use crate::security::admission::Admission;
-use crate::wire::vauchi::extensions::{Failure, Reason};
-use crate::wire::vauchi::payload::Status;
+use crate::client::{ClientInfo, account_of};
+use crate::errors::{self, BodyError};
+use crate::problem::Problem;
+use crate::refusal::Refused;
+use crate::{body, rate};
+use waystation_config::Service;
+use waystation_mailbox::Post;
+use waystation_security::admission::Admission;
+use waystation_wire::vauchi::extensions::{Failure, Reason};
+use waystation_wire::vauchi::payload::Status;
 
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 

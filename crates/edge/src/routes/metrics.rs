@@ -11,14 +11,15 @@ use serde_json::{Value, json};
 use subtle::ConstantTimeEq;
 
 use super::Services;
-use crate::config::{Secret, unquoted};
-use crate::edge::errors::json as json_response;
-use crate::edge::refusal::Refused;
-use crate::observe::metrics::Metrics;
-use crate::runtime::time;
-use crate::vault::VaultService;
-use crate::vault::pairing::{Counts, PairingStats};
-use crate::wire::dcp::time::format;
+use crate::errors::json as json_response;
+use crate::refusal::Refused;
+use waystation_config::Secret;
+use waystation_domain::spelling::unquoted;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_vault::VaultService;
+use waystation_vault::pairing::{Counts, PairingStats};
+use waystation_wire::dcp::time::format;
 
 /// Access to `/metrics`.
 #[derive(Clone)]

@@ -9,10 +9,10 @@ use http::header::UPGRADE;
 
 use super::websocket::{self, Client};
 use super::{ServiceGate, Services, welcome};
-use crate::config::Service;
-use crate::mailbox::{MailboxProtocol, MailboxService, OVERSIZE_FACTOR};
-use crate::runtime::protocol::{Incoming, Protocol, Rest, Step};
-use crate::vault::{AgentProtocol, Role, VaultProtocol, VaultService};
+use waystation_config::Service;
+use waystation_mailbox::{MailboxProtocol, MailboxService, OVERSIZE_FACTOR};
+use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_vault::{AgentProtocol, Role, VaultProtocol, VaultService};
 
 /// The start of a libp2p peer's first message. The TLS port has passed peers on before, unless libp2p is disabled.
 const LIBP2P_NEGOTIATION: &[u8] = b"\x13/multistream/";

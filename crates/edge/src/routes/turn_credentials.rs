@@ -11,11 +11,11 @@ use http::header::CACHE_CONTROL;
 use serde_json::json;
 
 use super::Services;
-use crate::edge::cors::{self, Cors};
-use crate::edge::errors;
-use crate::edge::problem::Problem;
-use crate::runtime::time;
-use crate::security::subject::Subject;
+use crate::cors::{self, Cors};
+use crate::errors;
+use crate::problem::Problem;
+use waystation_platform::time;
+use waystation_security::subject::Subject;
 
 /// Returns the route. CORS allows any origin, which is safe because browsers never attach a token automatically, as
 /// they do with cookies.

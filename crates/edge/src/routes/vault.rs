@@ -14,19 +14,19 @@ use http::{HeaderMap, StatusCode};
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::{Services, websocket};
-use crate::config::Service;
-use crate::edge::client::{ClientInfo, account_of};
-use crate::edge::errors::BodyError;
-use crate::edge::hangup::Hangup;
-use crate::edge::refusal::Refused;
-use crate::edge::{Edge, body};
-use crate::observe::work::Work;
-use crate::runtime::budget::{Account, Direction};
-use crate::runtime::time;
-use crate::security::subject::Subject;
-use crate::vault::http::HttpResponse;
-use crate::vault::pairing::Pairing;
-use crate::vault::{AgentProtocol, PairingResponse, PollToken, Submitter, VaultProtocol};
+use crate::client::{ClientInfo, account_of};
+use crate::errors::BodyError;
+use crate::hangup::Hangup;
+use crate::refusal::Refused;
+use crate::{Edge, body};
+use waystation_config::Service;
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_runtime::budget::{Account, Direction};
+use waystation_security::subject::Subject;
+use waystation_vault::http::HttpResponse;
+use waystation_vault::pairing::Pairing;
+use waystation_vault::{AgentProtocol, PairingResponse, PollToken, Submitter, VaultProtocol};
 
 /// The header with a poll token, in requests and responses.
 const POLL_TOKEN: &str = "x-relay-poll-token";
@@ -84,14 +84,15 @@ async fn agent_socket(State(services): State<Services>, request: Request) -> Res
     .await
 }
 
-async fn request(State(services): State<Services>, request: Request) -> Result<HttpResponse, BodyError> {
+async fn request(State(services): State<Services>, request: Request) -> Result<Response, BodyError> {
     let submitter = submitter(&services, &request);
     let is_charged = request.extensions().get::<Subject>().is_some();
-    match JsonBody::from_request(request, &services).await {
+    let answer = match JsonBody::from_request(request, &services).await {
         Ok(JsonBody(body)) => Ok(services.vault.post_request(&body, submitter, is_charged).await),
         Err(error) if is_charged => Err(error),
         Err(error) => services.vault.charge(&submitter).map_or_else(Ok, |()| Err(error)),
-    }
+    };
+    answer.map(vault_response)
 }
 
 async fn response(State(services): State<Services>, Path(id): Path<String>, request: Request) -> Response {
@@ -110,70 +111,69 @@ async fn within_budget<F: Future<Output = HttpResponse>>(account: Account, make:
             (account.acquire(Direction::Outgoing, length).await, make().await)
         }
     };
-    (Extension(Arc::new(permit)), response).into_response()
+    (Extension(Arc::new(permit)), vault_response(response)).into_response()
 }
 
-async fn poll(State(services): State<Services>, request: Request) -> Result<HttpResponse, BodyError> {
+async fn poll(State(services): State<Services>, request: Request) -> Result<Response, BodyError> {
     let hangup = request.extensions().get::<Hangup>().cloned();
     let JsonBody(body) = JsonBody::from_request(request, &services).await?;
-    Ok(services.vault.post_poll(body.as_bytes(), || hangup.as_ref().is_some_and(Hangup::has_happened)).await)
+    Ok(vault_response(
+        services.vault.post_poll(body.as_bytes(), || hangup.as_ref().is_some_and(Hangup::has_happened)).await,
+    ))
 }
 
-async fn respond(State(services): State<Services>, JsonBody(body): JsonBody) -> HttpResponse {
-    services.vault.post_respond(&body).await
+async fn respond(State(services): State<Services>, JsonBody(body): JsonBody) -> Response {
+    vault_response(services.vault.post_respond(&body).await)
 }
 
-async fn online(State(services): State<Services>, Path(vault): Path<String>, JsonBody(body): JsonBody) -> HttpResponse {
-    services.vault.post_online(&vault, body.as_bytes()).await
+async fn online(State(services): State<Services>, Path(vault): Path<String>, JsonBody(body): JsonBody) -> Response {
+    vault_response(services.vault.post_online(&vault, body.as_bytes()).await)
 }
 
-async fn push_token(
-    State(services): State<Services>,
-    JsonBody(body): JsonBody,
-) -> Result<PairingResponse, HttpResponse> {
-    services.vault.post_push_token(body.as_bytes()).await
+async fn push_token(State(services): State<Services>, JsonBody(body): JsonBody) -> Response {
+    services.vault.post_push_token(body.as_bytes()).await.map_or_else(vault_response, pairing_response)
 }
 
-async fn register_invite(pairing: Pairing, JsonBody(body): JsonBody) -> PairingResponse {
-    pairing.register_invite(body.as_bytes(), time::now()).await
+async fn register_invite(pairing: Pairing, JsonBody(body): JsonBody) -> Response {
+    pairing_response(pairing.register_invite(body.as_bytes(), time::now()).await)
 }
 
-async fn submit_claim(pairing: Pairing, JsonBody(body): JsonBody) -> PairingResponse {
-    pairing.submit_claim(body.as_bytes(), time::now()).await
+async fn submit_claim(pairing: Pairing, JsonBody(body): JsonBody) -> Response {
+    pairing_response(pairing.submit_claim(body.as_bytes(), time::now()).await)
 }
 
-async fn claim_status(pairing: Pairing, Path(id): Path<String>) -> PairingResponse {
-    pairing.claim_status(&id, time::now()).await
+async fn claim_status(pairing: Pairing, Path(id): Path<String>) -> Response {
+    pairing_response(pairing.claim_status(&id, time::now()).await)
 }
 
-async fn register_phone(pairing: Pairing, JsonBody(body): JsonBody) -> PairingResponse {
-    pairing.register_phone_pairing(body.as_bytes(), time::now()).await
+async fn register_phone(pairing: Pairing, JsonBody(body): JsonBody) -> Response {
+    pairing_response(pairing.register_phone_pairing(body.as_bytes(), time::now()).await)
 }
 
-async fn phone_invite(pairing: Pairing, Path(id): Path<String>) -> PairingResponse {
-    pairing.phone_invite(&id, time::now()).await
+async fn phone_invite(pairing: Pairing, Path(id): Path<String>) -> Response {
+    pairing_response(pairing.phone_invite(&id, time::now()).await)
 }
 
-async fn approve_phone(pairing: Pairing, Path(id): Path<String>, JsonBody(body): JsonBody) -> PairingResponse {
-    pairing.approve_phone_pairing(&id, body.as_bytes(), time::now()).await
+async fn approve_phone(pairing: Pairing, Path(id): Path<String>, JsonBody(body): JsonBody) -> Response {
+    pairing_response(pairing.approve_phone_pairing(&id, body.as_bytes(), time::now()).await)
 }
 
 async fn deny_phone(
     pairing: Pairing,
     Path(id): Path<String>,
     body: Result<JsonBody, BodyError>,
-) -> Result<PairingResponse, BodyError> {
+) -> Result<Response, BodyError> {
     // The path is enough for a denial; its body may be missing.
     let body = match body {
         Ok(JsonBody(body)) => body,
         Err(BodyError::Empty) => "{}".into(),
         Err(error) => return Err(error),
     };
-    Ok(pairing.deny_phone_pairing(&id, body.as_bytes(), time::now()).await)
+    Ok(pairing_response(pairing.deny_phone_pairing(&id, body.as_bytes(), time::now()).await))
 }
 
-async fn phone_status(pairing: Pairing, Path(id): Path<String>) -> PairingResponse {
-    pairing.phone_pairing_status(&id, time::now()).await
+async fn phone_status(pairing: Pairing, Path(id): Path<String>) -> Response {
+    pairing_response(pairing.phone_pairing_status(&id, time::now()).await)
 }
 
 fn submitter(services: &Services, request: &Request) -> Submitter {
@@ -207,24 +207,20 @@ impl FromRequest<Services> for JsonBody {
     }
 }
 
-impl IntoResponse for HttpResponse {
-    fn into_response(self) -> Response {
-        let mut response = json_text(self.status, self.body);
-        for (name, value) in self.headers {
-            if let Ok(value) = HeaderValue::try_from(value) {
-                response.headers_mut().insert(HeaderName::from_static(name), value);
-            }
+fn vault_response(answer: HttpResponse) -> Response {
+    let mut response = json_text(answer.status, answer.body);
+    for (name, value) in answer.headers {
+        if let Ok(value) = HeaderValue::try_from(value) {
+            response.headers_mut().insert(HeaderName::from_static(name), value);
         }
-        response
     }
+    response
 }
 
-impl IntoResponse for PairingResponse {
-    fn into_response(self) -> Response {
-        let is_served = self.status < 300;
-        let outcome = self.failure.map(Err).or(is_served.then_some(Ok(())));
-        (outcome.map(|outcome| Extension(PairingOutcome(outcome))), json_text(self.status, self.body)).into_response()
-    }
+fn pairing_response(answer: PairingResponse) -> Response {
+    let is_served = answer.status < 300;
+    let outcome = answer.failure.map(Err).or(is_served.then_some(Ok(())));
+    (outcome.map(|outcome| Extension(PairingOutcome(outcome))), json_text(answer.status, answer.body)).into_response()
 }
 
 /// How a pairing request has turned out, unless it was refused for a fault of its client.

@@ -7,15 +7,16 @@ use axum::response::{IntoResponse, Response};
 use http::StatusCode;
 
 use super::Services;
-use crate::config::Service;
-use crate::edge::auth::{Denial, token_of};
-use crate::edge::client::ClientInfo;
-use crate::edge::rate;
-use crate::edge::upgrade::upgrade;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::Protocol;
-use crate::security::admission::Admission;
-use crate::security::subject::Subject;
+use crate::auth::{Denial, token_of};
+use crate::client::ClientInfo;
+use crate::errors::rate_limited;
+use crate::rate;
+use crate::upgrade::upgrade;
+use waystation_config::Service;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::Protocol;
+use waystation_security::admission::Admission;
+use waystation_security::subject::Subject;
 
 /// The client of a new WebSocket.
 pub struct Client {
@@ -49,7 +50,7 @@ pub async fn open(
     let mut checked = None;
     if let Some(auth) = offered.iter().find_map(|service| services.auth_of(*service)) {
         if let Err(limited) = rate::charge(edge, &mut request, Admission::upgrade) {
-            return limited.into_response();
+            return rate_limited(limited);
         }
         let address = ClientInfo::of(edge, request.extensions(), request.headers()).key;
         let verdict = auth.admit_socket(token_of(&request), address).await;

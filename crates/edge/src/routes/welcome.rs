@@ -9,8 +9,8 @@ use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, VARY};
 use http::{HeaderMap, HeaderValue};
 
 use super::ServiceGate;
-use crate::config::Service;
-use crate::edge::errors;
+use crate::errors;
+use waystation_config::Service;
 
 /// The page loads nothing. Its own style and script may run, since all of its text is constant.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; img-src data:";

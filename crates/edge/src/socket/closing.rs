@@ -14,9 +14,9 @@ use tokio_util::either::Either;
 
 use super::super::wire::Wire;
 use super::{Ended, Phase, Socket};
-use crate::edge::refusal::Closed;
-use crate::runtime::outbox::Next;
-use crate::security::blocklist::BLOCKED;
+use crate::refusal::Closed;
+use waystation_runtime::outbox::Next;
+use waystation_security::blocklist::BLOCKED;
 
 /// Most bytes of a rejected message that are read and discarded in one call.
 const DISCARD_BYTES: usize = 2048;

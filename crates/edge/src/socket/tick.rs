@@ -7,11 +7,11 @@ use tokio_tungstenite::tungstenite::{Bytes, Message};
 
 use super::super::timeouts::Due;
 use super::{Ended, Phase, Socket};
-use crate::edge::refusal::Closed;
-use crate::platform::has_unsent;
-use crate::runtime::listener::tcp_of;
-use crate::runtime::protocol::Rest;
-use crate::security::blocklist::BLOCKED;
+use crate::refusal::Closed;
+use waystation_platform::has_unsent;
+use waystation_runtime::listener::tcp_of;
+use waystation_runtime::protocol::Rest;
+use waystation_security::blocklist::BLOCKED;
 
 impl Socket {
     /// Returns whether the time-outs are to be checked now.

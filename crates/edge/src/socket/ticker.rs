@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tokio::time::{Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
-use crate::runtime::protocol::Rest;
+use waystation_runtime::protocol::Rest;
 
 /// Instants in each interval. With one, a drain would send all clients away in the same moment.
 const PHASES: u32 = 8;

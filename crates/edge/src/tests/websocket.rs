@@ -1,7 +1,7 @@
 //! Tests messages, closes, and clients that break the protocol or the limits.
 
 use super::*;
-use crate::runtime::outbox::Outgoing;
+use waystation_runtime::outbox::Outgoing;
 
 #[tokio::test]
 async fn text_and_binary_are_carried_both_ways() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 
-use crate::domain::ids::{NodeRun, StoreId};
+use waystation_domain::ids::{NodeRun, StoreId};
 
 /// Time limit of the retries, and the pause between them.
 #[derive(Debug, Clone, Copy)]
@@ -85,7 +85,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::domain::ids::Generation;
+    use waystation_domain::ids::Generation;
 
     fn run(node: &str, generation: u64) -> NodeRun {
         NodeRun { node: node.parse().unwrap(), generation: Generation(generation) }

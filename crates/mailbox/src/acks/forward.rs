@@ -10,14 +10,14 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 
 use super::Acks;
-use crate::cluster::index::Topic;
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{MailAuthor, MailKnown, frame::Body, reply};
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::mailbox::ClusterName;
-use crate::mailbox::nodes::{ack, ack_result, convert};
-use crate::mailbox::session::Receipts;
-use crate::store::{ForwardingEntry, MAX_MESSAGES, StoreError};
+use crate::ClusterName;
+use crate::nodes::{ack, ack_result, convert};
+use crate::session::Receipts;
+use waystation_cluster::index::Topic;
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::{MailAuthor, MailKnown, frame::Body, reply};
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
+use waystation_store::{ForwardingEntry, MAX_MESSAGES, StoreError};
 
 /// Timeout for a request to a federated cluster.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -192,12 +192,12 @@ impl Acks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::{Quota, SenderKey};
-    use crate::domain::principal::Principal;
-    use crate::mailbox::context::tests::{bind, context};
-    use crate::mailbox::parts::Parts;
-    use crate::mailbox::purges::Subject;
-    use crate::store::{ForwardedBlob, Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
+    use crate::context::tests::{bind, context};
+    use crate::parts::Parts;
+    use crate::purges::Subject;
+    use waystation_domain::mailbox::{Quota, SenderKey};
+    use waystation_domain::principal::Principal;
+    use waystation_store::{ForwardedBlob, Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
 
     #[tokio::test]
     async fn moved_blobs_of_a_purged_mailbox_are_left_to_the_purge_which_counts_them() {

@@ -18,11 +18,11 @@ use super::local_store::LocalStore;
 use super::nodes::{AckResult, Nodes};
 use super::purges::Purges;
 use super::session::Receipts;
-use crate::cluster::proto::MailAuthor;
-use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::{Acked, StoreError};
-use crate::wire::vauchi::payload::Status;
+use waystation_cluster::proto::MailAuthor;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
+use waystation_store::{Acked, StoreError};
+use waystation_wire::vauchi::payload::Status;
 
 use fan_out::Unresponsive;
 use pauses::NodesBeforePause;

@@ -15,11 +15,11 @@ use tokio::sync::Mutex;
 use super::Acks;
 use super::fan_out::Unresponsive;
 use super::tombstones::RETRY;
-use crate::cluster::Cluster;
-use crate::cluster::proto::{MailHolds, frame::Body};
-use crate::cluster::view::{Member, View};
-use crate::domain::ids::NodeRun;
-use crate::runtime::time;
+use waystation_cluster::Cluster;
+use waystation_cluster::proto::{MailHolds, frame::Body};
+use waystation_cluster::view::{Member, View};
+use waystation_domain::ids::NodeRun;
+use waystation_platform::time;
 
 /// Timeout for one ping after a pause. The other node can reply only once this node is back in its view.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -8,12 +8,12 @@
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use crate::cluster::quota::Tenant;
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::refusal::TombstoneRefusal;
-use crate::mailbox::session::Session;
-use crate::security::address::AddressKey;
-use crate::security::limiter::{ConnectionLimiter, DigestKey, KeyedLimiter};
+use crate::refusal::TombstoneRefusal;
+use crate::session::Session;
+use waystation_cluster::quota::Tenant;
+use waystation_domain::address::AddressKey;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_security::limiter::{ConnectionLimiter, DigestKey, KeyedLimiter};
 
 /// Tombstones per mailbox within the lifetime of a tombstone. At most twice as many made by this node exist at a time.
 const MAILBOX_QUOTA: NonZeroU32 = NonZeroU32::new(4096).unwrap();

@@ -11,17 +11,17 @@ use prost::Message;
 
 use super::Acks;
 use super::fan_out::RetryPolicy;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{MailAuthor, MailDone, MailKnown, SharedRecord, frame::Body, reply};
-use crate::cluster::stall::Stalled;
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::mailbox::nodes::{Remote, convert};
-use crate::runtime::time;
-use crate::store::{MessageState, StoreError};
+use crate::nodes::{Remote, convert};
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{MailAuthor, MailDone, MailKnown, SharedRecord, frame::Body, reply};
+use waystation_cluster::stall::Stalled;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use waystation_platform::time;
+use waystation_store::{MessageState, StoreError};
 
 /// Kind of the replicated records that serve as tombstones. Their tag is the mailbox, and their value the
-/// [author](crate::mailbox::author) of the acknowledgment, if it has one.
+/// [author](crate::author) of the acknowledgment, if it has one.
 const KIND: &str = "mail-done";
 
 /// Retry policy for look-ups. It outlasts the removal of a killed node from the view, and the time that a restarted
@@ -249,14 +249,14 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::cluster::Cluster;
-    use crate::config::Config;
-    use crate::mailbox::context::Context;
-    use crate::mailbox::parts::Parts;
-    use crate::observe::metrics::Metrics;
-    use crate::runtime::budget::Budget;
-    use crate::runtime::supervisor::Supervisor;
-    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+    use crate::context::Context;
+    use crate::parts::Parts;
+    use waystation_cluster::Cluster;
+    use waystation_config::Config;
+    use waystation_observe::metrics::Metrics;
+    use waystation_runtime::budget::Budget;
+    use waystation_runtime::supervisor::Supervisor;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 
     #[tokio::test]
     async fn a_look_up_does_not_spend_its_retries_on_a_silent_node() {

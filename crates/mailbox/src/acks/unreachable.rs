@@ -4,11 +4,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Acks, Requester};
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::local_store::store_in;
-use crate::mailbox::nodes::Confirmed;
-use crate::store::{Record, StoreError};
+use crate::local_store::store_in;
+use crate::nodes::Confirmed;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_store::{Record, StoreError};
 
 /// Stores and federated clusters that may have a copy of an acknowledged message and have not confirmed the
 /// acknowledgment.

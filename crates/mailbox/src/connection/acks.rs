@@ -7,17 +7,17 @@ use futures::future::join_all;
 use smallvec::SmallVec;
 
 use super::{Connections, Request};
-use crate::domain::mailbox::{BlobId, MailboxKey};
-use crate::mailbox::acks::{Requester, Unconfirmed};
-use crate::mailbox::author;
-use crate::mailbox::nodes::AckResult;
-use crate::mailbox::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
-use crate::observe::work::Work;
-use crate::runtime::backoff::Backoff;
-use crate::security::address::AddressKey;
-use crate::security::quota::Permit;
-use crate::store::StoreError;
-use crate::wire::vauchi::payload::ClientPayload;
+use crate::acks::{Requester, Unconfirmed};
+use crate::author;
+use crate::nodes::AckResult;
+use crate::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
+use waystation_domain::address::AddressKey;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::mailbox::{BlobId, MailboxKey};
+use waystation_observe::work::Work;
+use waystation_security::quota::Permit;
+use waystation_store::StoreError;
+use waystation_wire::vauchi::payload::ClientPayload;
 
 /// Retry delays, from first to longest, for an acknowledgment that the store failed to write.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));

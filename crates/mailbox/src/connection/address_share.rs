@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
-use crate::domain::mailbox::{MailboxKey, Quota, Usage};
-use crate::security::address::AddressKey;
+use waystation_domain::address::AddressKey;
+use waystation_domain::mailbox::{MailboxKey, Quota, Usage};
 
 /// Number of counts in one generation before it becomes the older one. Two full generations take 12 MB.
 const GENERATION_COUNTS: usize = 56 << 10;

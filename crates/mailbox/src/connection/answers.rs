@@ -7,14 +7,14 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use super::{Connections, Request};
-use crate::mailbox::MAX_NAME_BYTES;
-use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
-use crate::mailbox::session::{Outcome, Pipeline, Session, acknowledgment, frame, frame_as};
-use crate::security::limiter::ConnectionLimiter;
-use crate::wire::vauchi::extensions::{Failure, Reason};
-use crate::wire::vauchi::incoming::Salvaged;
-use crate::wire::vauchi::outgoing::RelayPayload;
-use crate::wire::vauchi::payload::Status;
+use crate::MAX_NAME_BYTES;
+use crate::refusal::{BlobRefusal, FrameRefusal};
+use crate::session::{Outcome, Pipeline, Session, acknowledgment, frame, frame_as};
+use waystation_security::limiter::ConnectionLimiter;
+use waystation_wire::vauchi::extensions::{Failure, Reason};
+use waystation_wire::vauchi::incoming::Salvaged;
+use waystation_wire::vauchi::outgoing::RelayPayload;
+use waystation_wire::vauchi::payload::Status;
 
 /// Maximum number of explained refusals per minute on one connection, and also the size of a burst. Most refused
 /// requests count against no other rate limit, so without this one a client could send them without bound.

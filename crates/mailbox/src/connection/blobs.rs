@@ -12,20 +12,20 @@ use bytes::Bytes;
 
 use super::address_share::is_recount_due;
 use super::{Connections, Request};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
-use crate::mailbox::MAX_NAME_BYTES;
-use crate::mailbox::local_store::{BlobHeader, Receipt};
-use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{
+use crate::MAX_NAME_BYTES;
+use crate::local_store::{BlobHeader, Receipt};
+use crate::refusal::BlobRefusal;
+use crate::session::{
     Announcement, Attached, Chained, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
-use crate::mailbox::span::{self, Timer};
-use crate::observe::work::Work;
-use crate::security::address::AddressKey;
-use crate::store::{MAX_TOMBSTONES, NewBlob, Put, StoreError, StoredBlob, Tail};
-use crate::wire::vauchi::handshake::is_id;
-use crate::wire::vauchi::incoming::Incoming as Message;
-use crate::wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
+use crate::span::{self, Timer};
+use waystation_domain::address::AddressKey;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
+use waystation_observe::work::Work;
+use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoreError, StoredBlob, Tail};
+use waystation_wire::vauchi::handshake::is_id;
+use waystation_wire::vauchi::incoming::Incoming as Message;
+use waystation_wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
 
 /// Maximum size of the frame of an account revocation, in bytes. Shipped clients send 400. The stored blob may be four
 /// times as long as the frame, because the message is encoded again.

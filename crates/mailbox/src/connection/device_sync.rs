@@ -7,14 +7,14 @@ use bytes::Bytes;
 
 use super::blobs::message_key;
 use super::{Connections, Request};
-use crate::domain::mailbox::{MailboxKey, Quota};
-use crate::mailbox::MAX_NAME_BYTES;
-use crate::mailbox::local_store::DeviceHeader;
-use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
-use crate::mailbox::session::{Announcement, MailboxKind, Session};
-use crate::observe::work::Work;
-use crate::store::NewBlob;
-use crate::wire::vauchi::payload::DeviceSyncMessage;
+use crate::MAX_NAME_BYTES;
+use crate::local_store::DeviceHeader;
+use crate::refusal::{BlobRefusal, FrameRefusal};
+use crate::session::{Announcement, MailboxKind, Session};
+use waystation_domain::mailbox::{MailboxKey, Quota};
+use waystation_observe::work::Work;
+use waystation_store::NewBlob;
+use waystation_wire::vauchi::payload::DeviceSyncMessage;
 
 impl Connections {
     /// Stores a message for another device of the connection's client.

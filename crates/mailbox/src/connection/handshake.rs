@@ -2,16 +2,16 @@
 
 use super::answers::id_to_echo;
 use super::{Connections, MailboxProtocol};
-use crate::mailbox::refusal::HandshakeRefusal;
-use crate::mailbox::session::{Channel, Identity, frame};
-use crate::runtime::outbox::Outgoing;
-use crate::runtime::protocol::{Incoming, Step};
-use crate::runtime::time;
-use crate::wire::vauchi::extensions::Reason;
-use crate::wire::vauchi::frame::{NOISE_MAGIC, starts_noise};
-use crate::wire::vauchi::incoming::{Incoming as Message, Salvaged};
-use crate::wire::vauchi::outgoing::RelayPayload;
-use crate::wire::vauchi::payload::ClientPayload;
+use crate::refusal::HandshakeRefusal;
+use crate::session::{Channel, Identity, frame};
+use waystation_platform::time;
+use waystation_runtime::outbox::Outgoing;
+use waystation_runtime::protocol::{Incoming, Step};
+use waystation_wire::vauchi::extensions::Reason;
+use waystation_wire::vauchi::frame::{NOISE_MAGIC, starts_noise};
+use waystation_wire::vauchi::incoming::{Incoming as Message, Salvaged};
+use waystation_wire::vauchi::outgoing::RelayPayload;
+use waystation_wire::vauchi::payload::ClientPayload;
 
 /// The number of bytes of a refused first frame that are searched for its message id and extensions. A handshake has
 /// about 700 bytes.

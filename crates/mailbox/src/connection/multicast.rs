@@ -10,12 +10,12 @@ use bytes::Bytes;
 
 use super::blobs::Upload;
 use super::{Connections, Request};
-use crate::mailbox::MAX_NAME_BYTES;
-use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
-use crate::mailbox::session::Outcome;
-use crate::runtime::budget::Direction;
-use crate::wire::vauchi::multicast::MAX_RECIPIENTS;
-use crate::wire::vauchi::payload::{EncryptedUpdate, MulticastUpdate};
+use crate::MAX_NAME_BYTES;
+use crate::refusal::{BlobRefusal, FrameRefusal};
+use crate::session::Outcome;
+use waystation_runtime::budget::Direction;
+use waystation_wire::vauchi::multicast::MAX_RECIPIENTS;
+use waystation_wire::vauchi::payload::{EncryptedUpdate, MulticastUpdate};
 
 /// A copy is assembled only when the earlier copies that are still in progress add up to at most this many bytes.
 const EXPANSION_BYTES: usize = 256 << 10;

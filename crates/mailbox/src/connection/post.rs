@@ -11,16 +11,16 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::Connections;
-use crate::domain::mailbox::{MailboxKey, MessageKey, SenderKey};
-use crate::mailbox::MAX_NAME_BYTES;
-use crate::mailbox::local_store::BlobHeader;
-use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{Origin, Pipeline, random_id};
-use crate::security::address::AddressKey;
-use crate::security::subject::Subject;
-use crate::store::{MessageState, NewBlob};
-use crate::wire::vauchi::extensions::{Failure, Reason};
-use crate::wire::vauchi::handshake::is_id;
+use crate::MAX_NAME_BYTES;
+use crate::local_store::BlobHeader;
+use crate::refusal::BlobRefusal;
+use crate::session::{Origin, Pipeline, random_id};
+use waystation_domain::address::AddressKey;
+use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey};
+use waystation_security::subject::Subject;
+use waystation_store::{MessageState, NewBlob};
+use waystation_wire::vauchi::extensions::{Failure, Reason};
+use waystation_wire::vauchi::handshake::is_id;
 
 /// Timeout for looking up an earlier copy of a posted message. If the store is slower, the recipient may get a
 /// duplicate.

@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use super::{Connections, Request};
-use crate::mailbox::author;
-use crate::mailbox::purges::{PurgeError, Subject};
-use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{MailboxKind, Outcome, Session, frame_as};
-use crate::observe::work::Work;
-use crate::store::StoreError;
-use crate::wire::vauchi::outgoing::RelayPayload;
-use crate::wire::vauchi::payload::PurgeRequest;
+use crate::author;
+use crate::purges::{PurgeError, Subject};
+use crate::refusal::BlobRefusal;
+use crate::session::{MailboxKind, Outcome, Session, frame_as};
+use waystation_observe::work::Work;
+use waystation_store::StoreError;
+use waystation_wire::vauchi::outgoing::RelayPayload;
+use waystation_wire::vauchi::payload::PurgeRequest;
 
 impl Connections {
     /// Handles a purge request, and answers with the numbers of deleted items.
@@ -75,12 +75,12 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::mailbox::connection::tests::connections;
-    use crate::mailbox::context::tests::context;
-    use crate::mailbox::parts::Parts;
-    use crate::mailbox::session::Pipeline;
-    use crate::mailbox::session::tests::session;
-    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+    use crate::connection::tests::connections;
+    use crate::context::tests::context;
+    use crate::parts::Parts;
+    use crate::session::Pipeline;
+    use crate::session::tests::session;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 
     /// Purges both of a session's mailboxes at a node with `room` bytes for records, and returns the answer. `decide`
     /// sets the access to the mailbox `kind`; access to the other mailbox is granted.

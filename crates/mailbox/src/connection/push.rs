@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Connections, Request};
-use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
-use crate::mailbox::session::{Channel, MailboxKind};
-use crate::wire::vauchi::payload::PushSubscribe;
+use crate::refusal::{BlobRefusal, FrameRefusal};
+use crate::session::{Channel, MailboxKind};
+use waystation_wire::vauchi::payload::PushSubscribe;
 
 impl Connections {
     /// Adds to a new session's channel what its `HandshakeAck` needs to offer Web Push: whether it is on, and the VAPID

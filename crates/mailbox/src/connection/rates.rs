@@ -3,16 +3,16 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
-use crate::config::Config;
-use crate::mailbox::context::Context;
-use crate::mailbox::refusal::RateRefusal;
-use crate::mailbox::session::Session;
-use crate::observe::metrics::Metrics;
-use crate::security::address::AddressKey;
-use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter, RateLimited};
-use crate::security::subject::Subject;
-use crate::wire::vauchi::extensions::Failure;
-use crate::wire::vauchi::payload::ClientPayload;
+use crate::context::Context;
+use crate::refusal::RateRefusal;
+use crate::session::Session;
+use waystation_config::Config;
+use waystation_domain::address::AddressKey;
+use waystation_observe::metrics::Metrics;
+use waystation_security::limiter::{AddressLimiter, DigestKey, KeyedLimiter, RateLimited};
+use waystation_security::subject::Subject;
+use waystation_wire::vauchi::extensions::Failure;
+use waystation_wire::vauchi::payload::ClientPayload;
 
 /// Rate limiters of all clients of this node.
 pub struct Rates {

@@ -10,17 +10,17 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use super::{Connections, Request};
-use crate::cluster::proto::SharedRecord;
-use crate::cluster::replicated_records::RECOVERY_PROOF;
-use crate::domain::clock::{Epoch, HybridClock, Millis};
-use crate::mailbox::proof::{StoredProof, decode, encode};
-use crate::mailbox::refusal::{BlobRefusal, FrameRefusal};
-use crate::mailbox::session::{Outcome, Session, acknowledgment, frame};
-use crate::observe::work::Work;
-use crate::runtime::time;
-use crate::store::StoreError;
-use crate::wire::vauchi::outgoing::{RecoveryProof, RelayPayload};
-use crate::wire::vauchi::payload::{RecoveryKeyHash, RecoveryProofQuery, RecoveryProofStore, Status};
+use crate::proof::{StoredProof, decode, encode};
+use crate::refusal::{BlobRefusal, FrameRefusal};
+use crate::session::{Outcome, Session, acknowledgment, frame};
+use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::replicated_records::RECOVERY_PROOF;
+use waystation_domain::clock::{Epoch, HybridClock, Millis};
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_store::StoreError;
+use waystation_wire::vauchi::outgoing::{RecoveryProof, RelayPayload};
+use waystation_wire::vauchi::payload::{RecoveryKeyHash, RecoveryProofQuery, RecoveryProofStore, Status};
 
 const TTL: Duration = Duration::from_secs(90 * 24 * 3600);
 
@@ -189,7 +189,7 @@ fn unproven_version(replaced: Epoch, now: Millis) -> Epoch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::ed25519::PublicKey;
+    use waystation_crypto::ed25519::PublicKey;
 
     #[test]
     fn a_write_without_a_key_is_newer_than_what_it_replaces_and_older_than_what_an_owner_writes_meanwhile() {

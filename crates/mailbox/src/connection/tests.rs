@@ -16,22 +16,22 @@ use tokio::task::yield_now;
 
 use super::blobs::health_outcome;
 use super::*;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey, charge};
-use crate::mailbox::context::Terms;
-use crate::mailbox::context::tests::context;
-use crate::mailbox::refusal::BlobRefusal;
-use crate::mailbox::session::{Identity, Receipts};
-use crate::runtime::outbox::{Next, Outgoing};
-use crate::security::address::AddressKey;
-use crate::security::admission::Admission;
-use crate::security::noise::StaticKey;
-use crate::store::{
+use crate::context::Terms;
+use crate::context::tests::context;
+use crate::refusal::BlobRefusal;
+use crate::session::{Identity, Receipts};
+use waystation_crypto::noise::StaticKey;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey, charge};
+use waystation_runtime::outbox::{Next, Outgoing};
+use waystation_security::admission::Admission;
+use waystation_store::{
     MAX_BODY_BYTES, Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, PageLimit, Put, Records, RocksStore,
     StoreError,
 };
-use crate::wire::vauchi::handshake::Handshake;
-use crate::wire::vauchi::payload::{DeviceSyncMessage, EncryptedUpdate};
+use waystation_wire::vauchi::handshake::Handshake;
+use waystation_wire::vauchi::payload::{DeviceSyncMessage, EncryptedUpdate};
 
 #[test]
 fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {

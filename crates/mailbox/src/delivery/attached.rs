@@ -9,10 +9,10 @@ use std::sync::Arc;
 use super::holders::{Marks, is_fresh};
 use super::memory::admit_attached;
 use super::{Delivery, Recipient, Stop};
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::session::{Attached, Holder, Location, MailboxKind};
-use crate::runtime::time;
-use crate::store::StoredBlob;
+use crate::session::{Attached, Holder, Location, MailboxKind};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
+use waystation_store::StoredBlob;
 
 impl Delivery {
     /// Like [`Delivery::blob_stored`], but sends the blob along with the announcement.

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 
 use super::{Delivery, WINDOW_BYTES};
-use crate::mailbox::session::{MailboxKind, Session, frame};
-use crate::wire::vauchi::extensions::Reason;
-use crate::wire::vauchi::outgoing::RelayPayload;
+use crate::session::{MailboxKind, Session, frame};
+use waystation_wire::vauchi::extensions::Reason;
+use waystation_wire::vauchi::outgoing::RelayPayload;
 
 impl Delivery {
     /// Finds the stores that hold the backlog of a new session. Returns when this cluster's stores are known. Federated

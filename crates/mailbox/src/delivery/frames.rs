@@ -6,10 +6,10 @@
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use crate::mailbox::local_store::{BlobHeader, DeviceHeader};
-use crate::mailbox::session::{MailboxKind, Session};
-use crate::store::StoredBlob;
-use crate::wire::vauchi::outgoing::RelayPayload;
+use crate::local_store::{BlobHeader, DeviceHeader};
+use crate::session::{MailboxKind, Session};
+use waystation_store::StoredBlob;
+use waystation_wire::vauchi::outgoing::RelayPayload;
 
 /// The size of a part, which takes two seconds at 128 kbit/s.
 const PART_BYTES: usize = 32 << 10;

@@ -6,13 +6,13 @@ use std::collections::HashSet;
 use bytes::Bytes;
 
 use super::Delivery;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{MailHint, MailHinted, MailHints, frame::Body, reply};
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::nodes::{NODE_TIMEOUT, convert};
-use crate::mailbox::session::{MailboxKind, Session, frame};
-use crate::store::StoreError;
-use crate::wire::vauchi::outgoing::{Hint, RelayPayload};
+use crate::nodes::{NODE_TIMEOUT, convert};
+use crate::session::{MailboxKind, Session, frame};
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{MailHint, MailHinted, MailHints, frame::Body, reply};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_store::StoreError;
+use waystation_wire::vauchi::outgoing::{Hint, RelayPayload};
 
 /// Maximum number of hints that one node returns for a mailbox. Blobs without a hint are delivered as usual.
 const MAX_HINTS: usize = 1000;

@@ -8,15 +8,13 @@ use futures::future::join_all;
 
 use super::memory::Allowance;
 use super::{Delivery, RETRY, Recipient, Stop};
-use crate::cluster::links::AskError;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MessageKey};
-use crate::mailbox::acks::KnownMessages;
-use crate::mailbox::session::{
-    ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, QueuedMarks, Receipts, Session,
-};
-use crate::runtime::time;
-use crate::store::{MAX_MESSAGES, StoreError, StoredBlob};
+use crate::acks::KnownMessages;
+use crate::session::{ExpectedAck, Holder, MailboxKind, PendingAck, PendingAcks, QueuedMarks, Receipts, Session};
+use waystation_cluster::links::AskError;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, MessageKey};
+use waystation_platform::time;
+use waystation_store::{MAX_MESSAGES, StoreError, StoredBlob};
 
 /// Age from which a stored copy may belong to a message that was acknowledged on another node: the other nodes are
 /// asked before it is delivered. Blobs that came since the connection began are delivered without that delay.
@@ -245,7 +243,7 @@ pub(super) fn is_fresh(id: BlobId, now: Millis) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::Stamp;
+    use waystation_domain::mailbox::Stamp;
 
     #[test]
     fn acknowledgments_are_looked_up_for_blobs_that_are_old_or_from_a_wrong_clock() {

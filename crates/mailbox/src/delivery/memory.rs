@@ -10,9 +10,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::Stop;
-use crate::mailbox::session::{Attached, MailboxKind, Session};
-use crate::runtime::budget::{Direction, Permit, SMALL_BYTES, step_of};
-use crate::store::{Page, StoredBlob};
+use crate::session::{Attached, MailboxKind, Session};
+use waystation_runtime::budget::{Direction, Permit, SMALL_BYTES, step_of};
+use waystation_store::{Page, StoredBlob};
 
 /// How often a delivery that waits for memory resets its connection's idle timeout.
 const TOUCH_INTERVAL: Duration = Duration::from_millis(500);

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::domain::mailbox::BlobPosition;
-use crate::mailbox::session::{Holder, Holders};
-use crate::store::{Page, PageLimit, StoredBlob};
+use crate::session::{Holder, Holders};
+use waystation_domain::mailbox::BlobPosition;
+use waystation_store::{Page, PageLimit, StoredBlob};
 
 /// Merge of the pages that the holders of one mailbox returned.
 pub struct Merge {
@@ -110,7 +110,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::mailbox::{BlobId, MessageKey, Stamp};
+    use waystation_domain::mailbox::{BlobId, MessageKey, Stamp};
 
     fn blob(stamp: u64, holder: usize) -> StoredBlob {
         let message = MessageKey::of("s", "r", &format!("{stamp} {holder}"));

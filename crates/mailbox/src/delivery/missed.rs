@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use super::{Delivery, RETRY};
-use crate::mailbox::session::SHARDS;
-use crate::runtime::backoff::Backoff;
-use crate::store::StoreError;
+use crate::session::SHARDS;
+use waystation_domain::backoff::Backoff;
+use waystation_store::StoreError;
 
 impl Delivery {
     /// Has all mailboxes looked up that have sessions on this node.

@@ -32,11 +32,11 @@ use super::nodes::{MIN_PAGE_BYTES, Nodes, Unreadable};
 use super::purges::Purges;
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session};
 use super::span::{self, Timer};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::observe::work::Work;
-use crate::runtime::backoff::Backoff;
-use crate::store::{Page, PageLimit, StoreError, StoredBlob};
-use crate::wire::vauchi::extensions::Reason;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use waystation_observe::work::Work;
+use waystation_store::{Page, PageLimit, StoreError, StoredBlob};
+use waystation_wire::vauchi::extensions::Reason;
 
 use holders::Marks;
 use memory::Allowance;

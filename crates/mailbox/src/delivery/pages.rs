@@ -12,10 +12,10 @@ use smallvec::SmallVec;
 use super::merge::Merge;
 use super::read_ahead::{Fetched, ReadAhead, Source};
 use super::{Delivery, PAGE, Recipient, Stop};
-use crate::cluster::proto::MailMove;
-use crate::domain::ids::StoreId;
-use crate::mailbox::local_store::MAX_MOVES;
-use crate::mailbox::session::{Holder, Holders, Location, Pulled};
+use crate::local_store::MAX_MOVES;
+use crate::session::{Holder, Holders, Location, Pulled};
+use waystation_cluster::proto::MailMove;
+use waystation_domain::ids::StoreId;
 
 /// Maximum number of rounds of rereading targets for one batch. Several may be needed, because blobs can move on from
 /// their target, or back to the old holder.

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use futures::future::join_all;
 
 use super::{Delivery, Recipient, Stop};
-use crate::cluster::proto::MailPurge;
-use crate::domain::clock::Millis;
-use crate::mailbox::purges::Subject;
-use crate::mailbox::session::{Holder, Holders, MailboxKind};
-use crate::store::{StoreError, StoredBlob};
+use crate::purges::Subject;
+use crate::session::{Holder, Holders, MailboxKind};
+use waystation_cluster::proto::MailPurge;
+use waystation_domain::clock::Millis;
+use waystation_store::{StoreError, StoredBlob};
 
 impl Delivery {
     /// Checks a batch against the mailbox's recorded purges. If a holder may have missed one, sends it the purge and

@@ -15,11 +15,11 @@ use tokio::sync::oneshot;
 
 use super::merge::Merge;
 use super::{Delivery, PAGE, Recipient};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, charge};
-use crate::mailbox::nodes::{Nodes, PAGE_TIME, Unreadable};
-use crate::mailbox::session::{Holder, Location, Pulled, Session};
-use crate::runtime::budget::{Direction, Permit};
-use crate::store::{MAX_PAGE_BLOBS, PageLimit, StoredBlob};
+use crate::nodes::{Nodes, PAGE_TIME, Unreadable};
+use crate::session::{Holder, Location, Pulled, Session};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, charge};
+use waystation_runtime::budget::{Direction, Permit};
+use waystation_store::{MAX_PAGE_BLOBS, PageLimit, StoredBlob};
 
 /// Maximum bytes that one session prefetches from all its holders together.
 const SESSION_BYTES: usize = 32 << 20;

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use futures::FutureExt;
 
 use super::*;
-use crate::domain::mailbox::{Quota, SenderKey};
-use crate::mailbox::context::tests::context;
-use crate::mailbox::local_store::BlobHeader;
-use crate::mailbox::parts::Parts;
-use crate::mailbox::session::tests::session;
-use crate::mailbox::session::{Channel, Identity, PendingAck};
-use crate::runtime::outbox::{Next, Outbox};
-use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
-use crate::wire::vauchi::handshake::Handshake;
+use crate::context::tests::context;
+use crate::local_store::BlobHeader;
+use crate::parts::Parts;
+use crate::session::tests::session;
+use crate::session::{Channel, Identity, PendingAck};
+use waystation_domain::mailbox::{Quota, SenderKey};
+use waystation_runtime::outbox::{Next, Outbox};
+use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
+use waystation_wire::vauchi::handshake::Handshake;
 
 #[tokio::test]
 async fn a_delivery_is_retried_after_the_store_has_failed() {

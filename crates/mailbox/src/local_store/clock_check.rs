@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use super::LocalStore;
-use crate::cluster::proto::{MailPurge, frame::Body, reply};
-use crate::domain::clock::{Millis, is_doubtful};
-use crate::runtime::time;
+use waystation_cluster::proto::{MailPurge, frame::Body, reply};
+use waystation_domain::clock::{Millis, is_doubtful};
+use waystation_platform::time;
 
 /// Timeout for the answers of other nodes, also on a busy machine. Nodes that do not answer are left out.
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,11 +37,11 @@ mod tests {
 
     use bytes::Bytes;
 
-    use crate::domain::clock::Millis;
-    use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
-    use crate::mailbox::context::tests::{context, sharing};
-    use crate::mailbox::parts::Parts;
-    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, Records};
+    use crate::context::tests::{context, sharing};
+    use crate::parts::Parts;
+    use waystation_domain::clock::Millis;
+    use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, Records};
 
     #[tokio::test]
     async fn expired_blobs_make_room_once_a_sweep_has_compared_the_clock() {

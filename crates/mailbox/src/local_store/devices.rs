@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::LocalStore;
-use crate::domain::mailbox::MailboxKey;
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, StoreError};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
+use waystation_store::{Record, RecordKind, StoreError};
 
 /// Maximum number of devices per client that have messages at one time.
 const MAX_DEVICES: usize = 64;

@@ -8,11 +8,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::PAUSE_FACTOR;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, Usage};
-use crate::mailbox::context::Context;
-use crate::runtime::time;
-use crate::store::{Mailboxes, StoreError, UsageCursor};
+use crate::context::Context;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, Usage};
+use waystation_platform::time;
+use waystation_store::{Mailboxes, StoreError, UsageCursor};
 
 /// Maximum number of mailboxes in the result.
 pub const MAX_LARGEST: usize = 1000;
@@ -50,7 +50,7 @@ impl LargestScan {
         Arc::new(Self { context: context.clone(), blobs, last: watch::channel(Arc::default()).0 })
     }
 
-    /// See [`MailboxService::largest`](crate::mailbox::MailboxService::largest).
+    /// See [`MailboxService::largest`](crate::MailboxService::largest).
     pub async fn result(self: &Arc<Self>, anew: bool, timeout: Duration) -> Arc<LargestMailboxes> {
         let begins = self.last.send_if_modified(|last| {
             let old = last.ended.is_none_or(|ended| time::now().since(ended) > MAX_AGE);

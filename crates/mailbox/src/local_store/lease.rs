@@ -11,9 +11,9 @@ use bytes::Bytes;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::mailbox::context::Context;
-use crate::runtime::time;
-use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
+use crate::context::Context;
+use waystation_platform::time;
+use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
 /// Time without a renewal after which a lease may be taken over.
 const TERM: Duration = Duration::from_secs(10);
@@ -156,8 +156,8 @@ impl Lease {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mailbox::context::tests::sharing;
-    use crate::store::MemoryRecords;
+    use crate::context::tests::sharing;
+    use waystation_store::MemoryRecords;
 
     fn of_two_nodes() -> [Arc<Lease>; 2] {
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
 use super::LocalStore;
-use crate::cluster::index::Topic;
-use crate::domain::mailbox::MailboxKey;
-use crate::runtime::backoff::Backoff;
-use crate::store::StoreError;
+use waystation_cluster::index::Topic;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_store::StoreError;
 
 /// Name of the task that reads the store.
 pub const LISTING: &str = "mailbox index";

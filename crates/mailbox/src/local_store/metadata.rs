@@ -1,7 +1,7 @@
 //! Metadata stored with a blob: a header for its recipient, and receipt data for its sender.
 //!
 //! Both consist of strings, each after its length in two bytes, big-endian. They fit the limits of the store because no
-//! name is longer than [`MAX_NAME_BYTES`](crate::mailbox::MAX_NAME_BYTES).
+//! name is longer than [`MAX_NAME_BYTES`](crate::MAX_NAME_BYTES).
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -89,9 +89,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::mailbox::MAX_NAME_BYTES;
-    use crate::store::{MAX_HEADER_BYTES, MAX_RECEIPT_BYTES};
-    use crate::wire::vauchi::handshake::ID_BYTES;
+    use crate::MAX_NAME_BYTES;
+    use waystation_store::{MAX_HEADER_BYTES, MAX_RECEIPT_BYTES};
+    use waystation_wire::vauchi::handshake::ID_BYTES;
 
     #[test]
     fn the_longest_names_fit_the_store() {

@@ -20,11 +20,11 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use super::context::Context;
-use crate::domain::clock::Millis;
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::runtime::rounds::Rounds;
-use crate::store::{
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use waystation_runtime::rounds::Rounds;
+use waystation_store::{
     Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records, StoreError,
 };
 

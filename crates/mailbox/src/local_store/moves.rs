@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::cluster::proto::MailMove;
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::MailboxKey;
+use waystation_cluster::proto::MailMove;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::MailboxKey;
 
 /// How long readers are told about a move. After this time, the other store has announced the blobs itself.
 const REPORT_TIME: Duration = Duration::from_secs(30);

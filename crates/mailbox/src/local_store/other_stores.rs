@@ -12,10 +12,10 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::LocalStore;
-use crate::domain::clock::Millis;
-use crate::domain::ids::StoreId;
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, StoreError};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::StoreId;
+use waystation_platform::time;
+use waystation_store::{Record, RecordKind, StoreError};
 
 const PREFIX: &[u8] = RecordKind::SeenStore.prefix().as_bytes();
 

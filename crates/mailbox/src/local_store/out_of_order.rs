@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 
 /// How long an arrival is remembered. A session that gets no notification from this node for longer receives the blob
 /// on its next connection.
@@ -84,7 +84,7 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::{BlobId, Stamp};
+    use waystation_domain::mailbox::{BlobId, Stamp};
 
     fn position(stamp: u64) -> BlobPosition {
         BlobPosition { rank: 0, id: BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", "m")) }

@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use futures::FutureExt;
 
 use super::LocalStore;
-use crate::domain::clock::{MAX_CLOCK_LEAD, Millis};
-use crate::observe::problems::Kind;
-use crate::runtime::time;
-use crate::store::MAX_SWEEP_STEP;
+use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};
+use waystation_observe::problems::Kind;
+use waystation_platform::time;
+use waystation_store::MAX_SWEEP_STEP;
 
 /// Name of the background sweep among the node's tasks.
 pub const SWEEP: &str = "mailbox sweep";
@@ -127,10 +127,10 @@ mod tests {
     use futures::future::{poll_fn, try_join_all};
 
     use super::*;
-    use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
-    use crate::mailbox::context::tests::context;
-    use crate::mailbox::parts::Parts;
-    use crate::store::{Mailboxes, Moment, NewBlob, Records, RocksStore};
+    use crate::context::tests::context;
+    use crate::parts::Parts;
+    use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
+    use waystation_store::{Mailboxes, Moment, NewBlob, Records, RocksStore};
 
     #[tokio::test]
     async fn new_blobs_wait_only_for_a_sweep_that_they_outrun_and_only_until_it_ends() {

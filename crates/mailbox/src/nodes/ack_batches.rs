@@ -5,8 +5,8 @@
 
 use super::client::ack_of;
 use super::{AckResult, Nodes, convert};
-use crate::cluster::proto::{Done, frame::Body, reply};
-use crate::mailbox::session::{AckQueue, Holder, PendingAck, QueuedAck, Session};
+use crate::session::{AckQueue, Holder, PendingAck, QueuedAck, Session};
+use waystation_cluster::proto::{Done, frame::Body, reply};
 
 /// Maximum number of acknowledgments in one request.
 pub const MAX_ACK_BATCH: usize = 64;

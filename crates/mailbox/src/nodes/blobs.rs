@@ -10,16 +10,16 @@ use tokio::sync::OwnedSemaphorePermit;
 use super::callers::blob_bytes;
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};
 use super::{ClockOffset, Nodes, Remote, convert};
-use crate::cluster::index::Topic;
-use crate::cluster::links::LinkRefused;
-use crate::cluster::proto::{MailWaiting, PullPage, PullRequest, frame::Body};
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::mailbox::session::{Attached, Holder, Pulled, Session};
-use crate::mailbox::span::{self, Timer};
-use crate::runtime::time;
-use crate::store::{Page, PageLimit, StoredBlob};
+use crate::session::{Attached, Holder, Pulled, Session};
+use crate::span::{self, Timer};
+use waystation_cluster::index::Topic;
+use waystation_cluster::links::LinkRefused;
+use waystation_cluster::proto::{MailWaiting, PullPage, PullRequest, frame::Body};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey};
+use waystation_platform::time;
+use waystation_store::{Page, PageLimit, StoredBlob};
 
 /// Maximum number of nodes to which a blob is sent attached. If a look-up returns more nodes, most of them are usually
 /// unsettled nodes without a session, which would only drop the blob.
@@ -196,9 +196,9 @@ impl Nodes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::mailbox::context::tests::context;
-    use crate::mailbox::parts::Parts;
-    use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+    use crate::context::tests::context;
+    use crate::parts::Parts;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 
     #[tokio::test]
     async fn blobs_that_wait_for_a_look_up_have_limited_room() {

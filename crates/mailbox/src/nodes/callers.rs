@@ -14,13 +14,15 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::{Nodes, Remote, convert};
-use crate::cluster::federation_api::Caller;
-use crate::cluster::proto::{MailAttached, MailFirstPage, MailHeld, MailInterest, MailWaiting, PullPage, frame::Body};
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::ClusterName;
-use crate::mailbox::session::MAX_ATTACHED;
-use crate::store::{MAX_MESSAGES, PageLimit};
+use crate::ClusterName;
+use crate::session::MAX_ATTACHED;
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::proto::{
+    MailAttached, MailFirstPage, MailHeld, MailInterest, MailWaiting, PullPage, frame::Body,
+};
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_store::{MAX_MESSAGES, PageLimit};
 
 /// Maximum bytes of blobs in one frame: enough for a body of 64 KiB and its metadata. A larger frame would delay the
 /// frames behind it.

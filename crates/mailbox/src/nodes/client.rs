@@ -6,12 +6,12 @@ use futures::future::join_all;
 use smallvec::SmallVec;
 
 use super::{Nodes, Remote, convert};
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{Done, MailAck, MailAuthor, MailMark, frame::Body, reply};
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::mailbox::session::{Holder, Location, PendingAck, Receipts, Session};
-use crate::mailbox::{ClusterName, author};
+use crate::session::{Holder, Location, PendingAck, Receipts, Session};
+use crate::{ClusterName, author};
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::{Done, MailAck, MailAuthor, MailMark, frame::Body, reply};
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
 
 /// Timeout for another node of this cluster. Its blobs are delivered later.
 pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::{Nodes, Remote};
-use crate::cluster::links::AskError;
-use crate::cluster::proto::{MailPurge, frame::Body, reply};
-use crate::domain::clock::Millis;
-use crate::domain::ids::StoreId;
-use crate::runtime::time;
+use waystation_cluster::links::AskError;
+use waystation_cluster::proto::{MailPurge, frame::Body, reply};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::StoreId;
+use waystation_platform::time;
 
 /// A clock is read up to this many times, until a reading's uncertainty is at most [`PRECISE_MILLIS`].
 const MAX_READINGS: usize = 3;

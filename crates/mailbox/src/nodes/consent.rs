@@ -2,12 +2,12 @@
 //! not bind the session's mailbox to another key.
 //!
 //! The handshake checks only this cluster's key bindings. The other cluster may have a binding that has not been copied
-//! here yet, or one that is [in conflict](crate::cluster::copies) with ours. Its blobs would then be meant for another
+//! here yet, or one that is [in conflict](waystation_cluster::copies) with ours. Its blobs would then be meant for another
 //! key.
 
 use super::Nodes;
-use crate::mailbox::session::{Holder, Location, MailboxKind, Session};
-use crate::mailbox::{ClusterName, author};
+use crate::session::{Holder, Location, MailboxKind, Session};
+use crate::{ClusterName, author};
 
 impl Nodes {
     /// Whether a session may receive a holder's blobs. This is always true for holders in this cluster.

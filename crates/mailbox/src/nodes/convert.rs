@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
-use crate::cluster::proto::{MailAttached, MailBlob, MailPlace, PullRequest};
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
-use crate::mailbox::ClusterName;
-use crate::mailbox::session::Attached;
-use crate::store::{PageLimit, StoredBlob};
+use crate::ClusterName;
+use crate::session::Attached;
+use waystation_cluster::proto::{MailAttached, MailBlob, MailPlace, PullRequest};
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp};
+use waystation_store::{PageLimit, StoredBlob};
 
 const MAILBOX_BYTES: usize = 32;
 
@@ -99,7 +99,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::mailbox::Stamp;
+    use waystation_domain::mailbox::Stamp;
 
     proptest! {
         #[test]

@@ -11,14 +11,14 @@ use smallvec::SmallVec;
 
 use super::callers::{MAX_FRAME_BLOB_BYTES, blob_bytes};
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
-use crate::domain::ids::{NodeId, NodeRun, StoreId};
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::ClusterName;
-use crate::mailbox::session::{Location, MailboxKind, Session};
-use crate::mailbox::span::{self, Timer};
-use crate::runtime::time;
+use crate::ClusterName;
+use crate::session::{Location, MailboxKind, Session};
+use crate::span::{self, Timer};
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{MailHeld, MailHolder, MailHolds, frame::Body, reply};
+use waystation_domain::ids::{NodeId, NodeRun, StoreId};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
 
 /// Maximum number of holders that are taken from the answer of a federated cluster.
 const MAX_HOLDERS: usize = 256;

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::{Nodes, Remote, convert};
-use crate::cluster::proto::{MailInterest, frame::Body};
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::session::SHARDS;
+use crate::session::SHARDS;
+use waystation_cluster::proto::{MailInterest, frame::Body};
+use waystation_domain::mailbox::MailboxKey;
 
 /// Maximum number of queued look-ups. Beyond it, all subscriptions of the requesting node are looked up again.
 const MAX_LOOKUPS: usize = 1 << 14;
@@ -135,7 +135,7 @@ impl Nodes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::{Generation, NodeRun};
+    use waystation_domain::ids::{Generation, NodeRun};
 
     #[tokio::test]
     async fn above_the_limit_all_mailboxes_are_looked_up() {

@@ -1,7 +1,7 @@
 //! Mailboxes across nodes: blobs stay in the store of the node that received them, and their recipients
 //! may connect to any node.
 //!
-//! A node with a session of a mailbox lists its subscription in the [index](crate::cluster::index), and then asks the
+//! A node with a session of a mailbox lists its subscription in the [index](waystation_cluster::index), and then asks the
 //! nodes that are listed for blobs of it. A node that stores a blob lists that, and then notifies the subscribers. So
 //! no blob is missed: one of the two finds the other. Over each new link a node has all its mailboxes looked up,
 //! because a notification may be lost.
@@ -42,11 +42,11 @@ use tokio::sync::Semaphore;
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::session::Registry;
-use crate::cluster::federation_api::Caller;
-use crate::cluster::index::Topic;
-pub use crate::cluster::remote::Remote;
-use crate::domain::ids::{NodeId, NodeRun, StoreId};
-use crate::domain::mailbox::MailboxKey;
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::index::Topic;
+pub use waystation_cluster::remote::Remote;
+use waystation_domain::ids::{NodeId, NodeRun, StoreId};
+use waystation_domain::mailbox::MailboxKey;
 
 pub use ack_batches::MAX_ACK_BATCH;
 pub use blobs::Unreadable;
@@ -129,10 +129,6 @@ impl Nodes {
         }
         let this = self.clone();
         self.context.cluster.index.tell(Topic::Subscriptions, mailbox.into(), move |nodes| tell(&this, nodes));
-    }
-
-    pub fn run_of(&self, node: &NodeId) -> Option<NodeRun> {
-        self.context.cluster.view.borrow().members.get(node).map(|member| member.run.clone())
     }
 
     /// Returns the other stores of this cluster, each with the live node that is asked for it.

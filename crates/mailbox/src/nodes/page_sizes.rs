@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::mailbox::ClusterName;
+use crate::ClusterName;
 
 /// The target time for transferring one page. It is several times the longest round trip on Earth.
 pub const PAGE_TIME: Duration = Duration::from_secs(2);

@@ -9,14 +9,14 @@ use futures::future::join_all;
 
 use super::MIN_PAGE_BYTES;
 use super::{NODE_TIMEOUT, Nodes, convert};
-use crate::cluster::proto::{MailMove, MailPlace, PullPage, PullRequest};
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::span::{self, Timer};
-use crate::observe::work::Work;
-use crate::runtime::budget::Direction;
-use crate::runtime::time;
-use crate::store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
+use crate::span::{self, Timer};
+use waystation_cluster::proto::{MailMove, MailPlace, PullPage, PullRequest};
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_runtime::budget::Direction;
+use waystation_store::{MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS, Page, PageLimit, StoreError};
 
 /// Maximum number of blobs that one request reads by position.
 const MAX_POSITIONS: usize = 64;

@@ -9,9 +9,9 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 
 use super::Remote;
-use crate::cluster::resync::Resync;
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::mailbox::{BlobPosition, MailboxKey};
+use waystation_cluster::resync::Resync;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Maximum number of notifications that wait for a full link, and of positions in them. A recipient whose notification
 /// is dropped gets the blob with the next one or, if the blob sorts before its cursor, on its next connection.
@@ -111,8 +111,8 @@ impl Pending {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::Generation;
-    use crate::domain::mailbox::{BlobId, MessageKey, Stamp};
+    use waystation_domain::ids::Generation;
+    use waystation_domain::mailbox::{BlobId, MessageKey, Stamp};
 
     fn run() -> NodeRun {
         NodeRun { node: "a".parse().unwrap(), generation: Generation(1) }

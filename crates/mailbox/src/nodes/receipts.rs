@@ -10,13 +10,13 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::{Nodes, Remote};
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{MailInterest, MailNotice, frame::Body};
-use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::local_store::Receipt;
-use crate::mailbox::session::{Session, acknowledgment};
-use crate::wire::vauchi::payload::Status;
+use crate::local_store::Receipt;
+use crate::session::{Session, acknowledgment};
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{MailInterest, MailNotice, frame::Body};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_wire::vauchi::payload::Status;
 
 impl Nodes {
     /// Sends receipts to the senders of blobs, on whichever node they are connected. Each receipt has the sender's own

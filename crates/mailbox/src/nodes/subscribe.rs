@@ -7,16 +7,16 @@ use bytes::Bytes;
 use futures::StreamExt;
 
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
-use crate::cluster::convert::principal as principal_to_wire;
-use crate::cluster::federation_api::Caller;
-use crate::cluster::index::Topic;
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{Bound, MailInterest, frame::Body};
-use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::Principal;
-use crate::mailbox::ClusterName;
-use crate::mailbox::session::SHARDS;
+use crate::ClusterName;
+use crate::session::SHARDS;
+use waystation_cluster::convert::principal as principal_to_wire;
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::index::Topic;
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::{Bound, MailInterest, frame::Body};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::Principal;
 
 /// Maximum number of mailboxes in one frame.
 const FRAME_MAILBOXES: usize = 1024;
@@ -26,7 +26,7 @@ const UNCONFIRMED: usize = 1 << 13;
 
 impl Nodes {
     /// Subscribes to a mailbox in this cluster and all others, because a session of it has begun. Call this under the
-    /// lock of the [registry](crate::mailbox::session::Registry).
+    /// lock of the [registry](crate::session::Registry).
     pub fn subscribe(&self, mailbox: &MailboxKey) {
         self.announce(mailbox, MailInterest { asks: true, ..MailInterest::default() });
         let interest = MailInterest { asks: true, fresh: true, takes_blobs: true, ..MailInterest::default() };

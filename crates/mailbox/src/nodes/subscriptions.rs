@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, HashMap};
 use parking_lot::{Mutex, RwLock};
 use smallvec::SmallVec;
 
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::session::SHARDS;
+use crate::session::SHARDS;
+use waystation_domain::mailbox::MailboxKey;
 
 /// Maximum number of subscriptions of one node: about 64 MiB here.
 const MAX_PER_NODE: usize = 1 << 20;
@@ -149,7 +149,7 @@ impl<N: Clone + PartialEq> Subscriptions<N> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::{Generation, NodeRun};
+    use waystation_domain::ids::{Generation, NodeRun};
 
     fn run(node: &str, generation: u64) -> NodeRun {
         NodeRun { node: node.parse().unwrap(), generation: Generation(generation) }

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 
 use parking_lot::Mutex;
 
-use crate::cluster::federation_api::Caller;
+use waystation_cluster::federation_api::Caller;
 
 /// The window is full at this many unconfirmed bytes. They take 0.4 seconds at 10 Mbit/s.
 const WINDOW_BYTES: u64 = 512 << 10;

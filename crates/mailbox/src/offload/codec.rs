@@ -3,12 +3,12 @@
 use bytes::Bytes;
 
 use super::receive::Origin;
-use crate::cluster::proto::MailMoving;
-use crate::domain::clock::Millis;
-use crate::domain::digest;
-use crate::domain::mailbox::{BlobId, SenderKey, Stamp};
-use crate::mailbox::nodes::convert;
-use crate::store::{Moment, TransferBlob};
+use crate::nodes::convert;
+use waystation_cluster::proto::MailMoving;
+use waystation_domain::clock::Millis;
+use waystation_domain::digest;
+use waystation_domain::mailbox::{BlobId, SenderKey, Stamp};
+use waystation_store::{Moment, TransferBlob};
 
 /// Maximum time by which a blob of a federated cluster may be ahead of the receiver's clock, in milliseconds.
 const MAX_LEAD_MILLIS: u64 = 60_000;
@@ -108,7 +108,7 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+    use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 
     const AT: Moment = Moment { now: Millis(1_000_000), horizon: Millis(400_000) };
 

@@ -3,22 +3,22 @@
 use bytes::Bytes;
 
 use super::Offload;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::MailEntry;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::mailbox::ClusterName;
-use crate::mailbox::nodes::convert;
-use crate::store::{ForwardingEntry, MAX_MESSAGES, StoreError};
+use crate::ClusterName;
+use crate::nodes::convert;
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::MailEntry;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
+use waystation_store::{ForwardingEntry, MAX_MESSAGES, StoreError};
 
 impl Offload {
-    /// See [`MailboxService::tombstones`](crate::mailbox::MailboxService::tombstones).
+    /// See [`MailboxService::tombstones`](crate::MailboxService::tombstones).
     pub async fn tombstones(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
         let page = self.store.blobs.tombstones(after.and_then(decode), MAX_MESSAGES, self.context.moment()).await?;
         Ok(page.into_iter().map(|(mailbox, message, expires)| encode(mailbox, message, expires)).collect())
     }
 
-    /// See [`MailboxService::forwarding_entries`](crate::mailbox::MailboxService::forwarding_entries).
+    /// See [`MailboxService::forwarding_entries`](crate::MailboxService::forwarding_entries).
     pub async fn forwarding_entries(&self, after: Option<&MailEntry>) -> Result<Vec<MailEntry>, StoreError> {
         let after = after.and_then(decode).map(|(mailbox, message, _)| (mailbox, message));
         let page = self.store.blobs.forwarding_entries(None, after, MAX_MESSAGES, self.context.moment()).await?;
@@ -31,7 +31,7 @@ impl Offload {
         Ok(page.into_iter().map(encode).collect())
     }
 
-    /// See [`MailboxService::blobs_moved_to`](crate::mailbox::MailboxService::blobs_moved_to).
+    /// See [`MailboxService::blobs_moved_to`](crate::MailboxService::blobs_moved_to).
     pub async fn blobs_moved_to(&self, cluster: &ClusterName) -> Result<u64, StoreError> {
         let destination = convert::destination(cluster);
         let mut count = 0;
@@ -45,7 +45,7 @@ impl Offload {
         }
     }
 
-    /// See [`MailboxService::import_entries`](crate::mailbox::MailboxService::import_entries).
+    /// See [`MailboxService::import_entries`](crate::MailboxService::import_entries).
     pub async fn import_entries(&self, entries: &[MailEntry]) -> Result<(), StoreError> {
         for some in entries.chunks(MAX_MESSAGES) {
             let at = self.context.moment();

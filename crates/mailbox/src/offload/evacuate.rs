@@ -15,15 +15,15 @@ use super::journal::Offered;
 use super::run::Goal;
 use super::select::Scope;
 use super::{Devices, Offload, span};
-use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
-use crate::domain::clock::MAX_CLOCK_LEAD;
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::mailbox::local_store::Moves;
-use crate::mailbox::nodes::{Remote, convert};
-use crate::mailbox::session::Receipts;
-use crate::mailbox::span::Timer;
-use crate::store::{ForwardResult, ForwardedBlob, PageLimit, StoreError, TransferBlob};
+use crate::local_store::Moves;
+use crate::nodes::{Remote, convert};
+use crate::session::Receipts;
+use crate::span::Timer;
+use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
+use waystation_domain::clock::MAX_CLOCK_LEAD;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey};
+use waystation_store::{ForwardResult, ForwardedBlob, PageLimit, StoreError, TransferBlob};
 
 const BATCH: PageLimit = PageLimit { blobs: 128, bytes: 1 << 20 };
 
@@ -40,7 +40,7 @@ struct Target {
 }
 
 impl Offload {
-    /// See [`MailboxService::evacuate`](crate::mailbox::MailboxService::evacuate).
+    /// See [`MailboxService::evacuate`](crate::MailboxService::evacuate).
     pub async fn evacuate(self: &Arc<Self>, report: &mut (dyn FnMut(u64) + Send)) -> Result<u64, StoreError> {
         let view = self.context.cluster.nodes();
         if view.siblings().any(|member| !member.info.draining) {
@@ -92,7 +92,7 @@ impl Offload {
         Ok(left)
     }
 
-    /// See [`MailboxService::count_for_evacuation`](crate::mailbox::MailboxService::count_for_evacuation).
+    /// See [`MailboxService::count_for_evacuation`](crate::MailboxService::count_for_evacuation).
     pub async fn count_for_evacuation(&self) -> Result<u64, StoreError> {
         drop(self.receiving.write().await);
         // Expired blobs need not be moved.

@@ -4,11 +4,11 @@
 use futures::future::try_join_all;
 
 use super::Offload;
-use crate::cluster::proto::{MailCopies, MailStanding, MailStandings, frame::Body, reply};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MailboxKey, MessageKey};
-use crate::mailbox::nodes::{NODE_TIMEOUT, convert};
-use crate::store::{CopyState, MAX_MESSAGES, StoreError};
+use crate::nodes::{NODE_TIMEOUT, convert};
+use waystation_cluster::proto::{MailCopies, MailStanding, MailStandings, frame::Body, reply};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, MailboxKey, MessageKey};
+use waystation_store::{CopyState, MAX_MESSAGES, StoreError};
 
 /// State of a message on the nodes that were asked. Of several answers the greatest counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -91,7 +91,7 @@ impl ExistingCopies {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::Stamp;
+    use waystation_domain::mailbox::Stamp;
 
     #[test]
     fn an_acknowledged_copy_outranks_a_moving_one_and_that_a_waiting_one() {

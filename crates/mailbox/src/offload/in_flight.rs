@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::journal::JournalEntry;
-use crate::mailbox::ClusterName;
+use crate::ClusterName;
 
 /// Time without an answer after which a target counts as slow, and further blobs go to others meanwhile.
 const SLOW_AFTER: Duration = Duration::from_secs(3);

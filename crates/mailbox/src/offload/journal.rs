@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::domain::mailbox::{BlobId, MailboxKey, MessageKey};
-use crate::mailbox::ClusterName;
-use crate::runtime::time;
-use crate::store::{Record, RecordKind, Records, StoreError};
+use crate::ClusterName;
+use waystation_domain::mailbox::{BlobId, MailboxKey, MessageKey};
+use waystation_platform::time;
+use waystation_store::{Record, RecordKind, Records, StoreError};
 
 const PREFIX: &[u8] = RecordKind::Offer.prefix().as_bytes();
 
@@ -121,7 +121,7 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::Stamp;
+    use waystation_domain::mailbox::Stamp;
 
     #[test]
     fn an_entry_is_decoded_as_it_was_encoded() {

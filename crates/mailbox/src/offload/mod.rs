@@ -73,12 +73,12 @@ use super::local_store::{Lease, LocalStore};
 use super::nodes::{ClockOffset, Nodes};
 use super::parts::Parts;
 use super::purges::Purges;
-use crate::cluster::proto::MailMoving;
-use crate::config::FederationConfig;
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::offload::StorageCapacity;
-use crate::store::{Moment, Records, StoreError, TransferBlob};
+use waystation_cluster::proto::MailMoving;
+use waystation_config::FederationConfig;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::offload::StorageCapacity;
+use waystation_store::{Moment, Records, StoreError, TransferBlob};
 
 use in_flight::InFlight;
 use journal::Journal;
@@ -188,7 +188,7 @@ impl Offload {
                 Ok(_) => {}
                 Err(error) => self.context.store_failed("offload", &error),
             }
-            crate::runtime::time::next_tick(CHECK_INTERVAL.min(settings.interval)).await;
+            waystation_platform::time::next_tick(CHECK_INTERVAL.min(settings.interval)).await;
         }
     }
 

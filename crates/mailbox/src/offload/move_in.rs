@@ -9,13 +9,13 @@ use std::time::Duration;
 use futures::future::try_join_all;
 
 use super::{Offload, codec};
-use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, Stamp};
-use crate::store::{Import, Mailboxes, PageLimit, StoreError, TransferBlob};
+use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, Stamp};
+use waystation_store::{Import, Mailboxes, PageLimit, StoreError, TransferBlob};
 
 const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
 
 impl Offload {
-    /// See [`MailboxService::move_blobs_in`](crate::mailbox::MailboxService::move_blobs_in).
+    /// See [`MailboxService::move_blobs_in`](crate::MailboxService::move_blobs_in).
     pub async fn move_in(
         &self,
         former: &dyn Mailboxes,

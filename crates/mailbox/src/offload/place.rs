@@ -10,11 +10,11 @@ use futures::future::join_all;
 
 use super::Offload;
 use super::receive::Origin;
-use crate::cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, MailRoom, frame::Body, reply};
-use crate::domain::ids::NodeRun;
-use crate::domain::mailbox::charge;
-use crate::mailbox::nodes::NODE_TIMEOUT;
-use crate::store::StoreError;
+use crate::nodes::NODE_TIMEOUT;
+use waystation_cluster::proto::{MailCopies, MailMoveOutcome, MailMoved, MailMoving, MailRoom, frame::Body, reply};
+use waystation_domain::ids::NodeRun;
+use waystation_domain::mailbox::charge;
+use waystation_store::StoreError;
 
 /// Timeout for another node to store blobs. It is shorter than the offering cluster's timeout for the whole offer.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,18 +9,18 @@ use futures::future::join_all;
 use super::existing_copies::ExistingCopies;
 use super::send::reason;
 use super::{Offload, codec, span};
-use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
-use crate::domain::offload::{StorageCapacity, expiry_tolerance};
-use crate::mailbox::span::Timer;
-use crate::observe::metrics::count;
-use crate::store::{CopyState, Import, StoreError, TransferBlob};
+use crate::span::Timer;
+use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
+use waystation_domain::offload::{StorageCapacity, expiry_tolerance};
+use waystation_observe::metrics::count;
+use waystation_store::{CopyState, Import, StoreError, TransferBlob};
 
 /// Number of moves between clusters that an accepted blob may have, this one included.
 const MAX_HOPS: u8 = 1;
 
-/// Kind of the [`Remote`](crate::mailbox::nodes::Remote) that offers blobs. Which one it is makes no difference.
+/// Kind of the [`Remote`](crate::nodes::Remote) that offers blobs. Which one it is makes no difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// An evacuated node of this cluster.

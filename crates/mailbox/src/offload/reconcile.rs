@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Offload;
-use crate::cluster::resync::Resync;
-use crate::mailbox::ClusterName;
-use crate::store::StoreError;
+use crate::ClusterName;
+use waystation_cluster::resync::Resync;
+use waystation_store::StoreError;
 
 #[derive(Debug, Clone, Copy)]
 enum Task {
@@ -15,7 +15,7 @@ enum Task {
 }
 
 /// Target of a reconciliation: a federated cluster, or `None` for the other nodes of this cluster. These are asked all
-/// together, so there is no [`Remote`](crate::mailbox::nodes::Remote) for each.
+/// together, so there is no [`Remote`](crate::nodes::Remote) for each.
 type Target = Option<ClusterName>;
 
 impl Task {

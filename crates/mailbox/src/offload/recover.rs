@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use super::Offload;
 use super::journal::{Item, JournalEntry};
-use crate::mailbox::ClusterName;
-use crate::mailbox::local_store::LeaseGuard;
-use crate::mailbox::nodes::convert;
-use crate::store::{MessageState, StoreError};
+use crate::ClusterName;
+use crate::local_store::LeaseGuard;
+use crate::nodes::convert;
+use waystation_store::{MessageState, StoreError};
 
 impl Offload {
     /// Returns the reachable federated clusters with offers of unknown outcome. Drops offers to clusters that are no

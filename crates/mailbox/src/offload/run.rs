@@ -12,10 +12,10 @@ use super::Offload;
 use super::journal::Item;
 use super::select::{BATCH, Batch, Refusers, Scope, Selection, may_move};
 use super::send::Sent;
-use crate::domain::mailbox::charge;
-use crate::mailbox::ClusterName;
-use crate::mailbox::local_store::LeaseGuard;
-use crate::store::StoreError;
+use crate::ClusterName;
+use crate::local_store::LeaseGuard;
+use waystation_domain::mailbox::charge;
+use waystation_store::StoreError;
 
 /// Minimum pause between two batches. The pause is as long as the last batch took, to leave the disk to other work.
 const MIN_PAUSE: Duration = Duration::from_millis(1);
@@ -87,7 +87,7 @@ struct Finished {
 type Batches = FuturesUnordered<BoxFuture<'static, Option<Finished>>>;
 
 impl Offload {
-    /// See [`MailboxService::offload`](crate::mailbox::MailboxService::offload).
+    /// See [`MailboxService::offload`](crate::MailboxService::offload).
     pub async fn run(
         self: &Arc<Self>,
         goal: Goal,
@@ -181,7 +181,7 @@ impl Offload {
         });
     }
 
-    /// See [`MailboxService::offload_plan`](crate::mailbox::MailboxService::offload_plan).
+    /// See [`MailboxService::offload_plan`](crate::MailboxService::offload_plan).
     pub async fn plan(&self, part: f64) -> Result<Progress, StoreError> {
         let mut plan = Progress::default();
         let mut capacities = self.capacities(&BTreeSet::new());

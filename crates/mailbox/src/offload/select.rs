@@ -8,11 +8,11 @@ use smallvec::SmallVec;
 use super::Offload;
 use super::in_flight::{OfferGuard, TargetLoad};
 use super::journal::{Item, JournalEntry};
-use crate::domain::mailbox::charge;
-use crate::domain::offload::{StorageCapacity, most_free};
-use crate::mailbox::ClusterName;
-use crate::mailbox::local_store::BlobHeader;
-use crate::store::{AgeCursor, MessageState, PageLimit, StoreError, TransferBlob};
+use crate::ClusterName;
+use crate::local_store::BlobHeader;
+use waystation_domain::mailbox::charge;
+use waystation_domain::offload::{StorageCapacity, most_free};
+use waystation_store::{AgeCursor, MessageState, PageLimit, StoreError, TransferBlob};
 
 pub const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 1 << 20 };
 

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use super::journal::{Item, JournalEntry};
 use super::select::may_move;
 use super::{Devices, Offload, span};
-use crate::cluster::proto::{MailMoveOutcome, MailMoved};
-use crate::domain::mailbox::{BlobId, charge};
-use crate::domain::offload::StorageCapacity;
-use crate::mailbox::ClusterName;
-use crate::mailbox::local_store::LeaseGuard;
-use crate::mailbox::nodes::convert;
-use crate::mailbox::span::Timer;
-use crate::observe::metrics::count;
-use crate::store::{ForwardResult, ForwardedBlob, StoreError, TransferBlob};
+use crate::ClusterName;
+use crate::local_store::LeaseGuard;
+use crate::nodes::convert;
+use crate::span::Timer;
+use waystation_cluster::proto::{MailMoveOutcome, MailMoved};
+use waystation_domain::mailbox::{BlobId, charge};
+use waystation_domain::offload::StorageCapacity;
+use waystation_observe::metrics::count;
+use waystation_store::{ForwardResult, ForwardedBlob, StoreError, TransferBlob};
 
 const OFFER_TIMEOUT: Duration = Duration::from_secs(60);
 

@@ -1,11 +1,11 @@
 //! Trace spans of a blob that moves: one at the node that sends it, and one at the node that receives it.
 
 use super::send::reason;
-use crate::cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
-use crate::mailbox::nodes::convert;
-use crate::mailbox::span::{Timer, trace_of};
-use crate::observe::trace::Outcome;
-use crate::store::TransferBlob;
+use crate::nodes::convert;
+use crate::span::{Timer, trace_of};
+use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
+use waystation_observe::trace::Outcome;
+use waystation_store::TransferBlob;
 
 /// Records that blobs were sent to the `cluster` or `node` (`kind`) with this name. Answers may be missing.
 pub fn sent(timer: Option<Timer>, kind: &'static str, name: &str, blobs: &[TransferBlob], answers: &[MailMoved]) {

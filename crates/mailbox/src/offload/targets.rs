@@ -4,8 +4,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::domain::mailbox::BlobId;
-use crate::mailbox::ClusterName;
+use crate::ClusterName;
+use waystation_domain::mailbox::BlobId;
 
 /// Time for which a refused blob is not offered to the same target.
 pub const REFUSAL_MEMORY: Duration = Duration::from_secs(600);
@@ -72,7 +72,7 @@ impl Targets {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::{MessageKey, Stamp};
+    use waystation_domain::mailbox::{MessageKey, Stamp};
 
     #[test]
     fn a_refused_blob_is_offered_to_other_targets_at_once_and_to_the_same_later() {

@@ -13,16 +13,16 @@ use super::journal::{Item, JournalEntry};
 use super::receive::Origin;
 use super::select::BATCH;
 use super::{Goal, Offload, codec};
-use crate::cluster::federation_api::tests::FakeClient;
-use crate::cluster::proto::MailMoveOutcome;
-use crate::config::{Config, FederationConfig};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey};
-use crate::mailbox::ClusterName;
-use crate::mailbox::context::Context;
-use crate::mailbox::context::tests::{context, sharing};
-use crate::mailbox::local_store::BlobHeader;
-use crate::mailbox::parts::Parts;
-use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records, RocksStore, TransferBlob};
+use crate::ClusterName;
+use crate::context::Context;
+use crate::context::tests::{context, sharing};
+use crate::local_store::BlobHeader;
+use crate::parts::Parts;
+use waystation_cluster::proto::MailMoveOutcome;
+use waystation_cluster::testing::FakeClient;
+use waystation_config::{Config, FederationConfig};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey};
+use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records, RocksStore, TransferBlob};
 
 /// A node that is federated with that cluster.
 fn node(blobs: &Arc<dyn Mailboxes>, records: Arc<dyn Records>) -> (Parts, Arc<Offload>) {

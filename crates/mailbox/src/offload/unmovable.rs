@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use super::targets::REFUSAL_MEMORY;
-use crate::mailbox::ClusterName;
-use crate::store::AgeCursor;
+use crate::ClusterName;
+use waystation_store::AgeCursor;
 
 #[derive(Debug, Default)]
 pub struct Unmovable(Option<Skipped>);

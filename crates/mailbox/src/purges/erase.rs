@@ -11,14 +11,14 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 
 use super::{PurgeError, Purges, Subject};
-use crate::cluster::proto::SharedRecord;
-use crate::cluster::remote::Remote;
-use crate::cluster::replicated_records::{PUSH_TOKENS, RECOVERY_PROOF, SUBSCRIPTION};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::{Kind, Principal};
-use crate::mailbox::proof;
-use crate::store::StoreError;
+use crate::proof;
+use waystation_cluster::proto::SharedRecord;
+use waystation_cluster::remote::Remote;
+use waystation_cluster::replicated_records::{PUSH_TOKENS, RECOVERY_PROOF, SUBSCRIPTION};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::{Kind, Principal};
+use waystation_store::StoreError;
 
 /// The number of purges, or of record writes, that run concurrently.
 const PARALLEL: usize = 16;

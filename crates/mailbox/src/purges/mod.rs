@@ -32,12 +32,12 @@ use super::author;
 use super::context::Context;
 use super::local_store::{LocalStore, SWEEP};
 use super::nodes::{Nodes, Remote};
-use crate::cluster::proto::{MailAuthor, MailPurge};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::principal::Principal;
-use crate::runtime::time;
-use crate::store::{Record, Records, StoreError};
+use waystation_cluster::proto::{MailAuthor, MailPurge};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::principal::Principal;
+use waystation_platform::time;
+use waystation_store::{Record, Records, StoreError};
 
 pub use erase::Erased;
 pub use records::Subject;

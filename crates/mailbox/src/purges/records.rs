@@ -1,7 +1,7 @@
 //! Durably records the purges that this node's store has applied, so that they can be resent to stores that missed
 //! them. All recorded times are by this store's clock.
 //!
-//! Each mailbox has one record, which holds the latest purge of each [author](crate::mailbox::author). Keeping only the
+//! Each mailbox has one record, which holds the latest purge of each [author](crate::author). Keeping only the
 //! latest purge overall would not do: a stranger's purge could replace the rightful owner's, and later turn out to be
 //! void. The record's value begins with the latest purge, which is the only one that older releases read.
 
@@ -13,14 +13,14 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::steps::Clocks;
-use crate::cluster::proto::MailPurge;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::MAX_PURGE_AUTHORS;
-use crate::mailbox::context::Context;
-use crate::mailbox::nodes::convert;
-use crate::runtime::time;
-use crate::store::{Applied, Record, RecordKind, Records, StoreError, Write};
+use crate::MAX_PURGE_AUTHORS;
+use crate::context::Context;
+use crate::nodes::convert;
+use waystation_cluster::proto::MailPurge;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
+use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
 /// The number of records that are read, and resent to another node or cluster, at a time. It is a quarter of the
 /// concurrent requests that a federated cluster allows each caller.

@@ -13,17 +13,17 @@ use prost::Message;
 use tokio::sync::oneshot;
 
 use super::{Purged, Purges, Subject, records};
-use crate::cluster::convert::principal;
-use crate::cluster::links::{AskError, LinkRefused};
-use crate::cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
-use crate::domain::clock::Millis;
-use crate::domain::ids::StoreId;
-use crate::domain::principal::Principal;
-use crate::mailbox::author;
-use crate::mailbox::nodes::{Reading, Remote, confirmed};
-use crate::runtime::backoff::Backoff;
-use crate::runtime::time;
-use crate::store::StoreError;
+use crate::author;
+use crate::nodes::{Reading, Remote, confirmed};
+use waystation_cluster::convert::principal;
+use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
+use waystation_domain::backoff::Backoff;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::StoreId;
+use waystation_domain::principal::Principal;
+use waystation_platform::time;
+use waystation_store::StoreError;
 
 /// Timeout for the answers of other nodes, after which the client gets its answer without them.
 const PURGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -184,7 +184,7 @@ impl Purges {
         self.ask(to, store, sent).await
     }
 
-    /// See [`MailboxService::purge_records_for`](crate::mailbox::MailboxService::purge_records_for).
+    /// See [`MailboxService::purge_records_for`](crate::MailboxService::purge_records_for).
     pub async fn records_for(&self, to: &Remote, value: &Bytes) -> Result<Vec<Bytes>, AskError> {
         let mut values = Vec::new();
         for purge in records::decode(value) {

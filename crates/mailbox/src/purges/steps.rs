@@ -8,8 +8,8 @@
 
 use std::collections::VecDeque;
 
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// A smaller difference does not count as a step, because the two clocks are not read at exactly the same instant.
 const MIN_STEP_MILLIS: i64 = 250;

@@ -8,14 +8,14 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, OptionFuture};
 
 use super::*;
-use crate::cluster::links::LinkRefused;
-use crate::domain::mailbox::{MessageKey, Quota, SenderKey};
-use crate::mailbox::ClusterName;
-use crate::mailbox::context::tests::{bind, context};
-use crate::mailbox::nodes::convert;
-use crate::mailbox::parts::Parts;
-use crate::store::tests::Hooks;
-use crate::store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, RecordKind};
+use crate::ClusterName;
+use crate::context::tests::{bind, context};
+use crate::nodes::convert;
+use crate::parts::Parts;
+use waystation_cluster::links::LinkRefused;
+use waystation_domain::mailbox::{MessageKey, Quota, SenderKey};
+use waystation_store::testing::Hooks;
+use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Moment, NewBlob, Put, RecordKind};
 
 /// A future that the next look-up of a record awaits before it returns.
 #[derive(Default)]

@@ -6,9 +6,8 @@ use std::time::Duration;
 use http::Uri;
 use http::response::Parts;
 
-use crate::domain::text::excerpt;
-use crate::runtime::time;
-use crate::security::outbound;
+use waystation_domain::text::excerpt;
+use waystation_platform::time;
 
 /// A longer `Retry-After` is capped to this.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(86_400);
@@ -66,7 +65,7 @@ impl PushError {
 
 /// Interprets the answer to a push to `endpoint`.
 pub fn interpret(head: &Parts, body: &[u8], endpoint: &Uri) -> Result<(), PushError> {
-    let wait = outbound::retry_after(&head.headers, time::now()).unwrap_or_default().min(MAX_RETRY_AFTER);
+    let wait = waystation_outbound::retry_after(&head.headers, time::now()).unwrap_or_default().min(MAX_RETRY_AFTER);
     let text = || describe(head, body, endpoint);
     match head.status.as_u16() {
         200..300 => Ok(()),

@@ -13,13 +13,13 @@ use super::client::{Endpoint, Push};
 use super::queues::Turn;
 use super::schedule::{Backoff, Job, Outcome};
 use super::subscriptions::SubscriptionLookup;
-use crate::cluster::proto::{PushSubscription, SharedRecord};
-use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::observe::metrics::count;
-use crate::runtime::time;
-use crate::security::limiter::DigestKey;
-use crate::security::web_push::{DeviceKeys, VapidKey};
-use crate::store::{MessageState, PageLimit, StoreError};
+use waystation_cluster::proto::{PushSubscription, SharedRecord};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey};
+use waystation_observe::metrics::count;
+use waystation_platform::time;
+use waystation_security::limiter::DigestKey;
+use waystation_security::web_push::{DeviceKeys, VapidKey};
+use waystation_store::{MessageState, PageLimit, StoreError};
 
 /// Maximum time that a push waits in a queue. Its job then starts over, because the device may have subscribed at
 /// another service meanwhile.

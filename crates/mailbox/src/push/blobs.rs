@@ -7,8 +7,8 @@ use std::ops::RangeInclusive;
 
 use smallvec::{SmallVec, smallvec};
 
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MessageKey};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, MessageKey};
 
 /// Maximum number of messages that are listed individually.
 const MAX_LISTED: usize = 32;

@@ -17,11 +17,11 @@ use tokio::time::{Instant, timeout_at};
 use tower::BoxError;
 
 use super::answer::{self, PushError};
-use crate::config::{Config, has_invalid_port};
-use crate::domain::causes::with_causes;
-use crate::runtime::time;
-use crate::security::outbound::{self, Forbidden, Outbound, OutboundClient, Resolver, is_in_domain};
-use crate::security::web_push::{DeviceKeys, VapidKey};
+use waystation_config::{Config, has_invalid_port};
+use waystation_domain::causes::with_causes;
+use waystation_outbound::{Forbidden, Outbound, OutboundClient, Resolver, is_in_domain};
+use waystation_platform::time;
+use waystation_security::web_push::{DeviceKeys, VapidKey};
 
 /// The payload of every push. It reveals nothing about the blobs or their senders.
 const MESSAGE: &[u8] = br#"{"type":"MailWaiting"}"#;
@@ -146,7 +146,7 @@ impl PushClient {
             .header(AUTHORIZATION, self.authorization(endpoint.origin(), &push.key)?)
             .header(CONTENT_ENCODING, "aes128gcm")
             .header(CONTENT_TYPE, "application/octet-stream")
-            .header(USER_AGENT, outbound::USER_AGENT)
+            .header(USER_AGENT, waystation_outbound::USER_AGENT)
             // Microsoft refuses a TTL of 0.
             .header("ttl", self.ttl.min(push.lifetime).as_secs().max(1))
             // Phones hold back pushes of a lower urgency while they doze.

@@ -12,12 +12,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use crate::cluster::proto::SharedRecord;
-use crate::mailbox::context::Context;
-use crate::runtime::backoff::Backoff;
-use crate::runtime::time;
-use crate::security::web_push::VapidKey;
-use crate::store::StoreError;
+use crate::context::Context;
+use waystation_cluster::proto::SharedRecord;
+use waystation_domain::backoff::Backoff;
+use waystation_platform::time;
+use waystation_security::web_push::VapidKey;
+use waystation_store::StoreError;
 
 const KIND: &str = "web-push-key";
 const ID: &str = "cluster";

@@ -10,8 +10,8 @@
 
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
-use crate::security::limiter::DigestKey;
+use waystation_domain::clock::Millis;
+use waystation_security::limiter::DigestKey;
 
 /// The initial size of the window.
 const FIRST_WINDOW: usize = 4;

@@ -14,10 +14,10 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::pace::{self, Pace, Ticket};
-use crate::domain::mailbox::MailboxKey;
-use crate::runtime::time;
-use crate::security::limiter::DigestKey;
-use crate::security::quota::Quota;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
+use waystation_security::limiter::DigestKey;
+use waystation_security::quota::Quota;
 
 /// Maximum number of queued pushes: in total, for one service, and for one subscriber at that service. Further pushes
 /// go back to the schedule and are retried.

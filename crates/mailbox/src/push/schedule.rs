@@ -10,9 +10,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use super::blobs::Blobs;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::security::limiter::DigestKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_security::limiter::DigestKey;
 
 /// Maximum number of mailboxes in the schedule. An entry usually takes about 400 bytes, and at most 900.
 const MAX_WAITING: usize = 100_000;
@@ -227,7 +227,7 @@ impl Schedule {
 mod tests {
     use super::super::blobs::LASTING;
     use super::*;
-    use crate::domain::mailbox::BlobId;
+    use waystation_domain::mailbox::BlobId;
 
     const MAILBOX: MailboxKey = MailboxKey([1; 32]);
 

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 
-use crate::domain::fair_share;
-use crate::security::quota::{Permit, Quota};
+use waystation_domain::fair_share;
+use waystation_security::quota::{Permit, Quota};
 
 /// Maximum number of pushes in flight.
 pub const MAX_PUSHES: usize = 512;

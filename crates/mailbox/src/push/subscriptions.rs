@@ -9,15 +9,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::cluster::proto::{PushSubscription, SharedRecord};
-use crate::cluster::replicated_records::SUBSCRIPTION;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::mailbox::MailboxKey;
-use crate::mailbox::author;
-use crate::mailbox::context::Context;
-use crate::runtime::time;
-use crate::security::limiter::DigestKey;
-use crate::store::StoreError;
+use crate::author;
+use crate::context::Context;
+use waystation_cluster::proto::{PushSubscription, SharedRecord};
+use waystation_cluster::replicated_records::SUBSCRIPTION;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::time;
+use waystation_security::limiter::DigestKey;
+use waystation_store::StoreError;
 
 /// Devices subscribe again on every connection. To save writes, an unchanged subscription is renewed only after its
 /// lifetime divided by this number has passed.

@@ -21,11 +21,11 @@ use parking_lot::Mutex;
 use super::context::Context;
 use super::local_store::LocalStore;
 use super::session::{Origin, Turn};
-use crate::domain::fair_share;
-use crate::domain::mailbox::{SenderKey, Usage};
-use crate::runtime::rounds::{Round, Rounds};
-use crate::store::StoreError;
 use table::{BySender, Table, keep_heaviest};
+use waystation_domain::fair_share;
+use waystation_domain::mailbox::{SenderKey, Usage};
+use waystation_runtime::rounds::{Round, Rounds};
+use waystation_store::StoreError;
 
 pub use table::SenderInfo;
 

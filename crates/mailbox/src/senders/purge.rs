@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use futures::future::try_join_all;
 
 use super::Senders;
-use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
-use crate::store::{StoreError, UsageCursor};
+use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};
+use waystation_store::{StoreError, UsageCursor};
 
 /// A step returns after about this long, so that its caller can report progress.
 const STEP_TIME: Duration = Duration::from_millis(500);

@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 
 use foldhash::fast::RandomState;
 
-use crate::domain::key_counts::KeyCounts;
-use crate::domain::mailbox::{SenderKey, Usage};
-use crate::mailbox::session::Origin;
-use crate::security::address::AddressKey;
+use crate::session::Origin;
+use waystation_domain::address::AddressKey;
+use waystation_domain::key_counts::KeyCounts;
+use waystation_domain::mailbox::{SenderKey, Usage};
 
 /// Maximum number of senders whose origin and traffic are tracked, which take about 3 MB. When the limit is reached,
 /// the lighter half is evicted.
@@ -52,7 +52,6 @@ struct Activity {
 
 /// A sender, as operators see it.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct SenderInfo {
     /// The digest that identifies the sender in the store.
     pub key: SenderKey,

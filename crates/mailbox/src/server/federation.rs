@@ -1,34 +1,32 @@
 //! Handles frames and requests of federated clusters. Those for other stores are forwarded inside this cluster, and
 //! never to another one.
 
-use std::sync::Arc;
+use super::{Handler, Server, ack_reply, decode_ack, decode_holds, decode_known, done, malformed};
+use crate::ClusterName;
+use crate::acks::Requester;
+use crate::nodes::Remote;
+use crate::purges::Subject;
+use crate::session::Location;
+use waystation_cluster::convert::principal_from;
+use waystation_cluster::federation_api::{Caller, FederationHandler};
+use waystation_cluster::proto::{Done, frame::Body, reply};
+use waystation_domain::ids::StoreId;
+use waystation_store::StoreError;
 
-use super::{Server, ack_reply, decode_ack, decode_holds, decode_known, done, malformed};
-use crate::cluster::convert::principal_from;
-use crate::cluster::federation_api::{Caller, FederationHandler};
-use crate::cluster::proto::{Done, frame::Body, reply};
-use crate::domain::ids::StoreId;
-use crate::mailbox::ClusterName;
-use crate::mailbox::acks::Requester;
-use crate::mailbox::nodes::Remote;
-use crate::mailbox::purges::Subject;
-use crate::mailbox::session::Location;
-use crate::store::StoreError;
-
-impl FederationHandler for Arc<Server> {
+impl FederationHandler for Handler {
     fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body) {
-        let this = self.clone();
-        let federation = self.context.cluster.federation.clone();
+        let this = self.0.clone();
+        let federation = self.0.context.cluster.federation.clone();
         let reply = move |body| {
             if let Some(federation) = federation.client.get() {
                 federation.reply(caller, ask, body);
             }
         };
         if let Body::MailInterest(interest) = body {
-            self.nodes.caller_subscribes(caller, interest);
+            self.0.nodes.caller_subscribes(caller, interest);
             return reply(done(0));
         }
-        self.spawn(reply, async move {
+        self.0.spawn(reply, async move {
             match store {
                 Some(store) if store == this.context.cluster.store => this.answer(body).await,
                 Some(store) => Ok(this.forward(&store, body).await),
@@ -38,35 +36,35 @@ impl FederationHandler for Arc<Server> {
     }
 
     fn caller_gone(&self, caller: Caller) {
-        self.nodes.caller_left(caller);
+        self.0.nodes.caller_left(caller);
     }
 
     fn cluster_frame(&self, cluster: &ClusterName, about: Option<StoreId>, body: Body) {
         match (body, about) {
             (Body::MailWaiting(waiting), Some(store)) => {
-                self.nodes.confirm_blobs(cluster, waiting.confirm);
-                self.blob_waits(Some(&Location::Federated(cluster.clone(), store)), &waiting);
+                self.0.nodes.confirm_blobs(cluster, waiting.confirm);
+                self.0.blob_waits(Some(&Location::Federated(cluster.clone(), store)), &waiting);
             }
             (Body::MailNotice(notice), _) => {
-                self.nodes.send_receipt_here(&notice);
+                self.0.nodes.send_receipt_here(&notice);
             }
             (Body::Bound(bound), _) => {
                 if let Some(principal) = principal_from(bound.principal.as_ref()) {
-                    self.access.owned_in_federation(&principal, &bound.key);
+                    self.0.access.owned_in_federation(&principal, &bound.key);
                 }
             }
-            _ => self.context.metrics.drop_one("mailbox", "unknown_frame"),
+            _ => self.0.context.metrics.drop_one("mailbox", "unknown_frame"),
         }
     }
 
     fn cluster_up(&self, cluster: &ClusterName) {
-        self.nodes.pending.link_up(Remote::Cluster(cluster.clone()));
-        self.offload.reconcile_soon();
+        self.0.nodes.pending.link_up(Remote::Cluster(cluster.clone()));
+        self.0.offload.reconcile_soon();
     }
 
     fn cluster_removed(&self, cluster: &ClusterName) {
-        self.nodes.pending.remove(&Remote::Cluster(cluster.clone()));
-        self.nodes.page_sizes.remove(cluster);
+        self.0.nodes.pending.remove(&Remote::Cluster(cluster.clone()));
+        self.0.nodes.page_sizes.remove(cluster);
     }
 }
 

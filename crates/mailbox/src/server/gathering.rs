@@ -17,9 +17,9 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use crate::domain::mailbox::MailboxKey;
-use crate::runtime::supervisor::Supervisor;
-use crate::store::StoreError;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_store::StoreError;
 
 /// Minimum time between two rounds, for each SQL statement that a round needs.
 const INTERVAL: Duration = Duration::from_millis(50);

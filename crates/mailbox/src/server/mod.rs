@@ -21,17 +21,17 @@ use super::offload::Offload;
 use super::parts::Parts;
 use super::purges::{Purges, Subject};
 use super::session::{Location, Receipts};
-use crate::cluster::FrameHandler;
-use crate::cluster::links::MailboxHandler;
-use crate::cluster::links::pending_requests::busy;
-use crate::cluster::proto::{
+use waystation_cluster::FrameHandler;
+use waystation_cluster::links::MailboxHandler;
+use waystation_cluster::links::pending_requests::busy;
+use waystation_cluster::proto::{
     Done, MailAck, MailAcked, MailHeld, MailHolds, MailKnown, MailMark, MailMoved, MailMoving, MailPurge, MailWaiting,
     PullPage, PullRequest, frame::Body, reply,
 };
-use crate::cluster::view::View;
-use crate::domain::ids::{NodeRun, StoreId};
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::{MAX_MESSAGES, StoreError};
+use waystation_cluster::view::View;
+use waystation_domain::ids::{NodeRun, StoreId};
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
+use waystation_store::{MAX_MESSAGES, StoreError};
 
 /// Maximum number of requests from other nodes that use the disk at a time; more are refused as busy.
 const MAX_REQUESTS: usize = 4096;
@@ -58,30 +58,33 @@ pub struct Server {
     known: Gathering,
 }
 
-impl FrameHandler for Arc<Server> {
+/// The server as the links call it. It has the `Arc`, because a request is answered by a task of its own.
+struct Handler(Arc<Server>);
+
+impl FrameHandler for Handler {
     fn frame(&self, from: &NodeRun, ask: u64, body: Body) {
-        let links = self.context.cluster.links.clone();
+        let links = self.0.context.cluster.links.clone();
         match body {
             Body::MailInterest(interest) => {
-                self.nodes.node_subscribes(from, interest);
+                self.0.nodes.node_subscribes(from, interest);
                 links.reply(from, ask, done(0));
             }
             Body::MailWaiting(waiting) => {
                 // A node that is not in the view yet reports its blobs again once it is.
-                let Some(store) = self.nodes.store_of(&from.node) else { return };
-                let location = (store != self.context.cluster.store).then(|| Location::Store(store.clone()));
-                if let Some(mailbox) = self.blob_waits(location.as_ref(), &waiting) {
-                    self.nodes.notify_callers(&store, mailbox, || waiting);
+                let Some(store) = self.0.nodes.store_of(&from.node) else { return };
+                let location = (store != self.0.context.cluster.store).then(|| Location::Store(store.clone()));
+                if let Some(mailbox) = self.0.blob_waits(location.as_ref(), &waiting) {
+                    self.0.nodes.notify_callers(&store, mailbox, || waiting);
                 }
             }
             Body::MailNotice(notice) => {
-                self.nodes.send_receipt_here(&notice);
-                self.nodes.send_receipt_to_callers(&notice);
+                self.0.nodes.send_receipt_here(&notice);
+                self.0.nodes.send_receipt_to_callers(&notice);
             }
             body => {
-                let (this, from) = (self.clone(), from.clone());
+                let (this, from) = (self.0.clone(), from.clone());
                 let requester = Remote::Node(from.clone());
-                self.spawn_with(
+                self.0.spawn_with(
                     move |reply| links.reply(&from, ask, reply),
                     |reply| async move { this.answer_node(&requester, body, reply).await },
                 );
@@ -90,31 +93,31 @@ impl FrameHandler for Arc<Server> {
     }
 
     fn stream_opened(&self, node: &NodeRun) {
-        self.nodes.pending.forget_purges_of(node);
+        self.0.nodes.pending.forget_purges_of(node);
     }
 
     fn link_up(&self, node: &NodeRun) {
-        self.acks.link_up(node);
-        self.nodes.pending.link_up(Remote::Node(node.clone()));
+        self.0.acks.link_up(node);
+        self.0.nodes.pending.link_up(Remote::Node(node.clone()));
     }
 
     fn view_changed(&self, before: &View, now: &View) {
-        self.nodes.keep(|run| now.is_live(run));
-        before.others().filter(|m| !now.is_live(&m.run)).for_each(|m| self.nodes.pending.forget_purges_of(&m.run));
-        self.acks.view_changed(|run| now.is_live(run));
+        self.0.nodes.keep(|run| now.is_live(run));
+        before.others().filter(|m| !now.is_live(&m.run)).for_each(|m| self.0.nodes.pending.forget_purges_of(&m.run));
+        self.0.acks.view_changed(|run| now.is_live(run));
         // A node may have died between storing a blob and announcing it, or before it applied a purge.
         for store in now.stores_that_lost_a_node(before) {
-            if *store == self.context.cluster.store {
-                self.delivery.look_for_missed();
-                self.nodes.look_up_for_callers();
+            if *store == self.0.context.cluster.store {
+                self.0.delivery.look_for_missed();
+                self.0.nodes.look_up_for_callers();
             } else if let Some(survivor) = now.node_of(store) {
-                self.nodes.pending.link_up(Remote::Node(survivor.run.clone()));
+                self.0.nodes.pending.link_up(Remote::Node(survivor.run.clone()));
             }
         }
     }
 }
 
-impl MailboxHandler for Arc<Server> {
+impl MailboxHandler for Server {
     fn pull(&self, store: Option<StoreId>, request: PullRequest) -> BoxFuture<'static, Result<PullPage, String>> {
         let nodes = self.nodes.clone();
         async move { nodes.serve_page(store.as_ref(), request).await }.boxed()

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::Server;
-use crate::cluster::links::LinkRefused;
-use crate::mailbox::nodes::Remote;
+use super::{Handler, Server};
+use crate::nodes::Remote;
+use waystation_cluster::links::LinkRefused;
 
 /// Retry delays, from first to longest, after a link was full or the receiver did not confirm.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(1));
@@ -18,9 +18,9 @@ const SWEEP: Duration = Duration::from_secs(30);
 impl Server {
     /// Starts the exchange with other nodes, which runs until the node stops.
     pub fn start(self: &Arc<Self>) {
-        self.context.cluster.services.mailbox.fill(Arc::new(self.clone()));
-        self.context.cluster.links.set_mailbox_handler(Arc::new(self.clone()));
-        self.context.cluster.federation.mailbox.fill(Arc::new(self.clone()));
+        self.context.cluster.services.mailbox.fill(Arc::new(Handler(self.clone())));
+        self.context.cluster.links.set_mailbox_handler(self.clone());
+        self.context.cluster.federation.mailbox.fill(Arc::new(Handler(self.clone())));
         // Links that came up before this call triggered no resync.
         self.nodes.others().into_iter().for_each(|run| self.nodes.pending.link_up(Remote::Node(run)));
         let this = self.clone();

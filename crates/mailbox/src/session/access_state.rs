@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use super::{MailboxKind, Session};
-use crate::mailbox::ClusterName;
+use crate::ClusterName;
 
 /// Maximum number of receipts that are queued until the session's access is decided.
 const MAX_RECEIPTS: usize = 64;

@@ -4,7 +4,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, oneshot};
 
 use super::PendingAck;
-use crate::cluster::proto::Done;
+use waystation_cluster::proto::Done;
 
 /// Maximum number of requests in flight to one holder.
 const TURNS: usize = 64;

@@ -4,8 +4,8 @@
 //! its holder is then read instead.
 
 use super::Holder;
-use crate::domain::mailbox::{BlobPosition, Stamp};
-use crate::store::{PageLimit, StoredBlob, Tail};
+use waystation_domain::mailbox::{BlobPosition, Stamp};
+use waystation_store::{PageLimit, StoredBlob, Tail};
 
 /// The limits for attached blobs. A recipient with this much waiting has not caught up, and reads further blobs in
 /// pages. A single blob over the byte limit is never attached, because it would delay the other frames on a link.
@@ -71,7 +71,7 @@ impl AttachedBlobs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::{BlobId, MessageKey, Usage};
+    use waystation_domain::mailbox::{BlobId, MessageKey, Usage};
 
     fn attached(follows: u64, stamp: u64, bytes: usize) -> Attached {
         let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", "m"));

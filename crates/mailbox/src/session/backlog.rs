@@ -1,7 +1,7 @@
 //! Tracks a session's progress through its *backlog*, the blobs that were waiting when the session began. This decides
 //! when the client is sent `CaughtUp`, and whether that message reports missing blobs.
 
-use crate::wire::vauchi::extensions::Reason;
+use waystation_wire::vauchi::extensions::Reason;
 
 /// The progress of a session through its backlog.
 #[derive(Debug, Default)]

@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 
 use futures::channel::oneshot::{Canceled, Receiver, Sender, channel};
 
-use crate::domain::mailbox::MailboxKey;
-use crate::wire::vauchi::payload::Chain;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_wire::vauchi::payload::Chain;
 
 /// Maximum number of broken chains that a connection remembers. A client with at most this many unanswered blobs learns
 /// of a refusal before the broken chain is forgotten.

@@ -7,15 +7,15 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::Session;
-use crate::runtime::budget::SMALL_BYTES;
-use crate::runtime::outbox::{Outbox, Outgoing};
-use crate::runtime::time;
-use crate::security::blocklist::BLOCKED;
-use crate::security::noise::{MAX_FRAME_BYTES, Transport};
-use crate::security::web_push::VapidKey;
-use crate::wire::vauchi::extensions::{Extensions, Limits, Offers, Reason};
-use crate::wire::vauchi::outgoing::{Outgoing as Message, RelayPayload};
-use crate::wire::vauchi::payload::Status;
+use waystation_crypto::noise::{MAX_FRAME_BYTES, Transport};
+use waystation_platform::time;
+use waystation_runtime::budget::SMALL_BYTES;
+use waystation_runtime::outbox::{Outbox, Outgoing};
+use waystation_security::blocklist::BLOCKED;
+use waystation_security::web_push::VapidKey;
+use waystation_wire::vauchi::extensions::{Extensions, Limits, Offers, Reason};
+use waystation_wire::vauchi::outgoing::{Outgoing as Message, RelayPayload};
+use waystation_wire::vauchi::payload::Status;
 
 /// Close codes for a client with the extension `answers`: its handshake is refused, or cannot be checked now.
 const REFUSED: u16 = 4400;
@@ -152,8 +152,8 @@ mod tests {
     use std::task::{Context, Poll};
 
     use super::*;
-    use crate::runtime::outbox::Next;
-    use crate::security::noise::{Initiator, Responder, StaticKey};
+    use waystation_crypto::noise::{Initiator, Responder, StaticKey};
+    use waystation_runtime::outbox::Next;
 
     fn written(outbox: &Outbox) -> Vec<Vec<u8>> {
         let mut context = Context::from_waker(futures::task::noop_waker_ref());

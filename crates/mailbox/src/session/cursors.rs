@@ -14,11 +14,11 @@ use super::mark_delay::{ExpectedAck, MarkDelay};
 use super::pending_acks::PendingAcks;
 use super::recently_sent::{DedupResult, RecentlySent};
 use super::{Holder, Holders, Location, MailboxKind};
-use crate::domain::clock::Millis;
-use crate::domain::ids::StoreId;
-use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey};
-use crate::mailbox::MAX_PURGE_AUTHORS;
-use crate::store::StoredBlob;
+use crate::MAX_PURGE_AUTHORS;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MessageKey};
+use waystation_store::StoredBlob;
 
 use distant::Distant;
 pub use distant::QueuedMarks;

@@ -4,10 +4,10 @@ use std::num::NonZeroU32;
 
 use smallvec::SmallVec;
 
-use crate::cluster::proto::MailMove;
-use crate::domain::ids::StoreId;
-use crate::mailbox::ClusterName;
-use crate::store::Page;
+use crate::ClusterName;
+use waystation_cluster::proto::MailMove;
+use waystation_domain::ids::StoreId;
+use waystation_store::Page;
 
 /// A store with blobs of a session's mailboxes. It takes four bytes, far less than a [`Location`]. The store of this
 /// node sorts first.
@@ -55,7 +55,7 @@ pub struct Pulled {
     pub orders_receipts: bool,
 }
 
-/// Location of another store than that of this node. Unlike a [`Remote`](crate::cluster::remote::Remote), it is of no
+/// Location of another store than that of this node. Unlike a [`Remote`](waystation_cluster::remote::Remote), it is of no
 /// certain node or run: the blobs, and the cursor in them, outlast a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Location {

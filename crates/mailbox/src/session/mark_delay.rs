@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use crate::domain::mailbox::MessageKey;
+use waystation_domain::mailbox::MessageKey;
 
 /// Maximum time by which a mark, and thus the sender's receipt, is delayed.
 const MAX_DELAY: Duration = Duration::from_millis(50);
@@ -76,7 +76,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
-    use crate::mailbox::session::{DeliveryState, MailboxKind};
+    use crate::session::{DeliveryState, MailboxKind};
 
     fn message(id: &str) -> MessageKey {
         MessageKey::of("s", "r", id)

@@ -26,15 +26,15 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::cluster::index::Listing;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MailboxKey, SenderKey};
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::ed25519::PublicKey;
-use crate::security::limiter::{ConnectionLimiter, DigestKey};
-use crate::security::subject::Subject;
-use crate::wire::vauchi::handshake::Handshake;
+use waystation_cluster::index::Listing;
+use waystation_crypto::ed25519::PublicKey;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
+use waystation_platform::time;
+use waystation_security::limiter::{ConnectionLimiter, DigestKey};
+use waystation_security::subject::Subject;
+use waystation_wire::vauchi::handshake::Handshake;
 
 use access_state::AccessState;
 pub use ack_queue::{AckQueue, QueuedAck};
@@ -247,7 +247,7 @@ pub mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::runtime::outbox::Outbox;
+    use waystation_runtime::outbox::Outbox;
 
     pub fn session(address: u8, token: Option<&str>, key: Option<u8>) -> Session {
         let handshake = Handshake { routing_token: token.map(Into::into), ..Handshake::plain("client", None) };

@@ -1,10 +1,10 @@
 //! Identifies a client for the purposes of rate limits and quotas, using only facts that the client cannot make up.
 
-use crate::domain::mailbox::SenderKey;
-use crate::security::address::AddressKey;
-use crate::security::ed25519::PublicKey;
-use crate::security::limiter::DigestKey;
-use crate::security::subject::Subject;
+use waystation_crypto::ed25519::PublicKey;
+use waystation_domain::address::AddressKey;
+use waystation_domain::mailbox::SenderKey;
+use waystation_security::limiter::DigestKey;
+use waystation_security::subject::Subject;
 
 /// The verified facts about a client.
 #[derive(Debug, Clone)]
@@ -21,18 +21,18 @@ pub struct Origin {
 impl Origin {
     /// Returns the sender to which the client's blobs are charged: its token's subject, or else its proven key, or else
     /// its address.
-    pub(in crate::mailbox) fn sender(&self) -> SenderKey {
+    pub(crate) fn sender(&self) -> SenderKey {
         let known = self.subject.as_ref().map(Subject::key).or_else(|| self.key_digest());
         SenderKey(known.unwrap_or_else(|| DigestKey::of_address(self.address)).0)
     }
 
     /// Returns the key for the client's rate limit: its proven key, or else `name` combined with its sender. Anybody
     /// can give any name, so a name alone would let a stranger use up another client's limit.
-    pub(in crate::mailbox) fn bucket(&self, name: &str) -> DigestKey {
+    pub(crate) fn bucket(&self, name: &str) -> DigestKey {
         self.key_digest().unwrap_or_else(|| DigestKey::of(&[b"name", &self.sender().0, name.as_bytes()]))
     }
 
-    pub(in crate::mailbox) fn key_digest(&self) -> Option<DigestKey> {
+    pub(crate) fn key_digest(&self) -> Option<DigestKey> {
         self.key.map(|key| DigestKey::of_key(&key.0))
     }
 }

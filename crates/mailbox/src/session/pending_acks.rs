@@ -1,7 +1,7 @@
 //! Acknowledgments and delivery marks that another node has not confirmed, kept for a retry.
 
 use super::{MailboxKind, Receipts};
-use crate::domain::mailbox::MessageKey;
+use waystation_domain::mailbox::MessageKey;
 
 /// Maximum number of pending acknowledgments for each node. It covers a full mailbox of the default size. Further
 /// acknowledgments are dropped, and their blobs count against their senders' quotas until the client reconnects.

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use super::Attached;
 use super::background::Background;
 use super::chains::Chains;
-use crate::domain::mailbox::{BlobPosition, MailboxKey};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Maximum number of requests in progress on one connection; at the limit it stops reading.
 const WINDOW: usize = 64;
@@ -109,7 +109,7 @@ impl Turn {
         done
     }
 
-    /// The flag for [`Mailboxes::put_in_order`](crate::store::Mailboxes::put_in_order).
+    /// The flag for [`Mailboxes::put_in_order`](waystation_store::Mailboxes::put_in_order).
     pub fn is_held(&self) -> Arc<AtomicBool> {
         self.order.is_held.clone()
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use smallvec::SmallVec;
 
-use crate::domain::mailbox::{BlobId, MessageKey};
+use waystation_domain::mailbox::{BlobId, MessageKey};
 
 use super::{Holder, MailboxKind};
 
@@ -85,7 +85,7 @@ impl RecentlySent {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::mailbox::Stamp;
+    use waystation_domain::mailbox::Stamp;
 
     fn id(stamp: u64, message: &str) -> BlobId {
         BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", message))

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::Session;
-use crate::domain::digest;
-use crate::domain::mailbox::MailboxKey;
+use waystation_domain::digest;
+use waystation_domain::mailbox::MailboxKey;
 
 /// Shards of the map, each with its own lock.
 pub const SHARDS: usize = 64;
@@ -111,8 +111,8 @@ mod tests {
 
     use super::super::{Channel, Identity};
     use super::*;
-    use crate::runtime::outbox::Outbox;
-    use crate::wire::vauchi::handshake::Handshake;
+    use waystation_runtime::outbox::Outbox;
+    use waystation_wire::vauchi::handshake::Handshake;
 
     fn session(number: u64, client: &str) -> Arc<Session> {
         let who = Identity::new(&Handshake::plain(client, Some("d")), None, Ipv4Addr::LOCALHOST.into());

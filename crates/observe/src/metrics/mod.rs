@@ -62,7 +62,7 @@ use prometheus_client::registry::{Metric, Registry};
 use super::problems::Problems;
 use super::refusals::{Refusal, RefusalLog};
 use super::work::Outcomes;
-use crate::security::address::AddressKey;
+use waystation_domain::address::AddressKey;
 
 pub use admin::{AdminMetrics, Call};
 pub use cluster::{ClusterMetrics, MemberState};

@@ -3,8 +3,8 @@
 use prometheus_client::encoding::EncodeLabelSet;
 
 use super::{Counter, Family, Gauge};
-use crate::domain::clock::Millis;
-use crate::observe::problems::{Kind, Problem};
+use crate::problems::{Kind, Problem};
+use waystation_domain::clock::Millis;
 
 /// The labels of `build_info`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]

@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
 
-use crate::platform::usage::{OPEN_FILES, Usage, boot_time};
+use waystation_platform::usage::{OPEN_FILES, Usage, boot_time};
 
 /// Least time between two listings of the open files. It takes a tenth of a second to list 80,000, and everybody may
 /// read the metrics.

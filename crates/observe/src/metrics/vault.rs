@@ -1,8 +1,8 @@
 //! Metrics of the vault service.
 
 use super::{Counter, Family, Gauge, Histogram, Metrics, Reason, count, exponential_buckets};
-use crate::observe::refusals::Refusal;
-use crate::security::address::AddressKey;
+use crate::refusals::Refusal;
+use waystation_domain::address::AddressKey;
 
 metrics! {
     /// Requests, answers, and the sockets of vaults and agents.

@@ -163,8 +163,8 @@ mod tests {
     use tracing_subscriber::registry::Registry;
 
     use super::*;
-    use crate::domain::digest;
-    use crate::observe::trace::Traces;
+    use crate::trace::Traces;
+    use waystation_domain::digest;
 
     const TIMER: Timer = Timer(SystemTime::UNIX_EPOCH);
 

@@ -18,9 +18,9 @@ use tokio::runtime::Handle;
 use tracing::Metadata;
 
 use super::otlp_http::Client;
-use crate::config::{OtlpProtocol, TraceConfig};
-use crate::observe::log_limiter::LogLimiter;
-use crate::security::outbound::Outbound;
+use crate::log_limiter::LogLimiter;
+use waystation_config::{OtlpProtocol, TraceConfig};
+use waystation_outbound::Outbound;
 
 /// Time-out of one request, and of the TLS handshake within it. Over gRPC it includes the retries.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,6 +108,6 @@ impl Export for Exporter {
 
 /// Whether the OpenTelemetry SDK logs a failed export. Its two lines for every batch repeat the warning of [`Exporter`]
 /// for as long as the collector is unreachable.
-pub(in crate::observe) fn is_logged_by_exporter(event: &Metadata<'_>) -> bool {
+pub(crate) fn is_logged_by_exporter(event: &Metadata<'_>) -> bool {
     event.name() == "BatchSpanProcessor.ExportError" || event.name().starts_with("Export.Failed.")
 }

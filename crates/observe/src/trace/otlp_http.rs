@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
 
-use crate::observe::log_limiter::LogLimiter;
-use crate::security::outbound::{OutboundClient, OutboundError};
+use crate::log_limiter::LogLimiter;
+use waystation_outbound::{OutboundClient, OutboundError};
 
 /// Longest response body that is read, in bytes; a longer one closes the connection.
 const MAX_ANSWER_BYTES: usize = 64 * 1024;

@@ -102,7 +102,7 @@ fn failures_that_another_node_may_have_caused_leave_this_one_fit() {
 
 #[test]
 fn the_manual_has_every_kind_of_work() {
-    let manual = include_str!("../../../docs/troubleshooting.md");
+    let manual = include_str!("../../../../docs/troubleshooting.md");
     for work in Work::ALL {
         assert!(manual.contains(&format!("| `{}` |", work.name())), "docs/troubleshooting.md lacks {}", work.name());
     }
@@ -112,7 +112,7 @@ fn the_manual_has_every_kind_of_work() {
 fn a_reached_limit_is_a_failure_only_on_a_node_without_other_services() {
     for (services, fails) in [("turn", true), ("turn,mailbox", false)] {
         let outcomes = Outcomes::default();
-        outcomes.set_services(crate::config::Config::from_pairs([("RELAY_SERVICES", services)]).unwrap().services);
+        outcomes.set_services(waystation_config::Config::from_pairs([("RELAY_SERVICES", services)]).unwrap().services);
         outcomes.limited(Work::Allocations, "no port");
         assert_eq!(outcomes.tallies[Work::Allocations as usize].failures.lock().is_some(), fails);
     }

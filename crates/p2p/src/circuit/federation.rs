@@ -12,15 +12,15 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::federation_api::{ClusterAnswer, ClusterName};
-use crate::cluster::links::RemoteHalf;
-use crate::cluster::negative_cache::NegativeCache;
-use crate::cluster::proto::CircuitOpen;
-use crate::domain::principal::Principal;
-use crate::observe::metrics::count;
-use crate::p2p::context::Context;
-use crate::runtime::time;
-use crate::wire::p2p::circuit::Status;
+use crate::context::Context;
+use waystation_cluster::federation_api::{ClusterAnswer, ClusterName};
+use waystation_cluster::links::RemoteHalf;
+use waystation_cluster::negative_cache::NegativeCache;
+use waystation_cluster::proto::CircuitOpen;
+use waystation_domain::principal::Principal;
+use waystation_observe::metrics::count;
+use waystation_platform::time;
+use waystation_wire::p2p::circuit::Status;
 
 use super::refusal::{CircuitRefusal, Refused};
 use super::remote::{REMOTE_TIMEOUT, STOP_DELAY, remote_refusal};
@@ -133,8 +133,8 @@ impl FederatedCircuits {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::negative_cache::TTL;
-    use crate::p2p::context::tests::context;
+    use crate::context::tests::context;
+    use waystation_cluster::negative_cache::TTL;
 
     #[tokio::test]
     async fn a_cluster_is_asked_again_after_a_while_whatever_happens_to_the_wall_clock() {

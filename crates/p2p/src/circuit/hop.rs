@@ -8,15 +8,17 @@ use futures::future::{BoxFuture, Either, ready, select};
 use libp2p::{PeerId, Stream};
 use tracing::Span;
 
-use crate::cluster::presence::Located;
-use crate::cluster::proto::CircuitOpen;
-use crate::domain::principal::Principal;
-use crate::observe::metrics::count;
-use crate::observe::work::Work;
-use crate::p2p::framing;
-use crate::p2p::refusal::StreamRefusal;
-use crate::p2p::streams::{Connection, KeepAlive};
-use crate::wire::p2p::circuit::{HopRequest, Limit, MAX_MESSAGE_BYTES, Status, hop_reservation, hop_status, read_hop};
+use crate::framing;
+use crate::refusal::StreamRefusal;
+use crate::streams::{Connection, KeepAlive};
+use waystation_cluster::presence::Located;
+use waystation_cluster::proto::CircuitOpen;
+use waystation_domain::principal::Principal;
+use waystation_observe::metrics::count;
+use waystation_observe::work::Work;
+use waystation_wire::p2p::circuit::{
+    HopRequest, Limit, MAX_MESSAGE_BYTES, Status, hop_reservation, hop_status, read_hop,
+};
 
 use super::Circuits;
 use super::quota::{CircuitPermit, Origin};

@@ -3,7 +3,7 @@
 //!
 //! A reservation is presence: the node tells its cluster that it holds the peer. A peer may ask any node for a circuit.
 //! The half that leads to the target is at the same node, at the node that holds the target
-//! ([`crate::cluster::links`]), or in a federated cluster ([`crate::cluster::federation_api`]); a single call connects
+//! ([`waystation_cluster::links`]), or in a federated cluster ([`waystation_cluster::federation_api`]); a single call connects
 //! it. The crate libp2p-relay is not used, because it joins only connections of one process.
 //!
 //! - `hop` and `stop` are the two protocols of the specification: `hop` handles the requests of peers, `stop` offers
@@ -34,11 +34,11 @@ use libp2p::swarm::ConnectionId;
 use libp2p::{PeerId, StreamProtocol};
 use parking_lot::Mutex;
 
-use crate::config::{Config, P2pConfig, ReservationPeers};
-use crate::runtime::session_info::RelayUsage;
-use crate::security::address::AddressKey;
-use crate::security::limiter::AddressLimiter;
-use crate::wire::p2p::circuit::Status;
+use waystation_config::{Config, P2pConfig, ReservationPeers};
+use waystation_domain::address::AddressKey;
+use waystation_runtime::session_info::RelayUsage;
+use waystation_security::limiter::AddressLimiter;
+use waystation_wire::p2p::circuit::Status;
 
 use super::addresses::Addresses;
 use super::context::Context;

@@ -3,12 +3,12 @@
 use libp2p::PeerId;
 use prometheus_client::metrics::gauge::Gauge;
 
-use crate::cluster::quota::CallingRelay;
-use crate::config::P2pConfig;
-use crate::p2p::rate_limiter::peer_key;
-use crate::security::address::AddressKey;
-use crate::security::limiter::DigestKey;
-use crate::security::quota::{Permit, Quota};
+use crate::rate_limiter::peer_key;
+use waystation_cluster::quota::CallingRelay;
+use waystation_config::P2pConfig;
+use waystation_domain::address::AddressKey;
+use waystation_security::limiter::DigestKey;
+use waystation_security::quota::{Permit, Quota};
 
 use super::refusal::CircuitRefusal;
 
@@ -141,10 +141,10 @@ mod tests {
     use std::net::IpAddr;
 
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     fn relay_at(host: u8) -> CallingRelay {
-        CallingRelay(crate::cluster::quota::Tenant::at([192, 0, 2, host].into()), "relay".parse().unwrap())
+        CallingRelay(waystation_cluster::quota::Tenant::at([192, 0, 2, host].into()), "relay".parse().unwrap())
     }
 
     fn limits() -> P2pConfig {

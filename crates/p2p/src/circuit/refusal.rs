@@ -1,7 +1,7 @@
 //! Why a reservation or a circuit is refused.
 
-use crate::observe::refusals::refusals;
-use crate::wire::p2p::circuit::Status;
+use waystation_observe::refusals;
+use waystation_wire::p2p::circuit::Status;
 
 refusals! {
     pub enum ReservationRefusal {

@@ -5,9 +5,9 @@ use std::time::Duration;
 use libp2p::PeerId;
 use tracing::Span;
 
-use crate::cluster::proto::CircuitOpen;
-use crate::observe::trace;
-use crate::wire::p2p::circuit::Status;
+use waystation_cluster::proto::CircuitOpen;
+use waystation_observe::trace;
+use waystation_wire::p2p::circuit::Status;
 
 use super::refusal::{CircuitRefusal, Refused};
 

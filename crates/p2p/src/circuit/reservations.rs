@@ -7,11 +7,11 @@ use std::time::Duration;
 use libp2p::PeerId;
 use libp2p::swarm::ConnectionId;
 
-use crate::config::P2pConfig;
-use crate::domain::clock::Millis;
-use crate::domain::key_counts::KeyCounts;
-use crate::p2p::streams::{Connection, KeepAlive};
-use crate::security::address::AddressKey;
+use crate::streams::{Connection, KeepAlive};
+use waystation_config::P2pConfig;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::key_counts::KeyCounts;
 
 use super::refusal::ReservationRefusal;
 

@@ -6,12 +6,12 @@ use libp2p::identity::{Keypair, SigningError};
 use libp2p::{Multiaddr, PeerId};
 use prost::Message;
 
-use crate::domain::principal::{Liveness, Principal};
-use crate::p2p::streams::Connection;
-use crate::runtime::time;
-use crate::wire::p2p::circuit::Reservation;
-use crate::wire::p2p::envelope::{Envelope, signed_bytes};
-use crate::wire::p2p::voucher::{DOMAIN, PAYLOAD_TYPE, Voucher};
+use crate::streams::Connection;
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_platform::time;
+use waystation_wire::p2p::circuit::Reservation;
+use waystation_wire::p2p::envelope::{Envelope, signed_bytes};
+use waystation_wire::p2p::voucher::{DOMAIN, PAYLOAD_TYPE, Voucher};
 
 use super::Circuits;
 use super::refusal::ReservationRefusal;
@@ -153,9 +153,9 @@ mod tests {
     use libp2p::swarm::ConnectionId;
 
     use super::*;
-    use crate::config::Config;
-    use crate::p2p::addresses::tests::addresses_of;
-    use crate::p2p::context::tests::context;
+    use crate::addresses::tests::addresses_of;
+    use crate::context::tests::context;
+    use waystation_config::Config;
 
     #[tokio::test]
     async fn a_reservation_ends_by_the_monotonic_clock_and_its_peer_gets_the_time_of_the_wall_clock() {

@@ -6,8 +6,8 @@
 use tracing::Span;
 use tracing::field::Empty;
 
-use crate::observe::refusals::Refusal;
-use crate::observe::trace;
+use waystation_observe::refusals::Refusal;
+use waystation_observe::trace;
 
 use super::refusal::Refused;
 use super::stop::TargetHalf;

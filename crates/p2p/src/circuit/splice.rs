@@ -17,8 +17,8 @@ use futures::{AsyncRead, AsyncWrite};
 use prometheus_client::metrics::counter::Counter;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use crate::config::P2pConfig;
-use crate::wire::p2p::circuit::Limit;
+use waystation_config::P2pConfig;
+use waystation_wire::p2p::circuit::Limit;
 
 use super::throttle::Throttle;
 

@@ -8,13 +8,13 @@ use libp2p::{PeerId, Stream, StreamProtocol};
 use prometheus_client::metrics::counter::Counter;
 use tracing::Span;
 
-use crate::cluster::links::{CircuitHandler, RemoteHalf};
-use crate::cluster::proto::CircuitOpen;
-use crate::cluster::quota::CallingRelay;
-use crate::observe::metrics::{P2pMetrics, count};
-use crate::p2p::framing::{self, FrameError};
-use crate::p2p::streams::KeepAlive;
-use crate::wire::p2p::circuit::{MAX_MESSAGE_BYTES, Status, accepts_circuit, stop_connect};
+use crate::framing::{self, FrameError};
+use crate::streams::KeepAlive;
+use waystation_cluster::links::{CircuitHandler, RemoteHalf};
+use waystation_cluster::proto::CircuitOpen;
+use waystation_cluster::quota::CallingRelay;
+use waystation_observe::metrics::{P2pMetrics, count};
+use waystation_wire::p2p::circuit::{MAX_MESSAGE_BYTES, Status, accepts_circuit, stop_connect};
 
 use super::Circuits;
 use super::quota::{CircuitPermit, Origin};

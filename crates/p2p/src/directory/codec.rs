@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use libp2p::PeerId;
 
-use crate::cluster::proto::{DirectoryEntry, DirectoryPage, DirectoryPull, DirectoryPut, frame::Body, reply};
-use crate::cluster::{Cluster, FrameHandler};
-use crate::domain::clock::{Epoch, Millis};
-use crate::observe::metrics::P2pMetrics;
-use crate::p2p::replicated::{Account, Replicated, Share, TableFrame};
-use crate::runtime::slot::Slot;
+use crate::replicated::{Account, Replicated, Share, TableFrame};
+use waystation_cluster::proto::{DirectoryEntry, DirectoryPage, DirectoryPull, DirectoryPut, frame::Body, reply};
+use waystation_cluster::{Cluster, FrameHandler};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_observe::metrics::P2pMetrics;
+use waystation_runtime::slot::Slot;
 
 use super::limits::{MAX_RELAY_BYTES, MAX_TTL};
 use super::name;
@@ -96,8 +96,8 @@ impl Replicated for Profile {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::p2p::replicated::{from_record, to_write};
-    use crate::store::Write;
+    use crate::replicated::{from_record, to_write};
+    use waystation_store::Write;
 
     fn profile() -> Profile {
         Profile {

@@ -18,8 +18,8 @@ use std::sync::Arc;
 use libp2p::StreamProtocol;
 use tokio::sync::Semaphore;
 
-use crate::config::{Config, P2pConfig};
-use crate::store::{RecordKind, Records, StoreError};
+use waystation_config::{Config, P2pConfig};
+use waystation_store::{RecordKind, Records, StoreError};
 
 use super::addresses::Addresses;
 use super::context::Context;

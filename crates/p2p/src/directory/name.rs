@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use crate::wire::p2p::directory::MAX_NAME_CHARS;
+use waystation_wire::p2p::directory::MAX_NAME_CHARS;
 
 use super::refusal::DirectoryRefusal;
 

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::p2p::replicated::table::Position;
+use crate::replicated::table::Position;
 
 /// Maximum length of a list that is kept in a vector. Longer ones are kept in a tree.
 const MAX_VEC_LENGTH: usize = 16;
@@ -101,7 +101,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::clock::Epoch;
+    use waystation_domain::clock::Epoch;
 
     #[test]
     fn a_posting_list_takes_no_more_memory_than_profiles_are_charged() {

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use libp2p::PeerId;
 
-use crate::domain::clock::{Epoch, Millis};
-use crate::p2p::replicated::Account;
-use crate::p2p::replicated::table::Entry;
+use crate::replicated::Account;
+use crate::replicated::table::Entry;
+use waystation_domain::clock::{Epoch, Millis};
 
 use super::limits::REFRESH_INTERVAL;
 use super::name::Name;

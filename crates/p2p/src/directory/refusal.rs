@@ -1,7 +1,7 @@
 //! Why a directory request is refused, with the text that the peer gets.
 
-use crate::observe::refusals::refusals;
-use crate::wire::p2p::directory::MAX_NAME_CHARS;
+use waystation_observe::refusals;
+use waystation_wire::p2p::directory::MAX_NAME_CHARS;
 
 refusals! {
     #[derive(thiserror::Error)]

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
 
-use crate::p2p::addresses::Addresses;
+use crate::addresses::Addresses;
 
 use super::limits::MAX_RELAY_BYTES;
 use super::refusal::DirectoryRefusal::{self, UnknownRelay};
@@ -84,7 +84,7 @@ fn relay_of(circuit: &Multiaddr, peer: &PeerId) -> Option<PeerId> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::p2p::addresses::tests::addresses_of;
+    use crate::addresses::tests::addresses_of;
 
     #[test]
     fn only_circuits_to_the_peer_through_known_relays_are_accepted() {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use libp2p::PeerId;
 
-use crate::p2p::replicated::table::{Entry, Index, Position, Table};
-use crate::wire::p2p::directory::MAX_NAME_CHARS;
+use crate::replicated::table::{Entry, Index, Position, Table};
+use waystation_wire::p2p::directory::MAX_NAME_CHARS;
 
 use super::limits::{MAX_EXAMINED, MAX_RESULTS, SEARCH_STEP};
 use super::name::{MAX_NGRAM_CHARS, Ngram, fold_case, ngram};
@@ -131,7 +131,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::domain::clock::{Epoch, Millis};
+    use waystation_domain::clock::{Epoch, Millis};
 
     fn named(name: &str, stamp: u64) -> Profile {
         Profile {

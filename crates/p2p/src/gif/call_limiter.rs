@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::security::address::AddressKey;
-use crate::security::quota::{Permit, Quota};
+use waystation_domain::address::AddressKey;
+use waystation_security::quota::{Permit, Quota};
 
 use super::refusal::GifRefusal;
 

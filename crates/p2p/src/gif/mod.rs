@@ -20,12 +20,12 @@ use moka::sync::Cache;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
-use crate::config::Config;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::count;
-use crate::security::address::AddressKey;
-use crate::security::outbound::OutboundError;
-use crate::wire::p2p::gif::{self, GifQuery, MAX_REQUEST_BYTES};
+use waystation_config::Config;
+use waystation_domain::address::AddressKey;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::count;
+use waystation_outbound::OutboundError;
+use waystation_wire::p2p::gif::{self, GifQuery, MAX_REQUEST_BYTES};
 
 use super::context::Context;
 use super::framing;

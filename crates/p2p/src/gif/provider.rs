@@ -6,9 +6,9 @@ use http::{Request, header};
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 
-use crate::config::{GifConfig, Secret};
-use crate::security::outbound::{Outbound, OutboundClient, OutboundError};
-use crate::wire::p2p::gif::{Gif, GifQuery, ResponseError, read_provider_response};
+use waystation_config::{GifConfig, Secret};
+use waystation_outbound::{Outbound, OutboundClient, OutboundError};
+use waystation_wire::p2p::gif::{Gif, GifQuery, ResponseError, read_provider_response};
 
 /// Largest answer that is read: several times the longest that is expected.
 const MAX_RESPONSE_BYTES: usize = 512 << 10;
@@ -72,7 +72,7 @@ impl Provider {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Config;
+    use waystation_config::Config;
 
     #[test]
     fn a_query_cannot_change_the_url() {

@@ -1,6 +1,6 @@
 //! Why a GIF search is not made.
 
-use crate::observe::refusals::refusals;
+use waystation_observe::refusals;
 
 refusals! {
     pub enum GifRefusal {

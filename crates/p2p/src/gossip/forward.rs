@@ -4,12 +4,13 @@ use std::time::Instant;
 
 use libp2p::PeerId;
 
-use crate::cluster::proto::{PeerGossip, frame::Body};
-use crate::p2p::rate_limiter::{Payer, peer_key};
-use crate::wire::p2p::pubsub::{InvalidMessage, Published};
+use crate::rate_limiter::{Payer, peer_key};
+use waystation_cluster::proto::{PeerGossip, frame::Body};
+use waystation_wire::p2p::pubsub::Published;
 
 use super::Gossip;
 use super::refusal::DropReason;
+use super::refusal::InvalidMessage;
 
 impl Gossip {
     /// Queues a message for every subscriber of its topic at this node, except the peers in `except`, which have it

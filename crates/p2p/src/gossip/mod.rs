@@ -37,8 +37,8 @@ use bytes::Bytes;
 use libp2p::{PeerId, Stream, StreamProtocol};
 use tokio::sync::{Semaphore, mpsc};
 
-use crate::config::Config;
-use crate::wire::p2p::pubsub;
+use waystation_config::Config;
+use waystation_wire::p2p::pubsub;
 
 use super::connections::Connections;
 use super::context::{Context, SWEEP_INTERVAL};
@@ -198,7 +198,7 @@ mod tests {
     use libp2p::swarm::ConnectionId;
 
     use super::*;
-    use crate::p2p::context::tests::context;
+    use crate::context::tests::context;
 
     #[tokio::test]
     async fn the_relay_subscribes_at_peers_that_speak_gossipsub_and_have_sent_nothing() {

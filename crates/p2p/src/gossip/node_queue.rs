@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
-use crate::cluster::FrameHandler;
-use crate::cluster::proto::{PeerGossip, frame::Body};
-use crate::domain::ids::NodeRun;
-use crate::observe::metrics::Metrics;
+use waystation_cluster::FrameHandler;
+use waystation_cluster::proto::{PeerGossip, frame::Body};
+use waystation_domain::ids::NodeRun;
+use waystation_observe::metrics::Metrics;
 
 use super::rate_limiter::kib;
 
@@ -54,8 +54,8 @@ impl FrameHandler for NodeQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::ids::Generation;
-    use crate::observe::metrics::Dropped;
+    use waystation_domain::ids::Generation;
+    use waystation_observe::metrics::Dropped;
 
     #[test]
     fn the_queue_is_limited_in_messages_and_in_bytes() {

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::observe::metrics::Metrics;
+use waystation_observe::metrics::Metrics;
 
 use super::message_pool::PooledMessage;
 use super::refusal::DropReason;
@@ -153,9 +153,9 @@ impl Queue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::observe::metrics::Dropped;
-    use crate::p2p::gossip::message_pool::{MAX_AGE, MessagePool};
-    use crate::p2p::gossip::refusal::QUEUE;
+    use crate::gossip::message_pool::{MAX_AGE, MessagePool};
+    use crate::gossip::refusal::QUEUE;
+    use waystation_observe::metrics::Dropped;
 
     struct Fixture {
         metrics: Arc<Metrics>,

@@ -2,10 +2,10 @@
 
 use std::num::NonZeroU32;
 
-use crate::config::GossipConfig;
-use crate::p2p::rate_limiter::{ONE, Payer, RateLimiter};
-use crate::p2p::streams::Connection;
-use crate::security::limiter::ConnectionLimiter;
+use crate::rate_limiter::{ONE, Payer, RateLimiter};
+use crate::streams::Connection;
+use waystation_config::GossipConfig;
+use waystation_security::limiter::ConnectionLimiter;
 
 use super::refusal::DropReason;
 use super::refusal::OverRate::{self, AddressBytes, AddressRate, PeerBytes, PeerRate};
@@ -67,7 +67,7 @@ mod tests {
     use libp2p::swarm::ConnectionId;
 
     use super::*;
-    use crate::p2p::rate_limiter::peer_key;
+    use crate::rate_limiter::peer_key;
 
     /// Limits that no test reaches.
     fn limits() -> GossipConfig {

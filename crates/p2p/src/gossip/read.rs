@@ -8,14 +8,15 @@ use bytes::Bytes;
 use libp2p::Stream;
 use tokio::sync::SemaphorePermit;
 
-use crate::observe::refusals::Refusal;
-use crate::p2p::framing;
-use crate::p2p::refusal::StreamRefusal;
-use crate::p2p::streams::Connection;
-use crate::runtime::time;
-use crate::wire::p2p::pubsub::{self, Announced, InvalidMessage, MAX_READ_BYTES, Published, Rpc};
+use crate::framing;
+use crate::refusal::StreamRefusal;
+use crate::streams::Connection;
+use waystation_observe::refusals::Refusal;
+use waystation_platform::time;
+use waystation_wire::p2p::pubsub::{self, Announced, MAX_READ_BYTES, Published, Rpc};
 
 use super::rate_limiter::kib;
+use super::refusal::InvalidMessage;
 use super::refusal::{OverRate, SkipReason};
 use super::subscriber::Subscriber;
 use super::{Gossip, signature};

@@ -1,7 +1,9 @@
 //! Why a valid message is refused, or does not reach a subscriber.
 
-use crate::observe::metrics::Metrics;
-use crate::observe::refusals::{Refusal, refusals};
+use waystation_observe::metrics::Metrics;
+use waystation_observe::refusals;
+use waystation_observe::refusals::Refusal;
+use waystation_wire::p2p::pubsub::MessageError;
 
 /// The name of the subscribers' queues in the metrics.
 pub const QUEUE: &str = "gossip";
@@ -49,5 +51,33 @@ impl DropReason {
     pub fn count(self, metrics: &Metrics) {
         metrics.drop_one(QUEUE, self.label());
         metrics.refusal_log.log(&self, None);
+    }
+}
+
+refusals! {
+    /// Why a published message is not forwarded, whoever sends it.
+    pub enum InvalidMessage {
+        Malformed = "malformed";
+        Source = "source";
+        Number = "number";
+        /// It has no topic, several, or one that the relay does not have.
+        Topic = "topic", "RELAY_P2P_GOSSIP_TOPICS";
+        Unsigned = "unsigned";
+        Signature = "signature";
+        TooLarge = "too_large";
+        Duplicate = "duplicate";
+    }
+}
+
+impl From<MessageError> for InvalidMessage {
+    fn from(error: MessageError) -> Self {
+        match error {
+            MessageError::Malformed => Self::Malformed,
+            MessageError::Source => Self::Source,
+            MessageError::Number => Self::Number,
+            MessageError::Topic => Self::Topic,
+            MessageError::Unsigned => Self::Unsigned,
+            MessageError::TooLarge => Self::TooLarge,
+        }
     }
 }

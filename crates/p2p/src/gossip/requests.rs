@@ -5,8 +5,8 @@
 
 use std::time::Instant;
 
-use crate::p2p::streams::Connection;
-use crate::wire::p2p::pubsub::{self, Announced};
+use crate::streams::Connection;
+use waystation_wire::p2p::pubsub::{self, Announced};
 
 use super::Gossip;
 use super::refusal::DropReason;

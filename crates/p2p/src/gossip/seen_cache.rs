@@ -10,7 +10,7 @@ use libp2p::PeerId;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-use crate::wire::p2p::pubsub::Published;
+use waystation_wire::p2p::pubsub::Published;
 
 /// How long a message is remembered at least, unless there are too many.
 const PERIOD: Duration = Duration::from_secs(120);
@@ -101,7 +101,7 @@ fn key(first: &[u8], second: &[u8]) -> Key {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::p2p::gossip::signature::tests::message;
+    use crate::gossip::signature::tests::message;
 
     #[test]
     fn a_message_is_remembered_for_its_time() {

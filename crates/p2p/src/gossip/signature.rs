@@ -3,7 +3,7 @@
 use libp2p::PeerId;
 use libp2p::identity::PublicKey;
 
-use crate::wire::p2p::pubsub::Published;
+use waystation_wire::p2p::pubsub::Published;
 
 /// The peer that signed the message. `None` if it is not the one that the message names as its source (specs/pubsub,
 /// "Message Signing").
@@ -33,7 +33,7 @@ pub mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::wire::p2p::pubsub::read_message;
+    use waystation_wire::p2p::pubsub::read_message;
 
     #[derive(Clone, PartialEq, Message)]
     struct RawMessage {

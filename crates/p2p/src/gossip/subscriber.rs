@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use libp2p::PeerId;
 use tokio::sync::Notify;
 
-use crate::observe::metrics::Metrics;
-use crate::security::limiter::ConnectionLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_security::limiter::ConnectionLimiter;
 
 use super::queue::Queue;
 

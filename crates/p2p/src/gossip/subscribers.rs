@@ -10,9 +10,9 @@ use std::sync::Arc;
 use libp2p::PeerId;
 use parking_lot::{MappedRwLockReadGuard, RwLock, RwLockReadGuard};
 
-use crate::observe::metrics::Metrics;
-use crate::p2p::connections::Connections;
-use crate::p2p::streams::Connection;
+use crate::connections::Connections;
+use crate::streams::Connection;
+use waystation_observe::metrics::Metrics;
 
 use super::subscriber::Subscriber;
 
@@ -153,7 +153,7 @@ mod tests {
     use libp2p::swarm::ConnectionId;
 
     use super::*;
-    use crate::domain::clock::Millis;
+    use waystation_domain::clock::Millis;
 
     struct Fixture {
         connections: Arc<Connections>,

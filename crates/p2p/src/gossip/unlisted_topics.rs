@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::domain::limits::MAX_TOPIC_BYTES;
+use waystation_domain::limits::MAX_TOPIC_BYTES;
 
 /// Peers choose the topic names, so at most this many topics are logged per [`INTERVAL`], each of them once.
 const MAX_LOGGED: usize = 16;

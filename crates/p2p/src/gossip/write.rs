@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use futures::AsyncWriteExt;
 use libp2p::{Stream, StreamProtocol};
 
-use crate::p2p::streams::{Connection, OpenError, RecordFormat};
-use crate::wire::p2p::peer_record::LEGACY;
-use crate::wire::p2p::pubsub::MAX_SMALL_FRAME_BYTES;
+use crate::streams::{Connection, OpenError, RecordFormat};
+use waystation_wire::p2p::peer_record::LEGACY;
+use waystation_wire::p2p::pubsub::MAX_SMALL_FRAME_BYTES;
 
 use super::Gossip;
 use super::queue::Queue;
@@ -138,8 +138,8 @@ mod tests {
     use futures::channel::oneshot;
 
     use super::*;
-    use crate::observe::metrics::Metrics;
-    use crate::p2p::gossip::message_pool::MessagePool;
+    use crate::gossip::message_pool::MessagePool;
+    use waystation_observe::metrics::Metrics;
 
     #[tokio::test]
     async fn a_slow_peer_misses_waiting_messages_and_gets_later_ones() {

@@ -6,17 +6,17 @@ use bytes::Bytes;
 use libp2p::PeerId;
 use sha2::{Digest, Sha256};
 
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{RendezvousEntry, RendezvousPage, RendezvousPull, RendezvousPut, frame::Body, reply};
-use crate::cluster::view::View;
-use crate::cluster::{Cluster, FrameHandler};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::placement::KeyHash;
-use crate::observe::metrics::P2pMetrics;
-use crate::p2p::replicated::{Account, Owners, Replicated, Share, TableFrame};
-use crate::runtime::slot::Slot;
-use crate::wire::p2p::peer_record::FORMATS;
-use crate::wire::p2p::rendezvous::{MAX_NAMESPACE_BYTES, MAX_RECORD_BYTES};
+use crate::replicated::{Account, Owners, Replicated, Share, TableFrame};
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{RendezvousEntry, RendezvousPage, RendezvousPull, RendezvousPut, frame::Body, reply};
+use waystation_cluster::view::View;
+use waystation_cluster::{Cluster, FrameHandler};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::placement::KeyHash;
+use waystation_observe::metrics::P2pMetrics;
+use waystation_runtime::slot::Slot;
+use waystation_wire::p2p::peer_record::FORMATS;
+use waystation_wire::p2p::rendezvous::{MAX_NAMESPACE_BYTES, MAX_RECORD_BYTES};
 
 use super::limits::MAX_TTL;
 use super::namespaces::Namespaces;
@@ -123,8 +123,8 @@ impl Replicated for Registration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::p2p::replicated::{from_record, to_write};
-    use crate::store::Write;
+    use crate::replicated::{from_record, to_write};
+    use waystation_store::Write;
 
     #[test]
     fn a_stored_registration_is_read_again() {

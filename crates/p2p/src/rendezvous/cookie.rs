@@ -5,9 +5,9 @@
 //! two stamps in hexadecimal digits. After a full page with registrations of the last seconds, a plus sign replaces the
 //! first digit of the second stamp, which is zero until the year 2527. Earlier releases parse that, and ignore the sign.
 
-use crate::domain::clock::Epoch;
-use crate::domain::placement::KeyHash;
-use crate::wire::p2p::peer_record::FORMATS;
+use waystation_domain::clock::Epoch;
+use waystation_domain::placement::KeyHash;
+use waystation_wire::p2p::peer_record::FORMATS;
 
 /// The first characters of the text, for each format of the records.
 const FORMAT_TAGS: [&[u8; 2]; FORMATS.len()] = [b"w2", b"w1"];

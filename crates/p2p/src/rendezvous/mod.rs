@@ -18,11 +18,11 @@ use std::sync::Arc;
 use libp2p::StreamProtocol;
 use tokio::sync::Semaphore;
 
-use crate::cluster::Cluster;
-use crate::config::{Config, P2pConfig};
-use crate::observe::metrics::Metrics;
-use crate::security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
-use crate::store::{RecordKind, Records, StoreError};
+use waystation_cluster::Cluster;
+use waystation_config::{Config, P2pConfig};
+use waystation_observe::metrics::Metrics;
+use waystation_security::limiter::{AddressLimiter, DigestKey, KeyedLimiter};
+use waystation_store::{RecordKind, Records, StoreError};
 
 use super::context::Context;
 use super::replicated::ReplicatedTable;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use libp2p::PeerId;
 
-use crate::config::P2pConfig;
-use crate::domain::clock::{Epoch, Millis};
-use crate::p2p::replicated::Account;
-use crate::p2p::replicated::table::{Entries, Entry, Index, Position, Table, newer, older};
-use crate::p2p::streams::RecordFormat;
-use crate::wire::p2p::peer_record::{FORMATS, LEGACY, STANDARD};
+use crate::replicated::Account;
+use crate::replicated::table::{Entries, Entry, Index, Position, Table, newer, older};
+use crate::streams::RecordFormat;
+use waystation_config::P2pConfig;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_wire::p2p::peer_record::{FORMATS, LEGACY, STANDARD};
 
 use super::cookie::{Cookie, SETTLING_MILLIS};
 use super::refusal::RendezvousRefusal;

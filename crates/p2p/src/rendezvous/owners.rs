@@ -11,20 +11,20 @@ use bytes::Bytes;
 use futures::StreamExt;
 use libp2p::PeerId;
 
-use crate::cluster::FrameHandler;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{RendezvousDiscover, RendezvousFound, RendezvousVerdict, frame::Body, reply};
-use crate::cluster::view::{Member, View};
-use crate::config::P2pConfig;
-use crate::domain::ids::NodeRun;
-use crate::domain::placement::KeyHash;
-use crate::observe::refusals::Refusal;
-use crate::p2p::replicated::table::Entry;
-use crate::p2p::replicated::{Owners, Replicated};
-use crate::p2p::streams::RecordFormat;
-use crate::runtime::time;
-use crate::wire::p2p::peer_record::FORMATS;
-use crate::wire::p2p::rendezvous::{Found, discovered};
+use crate::replicated::table::Entry;
+use crate::replicated::{Owners, Replicated};
+use crate::streams::RecordFormat;
+use waystation_cluster::FrameHandler;
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{RendezvousDiscover, RendezvousFound, RendezvousVerdict, frame::Body, reply};
+use waystation_cluster::view::{Member, View};
+use waystation_config::P2pConfig;
+use waystation_domain::ids::NodeRun;
+use waystation_domain::placement::KeyHash;
+use waystation_observe::refusals::Refusal;
+use waystation_platform::time;
+use waystation_wire::p2p::peer_record::FORMATS;
+use waystation_wire::p2p::rendezvous::{Found, discovered};
 
 use super::Rendezvous;
 use super::cookie::Cookie;
@@ -227,11 +227,11 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::config::Config;
-    use crate::domain::clock::Epoch;
-    use crate::observe::metrics::Dropped;
-    use crate::p2p::context::tests::context;
-    use crate::store::MemoryRecords;
+    use crate::context::tests::context;
+    use waystation_config::Config;
+    use waystation_domain::clock::Epoch;
+    use waystation_observe::metrics::Dropped;
+    use waystation_store::MemoryRecords;
 
     /// A view of ten nodes that serve rendezvous, of which the last is changed.
     fn view(change: impl Fn(&mut Member)) -> View {

@@ -4,7 +4,7 @@ use libp2p::core::SignedEnvelope;
 use libp2p::{Multiaddr, PeerId};
 use prost::Message;
 
-use crate::wire::p2p::peer_record::{FORMATS, MAX_ADDRESSES, PeerRecord};
+use waystation_wire::p2p::peer_record::{FORMATS, MAX_ADDRESSES, PeerRecord};
 
 use super::refusal::RendezvousRefusal;
 
@@ -36,7 +36,7 @@ mod tests {
     use libp2p::identity::Keypair;
 
     use super::*;
-    use crate::wire::p2p::peer_record::{Address, LEGACY};
+    use waystation_wire::p2p::peer_record::{Address, LEGACY};
 
     fn signed(key: &Keypair, named: PeerId, format: usize, addresses: &[&[u8]]) -> Vec<u8> {
         let addresses = addresses.iter().map(|bytes| Address { multiaddr: bytes.to_vec().into() }).collect();

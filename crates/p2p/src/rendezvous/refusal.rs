@@ -1,7 +1,7 @@
 //! Why a registration or a discovery is refused.
 
-use crate::observe::refusals::refusals;
-use crate::wire::p2p::rendezvous::Status;
+use waystation_observe::refusals;
+use waystation_wire::p2p::rendezvous::Status;
 
 refusals! {
     pub enum RendezvousRefusal {

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use libp2p::PeerId;
 
-use crate::domain::clock::{Epoch, Millis};
-use crate::p2p::replicated::Account;
-use crate::p2p::replicated::table::Entry;
-use crate::wire::p2p::peer_record::STANDARD;
+use crate::replicated::Account;
+use crate::replicated::table::Entry;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_wire::p2p::peer_record::STANDARD;
 
 use super::limits::MAX_TTL;
 
@@ -26,7 +26,7 @@ pub struct Registration {
     pub ttl: u64,
     pub expires: Millis,
     pub stamp: Epoch,
-    /// The format in which the record is signed, as an index into [`crate::wire::p2p::peer_record::FORMATS`].
+    /// The format in which the record is signed, as an index into [`waystation_wire::p2p::peer_record::FORMATS`].
     pub format: usize,
     /// The client address to which its memory is charged, if any.
     pub account: Option<Account>,

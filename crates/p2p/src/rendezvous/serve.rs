@@ -6,16 +6,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use libp2p::Stream;
 
-use crate::cluster::proto::RendezvousDiscover;
-use crate::domain::clock::Epoch;
-use crate::p2p::framing;
-use crate::p2p::rate_limiter::peer_key;
-use crate::p2p::refusal::StreamRefusal;
-use crate::p2p::replicated::Account;
-use crate::p2p::replicated::table::Entry;
-use crate::p2p::streams::{Connection, KeepAlive, RecordFormat, RequestKind, RequestPermit};
-use crate::runtime::time;
-use crate::wire::p2p::rendezvous::{
+use crate::framing;
+use crate::rate_limiter::peer_key;
+use crate::refusal::StreamRefusal;
+use crate::replicated::Account;
+use crate::replicated::table::Entry;
+use crate::streams::{Connection, KeepAlive, RecordFormat, RequestKind, RequestPermit};
+use waystation_cluster::proto::RendezvousDiscover;
+use waystation_domain::clock::Epoch;
+use waystation_platform::time;
+use waystation_wire::p2p::rendezvous::{
     MAX_REQUEST_BYTES, Request, RequestError, Status, discover_error, read, registered,
 };
 
@@ -231,13 +231,13 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::cluster::FrameHandler;
-    use crate::cluster::view::{Member, View};
-    use crate::config::Config;
-    use crate::observe::metrics::Dropped;
-    use crate::p2p::context::tests::context;
-    use crate::p2p::replicated::Replicated;
-    use crate::store::MemoryRecords;
+    use crate::context::tests::context;
+    use crate::replicated::Replicated;
+    use waystation_cluster::FrameHandler;
+    use waystation_cluster::view::{Member, View};
+    use waystation_config::Config;
+    use waystation_observe::metrics::Dropped;
+    use waystation_store::MemoryRecords;
 
     async fn rendezvous() -> Rendezvous {
         let (config, records) = (Config::from_pairs([]).unwrap(), Arc::new(MemoryRecords::new(1 << 20)));

@@ -1,7 +1,7 @@
 //! The account to which the memory of an entry is charged.
 
-use crate::domain::placement::KeyHash;
-use crate::security::address::AddressKey;
+use waystation_domain::address::AddressKey;
+use waystation_domain::placement::KeyHash;
 
 /// The client address from which an entry came to the cluster, as a digest that is the same on every node and after a
 /// restart. It is not secret: an IPv4 address can be found by trying them all.

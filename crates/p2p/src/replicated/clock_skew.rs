@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
+use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Rejection {

@@ -5,16 +5,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::cluster::Cluster;
-use crate::cluster::FrameHandler;
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{frame::Body, reply};
-use crate::cluster::view::View;
-use crate::domain::clock::Epoch;
-use crate::domain::placement::KeyHash;
-use crate::observe::metrics::P2pMetrics;
-use crate::runtime::slot::Slot;
-use crate::store::{Record, Write};
+use waystation_cluster::Cluster;
+use waystation_cluster::FrameHandler;
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{frame::Body, reply};
+use waystation_cluster::view::View;
+use waystation_domain::clock::Epoch;
+use waystation_domain::placement::KeyHash;
+use waystation_observe::metrics::P2pMetrics;
+use waystation_runtime::slot::Slot;
+use waystation_store::{Record, Write};
 
 use super::owners::{Owners, Share};
 use super::table::{Entry, Index};

@@ -22,12 +22,12 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::cluster::resync::Resync;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
-use crate::observe::log_limiter::LogLimiter;
-use crate::runtime::time;
-use crate::store::{Records, StoreError};
+use waystation_cluster::resync::Resync;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_platform::time;
+use waystation_store::{Records, StoreError};
 
 use super::context::Context;
 

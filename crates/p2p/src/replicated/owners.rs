@@ -1,6 +1,6 @@
 //! Divides a table among nodes, so that an entry goes to a few of them.
 
-use crate::domain::placement::{self, KeyHash};
+use waystation_domain::placement::{self, KeyHash};
 
 /// The nodes among which a table is divided, by the hashes of their ids. Without any, every node has all entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::domain::clock::Epoch;
-use crate::domain::ids::NodeRun;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::NodeRun;
 
 use super::ReplicatedTable;
 use super::codec::Replicated;
@@ -63,14 +63,14 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::cluster::proto::{Notify, frame::Body};
-    use crate::cluster::{Cluster, FrameHandler};
-    use crate::domain::clock::Millis;
-    use crate::observe::metrics::Dropped;
-    use crate::p2p::context::tests::context;
-    use crate::p2p::rendezvous::Registration;
-    use crate::p2p::replicated::TableFrame;
-    use crate::store::MemoryRecords;
+    use crate::context::tests::context;
+    use crate::rendezvous::Registration;
+    use crate::replicated::TableFrame;
+    use waystation_cluster::proto::{Notify, frame::Body};
+    use waystation_cluster::{Cluster, FrameHandler};
+    use waystation_domain::clock::Millis;
+    use waystation_observe::metrics::Dropped;
+    use waystation_store::MemoryRecords;
 
     /// Passes on the stamps of the entries that a node is sent. Unlike a table, it fetches none.
     struct Receiver(mpsc::UnboundedSender<Epoch>);

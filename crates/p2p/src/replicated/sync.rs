@@ -3,13 +3,13 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use crate::cluster::FrameHandler;
-use crate::cluster::proto::frame::Body;
-use crate::cluster::view::View;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::NodeRun;
-use crate::observe::work::Work;
-use crate::runtime::time;
+use waystation_cluster::FrameHandler;
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::view::View;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::NodeRun;
+use waystation_observe::work::Work;
+use waystation_platform::time;
 
 use super::ReplicatedTable;
 use super::clock_skew::{self, Rejection, max_stamp};
@@ -162,7 +162,7 @@ impl<E: Replicated> ReplicatedTable<E> {
 
     /// Ends a fetch. Returns whether it is to begin anew: meanwhile the node may have become able to answer, or the share
     /// another.
-    pub(in crate::p2p) fn begins_anew(&self, from: &NodeRun) -> bool {
+    pub(crate) fn begins_anew(&self, from: &NodeRun) -> bool {
         let mut fetching = self.inner.fetching.lock();
         let again = fetching.nodes.remove(from).unwrap_or_default();
         if again {

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use libp2p::PeerId;
 
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::key_counts::KeyCounts;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::key_counts::KeyCounts;
 
 use super::account::Account;
 

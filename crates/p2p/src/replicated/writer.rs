@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use crate::observe::log_limiter::LogLimiter;
-use crate::runtime::time;
-use crate::store::{Applied, Records, Write};
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_platform::time;
+use waystation_store::{Applied, Records, Write};
 
 /// Entries per write. A batch of the largest entries takes half of the maximum size of a write.
 const BATCH_LENGTH: usize = 64;
@@ -149,8 +149,8 @@ impl<K: Clone + Eq + Hash> Writer<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::store::{MemoryRecords, Record};
+    use waystation_domain::clock::Millis;
+    use waystation_store::{MemoryRecords, Record};
 
     /// The current entries by key.
     type Entries = Arc<Mutex<HashMap<u8, u8>>>;

@@ -16,15 +16,15 @@ use libp2p::swarm::{
 };
 use libp2p::{Multiaddr, PeerId, StreamProtocol};
 
-use crate::observe::metrics::Metrics;
-use crate::observe::refusals::Refusal as _;
-use crate::p2p::ip::ip_of;
-use crate::p2p::refusal::ConnectionRefusal;
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::admission::{Admission, Connections, Permit, Refusal};
-use crate::security::blocklist::Blocklist;
-use crate::security::quota::Quota;
+use crate::ip::ip_of;
+use crate::refusal::ConnectionRefusal;
+use waystation_domain::address::AddressKey;
+use waystation_observe::metrics::Metrics;
+use waystation_observe::refusals::Refusal as _;
+use waystation_platform::time;
+use waystation_security::admission::{Admission, Connections, Permit, Refusal};
+use waystation_security::blocklist::Blocklist;
+use waystation_security::quota::Quota;
 
 use super::connection::Connection;
 use super::handler::{Handler, Services};
@@ -234,8 +234,8 @@ mod tests {
     use std::num::NonZeroU32;
 
     use super::*;
-    use crate::p2p::streams::handler::tests::Spawned;
-    use crate::security::admission::AdmissionLimits;
+    use crate::streams::handler::tests::Spawned;
+    use waystation_security::admission::AdmissionLimits;
 
     pub fn behaviour() -> Behaviour {
         let admission = Admission::new(AdmissionLimits {

@@ -14,11 +14,11 @@ use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol, ping};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use crate::domain::clock::Millis;
-use crate::p2p::ip::ip_of;
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::blocklist::Blocklist;
+use crate::ip::ip_of;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
+use waystation_security::blocklist::Blocklist;
 
 use super::record_format::{IDENTIFY, RecordFormat, RecordFormatProbe};
 use super::request_kind::RequestKind;
@@ -108,7 +108,7 @@ impl Connection {
     }
 
     /// A connection that the peer opened.
-    pub(in crate::p2p) fn inbound(peer: PeerId, id: ConnectionId, remote: &Multiaddr) -> Self {
+    pub(crate) fn inbound(peer: PeerId, id: ConnectionId, remote: &Multiaddr) -> Self {
         let now = time::monotonic().0;
         let relayed = remote.iter().any(|part| part == Protocol::P2pCircuit);
         Self {
@@ -183,7 +183,7 @@ impl Connection {
     }
 
     /// Records the result of a ping. Returns whether the peer is gone. `now` is from the monotonic clock.
-    pub(in crate::p2p) fn record_ping(&self, result: &Result<Duration, ping::Failure>, now: Millis) -> bool {
+    pub(crate) fn record_ping(&self, result: &Result<Duration, ping::Failure>, now: Millis) -> bool {
         let timed_out = match result {
             Ok(_) => {
                 self.answered.store(now.0, Ordering::Relaxed);

@@ -1,5 +1,5 @@
 //! Finds out in which format a peer signs peer records. Implementations read only the format that they sign themselves
-//! ([`crate::wire::p2p::peer_record::FORMATS`]).
+//! ([`waystation_wire::p2p::peer_record::FORMATS`]).
 //!
 //! libp2p's identify reads only records in the format of rust-libp2p, and hides all others. So when the format matters,
 //! the relay sends the peer another identify request, and reads the response here.
@@ -10,9 +10,9 @@ use libp2p::{Stream, StreamProtocol};
 use prost::Message;
 use tokio::sync::{Mutex, watch};
 
-use crate::p2p::framing;
-use crate::wire::p2p::identify::{Identify, MAX_MESSAGE_BYTES, MAX_MESSAGES};
-use crate::wire::p2p::peer_record::format_of;
+use crate::framing;
+use waystation_wire::p2p::identify::{Identify, MAX_MESSAGE_BYTES, MAX_MESSAGES};
+use waystation_wire::p2p::peer_record::format_of;
 
 /// The identify protocol.
 pub const IDENTIFY: StreamProtocol = StreamProtocol::new("/ipfs/id/1.0.0");

@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-use crate::observe::metrics::Metrics;
-use crate::p2p::refusal::ConnectionRefusal;
+use crate::refusal::ConnectionRefusal;
+use waystation_observe::metrics::Metrics;
 
 /// Maximum number of headers, the same as on the port for clients.
 const MAX_HEADERS: usize = 100;

@@ -12,7 +12,7 @@ use std::task::Waker;
 use std::time::Instant;
 
 use super::stall::STALL_TIMEOUT;
-use crate::domain::key_counts::KeyCounts;
+use waystation_domain::key_counts::KeyCounts;
 
 /// The share that transfers granted in turn may fill: in both directions together, and in one direction.
 const TURNS_SHARE: usize = 6;

@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::Notify;
 
-use crate::observe::metrics::{Metrics, TransitMetrics};
 use ledger::{Ledger, Ticket, Transfer};
+use waystation_observe::metrics::{Metrics, TransitMetrics};
 
 pub use ledger::Direction;
 pub use stall::Stall;

@@ -1,5 +1,5 @@
 //! Detects *stalled* transfers, which hold memory but make almost no progress. They are ended only while other
-//! transfers wait for that memory. At all other times, the longer [timeouts](crate::runtime::pace) apply.
+//! transfers wait for that memory. At all other times, the longer [timeouts](crate::pace) apply.
 
 use std::time::{Duration, Instant};
 

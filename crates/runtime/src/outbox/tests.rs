@@ -146,7 +146,7 @@ async fn an_acknowledgment_that_waits_leaves_before_the_next_message_before_a_cl
 
 #[test]
 fn queues_are_charged_to_the_budget_and_take_no_large_message_once_it_is_overdrawn() {
-    let metrics = crate::observe::metrics::Metrics::new();
+    let metrics = waystation_observe::metrics::Metrics::new();
     let budget = Budget::new(4 << 20, &metrics);
     let outboxes = [(); 9].map(|()| Outbox::with_account(4 << 20, budget.account(())));
     let large = Outgoing::Binary(vec![0; 1 << 20].into());

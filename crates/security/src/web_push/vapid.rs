@@ -10,7 +10,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, EncodingKey, Header};
 use serde_json::json;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// A key pair of P-256.
 pub struct VapidKey {

@@ -12,10 +12,10 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256, digest};
 
 use super::{BackupError, Progress, Report, at};
-use crate::security::file;
-use crate::store::StoreError;
-use crate::store::data_dir::{IDENTITY_FILES, STORE};
-use crate::store::rocks::{MAX_DAMAGE, holds_data};
+use crate::StoreError;
+use crate::data_dir::{IDENTITY_FILES, STORE};
+use crate::rocks::{MAX_DAMAGE, holds_data};
+use waystation_platform::file;
 
 /// The name of the list.
 pub const LIST: &str = "BACKUP_LIST";

@@ -14,8 +14,8 @@ use nix::libc::O_NOFOLLOW;
 use super::list::{Content, FileList, LIST};
 use super::verify::{Verified, lock_store, verify};
 use super::{BackupError, Progress, REPLACED, RESTORING, Report, at, sync_directory};
-use crate::store::StoreError;
-use crate::store::data_dir::{IDENTITY_FILES, STORE};
+use crate::StoreError;
+use crate::data_dir::{IDENTITY_FILES, STORE};
 
 /// The directory for the copy until it is complete. The next restore replaces one that was left.
 const PARTIAL: &str = ".restore.partial";

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
 use super::list::LIST;
-use crate::store::data_dir::STORE;
-use crate::store::rocks::CURRENT;
+use crate::data_dir::STORE;
+use crate::rocks::CURRENT;
 
 /// Most entries of directories that are looked at: the data directory may be a home directory.
 const MAX_ENTRIES: usize = 2_000;

@@ -6,7 +6,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use crate::store::data_dir::STORE;
+use crate::data_dir::STORE;
 
 /// Most backups that are measured.
 const MAX_BACKUPS: usize = 1000;

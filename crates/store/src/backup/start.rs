@@ -7,8 +7,8 @@ use std::path::Path;
 
 use super::list::{FileList, LIST, Lists};
 use super::{BackupError, RESTORING, Report, at, is_backup, stores_in, sync_directory};
-use crate::store::data_dir::STORE;
-use crate::store::rocks::{self, MANIFEST, SYNC_MARK};
+use crate::data_dir::STORE;
+use crate::rocks::{self, MANIFEST, SYNC_MARK};
 
 /// The result of [`accept_copy`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,11 +8,11 @@ use rustix::io::Errno;
 
 use super::list::{FileList, Lists, is_absent};
 use super::{BackupError, Progress, Report, at, is_backup, stores_in};
-use crate::security::file;
-use crate::security::noise::{PAIR_BYTES, StaticKey};
-use crate::store::data_dir::{NOISE_KEY, STORE};
-use crate::store::rocks::{self, CURRENT, LOCK, MAX_DAMAGE};
-use crate::store::{StoreError, Verification};
+use crate::data_dir::{NOISE_KEY, STORE};
+use crate::rocks::{self, CURRENT, LOCK, MAX_DAMAGE};
+use crate::{StoreError, Verification};
+use waystation_crypto::noise::{PAIR_BYTES, StaticKey};
+use waystation_platform::file;
 
 /// The result of verifying a backup.
 #[derive(Debug)]

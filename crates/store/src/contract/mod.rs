@@ -5,11 +5,11 @@ mod records;
 
 use std::path::Path;
 
-use crate::config::PostgresConfig;
-use crate::domain::digest;
-use crate::observe::metrics::PostgresMetrics;
-use crate::store::PostgresStore;
-use crate::store::tests::postgres;
+use crate::PostgresStore;
+use waystation_config::PostgresConfig;
+use waystation_domain::digest;
+use waystation_observe::metrics::PostgresMetrics;
+use waystation_testing::postgres;
 
 /// Opens the schema that belongs to the directory of a test.
 async fn open_postgres(directory: &Path) -> PostgresStore {

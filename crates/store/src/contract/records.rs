@@ -11,11 +11,11 @@ use proptest::prelude::*;
 use tempfile::TempDir;
 
 use super::open_postgres;
-use crate::domain::clock::Millis;
-use crate::store::{
+use crate::{
     Applied, MAX_CHANGE_WRITES, MAX_KEY_BYTES, MAX_PAGE_RECORDS, MAX_VALUE_BYTES, MemoryRecords, Record, Records,
     RocksStore, StoreError, Write,
 };
+use waystation_domain::clock::Millis;
 
 const NOW: Millis = Millis(1_000);
 const LATER: Millis = Millis(2_000);

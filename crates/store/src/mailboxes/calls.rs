@@ -21,11 +21,11 @@ use super::{
     Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage, check_destination, check_mailboxes, check_messages,
     check_sizes, imported_entries, is_clock_behind, moves, own_expiry, reads,
 };
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
-use crate::store::StoreError;
-use crate::store::backend::{Backend, ExpiryCursor, Outcome, Size};
-use crate::store::stage::{Scan, Stage};
+use crate::StoreError;
+use crate::backend::{Backend, ExpiryCursor, Outcome, Size};
+use crate::stage::{Scan, Stage};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
 
 /// Blobs swept or purged in one change, so that it does not delay the changes of others for long.
 pub const SWEEP_STEP: usize = 32;

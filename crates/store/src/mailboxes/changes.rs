@@ -8,13 +8,13 @@ use super::counts::{Counts, set_totals, totals};
 use super::entries::{ForwardingEntry, LiveEntry, Message, decode_message, encode_message, expiry_of};
 use super::layout::{age_key, blob_expiry_key, blob_key, corrupt, encode_age, message_key, tombstone_expiry_key};
 use super::{Acked, Moment, Put, Tail, Tails};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{
+use crate::StoreError;
+use crate::backend::Outcome;
+use crate::stage::{Family, Stage};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{
     BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage, charge,
 };
-use crate::store::StoreError;
-use crate::store::backend::Outcome;
-use crate::store::stage::{Family, Stage};
 
 /// A blob that is prepared for the committing thread: it is encoded already, which is most of the work.
 #[derive(Debug)]

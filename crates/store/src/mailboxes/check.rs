@@ -7,17 +7,17 @@ use super::layout::{
     TOTALS, corrupt, decode_age, decode_blob, decode_blob_expiry_key, decode_blob_key, decode_mailbox_usage,
     decode_message_key, decode_tombstone_expiry_key, decode_totals, decode_usage,
 };
-use crate::domain::mailbox::Usage;
-use crate::store::StoreError;
-use crate::store::stage::Family;
+use crate::StoreError;
+use crate::stage::Family;
+use waystation_domain::mailbox::Usage;
 
 /// The sums of all entries read so far. The counts can be checked once every entry of every family was read.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Audit {
+pub(crate) struct Audit {
     /// Blobs.
-    pub(in crate::store) blobs: u64,
+    pub(crate) blobs: u64,
     /// Mailboxes that hold blobs.
-    pub(in crate::store) mailboxes: u64,
+    pub(crate) mailboxes: u64,
     blobs_by_age: u64,
     live: u64,
     tombstones: u64,
@@ -37,7 +37,7 @@ impl Audit {
     ///
     /// # Errors
     /// If the entry cannot be decoded.
-    pub(in crate::store) fn read_entry(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    pub(crate) fn read_entry(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         match family {
             Family::Records | Family::RecordsByExpiry => {}
             Family::Blobs => {
@@ -102,7 +102,7 @@ impl Audit {
     }
 
     /// Returns the counts that do not match, one line each.
-    pub(in crate::store) fn mismatches(&self) -> Vec<String> {
+    pub(crate) fn mismatches(&self) -> Vec<String> {
         let (used, tombstones) = self.totals.unwrap_or_default();
         let mut lines = Vec::new();
         for (what, found, counted) in [

@@ -7,10 +7,10 @@ use super::layout::{
     MailboxUsage, TOTALS, Totals, corrupt, decode_mailbox_usage, decode_totals, decode_usage, encode_mailbox_usage,
     encode_totals, encode_usage, mailbox_usage_key, sender_usage_key,
 };
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, SenderKey, Usage};
-use crate::store::StoreError;
-use crate::store::stage::{Family, Stage};
+use crate::StoreError;
+use crate::stage::{Family, Stage};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};
 
 /// Reads the counts of the whole store.
 pub(super) fn totals(stage: &Stage<'_>) -> Result<Totals, StoreError> {
@@ -120,7 +120,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::store::stage::{Changes, Lookup};
+    use crate::stage::{Changes, Lookup};
 
     /// The stored entries, by key.
     #[derive(Default)]

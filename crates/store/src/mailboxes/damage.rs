@@ -5,10 +5,10 @@ use bytes::Bytes;
 use super::layout::blob_key;
 use super::reads::{get, stored_until};
 use super::{Moment, Page, PageLimit};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey};
-use crate::store::StoreError;
-use crate::store::stage::{Family, Lookup, Scan};
+use crate::StoreError;
+use crate::stage::{Family, Lookup, Scan};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey};
 
 /// Returns the encoded blob at a position; `None` if there is none, or if it is damaged.
 pub(super) fn encoded_blob(

@@ -5,10 +5,10 @@ use smallvec::SmallVec;
 
 use super::Moment;
 use super::layout::{DecodeError, corrupt, joined, message_key, take, take_bool, take_id};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, SenderKey};
-use crate::store::StoreError;
-use crate::store::stage::{Family, Lookup};
+use crate::StoreError;
+use crate::stage::{Family, Lookup};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, SenderKey};
 
 const LIVE: u8 = b'L';
 const LIVE_IMPORTED: u8 = b'T';

@@ -8,11 +8,11 @@ use super::changes::{Replacement, delete_blob, delete_message, live, message};
 use super::counts::set_oldest;
 use super::entries::Message;
 use super::layout::{age_key, blob_expiry_key, tombstone_expiry_key};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
-use crate::store::StoreError;
-use crate::store::backend::Outcome;
-use crate::store::stage::{Family, Stage};
+use crate::StoreError;
+use crate::backend::Outcome;
+use crate::stage::{Family, Stage};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 
 /// Deletes the listed blobs, which are older than the relay keeps any blob. Skips blobs that are gone. Returns the
 /// number deleted.

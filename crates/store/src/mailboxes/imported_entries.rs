@@ -3,10 +3,10 @@
 use super::Moment;
 use super::changes::{delete_message, insert_entry, message};
 use super::entries::{ForwardingEntry, Message};
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::StoreError;
-use crate::store::backend::Outcome;
-use crate::store::stage::Stage;
+use crate::StoreError;
+use crate::backend::Outcome;
+use crate::stage::Stage;
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
 
 /// Merges entries that have not expired into the store.
 pub(super) fn import(
@@ -54,9 +54,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::domain::mailbox::{BlobId, Quota, SenderKey, Stamp};
-    use crate::store::{Mailboxes, MemoryMailboxes, MessageState, NewBlob, Put};
+    use crate::{Mailboxes, MemoryMailboxes, MessageState, NewBlob, Put};
+    use waystation_domain::clock::Millis;
+    use waystation_domain::mailbox::{BlobId, Quota, SenderKey, Stamp};
 
     const AT: Moment = Moment { now: Millis(1_000), horizon: Millis(0) };
 

@@ -20,9 +20,9 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 use smallvec::SmallVec;
 
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, SenderKey, Stamp, Usage};
-use crate::store::StoreError;
+use crate::StoreError;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, SenderKey, Stamp, Usage};
 
 /// The key of [`Totals`].
 pub(super) const TOTALS: &[u8] = b"totals";

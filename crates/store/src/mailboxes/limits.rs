@@ -4,14 +4,14 @@ use super::{
     MAX_BODY_BYTES, MAX_DESTINATION_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_PAGE_BLOB_BYTES, MAX_PAGE_BLOBS,
     MAX_RECEIPT_BYTES, Moment, NewBlob, PageLimit,
 };
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::domain::offload::expiry_tolerance;
-use crate::store::StoreError;
+use crate::StoreError;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_domain::offload::expiry_tolerance;
 
 impl PageLimit {
     /// The same limits, within those of the store.
-    pub(in crate::store) fn clamped(self) -> Self {
+    pub(crate) fn clamped(self) -> Self {
         Self { blobs: self.blobs.clamp(1, MAX_PAGE_BLOBS), bytes: self.bytes.min(MAX_PAGE_BLOB_BYTES) }
     }
 
@@ -22,7 +22,7 @@ impl PageLimit {
 }
 
 /// Checks the number of messages in a call against the limit.
-pub(in crate::store) fn check_messages<T>(messages: &[T]) -> Result<(), StoreError> {
+pub(crate) fn check_messages<T>(messages: &[T]) -> Result<(), StoreError> {
     match messages.len() {
         0..=MAX_MESSAGES => Ok(()),
         messages => Err(StoreError::TooManyMessages { messages, max: MAX_MESSAGES }),
@@ -30,7 +30,7 @@ pub(in crate::store) fn check_messages<T>(messages: &[T]) -> Result<(), StoreErr
 }
 
 /// Checks the number of mailboxes in a call against the limit.
-pub(in crate::store) fn check_mailboxes(mailboxes: &[MailboxKey]) -> Result<(), StoreError> {
+pub(crate) fn check_mailboxes(mailboxes: &[MailboxKey]) -> Result<(), StoreError> {
     match mailboxes.len() {
         0..=MAX_PAGE_BLOBS => Ok(()),
         mailboxes => Err(StoreError::TooManyMailboxes { mailboxes, max: MAX_PAGE_BLOBS }),
@@ -38,7 +38,7 @@ pub(in crate::store) fn check_mailboxes(mailboxes: &[MailboxKey]) -> Result<(), 
 }
 
 /// Checks a blob against the size limits.
-pub(in crate::store) fn check_sizes(header: &[u8], receipt: &[u8], body: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_sizes(header: &[u8], receipt: &[u8], body: &[u8]) -> Result<(), StoreError> {
     for (part, bytes, max) in [
         ("body", body.len(), MAX_BODY_BYTES),
         ("header", header.len(), MAX_HEADER_BYTES),
@@ -52,7 +52,7 @@ pub(in crate::store) fn check_sizes(header: &[u8], receipt: &[u8], body: &[u8]) 
 }
 
 /// Checks the name of another store against its limit.
-pub(in crate::store) fn check_destination(destination: &[u8]) -> Result<(), StoreError> {
+pub(crate) fn check_destination(destination: &[u8]) -> Result<(), StoreError> {
     match destination.len() {
         0..=MAX_DESTINATION_BYTES => Ok(()),
         bytes => Err(StoreError::BlobTooLarge { part: "destination", bytes, max: MAX_DESTINATION_BYTES }),
@@ -60,7 +60,7 @@ pub(in crate::store) fn check_destination(destination: &[u8]) -> Result<(), Stor
 }
 
 /// Whether the clock was set back since a blob got an id with the time `last`.
-pub(in crate::store) fn is_clock_behind(last: Millis, at: Moment) -> bool {
+pub(crate) fn is_clock_behind(last: Millis, at: Moment) -> bool {
     // Less than a lifetime after 1970, the clock was not set back, but is not set yet.
     at.horizon > Millis(0) && last.since(at.now) > expiry_tolerance(at.lifetime())
 }
@@ -68,7 +68,7 @@ pub(in crate::store) fn is_clock_behind(last: Millis, at: Moment) -> bool {
 /// Returns the individual expiry time of a new blob, or `None` if it simply expires by age. A blob needs one if its
 /// sender asked for a shorter lifetime. It also needs one if the clock was set back, because its timestamp is then in
 /// the future and it would live too long.
-pub(in crate::store) fn own_expiry(blob: &NewBlob, is_clock_behind: bool, at: Moment) -> Option<Millis> {
+pub(crate) fn own_expiry(blob: &NewBlob, is_clock_behind: bool, at: Moment) -> Option<Millis> {
     let shorter = blob.lifetime.filter(|lifetime| *lifetime < at.lifetime());
     shorter.or(is_clock_behind.then(|| at.lifetime())).map(|lifetime| at.now.plus(lifetime))
 }

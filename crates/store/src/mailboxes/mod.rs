@@ -34,8 +34,8 @@ mod reads;
 mod reclaim;
 mod senders;
 mod tails;
-#[cfg(test)]
-mod tests;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
 mod upgrade;
 
 use std::sync::Arc;
@@ -46,8 +46,10 @@ use async_trait::async_trait;
 use bytes::Bytes;
 
 use super::StoreError;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{
+    BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage,
+};
 
 pub use calls::{MAX_SWEEP_STEP, SWEEP_STEP};
 pub(super) use check::Audit;

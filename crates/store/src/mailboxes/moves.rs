@@ -15,12 +15,12 @@ use super::layout::{
     encode_blob, message_key,
 };
 use super::{Moment, PageLimit};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
-use crate::domain::offload::expiry_tolerance;
-use crate::store::StoreError;
-use crate::store::backend::{Outcome, SweepHold};
-use crate::store::stage::{Family, Lookup, Scan, Stage, prefix_end};
+use crate::StoreError;
+use crate::backend::{Outcome, SweepHold};
+use crate::stage::{Family, Lookup, Scan, Stage, prefix_end};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey};
+use waystation_domain::offload::expiry_tolerance;
 
 /// Most blobs that one call of [`oldest`] reads.
 const MAX_SCANNED: usize = 1024;
@@ -62,7 +62,7 @@ pub struct OldestPage {
 
 /// A position in the list of all blobs by age.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct AgeCursor(pub(in crate::store) BlobId, pub(in crate::store) MailboxKey);
+pub struct AgeCursor(pub(crate) BlobId, pub(crate) MailboxKey);
 
 /// The result of importing a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

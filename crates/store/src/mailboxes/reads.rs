@@ -12,10 +12,10 @@ use super::layout::{
 use super::{
     MAX_USAGE_ENTRIES, MessageState, Moment, Page, PageLimit, StoredBlob, TombstonePage, UsageCursor, UsagePage,
 };
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Usage};
-use crate::store::StoreError;
-use crate::store::stage::{Family, Lookup, Next, Scan, prefix_end};
+use crate::StoreError;
+use crate::stage::{Family, Lookup, Next, Scan, prefix_end};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Usage};
 
 /// One page of a mailbox: see [`Mailboxes::page`](super::Mailboxes::page).
 pub(super) fn page(
@@ -299,11 +299,11 @@ mod tests {
     use tokio::runtime::Handle;
 
     use super::*;
-    use crate::domain::mailbox::{Quota, SenderKey, Stamp};
-    use crate::store::backend::{Backend, Size};
-    use crate::store::mailboxes::{expiry, moves};
-    use crate::store::stage::SeekingVisit;
-    use crate::store::{Import, Mailboxes, MemoryMailboxes, NewBlob, Put, RocksStore, TransferBlob};
+    use crate::backend::{Backend, Size};
+    use crate::mailboxes::{expiry, moves};
+    use crate::stage::SeekingVisit;
+    use crate::{Import, Mailboxes, MemoryMailboxes, NewBlob, Put, RocksStore, TransferBlob};
+    use waystation_domain::mailbox::{Quota, SenderKey, Stamp};
 
     fn empty_blob(mailbox: MailboxKey, message: MessageKey, rank: u64, sender: u8) -> NewBlob {
         let (header, receipt, body) = (Bytes::new(), Bytes::new(), Bytes::new());

@@ -3,11 +3,11 @@
 
 use super::calls::{MAX_SCANNED, SWEEP_STEP, deletion_size};
 use super::{Moment, expiry, reads};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::store::StoreError;
-use crate::store::backend::Backend;
-use crate::store::clock_check::is_short_lived;
+use crate::StoreError;
+use crate::backend::Backend;
+use crate::clock_check::is_short_lived;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
 
 /// Deletes the expired blobs among the first [`MAX_SCANNED`] messages of a mailbox. If the node's clock may be ahead,
 /// this deletes only [short-lived](is_short_lived) blobs.

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use super::entries::{Message, decode_message};
 use super::layout::{decode_mailbox_usage, decode_message_key, decode_usage, message_key};
 use super::{MAX_MESSAGES, MAX_USAGE_ENTRIES, UsageCursor};
-use crate::domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
-use crate::store::StoreError;
-use crate::store::stage::{Family, Scan, prefix_end};
+use crate::StoreError;
+use crate::stage::{Family, Scan, prefix_end};
+use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey, Usage};
 
 /// One page of the usage counts, which are kept for each sender in each mailbox.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::domain::mailbox::{MailboxKey, Stamp, Usage};
+use waystation_domain::mailbox::{MailboxKey, Stamp, Usage};
 
 /// The number of cache slots. Collisions rarely matter, because most mailboxes are soon empty again, and the tail of an
 /// empty mailbox is known without the cache.
@@ -17,7 +17,6 @@ const SLOTS: usize = 4096;
 
 /// The state of a mailbox just before a new blob was stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct Tail {
     /// An upper bound on the stamps of the earlier blobs. It is zero if the mailbox was empty.
     pub stamp: Stamp,
@@ -69,9 +68,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::domain::mailbox::{BlobId, BlobPosition, MessageKey, Quota, SenderKey};
-    use crate::store::{Import, Mailboxes, MemoryMailboxes, Moment, NewBlob, Put};
+    use crate::{Import, Mailboxes, MemoryMailboxes, Moment, NewBlob, Put};
+    use waystation_domain::clock::Millis;
+    use waystation_domain::mailbox::{BlobId, BlobPosition, MessageKey, Quota, SenderKey};
 
     const AT: Moment = Moment { now: Millis(1_000), horizon: Millis(0) };
     const MAILBOX: MailboxKey = MailboxKey([0; 32]);

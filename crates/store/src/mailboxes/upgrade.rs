@@ -5,8 +5,8 @@
 
 use super::entries::{Message, decode_message};
 use super::layout::{age_key, decode_message_key, encode_age};
-use crate::store::StoreError;
-use crate::store::stage::{Changes, Family, Scan, Value};
+use crate::StoreError;
+use crate::stage::{Changes, Family, Scan, Value};
 
 /// Entries read at a time.
 const STEP: usize = 4096;
@@ -16,10 +16,10 @@ const OLD_AGE_KEY_BYTES: usize = 16;
 
 /// Returns the changes for some entries from a key on, and the key to continue from; `None` after the last. It may be
 /// repeated.
-pub(in crate::store) type Rebuild = fn(&dyn Scan, &[u8]) -> Result<(Changes, Option<Vec<u8>>), StoreError>;
+pub(crate) type Rebuild = fn(&dyn Scan, &[u8]) -> Result<(Changes, Option<Vec<u8>>), StoreError>;
 
 /// All rebuilds, in this order.
-pub(in crate::store) const REBUILDS: &[Rebuild] = &[ages_of_messages, delete_old_ages];
+pub(crate) const REBUILDS: &[Rebuild] = &[ages_of_messages, delete_old_ages];
 
 /// Writes an entry in the index by age for each stored blob.
 fn ages_of_messages(database: &dyn Scan, from: &[u8]) -> Result<(Changes, Option<Vec<u8>>), StoreError> {

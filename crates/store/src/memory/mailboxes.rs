@@ -7,14 +7,14 @@ use std::ops::Bound;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::store::StoreError;
-use crate::store::backend::{Backend, Outcome, Size, SweepState, Tails};
-use crate::store::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit, Stage};
+use crate::StoreError;
+use crate::backend::{Backend, Outcome, Size, SweepState, Tails};
+use crate::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit, Stage};
 
 /// Mailboxes that live as long as the process.
 ///
 /// A blob takes about as much memory as it is charged. Tombstones and forwarding entries add to that: up to
-/// [`MAX_TOMBSTONES`](crate::store::MAX_TOMBSTONES) of some 300 bytes each.
+/// [`MAX_TOMBSTONES`](crate::MAX_TOMBSTONES) of some 300 bytes each.
 #[derive(Debug, Default)]
 pub struct MemoryMailboxes {
     maps: Mutex<Maps>,

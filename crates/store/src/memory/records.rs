@@ -7,9 +7,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::domain::clock::Millis;
-use crate::store::records::{self, Page, scan_start};
-use crate::store::{Applied, Record, Records, StoreError, Write};
+use crate::records::{self, Page, scan_start};
+use crate::{Applied, Record, Records, StoreError, Write};
+use waystation_domain::clock::Millis;
 
 /// Memory of one record besides its key and value: two tree entries with their share of the nodes, rounded up.
 const RECORD_OVERHEAD_BYTES: usize = 192;

@@ -27,10 +27,10 @@ pub use connection::Connection;
 pub(super) use endpoint::Endpoint;
 pub use error::ConnectError;
 
-use crate::config::postgres_url::{Host, Parameters};
-use crate::config::{PostgresConfig, PostgresUrl};
 use attempt::Attempt;
 use error::Cause;
+use waystation_config::postgres_url::{Host, Parameters};
+use waystation_config::{PostgresConfig, PostgresUrl};
 
 /// A connection to one server of the URL.
 pub(super) struct Reached {

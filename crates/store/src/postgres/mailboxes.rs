@@ -12,14 +12,14 @@ use super::moves::transfer_blob;
 use super::requests::columns::{self, Columns, only, small};
 use super::requests::{Ack, ImportBlob, MarkDelivered, Messages, PutBlob, ReadPage, ReadUsage, States};
 use super::{PostgresStore, sweeps};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage};
-use crate::store::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
-use crate::store::{
+use crate::mailboxes::{check_destination, check_mailboxes, check_messages, check_sizes};
+use crate::{
     Acked, AgeCursor, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MAX_MESSAGES,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, OldestPage, Page, PageLimit, Put, SenderPage,
     SentPage, StoreError, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage};
 
 #[async_trait]
 impl Mailboxes for PostgresStore {

@@ -31,9 +31,9 @@ use self::database::Database;
 use self::sweeps::Progress;
 use super::StoreError;
 use super::clock_check::ClockCheck;
-use crate::config::PostgresConfig;
-use crate::observe::metrics::PostgresMetrics;
-use crate::runtime::supervisor::Supervisor;
+use waystation_config::PostgresConfig;
+use waystation_observe::metrics::PostgresMetrics;
+use waystation_runtime::supervisor::Supervisor;
 
 pub use connect::{ConnectError, Connection, Connector};
 pub use database::{CopyInUse, Durability, LastUse, Neighbours, PostgresStatus, Tenant};

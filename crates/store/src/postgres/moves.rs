@@ -6,13 +6,13 @@ use tokio_postgres::Row;
 use super::PostgresStore;
 use super::database::{Call, Failure, Lane};
 use super::requests::columns::{self, Columns, small};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MailboxKey, MessageKey, SenderKey};
-use crate::store::mailboxes::{check_destination, check_messages};
-use crate::store::{
+use crate::mailboxes::{check_destination, check_messages};
+use crate::{
     AgeCursor, ForwardResult, ForwardedBlob, ForwardingEntry, MAX_PAGE_BLOBS, Moment, OldestPage, PageLimit,
     StoreError, TransferBlob,
 };
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, MailboxKey, MessageKey, SenderKey};
 
 /// A tombstone or a forwarding entry to import.
 struct Entry {

@@ -7,10 +7,10 @@ use super::PostgresStore;
 use super::database::{Call, Lane};
 use super::requests::columns::{self, Columns, small};
 use super::requests::{Apply, GetRecord, read_record};
-use crate::domain::clock::Millis;
-use crate::store::records::{check, scan_start};
-use crate::store::stage::prefix_end;
-use crate::store::{Applied, MAX_KEY_BYTES, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Record, Records, StoreError, Write};
+use crate::records::{check, scan_start};
+use crate::stage::prefix_end;
+use crate::{Applied, MAX_KEY_BYTES, MAX_PAGE_BYTES, MAX_PAGE_RECORDS, Record, Records, StoreError, Write};
+use waystation_domain::clock::Millis;
 
 #[async_trait]
 impl Records for PostgresStore {

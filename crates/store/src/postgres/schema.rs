@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use crate::domain::digest;
+use waystation_domain::digest;
 
 /// The table that holds the version of the schema.
 const META: &str = include_str!("sql/meta.sql");

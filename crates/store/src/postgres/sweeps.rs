@@ -7,11 +7,11 @@ use std::time::Duration;
 use super::PostgresStore;
 use super::database::{BATCH_ITEMS, Call, Lane};
 use super::requests::columns::{self, Columns, number, only, small};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, MailboxKey};
-use crate::store::clock_check::is_short_lived;
-use crate::store::mailboxes::{is_clock_behind, own_expiry};
-use crate::store::{MAX_TOMBSTONES, Mailboxes, Moment, NewBlob, StoreError, Sweep};
+use crate::clock_check::is_short_lived;
+use crate::mailboxes::{is_clock_behind, own_expiry};
+use crate::{MAX_TOMBSTONES, Mailboxes, Moment, NewBlob, StoreError, Sweep};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, MailboxKey};
 
 /// Rows that one step deletes. It holds its locks for about as long as a batch of acknowledgments does.
 pub(super) const STEP: usize = BATCH_ITEMS;

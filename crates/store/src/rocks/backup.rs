@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use rocksdb::checkpoint::Checkpoint;
 
 use super::RocksStore;
-use crate::store::StoreError;
+use crate::StoreError;
 
 impl RocksStore {
     /// The directory of the store.

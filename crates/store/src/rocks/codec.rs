@@ -6,8 +6,8 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::domain::clock::Millis;
-use crate::store::{Record, StoreError};
+use crate::{Record, StoreError};
+use waystation_domain::clock::Millis;
 
 const LASTING: u8 = 0;
 const EXPIRING: u8 = 1;

@@ -13,8 +13,8 @@ use super::database::Database;
 use super::garbage::{BLOB_FILE, BUFFERED_BYTES, SORTED_BYTES};
 use super::reserve::free_bytes;
 use super::wal_list::numbered_files;
-use crate::store::StoreError;
-use crate::store::stage::Family;
+use crate::StoreError;
+use crate::stage::Family;
 
 /// Maximum bytes of blob files that one step rewrites.
 const STEP_BYTES: u64 = 1 << 30;

@@ -9,7 +9,7 @@ use rocksdb::{DB, Options};
 
 use super::open::CURRENT;
 use super::wal_list::numbered_files;
-use crate::store::data_dir::STORE;
+use crate::data_dir::STORE;
 
 /// The beginning of a manifest's name; its number follows.
 pub const MANIFEST: &str = "MANIFEST-";

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, DBWithThreadMode, FlushOptions, ReadOptions, SingleThreaded, WriteBatch};
 
 use super::options::synced;
-use crate::store::StoreError;
-use crate::store::error::is_damage;
-use crate::store::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit};
+use crate::StoreError;
+use crate::error::is_damage;
+use crate::stage::{Changes, Family, Lookup, Next, Scan, SeekingVisit};
 
 /// RocksDB with a fixed set of column families.
 pub(super) type Rocks = DBWithThreadMode<SingleThreaded>;

@@ -6,8 +6,8 @@
 
 use super::database::Database;
 use super::wal_list::numbered_files;
-use crate::store::StoreError;
-use crate::store::stage::Family;
+use crate::StoreError;
+use crate::stage::Family;
 
 /// Largest part of the blob files, the oldest first, whose live blobs one compaction moves.
 const MAX_MOVED: f64 = 0.5;

@@ -50,7 +50,7 @@ use super::Mailboxes;
 use super::StoreError;
 use super::backend::{Backend, Outcome, Size, SweepState, Tails};
 use super::stage::{Scan, Stage};
-use crate::observe::metrics::StoreMetrics;
+use waystation_observe::metrics::StoreMetrics;
 
 pub use options::RocksOptions;
 pub use sync_mark::Opening;

@@ -11,9 +11,9 @@ use rocksdb::{DB, DBWithThreadMode, ErrorKind, IteratorMode, Options};
 use super::database::Database;
 use super::options::{RocksOptions, options, synced};
 use super::wal_list;
-use crate::store::StoreError;
-use crate::store::mailboxes::{REBUILDS, Rebuild};
-use crate::store::stage::{Family, Scan};
+use crate::StoreError;
+use crate::mailboxes::{REBUILDS, Rebuild};
+use crate::stage::{Family, Scan};
 
 /// The format that this program writes. It is incremented with every change that an older program would misread.
 const FORMAT: u32 = 4;
@@ -219,8 +219,8 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::store::{Record, Records, RocksStore};
+    use crate::{Record, Records, RocksStore};
+    use waystation_domain::clock::Millis;
 
     const NOW: Millis = Millis(1_000);
 

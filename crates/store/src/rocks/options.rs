@@ -8,8 +8,8 @@ use rocksdb::{
     Options, WriteBufferManager, WriteOptions,
 };
 
-use crate::config::RocksConfig;
-use crate::store::stage::Family;
+use crate::stage::Family;
+use waystation_config::RocksConfig;
 
 /// The total size of write-ahead logs may grow to at least this, however small the write buffers.
 const MIN_WAL_BYTES: usize = 64 << 20;
@@ -187,8 +187,8 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::store::RocksStore;
-    use crate::store::rocks::open::open;
+    use crate::RocksStore;
+    use crate::rocks::open::open;
 
     #[test]
     fn options_given_as_text_apply_to_their_families_only() {

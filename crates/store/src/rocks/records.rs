@@ -5,11 +5,11 @@ use bytes::Bytes;
 
 use super::RocksStore;
 use super::codec::{decode_expiry, decode_record, encode_expiry, encode_record};
-use crate::domain::clock::Millis;
-use crate::store::backend::{Outcome, Size};
-use crate::store::records::{self, Page, scan_start};
-use crate::store::stage::{Family, Lookup, Scan, Stage, prefix_end};
-use crate::store::{Applied, Record, Records, StoreError, Write};
+use crate::backend::{Outcome, Size};
+use crate::records::{self, Page, scan_start};
+use crate::stage::{Family, Lookup, Scan, Stage, prefix_end};
+use crate::{Applied, Record, Records, StoreError, Write};
+use waystation_domain::clock::Millis;
 
 /// Records swept in one change, so that it does not delay the changes of others for long.
 const SWEEP_STEP: usize = 256;
@@ -152,7 +152,7 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::store::Mailboxes;
+    use crate::Mailboxes;
 
     #[tokio::test]
     async fn no_record_is_swept_while_the_clock_is_in_doubt() {

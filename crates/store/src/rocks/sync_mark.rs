@@ -22,7 +22,7 @@ use super::database::Database;
 use super::open::{self, CURRENT};
 use super::options::RocksOptions;
 use super::wal_list::{self, LOG, numbered_files};
-use crate::store::StoreError;
+use crate::StoreError;
 
 /// The name of the mark's file. Its first line is JSON. Anything after that line is left over from an earlier, longer
 /// mark.
@@ -34,7 +34,6 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// The history of a store, as far as it can be told when the store is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Opening {
     /// The store did not exist, and was created.
     Created,

@@ -12,9 +12,9 @@ mod upgrade;
 
 use bytes::Bytes;
 
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
-use crate::store::{Mailboxes, Moment, NewBlob, Page, PageLimit, Put, RocksStore, StoreError};
+use crate::{Mailboxes, Moment, NewBlob, Page, PageLimit, Put, RocksStore, StoreError};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
 
 const AT: Moment = Moment { now: Millis(1_000), horizon: Millis(0) };
 

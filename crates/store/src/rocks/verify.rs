@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::codec::{decode_expiry, decode_record};
 use super::{RocksOptions, open};
-use crate::store::StoreError;
-use crate::store::mailboxes::Audit;
-use crate::store::stage::{Family, Scan};
+use crate::StoreError;
+use crate::mailboxes::Audit;
+use crate::stage::{Family, Scan};
 
 /// Entries or bytes after which progress is reported, whichever comes first.
 const REPORT_INTERVAL: (u64, u64) = (4096, 4 << 20);
@@ -119,9 +119,9 @@ mod tests {
     use tempfile::TempDir;
 
     use super::*;
-    use crate::domain::clock::Millis;
-    use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
-    use crate::store::{Mailboxes, Moment, NewBlob, Put, Record, Records, RocksStore};
+    use crate::{Mailboxes, Moment, NewBlob, Put, Record, Records, RocksStore};
+    use waystation_domain::clock::Millis;
+    use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
 
     const NOW: Millis = Millis(1_000);
 

@@ -9,7 +9,7 @@ use super::Family;
 
 /// The new value of a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::store) enum Value<'a> {
+pub(crate) enum Value<'a> {
     /// A value that is copied.
     Small(&'a [u8]),
     /// A value whose memory is shared.
@@ -18,7 +18,7 @@ pub(in crate::store) enum Value<'a> {
 
 impl<'a> Value<'a> {
     /// Its bytes.
-    pub(in crate::store) fn as_slice(self) -> &'a [u8] {
+    pub(crate) fn as_slice(self) -> &'a [u8] {
         match self {
             Self::Small(value) => value,
             Self::Shared(value) => value,
@@ -26,7 +26,7 @@ impl<'a> Value<'a> {
     }
 
     /// Its bytes, owned.
-    pub(in crate::store) fn to_bytes(self) -> Bytes {
+    pub(crate) fn to_bytes(self) -> Bytes {
         match self {
             Self::Small(value) => Bytes::copy_from_slice(value),
             Self::Shared(value) => value.clone(),
@@ -36,7 +36,7 @@ impl<'a> Value<'a> {
 
 /// New values by family and key. If a key is in it more than once, the last value counts.
 #[derive(Debug, Default)]
-pub(in crate::store) struct Changes {
+pub(crate) struct Changes {
     entries: Vec<Entry>,
     buffer: Vec<u8>,
 }
@@ -57,18 +57,18 @@ enum StoredValue {
 
 impl Changes {
     /// Whether there are no writes.
-    pub(in crate::store) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
     /// About how many bytes the writes take in a batch.
-    pub(in crate::store) fn batch_bytes(&self) -> usize {
+    pub(crate) fn batch_bytes(&self) -> usize {
         let shared = |entry: &Entry| if let StoredValue::Shared(value) = &entry.value { value.len() } else { 0 };
         self.buffer.len() + self.entries.iter().map(|entry| ENTRY_BYTES + shared(entry)).sum::<usize>()
     }
 
     /// All writes, in order: family, key and value; `None` deletes.
-    pub(in crate::store) fn iter(&self) -> impl Iterator<Item = (Family, &[u8], Option<Value<'_>>)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Family, &[u8], Option<Value<'_>>)> {
         self.entries.iter().map(|entry| {
             let value = match &entry.value {
                 StoredValue::Deleted => None,
@@ -90,7 +90,7 @@ impl Changes {
     }
 
     /// Adds a write; returns its index.
-    pub(in crate::store) fn push(&mut self, family: Family, key: &[u8], value: Option<Value<'_>>) -> usize {
+    pub(crate) fn push(&mut self, family: Family, key: &[u8], value: Option<Value<'_>>) -> usize {
         let key = self.copy(key);
         let value = self.store(value);
         self.entries.push(Entry { family, key, value });

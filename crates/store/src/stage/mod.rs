@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use self::recent::{Recent, Slot, Small};
 use super::StoreError;
-use crate::runtime::time;
+use waystation_platform::time;
 
 pub(super) use self::changes::{Changes, Value};
 

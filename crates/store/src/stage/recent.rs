@@ -11,7 +11,7 @@ use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use super::Family;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Counts in one generation before it becomes the older one: some 6 MiB.
 const GENERATION_COUNTS: usize = 32 << 10;

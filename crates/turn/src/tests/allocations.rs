@@ -9,12 +9,12 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
 use super::messages::{UDP, User, With, request};
 use super::support::{Node, PORTS, PUBLIC, peer};
-use crate::config::{TurnPassword, TurnServerConfig};
-use crate::turn::Family;
-use crate::turn::auth::Credentials;
-use crate::turn::integrity::Key;
-use crate::turn::ports::Ports;
-use crate::turn::quota::UserDigest;
+use crate::Family;
+use crate::auth::Credentials;
+use crate::integrity::Key;
+use crate::ports::Ports;
+use crate::quota::UserDigest;
+use waystation_config::{TurnPassword, TurnServerConfig};
 
 #[test]
 fn an_allocation_has_a_public_address_and_a_lifetime_within_bounds() {

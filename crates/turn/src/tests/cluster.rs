@@ -8,9 +8,9 @@ use turn_types::message::{ALLOCATE, CREATE_PERMISSION, REFRESH};
 use super::messages::{Response, START, UDP, User, With, on_channel, request};
 use super::nodes::{Linked, Nodes, run};
 use super::support::peer;
-use crate::security::address_range::AddressRange;
-use crate::turn::Transport;
-use crate::turn::nodes::PORTS_KEY;
+use crate::Transport;
+use crate::nodes::PORTS_KEY;
+use waystation_security::address_range::AddressRange;
 
 #[test]
 fn a_user_has_one_quota_in_the_whole_cluster() {

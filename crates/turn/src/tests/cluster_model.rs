@@ -10,7 +10,7 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, REFRESH};
 use super::messages::{UDP, User, With, on_channel};
 use super::nodes::{Linked, Nodes};
 use super::support::peer;
-use crate::turn::quota::UserDigest;
+use crate::quota::UserDigest;
 
 const NODES: usize = 3;
 const NAMES: [&str; 4] = ["alice", "alice", "bob", "carol"];

@@ -8,7 +8,7 @@ use turn_types::message::{ALLOCATE, REFRESH};
 
 use super::messages::{UDP, User, With, send};
 use super::support::{Node, peer};
-use crate::turn::{AllocationInfo, Selector, Transport};
+use crate::{AllocationInfo, Selector, Transport};
 
 fn describe(node: &Node, relayed: SocketAddr) -> Option<AllocationInfo> {
     node.workers[0].describe(relayed, node.now.monotonic)

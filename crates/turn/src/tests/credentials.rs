@@ -12,9 +12,9 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CONNECT, CREATE_PERMISSION, RE
 
 use super::messages::{REALM, Response, SECRET, START, UDP, User, With, request};
 use super::support::{Node, peer};
-use crate::config::Secret;
-use crate::observe::metrics::SecretName;
-use crate::turn::Transport;
+use crate::Transport;
+use waystation_config::Secret;
+use waystation_observe::metrics::SecretName;
 
 const HOUR: u64 = 3600;
 

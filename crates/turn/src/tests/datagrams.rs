@@ -11,16 +11,16 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent};
 use socket2::{Domain, Socket, Type};
 
 use super::support::{Node, PUBLIC};
-use crate::domain::clock::Millis;
-use crate::runtime::loopback::has_ipv6;
-use crate::turn::Family;
-use crate::turn::Io as _;
-use crate::turn::buffers::Buffers;
-use crate::turn::event_loop;
-use crate::turn::readable::Readable;
-use crate::turn::send_queue::SendQueue;
-use crate::turn::udp_socket::UdpSocket;
-use crate::turn::worker::Workers;
+use crate::Family;
+use crate::Io as _;
+use crate::buffers::Buffers;
+use crate::event_loop;
+use crate::readable::Readable;
+use crate::send_queue::SendQueue;
+use crate::udp_socket::UdpSocket;
+use crate::worker::Workers;
+use waystation_domain::clock::Millis;
+use waystation_runtime::loopback::has_ipv6;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -8,9 +8,9 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 use super::messages::{Response, UDP, User, With, on_channel, request, send};
 use super::nodes::{Nodes, link, member, run};
 use super::support::{Node, Sent, peer};
-use crate::cluster::proto::{TurnClient, TurnClients};
-use crate::turn::Transport;
-use crate::turn::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY};
+use crate::Transport;
+use crate::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY};
+use waystation_cluster::proto::{TurnClient, TurnClients};
 
 /// Two nodes, and a client of the first with a channel to a peer.
 fn called() -> (Nodes, User, SocketAddr) {

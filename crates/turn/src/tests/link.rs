@@ -8,7 +8,7 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION};
 use super::messages::{UDP, User, With, on_channel, send};
 use super::nodes::{Linked, link, member, pair};
 use super::support::{Sent, peer};
-use crate::wire::turn_link::MAX_DATA_BYTES;
+use waystation_wire::turn_link::MAX_DATA_BYTES;
 
 /// The datagram to the other node, if nothing else is sent.
 fn datagram(sent: &[Sent], number: u8) -> Vec<u8> {

@@ -8,7 +8,7 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION};
 
 use super::messages::{UDP, User, With, on_channel, send};
 use super::support::{Node, PUBLIC, Sent, peer};
-use crate::security::address_range::AddressRange;
+use waystation_security::address_range::AddressRange;
 
 #[test]
 fn two_clients_of_a_worker_exchange_data_without_the_network() {

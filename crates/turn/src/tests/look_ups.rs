@@ -7,9 +7,9 @@ use turn_types::message::{ALLOCATE, REFRESH};
 use super::messages::{UDP, User, With, on_channel};
 use super::nodes::{Nodes, run};
 use super::support::{Sent, peer};
-use crate::domain::clock::Millis;
-use crate::turn::look_ups::{Answer, Location, Purpose, Question};
-use crate::turn::quota::UserDigest;
+use crate::look_ups::{Answer, Location, Purpose, Question};
+use crate::quota::UserDigest;
+use waystation_domain::clock::Millis;
 
 /// Two nodes. The second takes the first for one with the index, and the test answers its questions.
 struct Pair {

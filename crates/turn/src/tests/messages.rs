@@ -16,8 +16,8 @@ use turn_types::attribute::{
 };
 use turn_types::message::SEND;
 
-use crate::security::turn_password::turn_password;
-use crate::turn::Client;
+use crate::Client;
+use waystation_security::turn_password::turn_password;
 
 pub const REALM: &str = "north";
 pub const SECRET: &[u8] = b"correct horse battery";

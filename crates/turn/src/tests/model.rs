@@ -10,7 +10,7 @@ use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, REFRESH};
 
 use super::messages::{UDP, User, With, on_channel, send};
 use super::support::{Node, Sent, peer};
-use crate::turn::Family;
+use crate::Family;
 
 /// Clients; two of them are one user.
 const CLIENTS: usize = 5;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::messages::{User, With, on_channel, send};
 use super::support::{Node, PUBLIC, Sent};
-use crate::config::Config;
-use crate::turn::PeerFilter;
+use crate::PeerFilter;
+use waystation_config::Config;
 
 const INSIDE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 5));
 const PAIR: &str = "203.0.113.200/10.0.0.5";

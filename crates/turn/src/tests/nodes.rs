@@ -6,11 +6,11 @@ use stun_types::message::Method;
 
 use super::messages::{Response, User, With};
 use super::support::{Node, Sent};
-use crate::cluster::node_info::NodeInfo;
-use crate::cluster::view::{Member, View};
-use crate::domain::ids::{Generation, NodeRun};
-use crate::turn::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY, Windows, published_link};
-use crate::turn::{LinkSettings, ServerInfo, TurnSettings};
+use crate::nodes::{LINK_INFO_KEY, SERVER_INFO_KEY, Windows, published_link};
+use crate::{LinkSettings, ServerInfo, TurnSettings};
+use waystation_cluster::node_info::NodeInfo;
+use waystation_cluster::view::{Member, View};
+use waystation_domain::ids::{Generation, NodeRun};
 
 pub struct Linked {
     pub node: Node,

@@ -9,8 +9,8 @@ use turn_types::message::{ALLOCATE, CREATE_PERMISSION, REFRESH};
 
 use super::messages::{START, UDP, User, With, request};
 use super::support::{Node, PORTS, peer};
-use crate::config::{Config, Secret};
-use crate::turn::TurnSettings;
+use crate::TurnSettings;
+use waystation_config::{Config, Secret};
 
 /// The log of a node while it handles `requests` twice.
 fn logged(change: impl FnOnce(&mut TurnSettings), requests: impl Fn(&mut Node)) -> String {

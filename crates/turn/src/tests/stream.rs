@@ -8,9 +8,9 @@ use tokio::time::Instant;
 
 use super::messages::{User, request};
 use super::support::Node;
-use crate::turn::Transport;
-use crate::turn::stream::serve_stream;
-use crate::turn::worker::Workers;
+use crate::Transport;
+use crate::stream::serve_stream;
+use crate::worker::Workers;
 
 #[tokio::test]
 async fn a_client_that_has_sent_many_messages_lets_other_tasks_run() {

@@ -11,14 +11,14 @@ use stun_types::message::{MessageClass, Method};
 use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION};
 
 use super::messages::{REALM, Response, SECRET, START, UDP, User, With, message};
-use crate::config::{Config, Secret, TurnServerConfig};
-use crate::domain::clock::Millis;
-use crate::domain::ids::{Generation, NodeRun};
-use crate::observe::metrics::Metrics;
-use crate::security::proxies::TrustedProxies;
-use crate::security::proxy_protocol::Policy;
-use crate::turn::shared::Shared;
-use crate::turn::{Client, Family, Io, Now, PeerFilter, Server, TurnSettings};
+use crate::shared::Shared;
+use crate::{Client, Family, Io, Now, PeerFilter, Server, TurnSettings};
+use waystation_config::{Config, Secret, TurnServerConfig};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{Generation, NodeRun};
+use waystation_observe::metrics::Metrics;
+use waystation_security::proxies::TrustedProxies;
+use waystation_security::proxy_protocol::Policy;
 
 /// The node's public addresses. Like those of peers, they are reserved for documentation.
 pub const PUBLIC: [IpAddr; 2] =

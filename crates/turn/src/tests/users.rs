@@ -6,9 +6,9 @@ use turn_types::message::{ALLOCATE, REFRESH};
 
 use super::messages::{REALM, SECRET, START, UDP, User};
 use super::support::Node;
-use crate::config::Config;
-use crate::security::reload::{Check, Reload};
-use crate::security::turn_password::turn_password;
+use waystation_config::Config;
+use waystation_security::reload::{Check, Reload};
+use waystation_security::turn_password::turn_password;
 
 /// A node with a file for this setting.
 fn node_with(setting: &str, text: &str) -> (Node, NamedTempFile) {

@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cluster::federation_api::{Caller, ClusterName};
-use crate::cluster::links::AskError;
-use crate::cluster::presence::Located;
-use crate::cluster::proto::pairing_found::Status;
-use crate::cluster::proto::pairing_taken::Outcome;
-use crate::cluster::proto::{self, frame::Body, reply};
-use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
-use crate::domain::principal::Principal;
-use crate::runtime::time;
-use crate::vault::pairing::{Decision, ForwardError, ForwardResult, MAX_NAMED_CLAIMS, Pairing, UNDECIDED_TTL};
-use crate::wire::dcp::claim::Claim;
-use crate::wire::dcp::stored_claim::{ClaimStatus, SentTo, StoredClaim};
+use crate::pairing::{Decision, ForwardError, ForwardResult, MAX_NAMED_CLAIMS, Pairing, UNDECIDED_TTL};
+use waystation_cluster::federation_api::{Caller, ClusterName};
+use waystation_cluster::links::AskError;
+use waystation_cluster::presence::Located;
+use waystation_cluster::proto::pairing_found::Status;
+use waystation_cluster::proto::pairing_taken::Outcome;
+use waystation_cluster::proto::{self, frame::Body, reply};
+use waystation_cluster::quota::{Limits, Permit, Permits, Tenant};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
+use waystation_domain::principal::Principal;
+use waystation_platform::time;
+use waystation_wire::dcp::claim::Claim;
+use waystation_wire::dcp::stored_claim::{ClaimStatus, SentTo, StoredClaim};
 
 use super::Federation;
 

@@ -4,19 +4,19 @@
 use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::convert;
-use crate::cluster::federation_api::{Caller, ClusterName, FederationHandler};
-use crate::cluster::proto::{self, Deliver, frame::Body};
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Millis;
-use crate::domain::ids::{RequestId, StoreId, VaultId};
-use crate::runtime::time;
-use crate::vault::frames::{self, ReceivedRecord};
-use crate::vault::refusal::{Limit, Refusal};
-use crate::vault::service::Parts;
-use crate::vault::state::VaultState;
-use crate::wire::dcp::envelope::{EnvelopeError, Unchecked};
-use crate::wire::dcp::frame::Frame;
+use crate::frames::{self, ReceivedRecord};
+use crate::refusal::{Limit, Refusal};
+use crate::service::Parts;
+use crate::state::VaultState;
+use waystation_cluster::convert;
+use waystation_cluster::federation_api::{Caller, ClusterName, FederationHandler};
+use waystation_cluster::proto::{self, Deliver, frame::Body};
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{RequestId, StoreId, VaultId};
+use waystation_platform::time;
+use waystation_wire::dcp::envelope::{EnvelopeError, Unchecked};
+use waystation_wire::dcp::frame::Frame;
 
 use super::is_not_connected;
 

@@ -7,18 +7,18 @@ use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 
-use crate::cluster::convert;
-use crate::cluster::federation_api::{Caller, ClusterAnswer, ClusterName};
-use crate::cluster::index::Topic;
-use crate::cluster::links::AskError;
-use crate::cluster::presence::Located;
-use crate::cluster::proto::{self, Locate, frame::Body, reply};
-use crate::domain::clock::Epoch;
-use crate::domain::ids::VaultId;
-use crate::domain::principal::{Kind, Liveness, Principal};
-use crate::observe::metrics::{ClusterLabel, count};
-use crate::runtime::time;
-use crate::vault::state::Rank;
+use crate::state::Rank;
+use waystation_cluster::convert;
+use waystation_cluster::federation_api::{Caller, ClusterAnswer, ClusterName};
+use waystation_cluster::index::Topic;
+use waystation_cluster::links::AskError;
+use waystation_cluster::presence::Located;
+use waystation_cluster::proto::{self, Locate, frame::Body, reply};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::VaultId;
+use waystation_domain::principal::{Kind, Liveness, Principal};
+use waystation_observe::metrics::{ClusterLabel, count};
+use waystation_platform::time;
 
 use super::Federation;
 

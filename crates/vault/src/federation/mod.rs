@@ -21,17 +21,17 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use crate::cluster::Cluster;
-use crate::cluster::federation_api::{Caller, ClusterName};
-use crate::cluster::links::LinkRefused;
-use crate::cluster::negative_cache::NegativeCache;
-use crate::cluster::proto::{self, Deliver, frame::Body, refused::Reason, reply};
-use crate::cluster::semaphores::Semaphores;
-use crate::domain::ids::VaultId;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::Metrics;
-use crate::runtime::time;
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::Cluster;
+use waystation_cluster::federation_api::{Caller, ClusterName};
+use waystation_cluster::links::LinkRefused;
+use waystation_cluster::negative_cache::NegativeCache;
+use waystation_cluster::proto::{self, Deliver, frame::Body, refused::Reason, reply};
+use waystation_cluster::semaphores::Semaphores;
+use waystation_domain::ids::VaultId;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::Metrics;
+use waystation_platform::time;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::frames;
 

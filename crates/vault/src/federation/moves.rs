@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use crate::cluster::convert;
-use crate::cluster::federation_api::{Caller, ClusterName};
-use crate::cluster::index::Topic;
-use crate::cluster::proto::{VaultRank, frame::Body};
-use crate::domain::clock::Epoch;
-use crate::domain::ids::VaultId;
-use crate::domain::principal::{Liveness, Principal};
-use crate::runtime::time;
-use crate::vault::service::Parts;
-use crate::vault::state::VaultState;
-use crate::vault::vaults::Vaults;
-use crate::wire::dcp::stored_claim::CLAIM_TIMEOUT;
+use crate::service::Parts;
+use crate::state::VaultState;
+use crate::vaults::Vaults;
+use waystation_cluster::convert;
+use waystation_cluster::federation_api::{Caller, ClusterName};
+use waystation_cluster::index::Topic;
+use waystation_cluster::proto::{VaultRank, frame::Body};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::VaultId;
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_platform::time;
+use waystation_wire::dcp::stored_claim::CLAIM_TIMEOUT;
 
 use super::Federation;
 

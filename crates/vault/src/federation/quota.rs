@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 
-use crate::cluster::federation_api::Caller;
-use crate::cluster::index::Listing;
-use crate::cluster::quota::{Limits, Permit, Permits, Tenant};
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::federation_api::Caller;
+use waystation_cluster::index::Listing;
+use waystation_cluster::quota::{Limits, Permit, Permits, Tenant};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_wire::dcp::envelope::RecordId;
 
 /// Approximate memory of a request without its text, in bytes.
 const OVERHEAD_BYTES: usize = 512;
@@ -125,7 +125,7 @@ impl Callers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::relay_certificate::KeyDigest;
+    use waystation_security::relay_certificate::KeyDigest;
 
     const NOW: Millis = Millis(1_767_323_046_000);
 

@@ -11,11 +11,11 @@ use serde_json::json;
 use super::recent_claims::RecentClaims;
 use super::records::{self, RecordHeader, StoredRecord};
 use super::{Pairing, PairingError, PairingResponse};
-use crate::cluster::replicated_records::MAX_TAGGED;
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::wire::dcp::claim::Claim;
-use crate::wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus, PairingResult, StoredClaim, claim_id};
+use waystation_cluster::replicated_records::MAX_TAGGED;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_wire::dcp::claim::Claim;
+use waystation_wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus, PairingResult, StoredClaim, claim_id};
 
 /// Most pending claims of one vault in one queue: claims with a registered invite, or claims without.
 pub const MAX_PENDING_CLAIMS: usize = 20;

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use super::claims::is_limit_reached;
 use super::{Pairing, PairingError, PairingResponse};
-use crate::cluster::proto::pairing_taken::Outcome;
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::wire::dcp::claim::Claim;
-use crate::wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus, SentTo, StoredClaim, claim_id};
+use waystation_cluster::proto::pairing_taken::Outcome;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_wire::dcp::claim::Claim;
+use waystation_wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus, SentTo, StoredClaim, claim_id};
 
 /// The result of offering a claim to other clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -166,7 +166,7 @@ mod tests {
 
     use super::super::fixture::{Fixture, NOW, claim, parts};
     use super::*;
-    use crate::vault::pairing::Counts;
+    use crate::pairing::Counts;
 
     const AWAY: Option<&str> = Some("vault_away");
 

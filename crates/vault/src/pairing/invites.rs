@@ -9,9 +9,9 @@ use serde_json::json;
 use super::recent_claims::has_room;
 use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse};
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::wire::dcp::invite_registration::InviteRegistration;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_wire::dcp::invite_registration::InviteRegistration;
 
 /// How long an invite is kept: vaults let it live for an hour by default, and their users may choose a day.
 pub const INVITE_TTL: Duration = Duration::from_secs(24 * 3600);

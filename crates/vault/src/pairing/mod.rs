@@ -35,15 +35,15 @@ use moka::sync::Cache;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
-use crate::observe::log_limiter;
-use crate::security::address::AddressKey;
-use crate::security::quota::Quota;
-use crate::store::StoreError;
-use crate::wire::dcp::claim::Claim;
-use crate::wire::dcp::stored_claim::{CLAIM_RETENTION, CLAIM_TIMEOUT, SentTo};
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
+use waystation_observe::log_limiter;
+use waystation_security::quota::Quota;
+use waystation_store::StoreError;
+use waystation_wire::dcp::claim::Claim;
+use waystation_wire::dcp::stored_claim::{CLAIM_RETENTION, CLAIM_TIMEOUT, SentTo};
 
 pub use claims::{MAX_NAMED_CLAIMS, MAX_PENDING_CLAIMS, ResolveError};
 pub use federation::{Decision, ForwardError, ForwardResult};
@@ -233,7 +233,7 @@ mod fixture {
 
     use super::records::fake::MemoryRecords;
     use super::*;
-    use crate::security::ed25519::SigningKey;
+    use waystation_crypto::ed25519::SigningKey;
 
     /// The time at which tests start.
     pub(super) const NOW: Millis = Millis(1_767_323_045_700);

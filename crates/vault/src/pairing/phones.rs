@@ -9,11 +9,11 @@ use serde_json::value::RawValue;
 
 use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse, UNDECIDED_TTL, is_id};
-use crate::domain::clock::Millis;
-use crate::security::ed25519::PublicKey;
-use crate::wire::dcp::approval::{Approval, ApprovalError, denied_reason};
-use crate::wire::dcp::invite::Invite;
-use crate::wire::dcp::stored_claim::{CLAIM_RETENTION, CLAIM_TIMEOUT, ClaimStatus};
+use waystation_crypto::ed25519::PublicKey;
+use waystation_domain::clock::Millis;
+use waystation_wire::dcp::approval::{Approval, ApprovalError, denied_reason};
+use waystation_wire::dcp::invite::Invite;
+use waystation_wire::dcp::stored_claim::{CLAIM_RETENTION, CLAIM_TIMEOUT, ClaimStatus};
 
 /// Most phone pairings that one node accepts within 70 minutes. 2,000 of at most 33 KiB are 65 MiB; real ones have 2
 /// KiB.

@@ -20,15 +20,15 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Pairing;
-use crate::config::{Config, Secret};
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::observe::log_limiter::LogLimiter;
-use crate::observe::metrics::{Metrics, count};
-use crate::runtime::supervisor::Supervisor;
-use crate::runtime::time;
-use crate::security::outbound::{Outbound, OutboundError};
-use crate::wire::expo::{self, Notification, Ticket};
+use waystation_config::{Config, Secret};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_observe::log_limiter::LogLimiter;
+use waystation_observe::metrics::{Metrics, count};
+use waystation_outbound::{Outbound, OutboundError};
+use waystation_platform::time;
+use waystation_runtime::supervisor::Supervisor;
+use waystation_wire::expo::{self, Notification, Ticket};
 
 pub use calls::PUSH_TIMEOUT;
 use calls::{CallError, PushClient};

@@ -11,12 +11,12 @@ use serde_json::json;
 
 use super::records::{self, RecordHeader};
 use super::{Pairing, PairingError, PairingResponse};
-use crate::cluster::replicated_records::PUSH_TOKENS;
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::wire::dcp::push_token::PushToken;
-use crate::wire::dcp::registration::{ProofRequired, Verified};
-use crate::wire::dcp::time;
+use waystation_cluster::replicated_records::PUSH_TOKENS;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_wire::dcp::push_token::PushToken;
+use waystation_wire::dcp::registration::{ProofRequired, Verified};
+use waystation_wire::dcp::time;
 
 /// How long a token is kept after its last registration.
 pub const PUSH_TOKEN_TTL: Duration = Duration::from_secs(90 * 24 * 3600);

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::domain::clock::Millis;
-use crate::domain::key_counts::KeyCounts;
-use crate::security::address::AddressKey;
-use crate::wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus};
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Millis;
+use waystation_domain::key_counts::KeyCounts;
+use waystation_wire::dcp::stored_claim::{CLAIM_TIMEOUT, ClaimStatus};
 
 /// The part of a limit that each client's address may use once half of it is in use: a sixteenth.
 const ADDRESS_SHARE: usize = 16;

@@ -5,10 +5,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{PairingError, is_id};
-use crate::cluster::Cluster;
-use crate::cluster::proto::SharedRecord;
-use crate::domain::clock::{Epoch, Millis};
-use crate::store::StoreError;
+use waystation_cluster::Cluster;
+use waystation_cluster::proto::SharedRecord;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_store::StoreError;
 
 /// Replicated records, which every node can read and write. The largest version of a record wins.
 #[async_trait]
@@ -17,7 +17,7 @@ pub trait PairingRecords: Send + Sync {
     async fn fetch(&self, kind: &str, id: &str) -> Result<Option<SharedRecord>, StoreError>;
 
     /// Reads the records of that kind and tag, each once. Returns at least the first
-    /// [`MAX_TAGGED`](crate::cluster::replicated_records::MAX_TAGGED) of each node.
+    /// [`MAX_TAGGED`](waystation_cluster::replicated_records::MAX_TAGGED) of each node.
     async fn fetch_tagged(&self, kind: &str, tag: &str) -> Result<Vec<SharedRecord>, StoreError>;
 
     /// Stores a record, which is durable when this returns.

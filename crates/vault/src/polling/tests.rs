@@ -6,10 +6,10 @@ use futures::poll;
 use serde_json::json;
 
 use super::*;
-use crate::security::ed25519::SigningKey;
-use crate::vault::{Submitter, VaultService};
-use crate::wire::dcp::registration::Registration;
-use crate::wire::dcp::time::format;
+use crate::{Submitter, VaultService};
+use waystation_crypto::ed25519::SigningKey;
+use waystation_wire::dcp::registration::Registration;
+use waystation_wire::dcp::time::format;
 
 const VAULT: &str = "vault_demo01";
 

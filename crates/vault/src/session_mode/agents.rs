@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, VaultId};
-use crate::observe::metrics::count;
-use crate::runtime::outbox::Outbox;
-use crate::wire::dcp::session::{self, SessionId};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, VaultId};
+use waystation_observe::metrics::count;
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::session::{self, SessionId};
 
 use super::messages::{Outcome, SessionMessage, Side};
 use super::refusal::{NoSession, Refusal};

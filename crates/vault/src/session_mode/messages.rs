@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::proto::{self, frame::Body, session_verdict};
-use crate::domain::ids::VaultId;
-use crate::vault::frames;
-use crate::wire::dcp::session::SessionId;
+use crate::frames;
+use waystation_cluster::proto::{self, frame::Body, session_verdict};
+use waystation_domain::ids::VaultId;
+use waystation_wire::dcp::session::SessionId;
 
 /// An endpoint of a session.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
-use crate::observe::metrics::Metrics;
-use crate::vault::refusal::{Refusal as RequestRefusal, whole_seconds};
-use crate::wire::dcp::session::{self, SessionId};
+use crate::refusal::{Refusal as RequestRefusal, whole_seconds};
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
+use waystation_observe::metrics::Metrics;
+use waystation_wire::dcp::session::{self, SessionId};
 
 /// The reason why a registration or a pair is refused in session mode. `Display` is the message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -2,10 +2,10 @@
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::observe::metrics::VaultMetrics;
-use crate::runtime::time;
-use crate::wire::dcp::frame::Frame;
-use crate::wire::dcp::session;
+use waystation_observe::metrics::VaultMetrics;
+use waystation_platform::time;
+use waystation_wire::dcp::frame::Frame;
+use waystation_wire::dcp::session;
 
 /// The role that the first frame of a connection shows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn the_first_frame_tells_vaults_from_agents() {
-        let metrics = crate::observe::metrics::Metrics::new();
+        let metrics = waystation_observe::metrics::Metrics::new();
         assert_eq!(Role::of(br#"{"type":"register","vault_id":"v"}"#, &metrics.vault), Role::Vault);
         assert_eq!(Role::of(br#"{"type":"pair","vault_id":"v","token":"t"}"#, &metrics.vault), Role::Agent);
         assert_eq!(Role::of(br#"{"type":"request","payload":{}}"#, &metrics.vault), Role::Agent);

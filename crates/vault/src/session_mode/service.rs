@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::cluster::links::LinkRefused;
-use crate::cluster::presence::Located;
-use crate::cluster::proto::frame::Body;
-use crate::cluster::resync::Resync;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::{NodeRun, VaultId};
-use crate::domain::limits::MAX_ID_BYTES;
-use crate::domain::principal::{Liveness, Principal};
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::vault::context::ServiceContext;
-use crate::vault::refusal::Limit;
-use crate::wire::dcp::session::SessionId;
+use crate::context::ServiceContext;
+use crate::refusal::Limit;
+use waystation_cluster::links::LinkRefused;
+use waystation_cluster::presence::Located;
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::resync::Resync;
+use waystation_domain::address::AddressKey;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::{NodeRun, VaultId};
+use waystation_domain::limits::MAX_ID_BYTES;
+use waystation_domain::principal::{Liveness, Principal};
+use waystation_platform::time;
+use waystation_wire::dcp::session::SessionId;
 
 use super::refusal::Refusal;
 use super::table::{Context, Effect, Table};

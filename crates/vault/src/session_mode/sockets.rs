@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use serde_json::value::RawValue;
 
-use crate::domain::ids::VaultId;
-use crate::observe::metrics::count;
-use crate::runtime::outbox::Outbox;
-use crate::runtime::protocol::Step;
-use crate::runtime::time;
-use crate::security::address::AddressKey;
-use crate::security::subject::Subject;
-use crate::vault::refusal::Refusal as RequestRefusal;
-use crate::wire::dcp::fields;
-use crate::wire::dcp::frame::Frame;
-use crate::wire::dcp::session::{self, Pair, SessionId};
+use crate::refusal::Refusal as RequestRefusal;
+use waystation_domain::address::AddressKey;
+use waystation_domain::ids::VaultId;
+use waystation_observe::metrics::count;
+use waystation_platform::time;
+use waystation_runtime::outbox::Outbox;
+use waystation_runtime::protocol::Step;
+use waystation_security::subject::Subject;
+use waystation_wire::dcp::fields;
+use waystation_wire::dcp::frame::Frame;
+use waystation_wire::dcp::session::{self, Pair, SessionId};
 
 use super::agents::NewPair;
 use super::refusal::{NoSession, Refusal, rate_limited};

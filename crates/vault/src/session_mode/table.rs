@@ -8,11 +8,11 @@ use std::num::NonZeroU32;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::{NodeRun, VaultId};
-use crate::observe::metrics::Metrics;
-use crate::runtime::outbox::Outbox;
-use crate::wire::dcp::session::SessionId;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::{NodeRun, VaultId};
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::session::SessionId;
 
 use super::agents::AgentEndpoints;
 use super::messages::{Outcome, SessionMessage, Side};

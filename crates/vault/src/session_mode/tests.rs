@@ -14,11 +14,11 @@ use super::messages::{Outcome, SessionMessage, Side};
 use super::refusal::Refusal;
 use super::table::{Context, Effect, Table};
 use super::vaults::{MAX_PENDING, MAX_SESSIONS};
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::{Generation, NodeRun};
-use crate::observe::metrics::{Metrics, Reason};
-use crate::runtime::outbox::{Next, Outbox, Outgoing};
-use crate::wire::dcp::session::{self, SessionId};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::{Generation, NodeRun};
+use waystation_observe::metrics::{Metrics, Reason};
+use waystation_runtime::outbox::{Next, Outbox, Outgoing};
+use waystation_wire::dcp::session::{self, SessionId};
 
 fn run(node: usize) -> NodeRun {
     NodeRun { node: format!("node-{node}").parse().unwrap(), generation: Generation(1) }

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::clock::Epoch;
-use crate::domain::ids::{NodeRun, VaultId};
-use crate::runtime::outbox::Outbox;
-use crate::vault::limit::VaultLimit;
-use crate::vault::refusal::{Limit, Refusal as RequestRefusal};
-use crate::wire::dcp::session::{self, SessionId};
+use crate::limit::VaultLimit;
+use crate::refusal::{Limit, Refusal as RequestRefusal};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::{NodeRun, VaultId};
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::session::{self, SessionId};
 
 use super::messages::{Outcome, SessionMessage, Side};
 use super::refusal::{NoSession, Refusal, rate_limited};

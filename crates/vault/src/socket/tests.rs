@@ -4,12 +4,12 @@ use std::net::Ipv4Addr;
 use std::task::{Context, Poll, Waker};
 
 use super::*;
-use crate::cluster::federation_api::tests::FakeClient;
-use crate::domain::clock::Epoch;
-use crate::domain::limits::HEARTBEAT_TIMEOUT;
-use crate::runtime::outbox::Next;
-use crate::security::ed25519::PublicKey;
-use crate::vault::state::Session;
+use crate::state::Session;
+use waystation_cluster::testing::FakeClient;
+use waystation_crypto::ed25519::PublicKey;
+use waystation_domain::clock::Epoch;
+use waystation_domain::limits::HEARTBEAT_TIMEOUT;
+use waystation_runtime::outbox::Next;
 
 const VAULT: &str = "vault_demo01";
 

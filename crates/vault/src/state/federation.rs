@@ -7,15 +7,15 @@
 
 use std::time::Duration;
 
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::RequestId;
-use crate::domain::principal::Liveness;
-use crate::vault::frames::{self, ReceivedRecord};
-use crate::vault::record::{Location, Record};
-use crate::vault::refusal::Refusal;
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames::{self, ReceivedRecord};
+use crate::record::{Location, Record};
+use crate::refusal::Refusal;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::RequestId;
+use waystation_domain::principal::Liveness;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::outcomes::send_to_others;
 use super::requests::{add_waiting_node, new_record};

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::cluster::proto::frame::Body;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Epoch;
-use crate::domain::ids::RequestId;
-use crate::domain::principal::Liveness;
-use crate::vault::frames;
-use crate::vault::record::{Location, Origin};
-use crate::vault::waiter::Waiter;
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames;
+use crate::record::{Location, Origin};
+use crate::waiter::Waiter;
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::RequestId;
+use waystation_domain::principal::Liveness;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::outcomes::send_to_others;
 use super::{Context, Effect, Rank, Route, VaultState};

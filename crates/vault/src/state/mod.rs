@@ -42,15 +42,15 @@ use bytes::Bytes;
 use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::proto::frame::Body;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::domain::principal::Liveness;
-use crate::observe::metrics::Metrics;
-use crate::runtime::outbox::Outbox;
-use crate::wire::dcp::envelope::RecordId;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_domain::principal::Liveness;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::limit::VaultLimit;
 use super::record::Record;

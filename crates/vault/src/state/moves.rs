@@ -7,11 +7,11 @@
 
 use std::time::Duration;
 
-use crate::cluster::federation_api::ClusterName;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Millis;
-use crate::domain::principal::Liveness;
-use crate::vault::record::Location;
+use crate::record::Location;
+use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Millis;
+use waystation_domain::principal::Liveness;
 
 use super::federation::FEDERATION_RANK;
 use super::{Context, Rank, Route, Session, VaultState};

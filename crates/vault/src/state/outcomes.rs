@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::proto::{self, frame::Body, refused::Reason};
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Millis;
-use crate::domain::ids::{NodeRun, RequestId, VaultId};
-use crate::observe::work::Work;
-use crate::vault::frames;
-use crate::vault::limit::VaultLimit;
-use crate::vault::record::{Location, Origin, Record, Submitter};
-use crate::vault::refusal::Refusal;
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames;
+use crate::limit::VaultLimit;
+use crate::record::{Location, Origin, Record, Submitter};
+use crate::refusal::Refusal;
+use waystation_cluster::proto::{self, frame::Body, refused::Reason};
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::{NodeRun, RequestId, VaultId};
+use waystation_observe::work::Work;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::{Context, Effect, RETRY_INTERVAL, Route, VaultState};
 

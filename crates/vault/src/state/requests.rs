@@ -3,16 +3,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::remote::Remote;
-use crate::domain::ids::RequestId;
-use crate::domain::principal::Liveness;
-use crate::runtime::outbox::Outbox;
-use crate::vault::frames::{self, ReceivedRecord};
-use crate::vault::record::{Location, NewRequest, Origin, Record, Submitter};
-use crate::vault::refusal::{Limit, Refusal};
-use crate::vault::span;
-use crate::vault::waiter::{Outcome, Waiter};
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames::{self, ReceivedRecord};
+use crate::record::{Location, NewRequest, Origin, Record, Submitter};
+use crate::refusal::{Limit, Refusal};
+use crate::span;
+use crate::waiter::{Outcome, Waiter};
+use waystation_cluster::remote::Remote;
+use waystation_domain::ids::RequestId;
+use waystation_domain::principal::Liveness;
+use waystation_runtime::outbox::Outbox;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::outcomes::accept;
 use super::{Context, Effect, Route, VaultState};

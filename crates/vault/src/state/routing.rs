@@ -6,16 +6,16 @@
 
 use std::time::Duration;
 
-use crate::cluster::proto;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::RequestId;
-use crate::domain::principal::Liveness;
-use crate::vault::frames;
-use crate::vault::record::{Location, Origin, Record};
-use crate::vault::refusal::Refusal;
-use crate::vault::waiter::Waiter;
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames;
+use crate::record::{Location, Origin, Record};
+use crate::refusal::Refusal;
+use crate::waiter::Waiter;
+use waystation_cluster::proto;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::RequestId;
+use waystation_domain::principal::Liveness;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::outcomes::{accept, outcome_send_failed};
 use super::{Context, Effect, RETRY_INTERVAL, Route, VaultState};

@@ -6,14 +6,14 @@ use std::time::Duration;
 use smallvec::SmallVec;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::RequestId;
-use crate::domain::limits::HEARTBEAT_TIMEOUT;
-use crate::domain::principal::Liveness;
-use crate::runtime::outbox::Outbox;
-use crate::vault::frames;
-use crate::vault::record::{Location, Origin, Record};
-use crate::vault::refusal::Refusal;
+use crate::frames;
+use crate::record::{Location, Origin, Record};
+use crate::refusal::Refusal;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::RequestId;
+use waystation_domain::limits::HEARTBEAT_TIMEOUT;
+use waystation_domain::principal::Liveness;
+use waystation_runtime::outbox::Outbox;
 
 use super::handover::MAX_HANDOVER_WAIT;
 use super::outcomes::send_to_others;

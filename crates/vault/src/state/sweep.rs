@@ -1,14 +1,14 @@
 //! Expiry of records: unanswered requests end when their time is over, answers after their retention time or when
 //! memory runs short.
 
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Millis;
-use crate::domain::ids::RequestId;
-use crate::domain::limits::AGENT_TIMEOUT;
-use crate::vault::record::{Location, Origin, Record};
-use crate::vault::refusal::Refusal;
-use crate::vault::waiter::Waiter;
-use crate::wire::dcp::envelope::RecordId;
+use crate::record::{Location, Origin, Record};
+use crate::refusal::Refusal;
+use crate::waiter::Waiter;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::RequestId;
+use waystation_domain::limits::AGENT_TIMEOUT;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::{Context, Effect, VaultState};
 

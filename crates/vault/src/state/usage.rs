@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::domain::key_counts::KeyCounts;
-use crate::security::address::AddressKey;
-use crate::vault::record::Record;
+use crate::record::Record;
+use waystation_domain::address::AddressKey;
+use waystation_domain::key_counts::KeyCounts;
 
 /// The part of the memory for unanswered requests that each address can add once half of it is in use: a sixteenth.
 const ADDRESS_SHARE: usize = 16;

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::cluster::index::Topic;
-use crate::cluster::links::LinkRefused;
-use crate::cluster::remote::Remote;
-use crate::domain::ids::{RequestId, VaultId};
-use crate::domain::principal::Principal;
-use crate::runtime::time;
-use crate::vault::state::{Context, Effect, VaultState};
+use crate::state::{Context, Effect, VaultState};
+use waystation_cluster::index::Topic;
+use waystation_cluster::links::LinkRefused;
+use waystation_cluster::remote::Remote;
+use waystation_domain::ids::{RequestId, VaultId};
+use waystation_domain::principal::Principal;
+use waystation_platform::time;
 
 use super::{KeptAnswer, Vaults};
 

@@ -4,9 +4,9 @@ use serde_json::value::RawValue;
 
 use super::fields::{self, Fields};
 use super::invite::{Invite, InviteError, MAX_PAIRING_BYTES, list};
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
 
 /// Longest reason for a denial that is forwarded to the agent, in bytes.
 pub const MAX_REASON_BYTES: usize = 1024;
@@ -127,10 +127,10 @@ fn budget<'a>(fields: &Fields<'a>) -> Option<&'a RawValue> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::ed25519::SigningKey;
-    use crate::wire::dcp::{with, without};
+    use crate::dcp::{with, without};
     use proptest::prelude::*;
     use serde_json::{Value, json};
+    use waystation_crypto::ed25519::SigningKey;
 
     const NOW: Millis = Millis(1_767_323_045_678);
 

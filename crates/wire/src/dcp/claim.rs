@@ -7,10 +7,10 @@ use super::base64;
 use super::canonical::{CanonicalError, canonical_object};
 use super::fields::Fields;
 use super::phrase::phrase;
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::{MAX_ID_BYTES, SIGNED_TIME_SKEW};
-use crate::security::ed25519::{PublicKey, SigningKey};
+use waystation_crypto::ed25519::{PublicKey, SigningKey};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::{MAX_ID_BYTES, SIGNED_TIME_SKEW};
 
 /// Longest claim, in bytes of JSON. Anyone can send a claim, and it is kept for over an hour. Claims of shipped agents
 /// have 500.
@@ -133,7 +133,7 @@ fn signed_text(fields: &Fields<'_>) -> Result<String, CanonicalError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::dcp::with;
+    use crate::dcp::with;
     use proptest::prelude::*;
     use serde_json::json;
 

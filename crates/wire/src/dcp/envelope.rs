@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 use super::time;
-use crate::domain::clock::Millis;
-use crate::domain::limits::{MAX_ID_BYTES, REQUEST_TTL, REQUEST_TTL_MARGIN};
+use waystation_domain::clock::Millis;
+use waystation_domain::limits::{MAX_ID_BYTES, REQUEST_TTL, REQUEST_TTL_MARGIN};
 
 /// The members of a request that the relay uses.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::time;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// A frame from a client. Its payload is not parsed.
 #[derive(Debug, Deserialize)]

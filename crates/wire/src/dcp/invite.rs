@@ -9,9 +9,9 @@ use super::base64;
 use super::canonical::{CanonicalError, canonical_object};
 use super::fields::{self, Fields};
 use super::time;
-use crate::domain::clock::Millis;
-use crate::domain::limits::MAX_ID_BYTES;
-use crate::security::ed25519::{PublicKey, SigningKey};
+use waystation_crypto::ed25519::{PublicKey, SigningKey};
+use waystation_domain::clock::Millis;
+use waystation_domain::limits::MAX_ID_BYTES;
 
 /// Longest body with an invite or an approval, in bytes. Anyone can send one, and it is kept for over an hour.
 pub const MAX_PAIRING_BYTES: usize = 32 * 1024;
@@ -154,7 +154,7 @@ pub(super) fn list(value: &RawValue) -> Option<Vec<&RawValue>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::dcp::{with, without};
+    use crate::dcp::{with, without};
     use proptest::prelude::*;
     use serde_json::json;
 

@@ -1,8 +1,8 @@
 //! The registration of an invite that a vault hands out. The relay never gets the invite itself.
 
 use super::fields::Fields;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
 
 /// Reasons to reject the registration of an invite. `Display` gives the `error` of the HTTP 400 body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -3,7 +3,7 @@
 use bip39::Language;
 use sha2::{Digest, Sha256};
 
-use crate::security::ed25519::PublicKey;
+use waystation_crypto::ed25519::PublicKey;
 
 /// The first agent version, major and minor, that shows a phrase of four words.
 const FOUR_WORDS_SINCE: (u64, u64) = (3, 1);
@@ -46,8 +46,8 @@ fn major_minor(version: &str) -> Option<(u64, u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::ed25519::SigningKey;
     use proptest::prelude::*;
+    use waystation_crypto::ed25519::SigningKey;
 
     #[test]
     fn the_test_vectors_pass() {

@@ -1,8 +1,8 @@
 //! The push token of a phone.
 
 use super::fields::Fields;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
 
 /// Longest push token, in bytes. Real ones have about 40.
 pub const MAX_PUSH_TOKEN_BYTES: usize = 256;

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use super::base64::{self, Base64Error};
 use super::fields::Fields;
 use super::time;
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::{MAX_ID_BYTES, MAX_NONCE_BYTES, MIN_NONCE_BYTES, SIGNED_TIME_SKEW};
-use crate::security::ed25519::{PublicKey, SigningKey};
+use waystation_crypto::ed25519::{PublicKey, SigningKey};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::{MAX_ID_BYTES, MAX_NONCE_BYTES, MIN_NONCE_BYTES, SIGNED_TIME_SKEW};
 
 /// Longest `public_key` text, in bytes: the vault's HPKE key, which the relay does not use. An X25519 key has 44.
 pub const MAX_PUBLIC_KEY_BYTES: usize = 1024;

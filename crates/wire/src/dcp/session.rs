@@ -12,7 +12,7 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 
 use super::fields::{self, Fields};
 use super::{frame, time};
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Longest pairing token, in bytes.
 pub const MAX_TOKEN_BYTES: usize = 4096;

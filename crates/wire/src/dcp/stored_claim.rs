@@ -7,9 +7,9 @@ use serde_json::value::RawValue;
 
 use super::claim::Claim;
 use super::fields::Fields;
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
-use crate::domain::limits::MAX_ID_BYTES;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
+use waystation_domain::limits::MAX_ID_BYTES;
 
 /// Time-out of a claim that waits for the user's decision.
 pub const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
@@ -194,9 +194,9 @@ pub fn claim_id(random: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::ed25519::PublicKey;
     use proptest::prelude::*;
     use serde_json::json;
+    use waystation_crypto::ed25519::PublicKey;
 
     const RECEIVED: Millis = Millis(1_767_323_045_700);
 

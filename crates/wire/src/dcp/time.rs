@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Length of a written timestamp, in bytes: `2026-01-02T03:04:05.678Z`.
 pub const TIMESTAMP_BYTES: usize = 24;

@@ -225,7 +225,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::p2p::bytes;
+    use crate::p2p::bytes;
 
     /// Removes the length prefix.
     fn unframed(framed: &[u8]) -> &[u8] {

@@ -119,7 +119,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::p2p::bytes;
+    use crate::p2p::bytes;
 
     #[test]
     fn requests_have_the_bytes_of_the_specification() {

@@ -11,8 +11,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use prost::encoding::{DecodeContext, decode_key, encode_varint, encoded_len_varint, skip_field};
 
-use crate::observe::refusals::refusals;
-
 /// Largest RPC that is written (specs/pubsub, "The Message"). go-libp2p reads no larger one.
 pub const MAX_RPC_BYTES: usize = 1 << 20;
 
@@ -103,35 +101,37 @@ pub fn read(rpc: Bytes) -> Result<Rpc, RpcError> {
     })
 }
 
-refusals! {
-    /// Why a published message is not forwarded, whoever sends it.
-    pub enum InvalidMessage {
-        Malformed = "malformed";
-        Source = "source";
-        Number = "number";
-        /// It has no topic, several, or one that the relay does not have.
-        Topic = "topic", "RELAY_P2P_GOSSIP_TOPICS";
-        Unsigned = "unsigned";
-        Signature = "signature";
-        TooLarge = "too_large";
-        Duplicate = "duplicate";
-    }
+/// Why a published message cannot be read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum MessageError {
+    /// It cannot be decoded.
+    Malformed,
+    /// Its source is missing.
+    Source,
+    /// Its sequence number is missing, or does not have eight bytes.
+    Number,
+    /// It has no topic, or several.
+    Topic,
+    /// It has no signature.
+    Unsigned,
+    /// It does not fit into an RPC.
+    TooLarge,
 }
 
 /// Reads a published message.
 ///
 /// # Errors
 /// The first check that fails.
-pub fn read_message(bytes: Bytes) -> Result<Published, InvalidMessage> {
-    let message = PubsubMessage::decode(bytes.clone()).map_err(|_| InvalidMessage::Malformed)?;
-    let signed = signed_parts(&bytes).ok_or(InvalidMessage::Malformed)?;
-    let source = message.from.filter(|source| !source.is_empty()).ok_or(InvalidMessage::Source)?;
-    let number = message.seqno.as_deref().and_then(|number| number.try_into().ok()).ok_or(InvalidMessage::Number)?;
-    let [topic] = <[String; 1]>::try_from(message.topic).map_err(|_| InvalidMessage::Topic)?;
-    let signature = message.signature.filter(|signature| !signature.is_empty()).ok_or(InvalidMessage::Unsigned)?;
+pub fn read_message(bytes: Bytes) -> Result<Published, MessageError> {
+    let message = PubsubMessage::decode(bytes.clone()).map_err(|_| MessageError::Malformed)?;
+    let signed = signed_parts(&bytes).ok_or(MessageError::Malformed)?;
+    let source = message.from.filter(|source| !source.is_empty()).ok_or(MessageError::Source)?;
+    let number = message.seqno.as_deref().and_then(|number| number.try_into().ok()).ok_or(MessageError::Number)?;
+    let [topic] = <[String; 1]>::try_from(message.topic).map_err(|_| MessageError::Topic)?;
+    let signature = message.signature.filter(|signature| !signature.is_empty()).ok_or(MessageError::Unsigned)?;
     let key = message.key.filter(|key| !key.is_empty());
     let message = Published { source, number, topic, signature, key, bytes, signed };
-    if message.rpc_bytes() > MAX_RPC_BYTES { Err(InvalidMessage::TooLarge) } else { Ok(message) }
+    if message.rpc_bytes() > MAX_RPC_BYTES { Err(MessageError::TooLarge) } else { Ok(message) }
 }
 
 /// Returns the parts of a message that its signature covers, in order. `None` if the signature or the key occurs twice:
@@ -283,7 +283,7 @@ mod tests {
         }
     }
 
-    fn read_back(message: &PubsubMessage) -> Result<Published, InvalidMessage> {
+    fn read_back(message: &PubsubMessage) -> Result<Published, MessageError> {
         read_message(message.encode_to_vec().into())
     }
 
@@ -323,20 +323,20 @@ mod tests {
     #[test]
     fn an_incomplete_message_has_its_own_error() {
         let bad = [
-            (PubsubMessage { from: None, ..message() }, InvalidMessage::Source),
-            (PubsubMessage { from: Some(Bytes::new()), ..message() }, InvalidMessage::Source),
-            (PubsubMessage { seqno: None, ..message() }, InvalidMessage::Number),
-            (PubsubMessage { seqno: Some(vec![7; 7].into()), ..message() }, InvalidMessage::Number),
-            (PubsubMessage { topic: Vec::new(), ..message() }, InvalidMessage::Topic),
-            (PubsubMessage { topic: vec!["a".into(), "b".into()], ..message() }, InvalidMessage::Topic),
-            (PubsubMessage { signature: None, ..message() }, InvalidMessage::Unsigned),
-            (PubsubMessage { signature: Some(Bytes::new()), ..message() }, InvalidMessage::Unsigned),
-            (PubsubMessage { data: Some(vec![0; MAX_RPC_BYTES - 50].into()), ..message() }, InvalidMessage::TooLarge),
+            (PubsubMessage { from: None, ..message() }, MessageError::Source),
+            (PubsubMessage { from: Some(Bytes::new()), ..message() }, MessageError::Source),
+            (PubsubMessage { seqno: None, ..message() }, MessageError::Number),
+            (PubsubMessage { seqno: Some(vec![7; 7].into()), ..message() }, MessageError::Number),
+            (PubsubMessage { topic: Vec::new(), ..message() }, MessageError::Topic),
+            (PubsubMessage { topic: vec!["a".into(), "b".into()], ..message() }, MessageError::Topic),
+            (PubsubMessage { signature: None, ..message() }, MessageError::Unsigned),
+            (PubsubMessage { signature: Some(Bytes::new()), ..message() }, MessageError::Unsigned),
+            (PubsubMessage { data: Some(vec![0; MAX_RPC_BYTES - 50].into()), ..message() }, MessageError::TooLarge),
         ];
         for (message, why) in bad {
             assert_eq!(read_back(&message), Err(why));
         }
-        assert_eq!(read_message(vec![0x0a, 9].into()), Err(InvalidMessage::Malformed));
+        assert_eq!(read_message(vec![0x0a, 9].into()), Err(MessageError::Malformed));
     }
 
     #[test]
@@ -346,7 +346,7 @@ mod tests {
         assert!(longest > 1_048_000, "{longest}");
         let framed = with(longest).unwrap().framed();
         assert_eq!(framed.len(), 3 + MAX_RPC_BYTES);
-        assert_eq!(with(longest + 1), Err(InvalidMessage::TooLarge));
+        assert_eq!(with(longest + 1), Err(MessageError::TooLarge));
     }
 
     /// An unknown field: number 100, length-delimited.
@@ -371,7 +371,7 @@ mod tests {
     fn unsigned_data_is_not_forwarded() {
         let signature = PubsubMessage { signature: Some(b"anything".to_vec().into()), ..PubsubMessage::default() };
         let twice = [signature.encode_to_vec(), message().encode_to_vec()].concat();
-        assert_eq!(read_message(twice.into()), Err(InvalidMessage::Malformed));
+        assert_eq!(read_message(twice.into()), Err(MessageError::Malformed));
     }
 
     proptest! {

@@ -258,7 +258,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::p2p::bytes;
+    use crate::p2p::bytes;
 
     #[test]
     fn requests_are_read_as_clients_write_them() {

@@ -51,7 +51,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::wire::p2p::bytes;
+    use crate::p2p::bytes;
 
     #[test]
     fn messages_have_the_bytes_of_the_specification() {

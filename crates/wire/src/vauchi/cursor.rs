@@ -2,7 +2,7 @@
 //!
 //! serde_json parses the values, one at a time. This module parses only commas, colons, braces, and strings without
 //! escapes, so that an array of bytes can be decoded in place. If serde_json located it as a [`RawValue`] first, it
-//! would be read twice, and that first pass costs several times the second (`benches/vauchi_json.rs` measures it).
+//! would be read twice, and that first pass costs several times the second.
 //! Nothing recurses, however deeply a value is nested.
 //!
 //! [`RawValue`]: serde_json::value::RawValue

@@ -80,7 +80,6 @@ impl Offers<'_> {
 
 /// The reason for a refusal, as a client is told it. The metrics distinguish more causes than a client needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reason {
     /// The client or its address has sent too many messages.
     RateLimited,

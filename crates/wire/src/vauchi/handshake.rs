@@ -6,7 +6,7 @@ use super::extensions::Extensions;
 pub use super::payload::Handshake;
 use super::proof::{NONCE_BYTES, Proof, ProofError};
 pub use super::values::MAX_HELD;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// Length of an id: 32 bytes in hexadecimal.
 pub const ID_BYTES: usize = 64;
@@ -123,7 +123,7 @@ pub fn is_id(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::security::ed25519::SigningKey;
+    use waystation_crypto::ed25519::SigningKey;
 
     const NOW: Millis = Millis(1_771_000_000_999);
 

@@ -16,7 +16,7 @@ use super::frame::DecodeError;
 use super::multicast::{Recipient, Recipients};
 use super::payload::MEMBERS;
 use super::values::{Chain, Hashes, Held, RecoveryKeyHash, Status};
-use crate::domain::mailbox::BlobId;
+use waystation_domain::mailbox::BlobId;
 
 /// The known members of one object, each at the first position of its name in [`MEMBERS`]. Unknown ones are skipped, so
 /// the size of this struct does not depend on the frame.

@@ -19,7 +19,6 @@ pub const MAX_RECIPIENTS: usize = 128;
 
 /// One recipient of a multicast.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct Recipient<'a> {
     /// The routing id of the recipient's mailbox.
     #[serde(borrow)]

@@ -7,7 +7,7 @@ use super::frame::PREFIX_BYTES;
 use super::handshake::PROTOCOL_VERSION;
 pub use super::payload::{Hint, RecoveryProof, RelayPayload};
 use super::writer::Head;
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// A message from the relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

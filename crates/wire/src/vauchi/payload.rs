@@ -14,8 +14,8 @@ use super::multicast::Recipient;
 use super::table::client_payloads;
 pub use super::values::{Chain, RecoveryKeyHash, Status};
 use super::writer::Writer;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::BlobId;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::BlobId;
 
 client_payloads! {
     /// Names the mailbox of the connection. It counts only as the first message.
@@ -74,7 +74,6 @@ client_payloads! {
 
     /// Blobs for several mailboxes, each made of its own prefix and a shared body. The other members apply to all of
     /// them, as in an [`EncryptedUpdate`].
-    #[non_exhaustive]
     MulticastUpdate<'a> {
         /// The copies.
         recipients: Vec<Recipient<'a>> = recipients,

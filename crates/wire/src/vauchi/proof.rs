@@ -10,8 +10,8 @@
 //! nothing that this one would accept.
 
 use super::handshake::Handshake;
-use crate::domain::clock::Millis;
-use crate::security::ed25519::{PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES, SigningKey};
+use waystation_crypto::ed25519::{PUBLIC_KEY_BYTES, PublicKey, SIGNATURE_BYTES, SigningKey};
+use waystation_domain::clock::Millis;
 
 /// Length of a nonce, in bytes.
 pub const NONCE_BYTES: usize = 32;

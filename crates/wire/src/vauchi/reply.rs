@@ -10,15 +10,14 @@ use serde::Deserialize;
 
 use super::frame::{DecodeError, split_raw};
 use super::proof::NONCE_BYTES;
-use crate::domain::mailbox::BlobId;
-use crate::domain::text::excerpt;
+use waystation_domain::mailbox::BlobId;
+use waystation_domain::text::excerpt;
 
 /// The longest wait that a refusal can ask for.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
 /// A message from the relay.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// The relay has accepted the handshake.
     Welcome(Terms),
@@ -76,7 +75,6 @@ impl Terms {
 
 /// The bytes of a blob from `offset` on. A blob that is not delivered in parts has all its bytes in one delivery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Delivery {
     /// The id by which the blob is acknowledged.
     pub blob: BlobId,
@@ -90,7 +88,6 @@ pub struct Delivery {
 
 /// The relay's refusal of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Refusal {
     /// The name of a [`Reason`](super::extensions::Reason) or of a later one, made safe for a terminal.
     pub reason: String,

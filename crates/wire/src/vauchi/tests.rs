@@ -12,8 +12,8 @@ use super::handshake::Handshake;
 use super::incoming::{Incoming, Salvaged};
 use super::outgoing::{Outgoing, RelayPayload};
 use super::payload::*;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::BlobId;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::BlobId;
 
 /// Puts a prefix with a wrong length before `json`.
 fn framed(json: &str) -> Vec<u8> {

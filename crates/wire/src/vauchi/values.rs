@@ -6,7 +6,7 @@ use serde::Deserialize;
 use serde::de::{Deserializer, SeqAccess, Visitor};
 
 use super::cursor::Text;
-use crate::domain::mailbox::BlobId;
+use waystation_domain::mailbox::BlobId;
 
 /// Most blobs that a handshake can list as held. Further ones are delivered again.
 pub const MAX_HELD: usize = 256;

@@ -11,7 +11,7 @@ use super::extensions::Extensions;
 use super::multicast::Recipient;
 use super::values::{Chain, RecoveryKeyHash, Status};
 use super::{array, frame};
-use crate::domain::mailbox::BlobId;
+use waystation_domain::mailbox::BlobId;
 
 /// Counts the bytes of JSON text, and writes it if there is a buffer.
 #[derive(Debug, Default)]

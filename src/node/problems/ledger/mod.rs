@@ -20,9 +20,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::membership::{AbsentRun, DEAD_MEMORY};
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeId;
+use waystation_cluster::membership::{AbsentRun, DEAD_MEMORY};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeId;
 
 /// The most entries in a ledger. Entries that report no problem are dropped first, beginning with the oldest.
 const MAX_ENTRIES: usize = 1024;

@@ -1,5 +1,5 @@
 use super::*;
-use crate::domain::ids::{Generation, NodeRun};
+use waystation_domain::ids::{Generation, NodeRun};
 
 const DAY: Duration = Duration::from_secs(86_400);
 const NOW: Millis = Millis(1_000_000);

@@ -5,7 +5,7 @@
 //! releases may add both.
 
 use super::{Entry, Key, Ledger, Live, State, Statement, StoreReport, Topic, has_expired, is_live};
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// The most bytes that a node gossips, enough for about fifty entries. A joining node receives this much from every
 /// other node.

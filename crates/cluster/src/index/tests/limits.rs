@@ -6,9 +6,9 @@ use super::super::state::{Io, MAX_WAITING, State};
 use super::super::tables::{MAX_ENTRIES, Tables};
 use super::super::topic::{Topic, Topics};
 use super::hash;
-use crate::cluster::proto::IndexUpdate;
-use crate::cluster::view::{Member, View};
-use crate::domain::clock::Millis;
+use crate::proto::IndexUpdate;
+use crate::view::{Member, View};
+use waystation_domain::clock::Millis;
 
 #[test]
 fn a_node_with_too_many_entries_is_named_for_every_key() {

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cluster::index::state::{Candidates, Io, State};
-use crate::cluster::proto::frame::Body;
-use crate::cluster::view::{Member, View};
-use crate::domain::clock::Millis;
-use crate::domain::ids::NodeRun;
+use crate::index::state::{Candidates, Io, State};
+use crate::proto::frame::Body;
+use crate::view::{Member, View};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::NodeRun;
 
 pub const NODES: usize = 5;
 

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use crate::domain::clock::Millis;
+use waystation_domain::clock::Millis;
 
 /// A late tick calls for a score of one for each of these. The time-out is then ten times the delay or more.
 const LATE: Duration = Duration::from_millis(200);

@@ -30,8 +30,8 @@ use std::time::Duration;
 use self::local_health::LocalHealth;
 use self::record::Record;
 pub use self::record::Verdict;
-use crate::cluster::gossip::{Heartbeat, MAX_REPORTS, Report};
-use crate::domain::clock::Millis;
+use crate::gossip::{Heartbeat, MAX_REPORTS, Report};
+use waystation_domain::clock::Millis;
 
 /// Interval at which a node gossips while something changes, and probes a node that is silent.
 pub const INTERVAL: Duration = Duration::from_millis(100);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::{MIN_PROBING, SUSPECT_AFTER, TIMEOUT};
-use crate::cluster::gossip::Report;
+use crate::gossip::Report;
 
 /// Shortest time between the two signs of life that make a node live. One sign may be the last heartbeat of a dead
 /// node, which has waited at a node that was paused.

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::DeliveryState;
-use crate::domain::mailbox::MessageKey;
-use crate::mailbox::session::{AckQueue, Holder, Location, MailboxKind, Pulled};
-use crate::store::MAX_PAGE_BLOBS;
+use crate::session::{AckQueue, Holder, Location, MailboxKind, Pulled};
+use waystation_domain::mailbox::MessageKey;
+use waystation_store::MAX_PAGE_BLOBS;
 
 /// How long a first page may be used. An older one is read again, because another device may have acknowledged its
 /// blobs.

@@ -1,7 +1,7 @@
 //! Tests of how a session's cursors handle blobs that arrive out of order, and holders that fail.
 
 use super::*;
-use crate::domain::mailbox::Stamp;
+use waystation_domain::mailbox::Stamp;
 
 fn position(stamp: u64) -> BlobPosition {
     let id = BlobId::new(Stamp::new(stamp).unwrap(), MessageKey::of("s", "r", &stamp.to_string()));

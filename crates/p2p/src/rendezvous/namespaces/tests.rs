@@ -6,9 +6,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::config::Config;
-use crate::p2p::rendezvous::limits::MAX_TTL;
-use crate::wire::p2p::rendezvous::MAX_RECORD_BYTES;
+use crate::rendezvous::limits::MAX_TTL;
+use waystation_config::Config;
+use waystation_wire::p2p::rendezvous::MAX_RECORD_BYTES;
 
 fn limits() -> P2pConfig {
     P2pConfig {

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use libp2p::Multiaddr;
 use libp2p::swarm::ConnectionId;
 
-use crate::p2p::ip::ip_of;
-use crate::p2p::refusal::ConnectionRefusal;
-use crate::p2p::streams::Connection;
-use crate::security::address::{AddressKey, is_global};
+use crate::ip::ip_of;
+use crate::refusal::ConnectionRefusal;
+use crate::streams::Connection;
+use waystation_domain::address::{AddressKey, is_global};
 
 /// Maximum number of connections that this relay is opening.
 const MAX_DIALS: usize = 64;
@@ -62,7 +62,7 @@ mod tests {
     use super::super::tests::behaviour;
     use super::super::*;
     use super::*;
-    use crate::p2p::streams::KeepAlive;
+    use crate::streams::KeepAlive;
 
     /// Connects a peer from `remote`.
     fn connect(behaviour: &mut Behaviour, id: usize, remote: &str) -> (PeerId, Handler) {

@@ -12,9 +12,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::open_postgres;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey, SenderKey};
-use crate::store::{Mailboxes, MemoryMailboxes, Moment, NewBlob, RocksStore};
+use crate::{Mailboxes, MemoryMailboxes, Moment, NewBlob, RocksStore};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey};
 
 /// A backend under test.
 trait Backend {

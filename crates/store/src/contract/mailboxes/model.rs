@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{
-    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, Usage,
-};
-use crate::domain::offload::expiry_tolerance;
-use crate::store::{
+use crate::{
     Acked, CopyState, ForwardResult, ForwardedBlob, ForwardingEntry, Import, MessageState, Moment, NewBlob, OldestPage,
     Page, PageLimit, Put, StoredBlob, Sweep, TransferBlob,
 };
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{
+    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, Usage,
+};
+use waystation_domain::offload::expiry_tolerance;
 
 /// All mailboxes.
 #[derive(Debug, Clone, Default)]

@@ -7,13 +7,13 @@ use tempfile::TempDir;
 
 use super::model::transfer_blob;
 use super::{Backend, at, blob, mailbox, message};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, Quota, QuotaExceeded, Stamp, Usage};
-use crate::store::{
+use crate::{
     Acked, CopyState, ForwardedBlob, Import, MAX_BODY_BYTES, MAX_HEADER_BYTES, MAX_MESSAGES, MAX_RECEIPT_BYTES,
     MAX_USAGE_ENTRIES, Mailboxes, MessageState, Moment, NewBlob, PageLimit, Put, SWEEP_STEP, StoreError, Sweep,
     TransferBlob,
 };
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, Quota, QuotaExceeded, Stamp, Usage};
 
 pub(super) const NOW: u64 = 1_000;
 pub(super) const TOMBSTONE_TTL: Duration = Duration::from_millis(500);

@@ -7,9 +7,9 @@ use tempfile::TempDir;
 
 use super::promises::{ALL, NOW, TOMBSTONE_TTL, expiring, numbered, read_all, stored};
 use super::{Backend, at, mailbox, message};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobPosition, Quota, QuotaExceeded, SenderKey, Usage};
-use crate::store::{ForwardedBlob, NewBlob, PageLimit, Put};
+use crate::{ForwardedBlob, NewBlob, PageLimit, Put};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobPosition, Quota, QuotaExceeded, SenderKey, Usage};
 
 pub(super) async fn of_concurrent_puts_of_one_message_one_stores_it<B: Backend>() {
     let directory = TempDir::new().unwrap();

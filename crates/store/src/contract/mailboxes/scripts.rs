@@ -11,9 +11,9 @@ use tempfile::TempDir;
 
 use super::model::{Model, transfer_blob};
 use super::{Backend, blob, mailbox, message};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, Stamp};
-use crate::store::{ForwardedBlob, ForwardingEntry, Mailboxes, MessageState, Moment, NewBlob, PageLimit, TransferBlob};
+use crate::{ForwardedBlob, ForwardingEntry, Mailboxes, MessageState, Moment, NewBlob, PageLimit, TransferBlob};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, Stamp};
 
 /// Number of different messages.
 const MESSAGES: usize = 5;

@@ -8,9 +8,9 @@ use tempfile::TempDir;
 
 use super::promises::{ALL, NOW, TOMBSTONE_TTL, expiring, numbered, read_all, stored};
 use super::{Backend, at, mailbox, message};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{Quota, Usage};
-use crate::store::{Mailboxes, MessageState, Sweep};
+use crate::{Mailboxes, MessageState, Sweep};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{Quota, Usage};
 
 pub(super) async fn a_deep_mailbox_is_swept_and_purged_in_steps<B: Backend>() {
     const BLOBS: usize = 1_500;

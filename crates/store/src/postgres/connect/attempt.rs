@@ -14,7 +14,7 @@ use super::encrypted::Handshake;
 use super::endpoint::Endpoint;
 use super::error::Cause;
 use super::socket;
-use crate::config::postgres_url::{ChannelBinding, Host, Parameters, SslMode};
+use waystation_config::postgres_url::{ChannelBinding, Host, Parameters, SslMode};
 
 /// The most addresses of one name that are tried.
 const MAX_ADDRESSES: usize = 8;

@@ -10,7 +10,7 @@ use tokio_postgres::error::Severity;
 use tokio_postgres::{AsyncMessage, Client};
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::domain::causes::with_causes;
+use waystation_domain::causes::with_causes;
 
 /// A connection. Dropping it closes the socket at once, also in the middle of a statement.
 pub struct Connection {

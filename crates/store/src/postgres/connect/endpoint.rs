@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 /// A TCP address or Unix socket at which a server may listen.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::store::postgres) enum Endpoint {
+pub(in crate::postgres) enum Endpoint {
     /// The server's certificate must be valid for `name`.
     Tcp {
         name: String,

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rustls::{AlertDescription, CertificateError};
 use tokio_postgres::error::{DbError, SqlState};
 
-use crate::config::postgres_url::Host;
-use crate::config::shown_path;
-use crate::domain::causes::with_causes;
+use waystation_config::postgres_url::Host;
+use waystation_domain::causes::with_causes;
+use waystation_platform::file::shown_path;
 
 /// The most characters of a server's message that are shown.
 const MAX_MESSAGE_CHARS: usize = 300;

@@ -6,8 +6,7 @@ use std::net::SocketAddr;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
-use crate::config::postgres_url::Parameters;
-use crate::platform;
+use waystation_config::postgres_url::Parameters;
 
 pub(super) async fn connect(address: SocketAddr, parameters: &Parameters) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
@@ -18,7 +17,7 @@ pub(super) async fn connect(address: SocketAddr, parameters: &Parameters) -> io:
         socket.set_tcp_keepalive(&probes.with_retries(keepalive.count))?;
     }
     if let Some(timeout) = parameters.tcp_user_timeout {
-        platform::set_tcp_user_timeout(&stream, timeout)?;
+        waystation_platform::set_tcp_user_timeout(&stream, timeout)?;
     }
     Ok(stream)
 }
@@ -28,7 +27,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::config::PostgresUrl;
+    use waystation_config::PostgresUrl;
 
     #[tokio::test]
     async fn the_socket_has_the_keepalives_of_the_url() {

@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio_postgres::SimpleQueryMessage;
 
 use super::*;
-use crate::config::Config;
-use crate::security::reload::Check;
-use crate::store::tests::postgres::pgbouncer::PgBouncer;
-use crate::store::tests::postgres::{self, PASSWORD, Server, new_schema, shared};
+use waystation_config::Config;
+use waystation_security::reload::Check;
+use waystation_testing::postgres::pgbouncer::PgBouncer;
+use waystation_testing::postgres::{self, PASSWORD, Server, new_schema, shared};
 
 fn connector(url: &str) -> Result<Connector, ConnectError> {
     Connector::new(&PostgresConfig { url: url.parse().unwrap(), schema: String::new(), connections: 2 })

@@ -14,10 +14,11 @@ use x509_parser::parse_x509_certificate;
 
 use super::error::ConnectError;
 use super::verifier::{Trust, Verifier};
-use crate::config::postgres_url::{Roots, SslMode, Tls};
-use crate::platform::CA_BUNDLES;
-use crate::security::outbound::public_roots;
-use crate::security::{file, pem};
+use waystation_config::postgres_url::{Roots, SslMode, Tls};
+use waystation_crypto::pem;
+use waystation_outbound::public_roots;
+use waystation_platform::CA_BUNDLES;
+use waystation_platform::file;
 
 /// Limit of the size of a file, in bytes. All public authorities together take a quarter of that.
 const MAX_FILE_BYTES: u64 = 1 << 20;

@@ -1,34 +1,41 @@
 //! A call of one function of the schema, as an unnamed statement: it takes one round trip, and leaves nothing in the
 //! session.
 
-use std::error::Error;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use futures::TryStreamExt;
 use tokio::time::timeout;
 use tokio_postgres::Row;
-use tokio_postgres::types::{IsNull, ToSql, Type, accepts, to_sql_checked};
+use tokio_postgres::types::{ToSql, Type};
 
 use super::failure::Failure;
-use crate::domain::mailbox::MailboxKey;
-use crate::store::postgres::connect::Connection;
+use crate::postgres::connect::Connection;
+use waystation_domain::mailbox::MailboxKey;
 
 /// A Rust type that is sent as a type of PostgreSQL.
-pub trait Argument: ToSql + Send + Sync {
+pub trait Argument {
+    /// The form in which the driver takes it.
+    type Sql: ToSql + Send + Sync;
     /// The type of one value.
     const TYPE: Type;
     /// The type of an array of such values.
     const ARRAY: Type;
+
+    fn into_sql(self) -> Self::Sql;
 }
 
 macro_rules! arguments {
     ($($rust:ty: $type:ident, $array:ident;)*) => {
         $(impl Argument for $rust {
+            type Sql = Self;
             const TYPE: Type = Type::$type;
             const ARRAY: Type = Type::$array;
+
+            fn into_sql(self) -> Self {
+                self
+            }
         })*
     };
 }
@@ -41,21 +48,26 @@ arguments! {
     &str: TEXT, TEXT_ARRAY;
     &[u8]: BYTEA, BYTEA_ARRAY;
     Vec<u8>: BYTEA, BYTEA_ARRAY;
-    MailboxKey: BYTEA, BYTEA_ARRAY;
 }
 
 impl<T: Argument> Argument for Option<T> {
+    type Sql = Option<T::Sql>;
     const TYPE: Type = T::TYPE;
     const ARRAY: Type = T::ARRAY;
+
+    fn into_sql(self) -> Self::Sql {
+        self.map(T::into_sql)
+    }
 }
 
-impl ToSql for MailboxKey {
-    fn to_sql(&self, kind: &Type, out: &mut BytesMut) -> Result<IsNull, Box<dyn Error + Sync + Send>> {
-        self.0.as_slice().to_sql(kind, out)
-    }
+impl Argument for MailboxKey {
+    type Sql = Vec<u8>;
+    const TYPE: Type = Type::BYTEA;
+    const ARRAY: Type = Type::BYTEA_ARRAY;
 
-    accepts!(BYTEA);
-    to_sql_checked!();
+    fn into_sql(self) -> Vec<u8> {
+        self.0.into()
+    }
 }
 
 /// A function and its arguments.
@@ -84,7 +96,7 @@ impl<'a> Call<'a> {
 
     /// Adds an argument.
     pub fn value<T: Argument + 'a>(mut self, value: T) -> Self {
-        self.arguments.push((Arc::new(value), T::TYPE));
+        self.arguments.push((Arc::new(value.into_sql()), T::TYPE));
         self
     }
 
@@ -95,7 +107,8 @@ impl<'a> Call<'a> {
 
     /// Adds an argument that is an array, or NULL.
     pub fn array_or_null<T: Argument + 'a>(mut self, values: Option<impl IntoIterator<Item = T>>) -> Self {
-        self.arguments.push((Arc::new(values.map(Vec::from_iter)), T::ARRAY));
+        let values = values.map(|values| Vec::from_iter(values.into_iter().map(T::into_sql)));
+        self.arguments.push((Arc::new(values), T::ARRAY));
         self
     }
 

@@ -6,7 +6,7 @@
 
 use super::copy::{CopyInUse, Instance, LastUse, Neighbours, ObservedStore, Ownership, Tenant, Term};
 use super::failure::{Failure, Kind, REASSIGN};
-use crate::store::postgres::connect::Endpoint;
+use crate::postgres::connect::Endpoint;
 
 /// The knowledge by which a node judges the copies of its store.
 pub(super) struct Choice {

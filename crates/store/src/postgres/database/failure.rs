@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio_postgres::error::{DbError, SqlState};
 
-use crate::domain::causes::with_causes;
-use crate::store::StoreError;
-use crate::store::postgres::connect::ConnectError;
+use crate::StoreError;
+use crate::postgres::connect::ConnectError;
+use waystation_domain::causes::with_causes;
 
 /// The advice if the server does not answer.
 const CHECK_SERVER: &str = "check that the database is running and can be reached";

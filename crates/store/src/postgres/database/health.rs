@@ -7,9 +7,9 @@ use tokio::time::{Instant, timeout_at};
 
 use super::failure::{Failure, Kind};
 use super::pulse::Pulse;
-use crate::domain::clock::Millis;
-use crate::runtime::time;
-use crate::store::clock_check::ClockCheck;
+use crate::clock_check::ClockCheck;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Whether a call reads or writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -53,14 +53,14 @@ use self::rivals::Rivals;
 use self::search::{SearchTimeout, find_or_create_store};
 use self::target::Target;
 use self::worker::Worker;
-use crate::config::PostgresConfig;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::MailboxKey;
-use crate::observe::metrics::{PostgresMetrics, Reason};
-use crate::runtime::backoff::Backoff;
-use crate::runtime::supervisor::Supervisor;
-use crate::store::StoreError;
-use crate::store::postgres::connect::{Connection, Endpoint};
+use crate::StoreError;
+use crate::postgres::connect::{Connection, Endpoint};
+use waystation_config::PostgresConfig;
+use waystation_domain::backoff::Backoff;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::MailboxKey;
+use waystation_observe::metrics::{PostgresMetrics, Reason};
+use waystation_runtime::supervisor::Supervisor;
 
 pub use call::Call;
 pub use copy::{CopyInUse, LastUse, Neighbours, Tenant};
@@ -194,7 +194,7 @@ impl Database {
         outage.map(|outage| outage.cause.detail)
     }
 
-    /// See [`Records::stalled`](crate::store::Records::stalled).
+    /// See [`Records::stalled`](crate::Records::stalled).
     pub async fn stalled(&self) -> Millis {
         let Shared { health, metrics, .. } = &*self.shared;
         if health.stalled().await {

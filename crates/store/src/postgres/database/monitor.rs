@@ -18,9 +18,9 @@ use super::health::Outage;
 use super::search::{SearchTimeout, best, candidates};
 use super::status::{Durability, PostgresStatus, Report};
 use super::worker::MAX_WAIT;
-use crate::observe::metrics::DurabilityLevel;
-use crate::runtime::backoff::Backoff;
-use crate::store::postgres::connect::Reached;
+use crate::postgres::connect::Reached;
+use waystation_domain::backoff::Backoff;
+use waystation_observe::metrics::DurabilityLevel;
 
 /// The time between two checks, unless a statement fails.
 const INTERVAL: Duration = Duration::from_secs(1);

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Shared;
 use super::failure::Failure;
-use crate::store::postgres::connect::Connection;
+use crate::postgres::connect::Connection;
 
 /// The backoff after a connection has failed to open. It applies only while other connections are open.
 const BACKOFF_AFTER_FAILURE: Duration = Duration::from_secs(1);

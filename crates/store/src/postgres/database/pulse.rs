@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use crate::domain::clock::Millis;
-use crate::runtime::time;
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// The time without any answer after which the monitor checks the server.
 const QUIET: Duration = Duration::from_millis(100);

@@ -3,7 +3,7 @@
 use super::Shared;
 use super::copy::Instance;
 use super::search::SearchTimeout;
-use crate::store::postgres::connect::Endpoint;
+use crate::postgres::connect::Endpoint;
 
 /// The most addresses of the copy in use that are remembered. Those of a load balancer change over time.
 const MAX_ALIASES: usize = 64;

@@ -10,7 +10,7 @@ use super::copy::{ObservedStore, Ownership};
 use super::failure::{Failure, Kind};
 use super::status::Report;
 use super::target::Target;
-use crate::store::postgres::connect::Reached;
+use crate::postgres::connect::Reached;
 
 /// How long a node that applies for another cluster's store waits for an objection. The monitor of a running node
 /// checks for applicants every second.

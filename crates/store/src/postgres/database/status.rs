@@ -3,8 +3,8 @@
 use tokio_postgres::Row;
 
 use super::failure::{Failure, Kind};
-use crate::domain::clock::{Millis, is_doubtful};
-use crate::runtime::time;
+use waystation_domain::clock::{Millis, is_doubtful};
+use waystation_platform::time;
 
 /// How far a change has come when it is reported as stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Durability {
     }
 }
 
-/// The state of a [`PostgresStore`](crate::store::PostgresStore).
+/// The state of a [`PostgresStore`](crate::PostgresStore).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PostgresStatus {
     /// The durability in effect when the database last answered.

@@ -11,9 +11,9 @@ use super::call::query;
 use super::copy::{Instance, ObservedStore, Ownership};
 use super::failure::{Failure, GRANT, Kind, REASSIGN};
 use super::status::Report;
-use crate::config::PostgresConfig;
-use crate::store::postgres::connect::{Connection, Connector};
-use crate::store::postgres::schema::{OWNER_KEY, TABLES, VERSION, quoted, schema_sql};
+use crate::postgres::connect::{Connection, Connector};
+use crate::postgres::schema::{OWNER_KEY, TABLES, VERSION, quoted, schema_sql};
+use waystation_config::PostgresConfig;
 
 /// The oldest PostgreSQL that the SQL is written for, as `server_version_num` has it.
 const MIN_SERVER_VERSION: i32 = 150_000;

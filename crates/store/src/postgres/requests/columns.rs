@@ -4,10 +4,10 @@ use bytes::Bytes;
 use tokio_postgres::Row;
 use tokio_postgres::types::FromSql;
 
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp, Usage};
-use crate::store::Moment;
-use crate::store::postgres::database::Failure;
+use crate::Moment;
+use crate::postgres::database::Failure;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Stamp, Usage};
 
 /// The last time that a stamp can hold. The SQL shifts and adds the times of calls, so they stop there.
 const MAX_TIME: u64 = (1 << 48) - 1;

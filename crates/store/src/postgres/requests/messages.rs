@@ -4,10 +4,10 @@ use bytes::Bytes;
 use tokio_postgres::Row;
 
 use super::columns::{self, Columns, split};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey};
-use crate::store::postgres::database::{Call, Failure, Request};
-use crate::store::{Acked, CopyState, MessageState, Moment};
+use crate::postgres::database::{Call, Failure, Request};
+use crate::{Acked, CopyState, MessageState, Moment};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, MessageKey};
 
 /// The messages of one call, and its time.
 pub struct Messages {

@@ -3,9 +3,9 @@
 use tokio_postgres::Row;
 
 use super::columns::{self, Columns, small, split};
-use crate::domain::mailbox::{BlobPosition, MailboxKey, Usage};
-use crate::store::postgres::database::{BATCH_BYTES, BATCH_ITEMS, Call, Failure, Request};
-use crate::store::{Moment, Page, PageLimit, StoredBlob};
+use crate::postgres::database::{BATCH_BYTES, BATCH_ITEMS, Call, Failure, Request};
+use crate::{Moment, Page, PageLimit, StoredBlob};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, Usage};
 
 /// Most pages in a batch. Each may exceed its limit of bytes by one blob.
 const BATCH_PAGES: usize = 32;

@@ -3,10 +3,10 @@
 use tokio_postgres::Row;
 
 use super::columns::{self, Columns, number, small};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, Quota, QuotaExceeded, charge};
-use crate::store::postgres::database::{Call, Failure, Request};
-use crate::store::{Import, Moment, NewBlob, Put};
+use crate::postgres::database::{Call, Failure, Request};
+use crate::{Import, Moment, NewBlob, Put};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, Quota, QuotaExceeded, charge};
 
 /// A blob to put.
 pub struct PutBlob {

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use tokio_postgres::Row;
 
 use super::columns::{self, Columns, only, small};
-use crate::domain::clock::Millis;
-use crate::store::postgres::database::{Call, Failure, Request};
-use crate::store::{Applied, Record, Write};
+use crate::postgres::database::{Call, Failure, Request};
+use crate::{Applied, Record, Write};
+use waystation_domain::clock::Millis;
 
 /// One change.
 pub struct Apply {

@@ -1,8 +1,8 @@
 //! The pages that calls read, and the metrics of vacuum.
 
 use super::{AT, Admin, Node, TIMEOUT, mailbox, message, until};
-use crate::store::Mailboxes;
-use crate::store::tests::postgres::Server;
+use crate::Mailboxes;
+use waystation_testing::postgres::Server;
 
 /// Calls of the functions that read or delete. `W` stands for the arguments that every write begins with,
 /// and `NEW` for a new message.

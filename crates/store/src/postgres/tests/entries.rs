@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{AT, Admin, Node, mailbox, message};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, Stamp};
-use crate::store::tests::postgres::shared;
-use crate::store::{ForwardingEntry, Mailboxes, MessageState, Moment, Record, Records, Sweep};
+use crate::{ForwardingEntry, Mailboxes, MessageState, Moment, Record, Records, Sweep};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, Stamp};
+use waystation_testing::postgres::shared;
 
 const EXPIRES: Millis = Millis(5_000);
 

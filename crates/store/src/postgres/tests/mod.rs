@@ -20,12 +20,12 @@ use tracing::Dispatch;
 use tracing::subscriber::{DefaultGuard, set_default};
 
 use super::{Connection, Connector, PostgresStore};
-use crate::config::PostgresConfig;
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
-use crate::observe::metrics::{PostgresMetrics, Reason};
-use crate::store::tests::postgres::{NAME, Server, new_schema};
-use crate::store::{Mailboxes, Moment, NewBlob, Put, StoreError};
+use crate::{Mailboxes, Moment, NewBlob, Put, StoreError};
+use waystation_config::PostgresConfig;
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
+use waystation_observe::metrics::{PostgresMetrics, Reason};
+use waystation_testing::postgres::{NAME, Server, new_schema};
 
 const AT: Moment = Moment { now: Millis(1_000), horizon: Millis(0) };
 

@@ -4,10 +4,10 @@ use futures::FutureExt;
 use futures::future::join_all;
 
 use super::{AT, Admin, Log, Node, blob, refusal, until};
-use crate::domain::mailbox::Quota;
-use crate::store::postgres::database::{QUEUE_BYTES, QUEUE_CALLS};
-use crate::store::tests::postgres::{NAME, PASSWORD, Server, shared};
-use crate::store::{MAX_BODY_BYTES, Mailboxes, NewBlob, Put, Record, Records};
+use crate::postgres::database::{QUEUE_BYTES, QUEUE_CALLS};
+use crate::{MAX_BODY_BYTES, Mailboxes, NewBlob, Put, Record, Records};
+use waystation_domain::mailbox::Quota;
+use waystation_testing::postgres::{NAME, PASSWORD, Server, shared};
 
 /// Checks that reads and writes fail, in the end at once, and that all is well again afterwards.
 async fn outage(begin: fn(&Server), end: fn(&Server)) {

@@ -3,10 +3,10 @@
 use futures::future::join_all;
 
 use super::{AT, Admin, Node, TIMEOUT, mailbox, message, refusal, until};
-use crate::store::postgres::schema::VERSION;
-use crate::store::tests::postgres::pgbouncer::PgBouncer;
-use crate::store::tests::postgres::{NAME, Server, new_schema, shared};
-use crate::store::{Mailboxes, PageLimit, Record, Records, schema_sql};
+use crate::postgres::schema::VERSION;
+use crate::{Mailboxes, PageLimit, Record, Records, schema_sql};
+use waystation_testing::postgres::pgbouncer::PgBouncer;
+use waystation_testing::postgres::{NAME, Server, new_schema, shared};
 
 /// Creates a role that may only log in, and returns its URL.
 async fn new_role(admin: &Admin, name: &str) -> String {

@@ -3,9 +3,9 @@
 use futures::FutureExt;
 
 use super::{AT, Admin, Log, Node, mailbox, message, until};
-use crate::observe::metrics::DurabilityLevel;
-use crate::store::tests::postgres::{NAME, Server};
-use crate::store::{Applied, Durability, Mailboxes, Put, Record, Records, Write};
+use crate::{Applied, Durability, Mailboxes, Put, Record, Records, Write};
+use waystation_observe::metrics::DurabilityLevel;
+use waystation_testing::postgres::{NAME, Server};
 
 const WAITING: &str = "FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 

@@ -3,8 +3,8 @@
 use tokio_postgres::Row;
 
 use super::*;
-use crate::runtime::supervisor::Supervisor;
-use crate::store::postgres::database::{Call, Database, Failure, Lane, Request};
+use crate::postgres::database::{Call, Database, Failure, Lane, Request};
+use waystation_runtime::supervisor::Supervisor;
 
 /// A request that makes its worker panic.
 struct Poison;

@@ -13,9 +13,9 @@ use super::Entry;
 use super::linger::Linger;
 use super::queue::{Queue, Ticket};
 use super::stager::{Next, Stager, WrittenGroup};
-use crate::observe::metrics::StoreMetrics;
-use crate::store::StoreError;
-use crate::store::stage::Engine;
+use crate::StoreError;
+use crate::stage::Engine;
+use waystation_observe::metrics::StoreMetrics;
 
 /// The state that the threads and the callers share.
 #[derive(Default)]

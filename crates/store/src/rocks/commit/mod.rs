@@ -26,10 +26,10 @@ use tokio::sync::oneshot;
 use self::group_commit::GroupCommit;
 use self::linger::Linger;
 use self::stager::Stager;
-use crate::observe::metrics::StoreMetrics;
-use crate::store::StoreError;
-use crate::store::backend::{Outcome, Size};
-use crate::store::stage::{Engine, Stage};
+use crate::StoreError;
+use crate::backend::{Outcome, Size};
+use crate::stage::{Engine, Stage};
+use waystation_observe::metrics::StoreMetrics;
 
 /// The handle of the committing threads. Dropping it waits until every change is written and answered.
 pub(super) struct Committer {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::mem;
 
 use super::Entry;
-use crate::store::backend::Size;
+use crate::backend::Size;
 
 /// Most bytes that the changes in the queue and in the threads take; above it, callers wait.
 pub(super) const QUEUE_BYTES: usize = 16 << 20;

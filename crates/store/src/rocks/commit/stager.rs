@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::mem;
 
 use super::{Change, Entry};
-use crate::observe::log_limiter;
-use crate::store::StoreError;
-use crate::store::backend::Size;
-use crate::store::stage::{Changes, Engine, Stage};
+use crate::StoreError;
+use crate::backend::Size;
+use crate::stage::{Changes, Engine, Stage};
+use waystation_observe::log_limiter;
 
 /// A group is full once it has this many writes, or this many changes.
 const GROUP_WRITES: usize = 2048;

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::queue::QUEUE_BYTES;
 use super::*;
-use crate::store::stage::{Changes, Family, Lookup, Value};
+use crate::stage::{Changes, Family, Lookup, Value};
 
 const ONE: Size = Size { writes: 1, bytes: 2 };
 

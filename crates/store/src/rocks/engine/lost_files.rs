@@ -1,19 +1,19 @@
 //! Detects that files of the open store were deleted, truncated or corrupted.
 //!
 //! The changes in a lost write-ahead log are still in memory, so they are saved by a flush. Other damage cannot be
-//! repaired, and is recorded in the [sync mark](crate::store::rocks::sync_mark) until it has been reported to the
+//! repaired, and is recorded in the [sync mark](crate::rocks::sync_mark) until it has been reported to the
 //! operator.
 
 use std::sync::atomic::Ordering;
 
 use super::RocksEngine;
-use crate::store::rocks::database::Database;
-use crate::store::rocks::wal_list::{self, WalList};
+use crate::rocks::database::Database;
+use crate::rocks::wal_list::{self, WalList};
 
 impl RocksEngine {
     /// Checks whether another program has deleted or truncated write-ahead logs, and if so, saves their changes. Also
     /// updates the sync mark.
-    pub(in crate::store::rocks) fn check_logs(&self) {
+    pub(in crate::rocks) fn check_logs(&self) {
         if let Some(database) = self.database() {
             self.flush_if_logs_missing(&database, WalList::update);
             self.renew_mark(&database);
@@ -21,25 +21,25 @@ impl RocksEngine {
     }
 
     /// Updates the sync mark with the current lengths of the files.
-    pub(in crate::store::rocks) fn renew_mark(&self, database: &Database) {
+    pub(in crate::rocks) fn renew_mark(&self, database: &Database) {
         let list = self.wal_list.lock();
         self.mark.lock().renew(database, list.synced());
     }
 
     /// Whether the sync mark is out of date. Returns false while another thread is writing the mark, instead of waiting
     /// for a disk that may hang.
-    pub(in crate::store::rocks) fn is_mark_behind(&self) -> bool {
+    pub(in crate::rocks) fn is_mark_behind(&self) -> bool {
         self.database().zip(self.mark.try_lock()).is_some_and(|(database, mark)| mark.is_behind(&database))
     }
 
     /// Returns a description of any damage that has not been reported to the operator yet.
-    pub(in crate::store::rocks) fn damage(&self) -> Option<String> {
+    pub(in crate::rocks) fn damage(&self) -> Option<String> {
         self.database().iter().for_each(|database| self.record_damage(database));
         self.mark.lock().damage().map(str::to_owned)
     }
 
     /// Records that the damage was reported.
-    pub(in crate::store::rocks) fn forget_damage(&self) {
+    pub(in crate::rocks) fn forget_damage(&self) {
         self.mark.lock().set_damage(None);
     }
 

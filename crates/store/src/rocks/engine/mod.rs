@@ -30,12 +30,12 @@ use super::options::RocksOptions;
 use super::reserve;
 use super::sync_mark::{Opening, SyncMark};
 use super::wal_list::WalList;
-use crate::observe::log_limiter;
-use crate::observe::metrics::StoreMetrics;
-use crate::runtime::backoff::Backoff;
-use crate::store::StoreError;
-use crate::store::error::is_damage;
-use crate::store::stage::{Changes, Engine, Family, Lookup};
+use crate::StoreError;
+use crate::error::is_damage;
+use crate::stage::{Changes, Engine, Family, Lookup};
+use waystation_domain::backoff::Backoff;
+use waystation_observe::log_limiter;
+use waystation_observe::metrics::StoreMetrics;
 
 /// Longest wait between two attempts to reopen the files.
 const MAX_RETRY: Duration = Duration::from_secs(30);

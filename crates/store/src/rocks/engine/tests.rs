@@ -3,9 +3,9 @@
 use tempfile::TempDir;
 
 use super::*;
-use crate::domain::clock::Millis;
-use crate::observe::metrics::StoreMetrics;
-use crate::store::{Record, Records, RocksStore};
+use crate::{Record, Records, RocksStore};
+use waystation_domain::clock::Millis;
+use waystation_observe::metrics::StoreMetrics;
 
 const NOW: Millis = Millis(1_000);
 const AT_ONCE: RocksOptions = RocksOptions { retry: Duration::ZERO, ..RocksOptions::DEFAULT };

@@ -6,9 +6,9 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::logs::{blobs, fill, flush, killed, logs, older_version, wait_until_idle};
-use crate::store::rocks::{MANIFEST, current_manifest, wal_list};
-use crate::store::stage::Family;
-use crate::store::{Opening, RocksStore};
+use crate::rocks::{MANIFEST, current_manifest, wal_list};
+use crate::stage::Family;
+use crate::{Opening, RocksStore};
 
 fn cut_in_half(file: &Path) {
     OpenOptions::new().write(true).open(file).unwrap().set_len(file.metadata().unwrap().len() / 2).unwrap();

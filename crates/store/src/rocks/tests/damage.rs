@@ -7,9 +7,9 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 use super::{AT, mailbox, message, page, put};
-use crate::observe::metrics::StoreMetrics;
-use crate::store::stage::Family;
-use crate::store::{Mailboxes, PageLimit, Put, RocksOptions, RocksStore, StoreError};
+use crate::stage::Family;
+use crate::{Mailboxes, PageLimit, Put, RocksOptions, RocksStore, StoreError};
+use waystation_observe::metrics::StoreMetrics;
 
 /// A text that occurs nowhere else in the files.
 const MARK: &[u8] = b"nothing else in the files looks like this";

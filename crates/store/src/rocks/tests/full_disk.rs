@@ -10,10 +10,10 @@ use tempfile::TempDir;
 
 use super::logs::wait_until_idle;
 use super::{AT, mailbox, message, page, put};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::QuotaExceeded;
-use crate::observe::metrics::StoreMetrics;
-use crate::store::{Mailboxes, Put, Record, Records, RocksOptions, RocksStore, StoreError};
+use crate::{Mailboxes, Put, Record, Records, RocksOptions, RocksStore, StoreError};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::QuotaExceeded;
+use waystation_observe::metrics::StoreMetrics;
 
 const DISK: &str = "size=192m";
 

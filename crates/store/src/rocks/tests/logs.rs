@@ -9,14 +9,14 @@ use rocksdb::{DBWithThreadMode, WaitForCompactOptions};
 use tempfile::TempDir;
 
 use super::{page, put};
-use crate::observe::metrics::StoreMetrics;
-use crate::store::rocks::database::{Database, Rocks};
-use crate::store::rocks::open::CURRENT;
-use crate::store::rocks::options::options;
-use crate::store::rocks::verify::verify;
-use crate::store::rocks::wal_list;
-use crate::store::stage::Family;
-use crate::store::{Put, RocksOptions, RocksStore, StoreError};
+use crate::rocks::database::{Database, Rocks};
+use crate::rocks::open::CURRENT;
+use crate::rocks::options::options;
+use crate::rocks::verify::verify;
+use crate::rocks::wal_list;
+use crate::stage::Family;
+use crate::{Put, RocksOptions, RocksStore, StoreError};
+use waystation_observe::metrics::StoreMetrics;
 
 /// With these options RocksDB begins a new log every few blobs.
 const SMALL: RocksOptions = RocksOptions { write_buffer_bytes: 1 << 20, ..RocksOptions::DEFAULT };

@@ -4,9 +4,9 @@ use rocksdb::perf::{PerfContext, PerfMetric, PerfStatsLevel, set_perf_stats};
 use sha2::{Digest, Sha256};
 use tempfile::TempDir;
 
-use crate::observe::metrics::StoreMetrics;
-use crate::store::stage::{Changes, Family, Lookup, Value};
-use crate::store::{RocksOptions, RocksStore};
+use crate::stage::{Changes, Family, Lookup, Value};
+use crate::{RocksOptions, RocksStore};
+use waystation_observe::metrics::StoreMetrics;
 
 /// Entries of one file. Their filter has 10 bits for each, which is twice the cache below.
 const ENTRIES: u32 = 100_000;

@@ -3,10 +3,10 @@
 use tempfile::TempDir;
 
 use super::{mailbox, message};
-use crate::domain::clock::Millis;
-use crate::domain::mailbox::{BlobId, BlobPosition, Quota, QuotaExceeded, SenderKey, Stamp};
-use crate::observe::metrics::StoreMetrics;
-use crate::store::{CopyState, Import, Mailboxes, Moment, RocksOptions, RocksStore, TransferBlob};
+use crate::{CopyState, Import, Mailboxes, Moment, RocksOptions, RocksStore, TransferBlob};
+use waystation_domain::clock::Millis;
+use waystation_domain::mailbox::{BlobId, BlobPosition, Quota, QuotaExceeded, SenderKey, Stamp};
+use waystation_observe::metrics::StoreMetrics;
 
 /// Blobs live for a thousand seconds.
 const AT: Moment = Moment { now: Millis(2_000_000), horizon: Millis(1_000_000) };

@@ -9,7 +9,7 @@ use tokio::runtime::Builder;
 use tokio::task::spawn_blocking;
 
 use super::{AT, mailbox, message, put};
-use crate::store::{MAX_MESSAGES, Mailboxes, Moment, RocksStore, SWEEP_STEP, Sweep};
+use crate::{MAX_MESSAGES, Mailboxes, Moment, RocksStore, SWEEP_STEP, Sweep};
 
 const MESSAGES: usize = 12 * MAX_MESSAGES;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{AT, mailbox, message, put};
-use crate::domain::clock::Millis;
-use crate::store::{ForwardedBlob, Mailboxes, Moment, Put, RocksStore};
+use crate::{ForwardedBlob, Mailboxes, Moment, Put, RocksStore};
+use waystation_domain::clock::Millis;
 
 #[tokio::test]
 async fn all_live_tombstones_are_listed_and_no_forwarding_entries() {

@@ -5,15 +5,13 @@ use std::path::Path;
 use tempfile::TempDir;
 
 use super::{AT, mailbox, message, put};
-use crate::domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, SenderKey, Stamp};
-use crate::store::mailboxes::REBUILDS;
-use crate::store::rocks::database::Database;
-use crate::store::rocks::open::{OLDER_FORMATS, UPGRADING, open, open_any_format, upgrade};
-use crate::store::rocks::verify::verify;
-use crate::store::stage::Family;
-use crate::store::{
-    Import, Mailboxes, PageLimit, Put, Record, Records, RocksOptions, RocksStore, StoreError, TransferBlob,
-};
+use crate::mailboxes::REBUILDS;
+use crate::rocks::database::Database;
+use crate::rocks::open::{OLDER_FORMATS, UPGRADING, open, open_any_format, upgrade};
+use crate::rocks::verify::verify;
+use crate::stage::Family;
+use crate::{Import, Mailboxes, PageLimit, Put, Record, Records, RocksOptions, RocksStore, StoreError, TransferBlob};
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, Quota, SenderKey, Stamp};
 
 const CURRENT: &[u8] = b"4";
 

@@ -3,7 +3,7 @@ use serde_json::{Map, Value};
 use super::super::Counts;
 use super::super::fixture::{Fixture, NOW, key, parts};
 use super::*;
-use crate::security::ed25519::SigningKey;
+use waystation_crypto::ed25519::SigningKey;
 
 const ID: &str = "mob_0123456789abcdef";
 

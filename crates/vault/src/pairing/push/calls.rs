@@ -9,11 +9,11 @@ use http::{HeaderValue, Request, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 
 use super::PushService;
-use crate::config::Secret;
-use crate::observe::metrics::{Metrics, count};
-use crate::runtime::backoff::Backoff;
-use crate::security::outbound::{OutboundClient, OutboundError};
-use crate::wire::expo;
+use waystation_config::Secret;
+use waystation_domain::backoff::Backoff;
+use waystation_observe::metrics::{Metrics, count};
+use waystation_outbound::{OutboundClient, OutboundError};
+use waystation_wire::expo;
 
 /// The time-out of one attempt.
 pub const PUSH_TIMEOUT: Duration = Duration::from_secs(5);

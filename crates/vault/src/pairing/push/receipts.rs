@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::domain::clock::Millis;
-use crate::domain::ids::VaultId;
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::VaultId;
 
 /// The time from a notification to the call for its receipt, as Expo advises.
 pub(super) const RECEIPT_DELAY: Duration = Duration::from_secs(15 * 60);

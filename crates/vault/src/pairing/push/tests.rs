@@ -13,8 +13,8 @@ use tokio::net::TcpListener;
 use super::super::fixture::{Fixture, key};
 use super::calls::PUSH_ATTEMPTS;
 use super::*;
-use crate::observe::metrics::{Dropped, Reason};
-use crate::wire::dcp::registration::Verified;
+use waystation_observe::metrics::{Dropped, Reason};
+use waystation_wire::dcp::registration::Verified;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const VAULT: &str = "vault_demo01";

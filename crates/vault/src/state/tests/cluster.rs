@@ -11,13 +11,13 @@ mod network;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use crate::cluster::proto::frame::Body;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::RequestId;
-use crate::domain::principal::Liveness;
-use crate::vault::state::{Context, Effect, LookupResult, VaultState};
-use crate::wire::dcp::envelope::RecordId;
+use crate::state::{Context, Effect, LookupResult, VaultState};
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::RequestId;
+use waystation_domain::principal::Liveness;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::support::{GRACE, Node, START, number_of};
 use clients::{AgentSockets, VaultSockets};

@@ -2,9 +2,9 @@
 
 use super::pair::*;
 use super::support::*;
-use crate::cluster::proto::frame::Body;
-use crate::cluster::remote::Remote;
-use crate::vault::state::{AnswerVerdict, Effect, VaultState};
+use crate::state::{AnswerVerdict, Effect, VaultState};
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
 
 /// The nodes that are sent an answer.
 fn answers(effects: &[Effect]) -> Vec<usize> {

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::support::*;
-use crate::domain::limits::AGENT_TIMEOUT;
-use crate::vault::state::VaultState;
-use crate::vault::waiter::Closing;
+use crate::state::VaultState;
+use crate::waiter::Closing;
+use waystation_domain::limits::AGENT_TIMEOUT;
 
 const MOMENT: Duration = Duration::from_millis(1);
 

@@ -6,9 +6,9 @@ use tokio::sync::oneshot;
 
 use super::pair::*;
 use super::support::*;
-use crate::cluster::proto::frame::Body;
-use crate::vault::state::{Effect, LookupResult, Polled, VaultState};
-use crate::vault::waiter::Waiter;
+use crate::state::{Effect, LookupResult, Polled, VaultState};
+use crate::waiter::Waiter;
+use waystation_cluster::proto::frame::Body;
 
 #[test]
 fn when_the_origin_dies_its_request_is_answered_to_whoever_repeats_it() {

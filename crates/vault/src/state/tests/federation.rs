@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use super::pair::*;
 use super::support::*;
-use crate::cluster::federation_api::{Caller, ClusterName};
-use crate::cluster::proto::frame::Body;
-use crate::cluster::proto::refused::Reason;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::Epoch;
-use crate::domain::principal::Liveness;
-use crate::vault::frames::{self, ReceivedRecord};
-use crate::vault::record::{Origin, Submitter};
-use crate::vault::refusal::Refusal;
-use crate::vault::state::{Effect, LookupResult, VaultState};
+use crate::frames::{self, ReceivedRecord};
+use crate::record::{Origin, Submitter};
+use crate::refusal::Refusal;
+use crate::state::{Effect, LookupResult, VaultState};
+use waystation_cluster::federation_api::{Caller, ClusterName};
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::proto::refused::Reason;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::Epoch;
+use waystation_domain::principal::Liveness;
 
 fn cluster(name: &str) -> ClusterName {
     ClusterName(name.into())

@@ -4,8 +4,8 @@ use tokio::sync::oneshot;
 
 use super::pair::*;
 use super::support::*;
-use crate::vault::state::{AnswerVerdict, Effect, LookupResult, VaultState};
-use crate::vault::waiter::{Outcome, Waiter};
+use crate::state::{AnswerVerdict, Effect, LookupResult, VaultState};
+use crate::waiter::{Outcome, Waiter};
 
 #[test]
 fn a_request_reaches_a_vault_at_another_node_and_its_answer_comes_back() {

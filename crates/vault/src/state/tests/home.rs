@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::support::*;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::limits::HEARTBEAT_TIMEOUT;
-use crate::domain::principal::Liveness;
-use crate::vault::state::{AnswerVerdict, Effect, LookupResult, Session, VaultState};
+use crate::state::{AnswerVerdict, Effect, LookupResult, Session, VaultState};
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::limits::HEARTBEAT_TIMEOUT;
+use waystation_domain::principal::Liveness;
 
 /// A single node with one socket of the vault per client. Socket and epoch numbers count from 1.
 fn served<const N: usize>() -> (Node, [Client; N], Agent) {

@@ -2,10 +2,10 @@
 
 use super::pair::*;
 use super::support::*;
-use crate::domain::clock::Epoch;
-use crate::domain::principal::Liveness;
-use crate::vault::frames;
-use crate::vault::state::{Effect, HandoverReply, LookupResult, Rank, Session, VaultState};
+use crate::frames;
+use crate::state::{Effect, HandoverReply, LookupResult, Rank, Session, VaultState};
+use waystation_domain::clock::Epoch;
+use waystation_domain::principal::Liveness;
 
 #[test]
 fn a_vault_that_moves_takes_its_requests_along_in_their_order() {

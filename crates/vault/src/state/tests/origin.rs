@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::support::*;
-use crate::domain::ids::RequestId;
-use crate::vault::record::{NewRequest, PollToken, Submitter};
-use crate::vault::refusal::Refusal;
-use crate::vault::state::{AnswerVerdict, Effect, LookupResult, Polled, VaultState};
-use crate::vault::waiter::{Outcome, Waiter};
+use crate::record::{NewRequest, PollToken, Submitter};
+use crate::refusal::Refusal;
+use crate::state::{AnswerVerdict, Effect, LookupResult, Polled, VaultState};
+use crate::waiter::{Outcome, Waiter};
+use waystation_domain::ids::RequestId;
 
 fn accepted(request: &str) -> AgentFrame {
     AgentFrame::Accepted(request.to_owned())

@@ -1,10 +1,10 @@
 //! Fixture of most tests between nodes: two nodes, one with the vault and one with an agent.
 
 use super::support::*;
-use crate::cluster::proto::frame::Body;
-use crate::domain::clock::Epoch;
-use crate::domain::principal::Liveness;
-use crate::vault::state::{Effect, LookupResult, VaultState};
+use crate::state::{Effect, LookupResult, VaultState};
+use waystation_cluster::proto::frame::Body;
+use waystation_domain::clock::Epoch;
+use waystation_domain::principal::Liveness;
 
 /// Two nodes, the vault at the second, and an agent at the first.
 pub struct Pair {

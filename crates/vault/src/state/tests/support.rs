@@ -11,21 +11,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::proto::frame::Body;
-use crate::cluster::remote::Remote;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::{Generation, NodeRun, RequestId};
-use crate::domain::principal::Liveness;
-use crate::observe::metrics::Metrics;
-use crate::runtime::outbox::{Next, Outbox, Outgoing};
-use crate::vault::frames;
-use crate::vault::limit::VaultLimit;
-use crate::vault::record::{NewRequest, PollToken, Submitter};
-use crate::vault::state::{
-    AnswerVerdict, Bounds, Context, Effect, HandoverReply, LookupResult, Session, Usage, VaultState,
-};
-use crate::vault::waiter::{AgentSocket, PendingRequest, Waiter};
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames;
+use crate::limit::VaultLimit;
+use crate::record::{NewRequest, PollToken, Submitter};
+use crate::state::{AnswerVerdict, Bounds, Context, Effect, HandoverReply, LookupResult, Session, Usage, VaultState};
+use crate::waiter::{AgentSocket, PendingRequest, Waiter};
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::{Generation, NodeRun, RequestId};
+use waystation_domain::principal::Liveness;
+use waystation_observe::metrics::Metrics;
+use waystation_runtime::outbox::{Next, Outbox, Outgoing};
+use waystation_wire::dcp::envelope::RecordId;
 
 /// The time at which tests start: 2026-01-02T03:04:06Z.
 pub const START: Millis = Millis(1_767_323_046_000);
@@ -299,7 +297,7 @@ pub fn parse_frame(frame: &str) -> AgentFrame {
 
 /// Handles a frame from another node.
 pub fn handle_frame(from: &Remote, body: Body) -> impl FnOnce(&mut VaultState, &mut Context<'_>) {
-    let named = |request: &str, id: &Option<crate::cluster::proto::Bits>| {
+    let named = |request: &str, id: &Option<waystation_cluster::proto::Bits>| {
         (RequestId::from(request), frames::id_from(id.as_ref()).expect("an id"))
     };
     move |state, context| match body {

@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::{framed, message};
-use crate::domain::clock::Millis;
-use crate::security::ed25519::SigningKey;
-use crate::wire::vauchi::handshake::Handshake;
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::outgoing::{Hint, Outgoing, RecoveryProof, RelayPayload};
-use crate::wire::vauchi::payload::*;
-use crate::wire::vauchi::proof::Proof;
+use crate::vauchi::handshake::Handshake;
+use crate::vauchi::incoming::Incoming;
+use crate::vauchi::outgoing::{Hint, Outgoing, RecoveryProof, RelayPayload};
+use crate::vauchi::payload::*;
+use crate::vauchi::proof::Proof;
+use waystation_crypto::ed25519::SigningKey;
+use waystation_domain::clock::Millis;
 
 /// Checks that `expected` is written as `json` and read from it.
 fn assert_client_sends(json: &str, expected: &Incoming<'_>) {

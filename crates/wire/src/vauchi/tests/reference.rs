@@ -5,9 +5,9 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::framed;
-use crate::wire::vauchi::incoming::Incoming;
-use crate::wire::vauchi::payload::reference::{EXAMPLES, Payload};
-use crate::wire::vauchi::payload::{ClientPayload, RecoveryKeyHash};
+use crate::vauchi::incoming::Incoming;
+use crate::vauchi::payload::reference::{EXAMPLES, Payload};
+use crate::vauchi::payload::{ClientPayload, RecoveryKeyHash};
 
 #[derive(Debug, PartialEq, Deserialize)]
 struct Envelope {

@@ -5,7 +5,7 @@ use tempfile::TempDir;
 
 use super::certificates::{Authority, Certified, by_openssl, params};
 use super::{connect, connector, is_refused, value};
-use crate::store::tests::postgres::{PASSWORD, Server};
+use waystation_testing::postgres::{PASSWORD, Server};
 
 const UNTRUSTED: &str = "certificate is not from a trusted authority";
 const OTHER_HOST: &str = "certificate is for another host";

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::federation_api::{Caller, ClusterName};
-use crate::cluster::proto::frame::Body;
-use crate::cluster::remote::Remote;
-use crate::domain::ids::RequestId;
-use crate::domain::principal::Liveness;
-use crate::vault::frames;
-use crate::vault::state::tests::support::handle_frame;
-use crate::vault::state::{LookupResult, VaultState};
+use crate::frames;
+use crate::state::tests::support::handle_frame;
+use crate::state::{LookupResult, VaultState};
+use waystation_cluster::federation_api::{Caller, ClusterName};
+use waystation_cluster::proto::frame::Body;
+use waystation_cluster::remote::Remote;
+use waystation_domain::ids::RequestId;
+use waystation_domain::principal::Liveness;
 
 use super::Cluster;
 use super::network::Item;
@@ -115,7 +115,7 @@ impl Cluster {
             Body::Deliver(deliver) => {
                 let crosses_first = deliver.crossings == 0 && self.is_asked_at(&deliver.request_id, from);
                 assert!(crosses_first, "crosses twice: {deliver:?}\n{}", self.log_text());
-                Body::Deliver(Box::new(crate::cluster::proto::Deliver { crossings: 1, ..*deliver }))
+                Body::Deliver(Box::new(waystation_cluster::proto::Deliver { crossings: 1, ..*deliver }))
             }
             body => body,
         };

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
-use crate::cluster::proto::frame::Body;
-use crate::domain::clock::{Epoch, Millis};
-use crate::domain::ids::RequestId;
-use crate::vault::frames;
-use crate::vault::state::tests::support::{VAULT, handle_frame, remote};
-use crate::vault::state::{AnswerVerdict, HandoverReply, Rank};
-use crate::wire::dcp::envelope::RecordId;
+use crate::frames;
+use crate::state::tests::support::{VAULT, handle_frame, remote};
+use crate::state::{AnswerVerdict, HandoverReply, Rank};
+use waystation_cluster::proto::frame::Body;
+use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::ids::RequestId;
+use waystation_wire::dcp::envelope::RecordId;
 
 use super::{Cluster, REMOTE_OFFSET};
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::domain::clock::Millis;
-use crate::vault::state::tests::cluster::Cluster;
-use crate::vault::state::tests::support::{Agent, AgentFrame, TTL};
+use crate::state::tests::cluster::Cluster;
+use crate::state::tests::support::{Agent, AgentFrame, TTL};
+use waystation_domain::clock::Millis;
 
 use super::http::HttpRequest;
 use super::number_in;

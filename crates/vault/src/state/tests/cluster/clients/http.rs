@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use tokio::sync::oneshot;
 
-use crate::domain::ids::RequestId;
-use crate::vault::refusal::Refusal;
-use crate::vault::state::Polled;
-use crate::vault::state::tests::cluster::Cluster;
-use crate::vault::state::tests::support::{Agent, TTL, remote};
-use crate::vault::waiter::{Outcome, Waiter};
+use crate::refusal::Refusal;
+use crate::state::Polled;
+use crate::state::tests::cluster::Cluster;
+use crate::state::tests::support::{Agent, TTL, remote};
+use crate::waiter::{Outcome, Waiter};
+use waystation_domain::ids::RequestId;
 
 use super::agents::Request;
 

@@ -1,7 +1,7 @@
 //! Answers that are lost with the node that stored them.
 
-use crate::vault::record::{Location, Record};
-use crate::vault::state::tests::support::Agent;
+use crate::record::{Location, Record};
+use crate::state::tests::support::Agent;
 
 use super::{Cluster, VaultSockets, number_in};
 

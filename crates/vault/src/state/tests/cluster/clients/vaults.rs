@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::domain::clock::Epoch;
-use crate::domain::ids::RequestId;
-use crate::vault::state::tests::support::{Client, number_of, session};
-use crate::vault::state::{AnswerVerdict, Session};
+use crate::state::tests::support::{Client, number_of, session};
+use crate::state::{AnswerVerdict, Session};
+use waystation_domain::clock::Epoch;
+use waystation_domain::ids::RequestId;
 
 use super::number_in;
-use crate::vault::state::tests::cluster::Cluster;
-use crate::vault::state::tests::cluster::network::Question;
+use crate::state::tests::cluster::Cluster;
+use crate::state::tests::cluster::network::Question;
 
 /// The sockets and polls of the vault, and its requests.
 #[derive(Default)]

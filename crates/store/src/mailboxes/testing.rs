@@ -2,9 +2,9 @@
 
 use futures::future::BoxFuture;
 
-use crate::store::backend::{Backend, Outcome, Size, SweepState, Tails};
-use crate::store::stage::{Scan, Stage};
-use crate::store::{MemoryMailboxes, StoreError};
+use crate::backend::{Backend, Outcome, Size, SweepState, Tails};
+use crate::stage::{Scan, Stage};
+use crate::{MemoryMailboxes, StoreError};
 
 /// Mailboxes in memory, for all tests. Changes are applied at once and in order, as on disk, but each call awaits the
 /// function before it returns.

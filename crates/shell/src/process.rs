@@ -1,0 +1,83 @@
+//! What every command of the binary needs from its process: a runtime, signals, standard output and an exit code.
+
+use std::io::{ErrorKind, Write};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use anyhow::Context;
+use tokio::signal::unix::{SignalKind, signal};
+
+use waystation_domain::causes::with_causes;
+
+/// The exit code for a wrong command line or configuration: `EX_USAGE` of BSD's `sysexits.h`.
+pub const EXIT_USAGE: u8 = 64;
+
+/// The exit code of `receive` when a message may still be waiting: `EX_TEMPFAIL` of BSD's `sysexits.h`.
+const EXIT_PARTIAL: u8 = 75;
+
+/// Timeout for blocking threads to end after the command: a lookup at a name server that does not answer would delay
+/// the exit for half a minute.
+const THREADS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Why a command failed. Each variant has its exit code.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum Failure {
+    /// The command could not do its work.
+    #[error("{}", with_causes(.0.as_ref()))]
+    Run(#[from] anyhow::Error),
+    /// The configuration is wrong, or the command line in a way that clap does not check.
+    #[error("{}", with_causes(.0.as_ref()))]
+    Usage(anyhow::Error),
+    /// The command has done what it could, and a later run may do the rest.
+    #[error("{0}")]
+    Partial(String),
+}
+
+impl Failure {
+    /// The code with which the process exits.
+    pub fn exit_code(&self) -> ExitCode {
+        match self {
+            Self::Run(_) => ExitCode::FAILURE,
+            Self::Usage(_) => EXIT_USAGE.into(),
+            Self::Partial(_) => EXIT_PARTIAL.into(),
+        }
+    }
+}
+
+/// Prints a line. Exits with success if the reader has closed the pipe, as `head` does.
+pub fn print_line(line: std::fmt::Arguments<'_>) {
+    if writeln!(std::io::stdout(), "{line}").is_err_and(|error| error.kind() == ErrorKind::BrokenPipe) {
+        std::process::exit(0);
+    }
+}
+
+/// Prints clap's message. Help and version are successes.
+pub fn print_usage(error: &clap::Error) -> ExitCode {
+    let code = if error.use_stderr() { EXIT_USAGE.into() } else { ExitCode::SUCCESS };
+    // Printing fails when the reader has closed the pipe; nothing is left to report to.
+    error.print().map_or(ExitCode::FAILURE, |()| code)
+}
+
+/// Returns a future that ends at SIGTERM or SIGINT. From now on these do not end the process.
+pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
+/// Runs a command on a new runtime.
+pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the asynchronous runtime")?;
+    let outcome = runtime.block_on(work);
+    runtime.shutdown_timeout(THREADS_TIMEOUT);
+    outcome
+}

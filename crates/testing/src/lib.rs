@@ -1,0 +1,5 @@
+//! Helpers that the tests of several crates and the benches share. [`postgres`] starts real PostgreSQL servers.
+
+#![allow(missing_docs, clippy::unwrap_used, clippy::expect_used, reason = "the rules for tests apply")]
+
+pub mod postgres;
