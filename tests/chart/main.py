@@ -1,10 +1,12 @@
 """Runs all checks of the chart. The last line says how many passed and failed."""
 
 import os
+import signal
 import sys
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
+import api
 from check import Check
 from checks import (
     applications,
@@ -46,9 +48,11 @@ def outcome(check: Check) -> tuple[str, str]:
 
 
 def main() -> int:
+    # By default the signal would end this process and leave the API servers running.
+    signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
     words = []
-    # Most of the time goes to Helm, in processes of its own.
-    with ThreadPoolExecutor(os.cpu_count()) as threads:
+    # Most of the time goes to Helm, in processes of its own. Each thread may need an API server of 300 MB.
+    with api.RUNNING, ThreadPoolExecutor(min(os.cpu_count(), 8)) as threads:
         for check, (word, reason) in zip(CHECKS, threads.map(outcome, CHECKS), strict=True):
             print(f"{word:8}{check.name}{': ' if reason else ''}{reason}", flush=True)
             words.append(word)

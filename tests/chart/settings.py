@@ -11,7 +11,7 @@ INTEGERS = re.compile(r"(\d+) to (\d+)( bytes| seconds| milliseconds| per minute
 RATIO = re.compile(r"(\d\.\d) to (\d\.\d)")
 CHOICE = re.compile(r"[\w-]+( or [\w-]+){1,2}")
 
-# The spellings that src/config/spelling.rs and src/config/parse.rs accept, in lower case.
+# The spellings that spelling.rs and parse.rs in crates/config/src accept, in lower case.
 YES = "t(rue)?|1|y(es)?|on|enabled"
 NO = "f(alse)?|0|no?|off|disabled"
 DECIMAL = r"[0-9]+(_[0-9]+)*(\.[0-9]*)?(e\+?[0-9]+)?"

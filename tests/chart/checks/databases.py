@@ -1,6 +1,5 @@
 """A release with several databases: each has its own pods, and no upgrade moves a pod or leaves blobs behind."""
 
-from copy import deepcopy
 from functools import partial
 
 import helm
@@ -80,11 +79,8 @@ def a_shared_mistake_is_reported_once() -> None:
 
 
 def put_pods(release: Release, group: str, *readiness: bool) -> None:
-    spec = deepcopy(release.live("StatefulSet", group)["spec"]["template"]["spec"])
-    spec["volumes"].append({"name": "data"})
     for index, is_ready in enumerate(readiness):
-        status = {"conditions": [{"type": "Ready", "status": str(is_ready)}]}
-        release.put("Pod", f"{group}-{index}", spec=spec, status=status)
+        release.put_pod(index, ready=is_ready, group=group)
 
 
 def put_secrets(release: Release) -> None:
@@ -93,7 +89,7 @@ def put_secrets(release: Release) -> None:
 
 
 def live_groups(release: Release) -> list[str]:
-    return sorted(target.name for target in release.cluster.objects if target.kind.name == "StatefulSet")
+    return release.server.names("StatefulSet")
 
 
 def adds_and_retires(program: str) -> None:
@@ -125,11 +121,11 @@ def adds_under_autoscaling(program: str) -> None:
     with cluster(program) as release:
         put_secrets(release)
         release.install("--set", f"{ONE},{AUTOSCALING}")
-        release.live("HorizontalPodAutoscaler")["status"] = {"desiredReplicas": 5}
+        release.patch("HorizontalPodAutoscaler", f"{NAME_IN_CHART}/status", status={"desiredReplicas": 5})
         assert f"{NAME_IN_CHART} --cascade=orphan" in release.refused("--set", f"{TWO},{AUTOSCALING}")
-        release.cluster.delete(release.target("StatefulSet", NAME_IN_CHART))
+        release.delete("StatefulSet")
         release.upgrade("--set", f"{TWO},{AUTOSCALING}")
-        release.live("StatefulSet", SECOND)["spec"]["replicas"] = 4
+        release.patch("StatefulSet", f"{SECOND}/scale", spec={"replicas": 4})
         release.upgrade("--set", f"{TWO},{AUTOSCALING},region=eu")
         assert [release.live("StatefulSet", name)["spec"]["replicas"] for name in (NAME_IN_CHART, SECOND)] == [5, 4]
         # The selector stays as it is, or Kubernetes would refuse this.

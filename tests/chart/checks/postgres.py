@@ -59,12 +59,8 @@ def nodes_reach_the_database() -> None:
 
 
 def put_pods(release: Release, *indexes: int) -> None:
-    """Replaces pods by those of the current template, as the StatefulSet's controller does."""
-    spec = release.live("StatefulSet")["spec"]["template"]["spec"]
-    spec = spec | {"volumes": [*spec["volumes"], {"name": "data"}]}
     for index in indexes:
-        status = {"conditions": [{"type": "Ready", "status": "True"}]}
-        release.put("Pod", f"{NAME_IN_CHART}-{index}", spec=spec, status=status)
+        release.put_pod(index, ready=True)
 
 
 def put_secret(release: Release) -> None:
@@ -108,9 +104,11 @@ def moves_out(program: str) -> None:
         assert int(variables(nodes)["RELAY_MAX_STORAGE_BYTES"]) == (8 << 30) - (256 << 20), "it follows from the claim"
         put_pods(release, 1)
         assert f"{NAME_IN_CHART}-0 -- waystation admin drain --evacuate" in release.refused("--set", "replicaCount=2")
-        release.live("Pod", f"{NAME_IN_CHART}-0")["status"]["conditions"][0]["status"] = "False"
+        release.mark_pod(f"{NAME_IN_CHART}-0", ready=False)
         release.upgrade("--set", "replicaCount=2")
-        assert "updateStrategy" not in release.live("StatefulSet")["spec"], "the first node stays on the database"
+        strategy = release.live("StatefulSet")["spec"]["updateStrategy"]
+        default = {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}
+        assert strategy == default, f"the first node stays on the database: {strategy}"
 
 
 def reuses_values_without_postgres(program: str) -> None:
@@ -126,7 +124,7 @@ def reuses_values_without_postgres(program: str) -> None:
         put_secret(release)
         release.upgrade("--reuse-values", "--set", POSTGRES)
         assert variables(release.live("StatefulSet"))["RELAY_POSTGRES_URL_FILE"] == "/etc/waystation/postgres/uri"
-        assert {"ports": [{"port": 5432}]} in release.live("NetworkPolicy")["spec"]["egress"]
+        assert {"ports": [{"port": 5432, "protocol": "TCP"}]} in release.live("NetworkPolicy")["spec"]["egress"]
 
 
 SCENARIOS = {

@@ -1,16 +1,14 @@
-"""Helm installs, upgrades and uninstalls the chart against a stand-in for the API server."""
+"""Helm installs, upgrades and uninstalls the chart against a real API server."""
 
 import json
 import tempfile
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from copy import deepcopy
 from functools import partial
 from pathlib import Path
 
 import helm
-from api.kinds import KINDS
-from api.server import ApiServer, Refused, Target, normalized
+from api import KINDS, ApiServer, Refused, empty_server, path, path_of
 from check import Check
 from paths import CHART, VALUE_SETS
 
@@ -23,9 +21,9 @@ class Release:
     """The chart in a cluster of its own."""
 
     def __init__(self, program: str, server: ApiServer) -> None:
-        self.program, self.cluster = program, server.cluster
+        self.program, self.server = program, server
         self.chart = CHART
-        self.options = ["--kube-apiserver", server.url]
+        self.options = server.helm_options
 
     def install(self, *values: str | Path) -> list[dict]:
         return self.change(helm.succeed, "install", *values)
@@ -47,20 +45,35 @@ class Release:
     def uninstall(self) -> None:
         helm.succeed(self.program, "uninstall", helm.RELEASE, *self.options)
 
-    def target(self, kind: str, name: str, namespace: str = helm.NAMESPACE) -> Target:
-        return Target(next(known for known in KINDS if known.name == kind), namespace, name)
-
     def live(self, kind: str, name: str = NAME_IN_CHART) -> dict:
-        return self.cluster.get(self.target(kind, name))
+        return self.server.call("GET", path(kind, name))
+
+    def delete(self, kind: str, name: str = NAME_IN_CHART) -> None:
+        self.server.call("DELETE", path(kind, name))
+
+    def patch(self, kind: str, name: str = NAME_IN_CHART, **content: object) -> None:
+        self.server.call("PATCH", path(kind, name), content, "merge-patch+json")
 
     def put(self, kind: str, name: str, **content: object) -> None:
         """Creates or replaces an object as somebody else would."""
-        self.cluster.put(self.target(kind, name), {"kind": kind, "metadata": {"name": name}, **content})
+        if name in self.server.names(kind):
+            self.delete(kind, name)
+        self.server.call("POST", path(kind), {"metadata": {"name": name}, **content})
+
+    def put_pod(self, index: int, *, ready: bool, group: str = NAME_IN_CHART) -> None:
+        """Creates or replaces a pod from the current template, as the StatefulSet's controller does."""
+        spec = self.live("StatefulSet", group)["spec"]["template"]["spec"]
+        spec["volumes"].append({"name": "data"})
+        self.put("Pod", f"{group}-{index}", spec=spec)
+        self.mark_pod(f"{group}-{index}", ready=ready)
+
+    def mark_pod(self, name: str, *, ready: bool) -> None:
+        self.patch("Pod", f"{name}/status", status={"conditions": [{"type": "Ready", "status": str(ready)}]})
 
 
 @contextmanager
 def cluster(program: str) -> Iterator[Release]:
-    with ApiServer() as server:
+    with empty_server() as server:
         yield Release(program, server)
 
 
@@ -87,7 +100,7 @@ def upgrades_to_every_value_set(program: str) -> None:
             if values.stem not in INSTALLED_ALONE:
                 compare(release, values, release.upgrade("--values", values))
         release.uninstall()
-        left = [target.name for target in release.cluster.objects if target.kind.name != "Secret"]
+        left = [name for kind in KINDS if kind != "Secret" for name in release.server.names(kind)]
         assert not left, f"an uninstalled release leaves {left}"
 
 
@@ -112,12 +125,13 @@ def upgrades_to_another_version(program: str) -> None:
 
 def compare(release: Release, values: Path, wanted: list[dict]) -> None:
     """Checks that a patch has led to the rendered objects."""
-    for item in map(normalized, wanted):
-        metadata = item["metadata"]
-        target = release.target(item["kind"], metadata["name"], metadata.get("namespace", helm.NAMESPACE))
-        live = release.cluster.get(target)
-        parts = [part for part in item if part != "metadata" and live[part] != item[part]]
-        assert not parts, f"{values.stem}: {item['kind']} {metadata['name']} has another {parts}: {live}"
+    for item in wanted:
+        live = release.server.call("GET", path_of(item))
+        metadata = item["metadata"] | {"resourceVersion": live["metadata"]["resourceVersion"]}
+        # A dry run of replacing the object adds the server's defaults to what was rendered.
+        expected = release.server.call("PUT", f"{path_of(item)}?dryRun=All", item | {"metadata": metadata})
+        parts = [part for part in expected if part != "metadata" and live.get(part) != expected[part]]
+        assert not parts, f"{values.stem}: {item['kind']} {metadata['name']} has another {parts}: {live}, not {expected}"
 
 
 def claims_stay(program: str) -> None:
@@ -134,10 +148,10 @@ def claims_stay(program: str) -> None:
         message = release.refused("--set", f"nameOverride=other,fullnameOverride={NAME_IN_CHART}")
         assert "nameOverride: an upgrade cannot change it; set it to waystation" in message, message
         # As the README says, after the claims have been edited.
-        release.cluster.delete(release.target("StatefulSet", NAME_IN_CHART))
+        release.delete("StatefulSet")
         release.upgrade("--set", "persistence.size=20Gi")
-        put_pod(release, 1, ready=True)
-        release.cluster.delete(release.target("StatefulSet", NAME_IN_CHART))
+        release.put_pod(1, ready=True)
+        release.delete("StatefulSet")
         message = release.refused("--set", "persistence.size=30Gi")
         assert f"{NAME_IN_CHART}-1 still serves" in message, message
 
@@ -146,11 +160,11 @@ def serving_nodes_stay(program: str) -> None:
     with cluster(program) as release:
         release.install("--set", "replicaCount=3")
         for index in range(3):
-            put_pod(release, index, ready=True)
+            release.put_pod(index, ready=True)
         message = release.refused("--set", "replicaCount=1")
         emptied = [f"exec --namespace {helm.NAMESPACE} {NAME_IN_CHART}-{index} " in message for index in range(3)]
         assert emptied == [False, True, True], message
-        put_pod(release, 2, ready=False)
+        release.put_pod(2, ready=False)
         release.upgrade("--set", "replicaCount=2")
         assert release.live("StatefulSet")["spec"]["replicas"] == 2
         release.upgrade("--set", "replicaCount=0")
@@ -158,18 +172,14 @@ def serving_nodes_stay(program: str) -> None:
 
 def blobs_stay_behind_only_on_purpose(program: str) -> None:
     with cluster(program) as release:
-        release.put("PersistentVolumeClaim", f"data-{NAME_IN_CHART}-2")
+        claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "10Gi"}}}
+        release.put("PersistentVolumeClaim", f"data-{NAME_IN_CHART}-2", spec=claim)
         message = release.command(helm.fail, "install")
         assert f"data-{NAME_IN_CHART}-2; set it to 3" in message, message
         release.install("--set", "replicaCount=2,leaveBlobsBehind=true")
-        put_pod(release, 1, ready=True)
+        release.put_pod(1, ready=True)
         assert "still serves" in release.refused("--set", "replicaCount=1")
         release.upgrade("--set", "replicaCount=1,leaveBlobsBehind=true")
-
-
-def put_pod(release: Release, index: int, *, ready: bool) -> None:
-    conditions = [{"type": "Ready", "status": str(ready)}]
-    release.put("Pod", f"{NAME_IN_CHART}-{index}", spec={"containers": []}, status={"conditions": conditions})
 
 
 def missing_secrets_are_named(program: str) -> None:
@@ -191,7 +201,7 @@ def autoscaler_decides(program: str) -> None:
         release.install("--set", "replicaCount=3")
         release.upgrade("--set", "autoscaling.enabled=true")
         assert release.live("StatefulSet")["spec"]["replicas"] == 3, "switching the autoscaler on removes nodes"
-        release.live("StatefulSet")["spec"]["replicas"] = 5
+        release.patch("StatefulSet", f"{NAME_IN_CHART}/scale", spec={"replicas": 5})
         release.upgrade("--set", "autoscaling.enabled=true,region=eu")
         assert release.live("StatefulSet")["spec"]["replicas"] == 5, "an upgrade undoes what the autoscaler did"
 
@@ -204,7 +214,7 @@ def ports_are_kept(program: str) -> None:
         if program == "helm 3":
             message = release.refused(*option)
             assert "p2p.service" in message and "kubectl delete service" in message, message
-            release.cluster.delete(release.target("Service", f"{NAME_IN_CHART}-p2p-0"))
+            release.delete("Service", f"{NAME_IN_CHART}-p2p-0")
         release.upgrade(*option)
         ports = release.live("Service", f"{NAME_IN_CHART}-p2p-0")["spec"]["ports"]
         assert {port["protocol"] for port in ports} == {"TCP", "UDP"}, ports
@@ -217,15 +227,13 @@ def ports_are_kept(program: str) -> None:
             assert "turn.service" in message and "component=turn" in message, message
 
 
-def stand_in_refuses_fixed_fields() -> None:
+def server_refuses_fixed_fields() -> None:
     with cluster("helm 4") as release:
         release.install()
-        changed = deepcopy(release.live("StatefulSet"))
-        changed["spec"]["serviceName"] = "other"
         try:
-            release.cluster.put(release.target("StatefulSet", NAME_IN_CHART), changed)
+            release.patch("StatefulSet", spec={"serviceName": "other"})
         except Refused as refused:
-            assert "serviceName" in str(refused), refused
+            assert "updates to statefulset spec" in str(refused), refused
         else:
             raise AssertionError("a StatefulSet was given another serviceName")
 
@@ -243,7 +251,7 @@ SCENARIOS = {
     "leaves the number of nodes to the autoscaler": autoscaler_decides,
 }
 CHECKS = [
-    Check("the stand-in refuses what a StatefulSet cannot change", stand_in_refuses_fixed_fields),
+    Check("the API server refuses what a StatefulSet cannot change", server_refuses_fixed_fields),
     *(
         Check(f"{program} {name}", partial(run, program))
         for name, run in SCENARIOS.items()
