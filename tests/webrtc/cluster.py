@@ -12,13 +12,13 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import loopback
+from node import TURN_SECRET
 from process import Process
 from until import until
 
 DOMAIN = "relay.test"
 TLS_PORT = 443
 TURN_PORT = 3478
-TURN_SECRET = "0123456789abcdef"
 
 
 class Node:
