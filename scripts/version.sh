@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Print the version, which is that of Cargo.toml. Cargo.lock, the chart and the JavaScript library must hold copies.
+# Print the version, which is that of the workspace in Cargo.toml. The requirements on its members, Cargo.lock, the chart
+# and the JavaScript library must hold copies.
 #
 # usage: version.sh [--write | --check]
 #   --write   write the copies
@@ -26,13 +27,16 @@ copy() {
             printf '%s\n' "$text" >"$1"
             ;;
         --check)
-            sed "$2" "$1" | cmp -s - "$1" || fail "$1 does not have the version $version of Cargo.toml; type: make version"
+            sed "$2" "$1" | cmp -s - "$1" || fail "$1 does not have the version $version everywhere; type: make version"
             ;;
         *) fail "usage: version.sh [--write | --check]" ;;
     esac
 }
 
-copy Cargo.lock "/^name = \"waystation\"\$/{n;s/.*/version = \"$version\"/;}"
+copy Cargo.toml "/path = \"crates\//s/version = \"[^\"]*\"/version = \"=$version\"/"
+for name in 'waystation[a-z0-9-]*' workspace-hack; do
+    copy Cargo.lock "/^name = \"$name\"\$/{n;s/.*/version = \"$version\"/;}"
+done
 copy helm/waystation/Chart.yaml "s/^version: .*/version: $version/; s/^appVersion: .*/appVersion: \"$version\"/"
 # npm writes a package's version in the line after its name.
 for file in clients/js/package.json {clients/js,examples,examples/chat}/package-lock.json; do
