@@ -30,13 +30,21 @@ FROM runtime AS prebuilt
 COPY NOTICES /usr/share/doc/waystation/
 COPY waystation /usr/local/bin/waystation
 
-# Up to `COPY . .`, this stage is the same as in deploy/railway.Dockerfile, so that both images share those layers.
+# Up to `COPY . .`, these stages are the same as in deploy/railway.Dockerfile, so that both images share those layers.
+FROM ${RUST} AS manifests
+WORKDIR /workspace
+COPY crates crates
+COPY scripts/tools/manifests.sh scripts/tools/
+RUN scripts/tools/manifests.sh /manifests
+
 FROM ${RUST} AS build
 ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols
 WORKDIR /source
 # RocksDB needs no more than these files, so it is compiled again only if they change.
 COPY Cargo.toml Cargo.lock ./
+COPY --from=manifests /manifests ./
 COPY scripts/prepare.sh scripts/rocksdb.sh scripts/
+COPY scripts/rocksdb scripts/rocksdb
 RUN scripts/prepare.sh --release true
 COPY LICENSE ./
 COPY scripts/notices.sh scripts/notices.awk scripts/
@@ -45,7 +53,7 @@ COPY . .
 ENV CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
 # The target folder outlives the build, so that an edit compiles no dependency again; it is in no layer.
 RUN --mount=type=cache,target=/cache/waystation/target,sharing=locked \
-    scripts/prepare.sh cargo build --release --locked && \
+    scripts/prepare.sh cargo build --release --locked -p waystation && \
     cp /cache/waystation/target/release/waystation /usr/local/bin/
 
 FROM runtime

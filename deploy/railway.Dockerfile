@@ -4,19 +4,27 @@
 ARG BASE=gcr.io/distroless/cc-debian13
 ARG RUST=rust:1.95-slim-bookworm
 
-# Up to `COPY . .`, this stage is the same as in the main Dockerfile, so that both images share those layers.
+# Up to `COPY . .`, these stages are the same as in the main Dockerfile, so that both images share those layers.
+FROM ${RUST} AS manifests
+WORKDIR /workspace
+COPY crates crates
+COPY scripts/tools/manifests.sh scripts/tools/
+RUN scripts/tools/manifests.sh /manifests
+
 FROM ${RUST} AS build
 ENV XDG_CACHE_HOME=/cache CARGO_PROFILE_RELEASE_STRIP=symbols
 WORKDIR /source
 # RocksDB needs no more than these files, so it is compiled again only if they change.
 COPY Cargo.toml Cargo.lock ./
+COPY --from=manifests /manifests ./
 COPY scripts/prepare.sh scripts/rocksdb.sh scripts/
+COPY scripts/rocksdb scripts/rocksdb
 RUN scripts/prepare.sh --release true
 COPY LICENSE ./
 COPY scripts/notices.sh scripts/notices.awk scripts/
 RUN scripts/notices.sh /NOTICES
 COPY . .
-RUN scripts/prepare.sh cargo build --release --locked
+RUN scripts/prepare.sh cargo build --release --locked -p waystation
 
 FROM ${BASE}
 COPY --from=build /NOTICES /usr/share/doc/waystation/

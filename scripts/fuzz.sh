@@ -31,7 +31,7 @@ flags=(
 say "building the targets"
 program=$(
     BOLERO_FUZZER=libfuzzer RUSTFLAGS="${flags[*]}" CARGO_TARGET_DIR=$cache/fuzz-target CARGO_PROFILE_DEV_OPT_LEVEL=1 \
-        cargo test --test fuzz --target "$host" --no-run --message-format json-render-diagnostics |
+        cargo test -p waystation --test fuzz --target "$host" --no-run --message-format json-render-diagnostics |
         grep '"name":"fuzz"' | sed -n 's/.*"executable":"\([^"]*\)".*/\1/p' | tail -n 1
 )
 [ -x "$program" ] || { say "fuzz/main.rs was not built"; exit 1; }

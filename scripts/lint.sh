@@ -49,9 +49,10 @@ check_python() {
     modules=$(scripts/tools/python.sh scripts/lint/requirements.txt)
     libraries=$(scripts/tools/python.sh examples/requirements.txt)
     "$modules/bin/ruff" check --no-cache --quiet
-    { files '*.py' ':!tests' && files 'tests/sources/*.py' tests/harness/report.py; } |
+    { files '*.py' ':!tests' && files tests/harness/report.py; } |
         PYTHONPATH=$modules:$libraries xargs -d '\n' --no-run-if-empty python3 -m mypy --strict --cache-dir /dev/null
     # These import older helpers, which are not checked.
+    MYPYPATH=tests/harness PYTHONPATH=$modules python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent tests/sources
     playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
     files 'tests/client/*.py' 'tests/nemesis/*library*.py' |
         MYPYPATH=tests/client:tests/nemesis:tests/harness:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \

@@ -41,7 +41,8 @@ EOF
 headers=$(cc -print-file-name=include)
 export ROCKSDB_LIB_DIR=$cache BINDGEN_EXTRA_CLANG_ARGS="-ffreestanding -isystem $headers"
 export PATH=$tools/bin:$PATH CARGO_TARGET_DIR=$cache/target
-cargo check --locked --color never --target $TARGET --config "$cache/libraries.toml" "$@" 2>&1 | tee "$cache/log" >&2
+cargo check --locked -p waystation --color never --target $TARGET --config "$cache/libraries.toml" "$@" 2>&1 |
+    tee "$cache/log" >&2
 if grep -q '^warning: .* generated [0-9]* warning' "$cache/log"; then
     fail "the relay compiles for macOS, but with warnings"
 fi

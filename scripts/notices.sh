@@ -4,9 +4,13 @@
 # The texts are those in the sources that cargo has unpacked, bundled C and C++ libraries included. A crate that comes without
 # one gets the usual text of its licence; where no other crate brings that, the crate is named, and nothing is written.
 #
-# usage: notices.sh [FILE]
-#   FILE   where to write [default: standard output]
+# usage: [TARGET=TUPLE] notices.sh [--client] [FILE]
+#   TARGET     the platform of the binary, as Rust names it [default: this machine's]
+#   --client   describe the small client instead of the relay
+#   FILE       where to write [default: standard output]
 set -euo pipefail
+features=()
+[ "${1:-}" != --client ] || { features=(--no-default-features); shift; }
 file=${1:+$(realpath -m "$1")}
 cd "$(dirname "$0")/.."
 # The order of names depends on the language otherwise.
@@ -15,16 +19,17 @@ export LC_ALL=C
 fail() { printf 'notices: %s\n' "$*" >&2; exit 1; }
 
 # Prints the name and the licence of each crate that is linked. Macros only run while compiling; and `cargo metadata` would
-# add what the tests alone ask for.
+# add what the tests alone ask for. The name `waystation` stands for all members of the workspace.
 linked() {
-    cargo tree --locked --package waystation --edges normal,no-proc-macro --prefix none --format '{p}|{l}|' |
+    cargo tree --locked --package waystation "${features[@]}" --target "$target" --edges normal,no-proc-macro \
+        --prefix none --format '{p}|{l}|' | grep -v '^waystation-' |
         sed -E 's/^([^ ]+) v([^ |]+)[^|]*\|([^|]*)\|.*/\1 \2\t\3/' | sort -u
 }
 
 # Prints the name, the folder and the authors of each crate that cargo has unpacked for this platform.
 unpacked() {
     local string='"[^"]*"'
-    cargo metadata --locked --format-version 1 --filter-platform "$host" |
+    cargo metadata --locked --format-version 1 --filter-platform "$target" |
         grep -oE "\"name\":$string,\"version\":$string,\"id\"|\"manifest_path\":$string|\"authors\":\[[^]]*\]" |
         awk -F '"' -v OFS='\t' '
             $2 == "name" { name = $4 " " $8 }
@@ -39,7 +44,7 @@ licence_files() {
 }
 
 command -v cargo >/dev/null || fail "cargo is missing, which knows what is linked; install Rust (https://rustup.rs), then repeat"
-host=$(rustc -vV | sed -n 's/^host: //p')
+target=${TARGET:-$(rustc --print host-tuple)}
 release=$(rustc -vV | sed -n 's/^release: //p')
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT

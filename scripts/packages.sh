@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
-# Install, upgrade and remove the Debian package on a clean machine, and check the crate and the platforms' files.
+# Install the relay and the small client with cargo. Then install, upgrade and remove the Debian package on a clean machine,
+# and check the platforms' files. Run it through prepare.sh, unless BINARY is set.
 #
 # The machine is a container with a systemd of its own and no network; its Debian is fetched once. Needs root, and Debian or
-# what derives from it. BINARY names a ready binary, as for deb.sh.
+# what derives from it. BINARY names a ready binary, as for deb.sh; then nothing is compiled, so cargo installs nothing.
 #
 # usage: packages.sh
 set -euo pipefail
@@ -27,6 +28,13 @@ clean_debian() {
     echo "$root"
 }
 
+export PYTHONDONTWRITEBYTECODE=1
+if [ -z "${BINARY:-}" ]; then
+    PYTHONPATH=tests/harness python3 tests/sources/installed.py
+else
+    echo "packages: BINARY is set, so the installations with cargo are left out" >&2
+fi
+
 # sudo has a PATH of its own, without cargo, and what root compiled would be in the way of whoever has cloned this.
 [ "$(id -u)" = 0 ] || fail 'only root can start a machine; type:
   make build && sudo --preserve-env=HOME env "PATH=$PATH" "BINARY=$(make -s where)/waystation" scripts/packages.sh'
@@ -38,5 +46,5 @@ folder=$(mktemp -d)
 trap 'rm -rf "$folder"' EXIT
 # Most of the time would go to compressing a package that nobody keeps.
 PACKAGE=$(DPKG_DEB_COMPRESSOR_LEVEL=0 scripts/deb.sh "$folder")
-export DEBIAN DEBIAN_WITH_POSTGRES PACKAGE PYTHONDONTWRITEBYTECODE=1
+export DEBIAN DEBIAN_WITH_POSTGRES PACKAGE PYTHONPATH=tests/sources
 nice python3 tests/packages/main.py

@@ -10,5 +10,5 @@ cd "$(dirname "$0")/../.."
 
 # Git still lists a file whose deletion is not staged.
 git ls-files -z --cached --others --exclude-standard -- "${@:2}" | while IFS= read -rd '' file; do
-    [ ! -f "$file" ] || printf '%s\0' "$file"
-done | xargs -0 cp --parents -t "$destination" --
+    [ ! -e "$file" ] || printf '%s\0' "$file"
+done | xargs -0 cp --parents --no-dereference -t "$destination" --

@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[2]
 RULES = ROOT / "helm/waystation/alerts.yaml"
 RULE_TESTS = sorted((ROOT / "tests/boards/rules").glob("*.yaml"))
 BOARDS = sorted((ROOT / "helm/waystation/dashboards").glob("*.json"))
-SOURCE = ROOT / "src/observe/metrics"
+SOURCE = ROOT / "crates/observe/src/metrics"
 DOCS = ROOT / "docs"
 REFUSALS = [
     "waystation_gossip_rejected_total",

@@ -6,11 +6,12 @@ import pathlib
 import shutil
 import subprocess
 import tempfile
-import tomllib
 import unittest
 
 from artefacts import SOURCES, unpacked
+from inputs import manifest, published
 
+MACROS = {"async-trait"}
 MIT = "Permission is hereby granted, free of charge, to any person.\n"
 GPL = "                    GNU GENERAL PUBLIC LICENSE\n                       Version 2, June 1991\n"
 # From the licences of libraries that are bundled with a crate.
@@ -23,11 +24,10 @@ class Packed(unittest.TestCase):
             listed, *texts = file.read().split(f"\n{'=' * 80}\nFor ")
         self.listed = {line.split()[0] for line in listed.splitlines() if ": " in line}
         self.holders, self.texts = zip(*(text.split(f"\n{'-' * 80}\n", 1) for text in texts))
-        with open(f"{SOURCES}/Cargo.toml", "rb") as file:
-            self.manifest = tomllib.load(file)
 
     def test_every_dependency_is_listed(self) -> None:
-        self.assertLessEqual({"waystation", "std", *self.manifest["dependencies"]} - {"async-trait"}, self.listed)
+        named = {name for folder in published().values() for name in manifest(folder).get("dependencies", ())}
+        self.assertLessEqual({"waystation", "std", *(named - published().keys() - MACROS)}, self.listed)
 
     def test_what_only_tests_need_is_not_listed(self) -> None:
         self.assertFalse({"bolero", "libp2p-gossipsub", "proptest", "tempfile"} & self.listed)

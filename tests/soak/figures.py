@@ -58,7 +58,7 @@ FIGURES = [
     *(Figure(f"{STEADY} {gauge}", budget=Budget(8, share=0.1)) for gauge in TABLES),
     *(Figure(f"{node} memory", Unit.BYTES) for node in NODES[1:]),
     *(Figure(f"{node} disk", Unit.BYTES, Budget(MIB, per_binding=200)) for node in NODES),
-    # src/store/rocks/options.rs allows 64 MiB of write-ahead logs, 16 of manifest, and 16 of text.
+    # crates/store/src/rocks/options.rs allows 64 MiB of write-ahead logs, 16 of manifest, and 16 of text.
     *(Figure(f"{node} logs", Unit.BYTES, ceiling=96 * MIB) for node in NODES),
     Figure("database disk", Unit.BYTES, Budget(MIB, per_binding=400), is_optional=True),
     # This is PostgreSQL's default of max_wal_size.

@@ -1,4 +1,4 @@
-"""Rehearses the stage `build` of a Dockerfile in a folder, without an engine.
+"""Rehearses the stages `manifests` and `build` of a Dockerfile in a folder, without an engine.
 
 Each step sees only the files that have been copied before it. The scripts really run, but the compilers are stand-ins.
 """
@@ -15,8 +15,9 @@ STAND_INS = Path(__file__).resolve().with_name("stand-ins")
 
 
 def build_steps(dockerfile: Path) -> list[str]:
-    stage = dockerfile.read_text().replace("\\\n", "").split(" AS build\n")[1].split("\nFROM ")[0]
-    return [line for line in stage.splitlines() if line and not line.startswith("#")]
+    text = dockerfile.read_text().replace("\\\n", "")
+    stages = [text.split(f" AS {name}\n")[1].split("\nFROM ")[0] for name in ("manifests", "build")]
+    return [line for stage in stages for line in stage.splitlines() if line and not line.startswith("#")]
 
 
 def rehearse(dockerfile: Path, root: Path) -> None:
@@ -33,6 +34,8 @@ def rehearse(dockerfile: Path, root: Path) -> None:
                 environment |= dict(pair.split("=", 1) for pair in pairs)
             case ["WORKDIR", path]:
                 folder /= path
+            case ["COPY", "--from=manifests", source, destination]:
+                shutil.copytree(source, folder / destination, dirs_exist_ok=True)
             case ["COPY", *sources, destination]:
                 for source in sources:
                     _copy(context, source, folder / destination)
@@ -63,4 +66,4 @@ def _copy(context: list[Path], source: str, destination: Path) -> None:
     for file in files:
         copy = destination / (file.name if file == Path(source) else file.relative_to(source))
         copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / file, copy)
+        shutil.copy(ROOT / file, copy, follow_symlinks=False)

@@ -1,6 +1,5 @@
-"""Checks that the images and the packed crate get every file that compiling needs: `make sources`."""
+"""Checks that the images and the packed crates get every file that compiling needs: `make sources`."""
 
-import subprocess
 import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -8,15 +7,20 @@ from tempfile import TemporaryDirectory
 import inputs
 from dockerfile import build_steps, rehearse
 from inputs import ROOT
+from packed import unpacked_crates
 from report import Report
 
+PACKED = {"Cargo.toml", "Cargo.toml.orig", ".cargo_vcs_info.json", "LICENSE", "README.md", "build.rs", "proto", "src"}
 
-def _unpacked_crate(folder: Path) -> Path:
-    options = ["--quiet", "--locked", "--no-verify", "--allow-dirty", f"--target-dir={folder}"]
-    subprocess.run(["cargo", "package", *options], cwd=ROOT, check=True)
-    [crate] = folder.glob("package/*.crate")
-    subprocess.run(["tar", "--extract", "--file", crate], cwd=folder, check=True)
-    return folder / crate.stem
+
+def _check_crates(report: Report, crates: dict[str, Path]) -> None:
+    with report.check("each packed crate has its files and the licence"):
+        for name, member in inputs.published().items():
+            inputs.check(member, crates[name])
+            assert (crates[name] / "LICENSE").exists(), f"type: ln -s ../../LICENSE {member}"
+    with report.check("nothing else is packed"):
+        others = [path for crate in crates.values() for path in crate.iterdir() if path.name not in PACKED]
+        assert not others, others
 
 
 def main() -> int:
@@ -28,8 +32,9 @@ def main() -> int:
         stages = [build_steps(ROOT / name) for name in dockerfiles]
         beginnings = {tuple(steps[: steps.index("COPY . .")]) for steps in stages}
         assert len(beginnings) == 1, beginnings
-    with report.check("the packed crate has its files"), TemporaryDirectory() as folder:
-        inputs.check(_unpacked_crate(Path(folder)))
+    with TemporaryDirectory() as folder:
+        # Writing a lock file for each crate would take a minute.
+        _check_crates(report, unpacked_crates(Path(folder), "--exclude-lockfile"))
     print(report)
     return 1 if report.failed else 0
 
