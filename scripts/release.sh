@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
-# The steps that turn a tag into a release. .github/workflows/release.yml runs them in this order, and docs/releasing.md
-# says how. Each refuses a tag that differs from the version.
+# The steps that turn a tag into a release. .github/workflows/release.yml runs them in this order, and
+# docs/contributing/releasing.md says how. Each refuses a tag that differs from the version.
 #
 # usage: TAG=v1.2.3 REPOSITORY=OWNER/NAME release.sh STEP
 #   check      only compare the tag with the version
-#   packages   write the tarball and the Debian package of this machine's architecture into DIST
+#   packages   write the tarballs and the Debian package of this machine's architecture into DIST
 #   library    write the packed JavaScript library into DIST; it goes to no registry
 #   image      build the image of this machine's architecture from its tarball, start it, and push it
-#   publish    push one image for all architectures, and the chart; write the chart and SHA256SUMS into DIST
+#   publish    push one image for all architectures, and the chart; write the chart and SHA256SUMS into DIST; needs helm
 #   announce   make a release on GitHub of the files in DIST; gh takes its token from GH_TOKEN
 #
 #   DIST                               the folder of the release's files [default: dist]
@@ -16,8 +16,12 @@
 #   REGISTRY                           takes the image and the chart; without TLS on loopback [default: ghcr.io]
 #   REGISTRY_USER, REGISTRY_PASSWORD   the login there [default: that of docker]
 #   BINARY, BASE                       as for image.sh
+#   CLIENT                             the small client for Linux [default: one that is compiled now]
+#   MACOS_CLIENT                       the small client that a Mac has compiled for this architecture [default: none]
 set -euo pipefail
 [ -z "${BINARY:-}" ] || BINARY=$(realpath -m "$BINARY")
+[ -z "${CLIENT:-}" ] || CLIENT=$(realpath -m "$CLIENT")
+[ -z "${MACOS_CLIENT:-}" ] || MACOS_CLIENT=$(realpath -m "$MACOS_CLIENT")
 [ -z "${DIST:-}" ] || DIST=$(realpath -m "$DIST")
 cd "$(dirname "$0")/.."
 
@@ -29,7 +33,6 @@ version=$(scripts/version.sh --check)
 [[ ${REPOSITORY:-} =~ ^[A-Za-z0-9._-]+/[A-Za-z0-9._-]+$ ]] || fail "REPOSITORY is '${REPOSITORY:-}', and not OWNER/NAME"
 
 dist=${DIST:-$PWD/dist}
-cache=${WAYSTATION_CACHE:-${XDG_CACHE_HOME:-${HOME:?HOME is not set}/.cache}/waystation}
 read -ra architectures <<<"${ARCHITECTURES:-amd64 arm64}"
 registry=${REGISTRY:-ghcr.io}
 # Registries take names in lower case only.
@@ -41,6 +44,7 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 tarball_name() { echo "waystation-$version-linux-$1"; }
+client_name() { echo "waystation-client-$version-$1-$2"; }
 # GitHub would rename a file with the `~` of Debian's pre-releases, and its checksum would then name no file.
 package_name() { echo "waystation_${version}_$1.deb"; }
 
@@ -68,6 +72,8 @@ release_files() {
     local architecture
     for architecture in "${architectures[@]}"; do
         echo "$(tarball_name "$architecture").tar.gz"
+        echo "$(client_name linux "$architecture").tar.gz"
+        echo "$(client_name macos "$architecture").tar.gz"
         package_name "$architecture"
     done
     echo "waystation-client-$version.tgz"
@@ -76,26 +82,56 @@ release_files() {
 
 step_check() { say "$TAG of $SOURCE_URL becomes $image:$version"; }
 
+# Checks the Linux binary $2, and puts it into the folder of the tarball $1.
+add_binary() {
+    scripts/symbols.sh "$2"
+    expect_version "$2"
+    mkdir "$work/$1"
+    strip -o "$work/$1/waystation" "$2"
+}
+
+# Adds the licences to the folder of the tarball $1, and packs it. Further arguments are for notices.sh.
+pack() {
+    scripts/notices.sh "${@:2}" "$work/$1/NOTICES"
+    cp LICENSE README.md "$work/$1/"
+    mkdir -p "$dist"
+    # The same files give the same tarball, byte for byte.
+    tar --create --directory "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner \
+        --mode=u+rw,go=rX "$1" | gzip --no-name >"$dist/$1.tar.gz"
+}
+
+pack_clients() {
+    local architecture=$1 name target
+    if [ -z "${CLIENT:-}" ]; then
+        target=$(make -s where PROFILE=client)
+        cargo build --release --locked -p waystation --no-default-features --target-dir "$target"
+        CLIENT=$target/release/waystation
+    fi
+    name=$(client_name linux "$architecture")
+    add_binary "$name" "$CLIENT"
+    pack "$name" --client
+
+    [ -n "${MACOS_CLIENT:-}" ] || return 0
+    name=$(client_name macos "$architecture")
+    install -D "$MACOS_CLIENT" "$work/$name/waystation"
+    TARGET=$(uname -m)-apple-darwin pack "$name" --client
+}
+
 step_packages() {
     local architecture name package
     architecture=$(dpkg --print-architecture)
-    name=$(tarball_name "$architecture")
+    SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+    export SOURCE_DATE_EPOCH CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
+    pack_clients "$architecture"
+
     if [ -z "${BINARY:-}" ]; then
-        CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1 \
-            scripts/prepare.sh cargo build --release --locked
+        scripts/prepare.sh cargo build --release --locked -p waystation
         BINARY=$(make -s where)/waystation
     fi
-    expect_version "$BINARY"
-
-    mkdir -p "$dist" "$work/$name"
-    strip -o "$work/$name/waystation" "$BINARY"
-    scripts/notices.sh "$work/$name/NOTICES"
-    cp LICENSE README.md deploy/systemd/waystation.service "$work/$name/"
-    # The same files give the same tarball, byte for byte.
-    SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
-    export SOURCE_DATE_EPOCH
-    tar --create --directory "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner \
-        --mode=u+rw,go=rX "$name" | gzip --no-name >"$dist/$name.tar.gz"
+    name=$(tarball_name "$architecture")
+    add_binary "$name" "$BINARY"
+    cp deploy/systemd/waystation.service "$work/$name/"
+    pack "$name"
 
     package=$(BINARY=$work/$name/waystation scripts/deb.sh "$work")
     mv "$package" "$dist/$(package_name "$architecture")"
@@ -125,22 +161,23 @@ step_image() {
 
 # The packed chart names the image and the sources of this release.
 pack_chart() {
-    local helm=$1 default
+    local default
     cp -r helm/waystation "$work/chart"
     default=$(sed -n '/^image:/,/^[a-z]/s/^  repository: //p' "$work/chart/values.yaml")
     sed --in-place "s|$default|$image|" "$work/chart/values.yaml" "$work/chart/README.md"
     printf 'home: %s\nsources: [%s]\n' "$SOURCE_URL" "$SOURCE_URL" >>"$work/chart/Chart.yaml"
-    "$helm" package "$work/chart" --destination "$dist"
+    helm package "$work/chart" --destination "$dist"
 }
 
 step_publish() {
-    local tools files insecure=() plain_http=()
+    local files insecure=() plain_http=()
     if [[ $registry =~ ^(localhost|127\.0\.0\.1): ]]; then
         insecure=(--insecure)
         plain_http=(--plain-http)
     fi
-    tools=$(scripts/tools/helm.sh "$cache")
-    pack_chart "$tools/helm"
+    # This step holds a token that may write, so it fetches no tools.
+    command -v helm >/dev/null || fail "helm is missing; install it, then repeat"
+    pack_chart
     # This fails for a missing file before anything is public under the version's own name.
     mapfile -t files < <(release_files)
     (cd "$dist" && sha256sum "${files[@]}") >"$work/SHA256SUMS"
@@ -151,7 +188,7 @@ step_publish() {
     docker manifest create --amend "${insecure[@]}" "$image:$version" "${architectures[@]/#/$image:$version-}"
     docker manifest push --purge "${insecure[@]}" "$image:$version"
     # Helm adds the chart's name and version. The chart comes last, so that it never names an image that is missing.
-    "$tools/helm" push "${plain_http[@]}" "$chart" "oci://$image/charts"
+    helm push "${plain_http[@]}" "$chart" "oci://$image/charts"
 }
 
 step_announce() {

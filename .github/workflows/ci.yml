@@ -55,6 +55,22 @@ jobs:
           # The runner's own user saves the caches.
           sudo chown -R "$USER" ~/.cache
 
+  # No release is published without arm64, so this compiles it before a tag does, in the same container.
+  arm64:
+    runs-on: ubuntu-24.04-arm
+    container: rust:1.95-bookworm
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/rust
+        with:
+          job: arm64
+      - run: scripts/prepare.sh cargo build -p waystation
+      - run: scripts/smoke.sh
+      - run: scripts/symbols.sh "$(make -s where PROFILE=debug)/waystation"
+
   macos:
     runs-on: macos-15
     timeout-minutes: 60
@@ -65,5 +81,8 @@ jobs:
       - uses: ./.github/actions/rust
         with:
           job: macos
-      - run: scripts/prepare.sh cargo build
+      - run: scripts/prepare.sh cargo build -p waystation
       - run: scripts/smoke.sh
+      # A release also has the small client for Intel Macs.
+      - run: rustup target add x86_64-apple-darwin
+      - run: cargo build --locked -p waystation --no-default-features --target x86_64-apple-darwin

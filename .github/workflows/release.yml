@@ -27,20 +27,53 @@ jobs:
           persist-credentials: false
       - run: make release-check
 
-  packages:
+  # The Mac only compiles the small client. The next job packs it, because the scripts need GNU's tools.
+  macos:
     needs: check
+    strategy:
+      matrix:
+        include:
+          - { arch: X64, target: x86_64-apple-darwin }
+          - { arch: ARM64, target: aarch64-apple-darwin }
+    runs-on: macos-15
+    timeout-minutes: 30
+    env:
+      RUSTUP_TOOLCHAIN: "1.95"
+      CARGO_PROFILE_RELEASE_LTO: fat
+      CARGO_PROFILE_RELEASE_CODEGEN_UNITS: 1
+      CARGO_PROFILE_RELEASE_STRIP: symbols
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --target ${{ matrix.target }}
+      - run: cargo build --release --locked -p waystation --no-default-features --target ${{ matrix.target }}
+      - if: matrix.arch == runner.arch
+        run: target/${{ matrix.target }}/release/waystation --version
+      - uses: actions/upload-artifact@v7
+        with:
+          name: macos-${{ matrix.arch }}
+          path: target/${{ matrix.target }}/release/waystation
+          if-no-files-found: error
+
+  packages:
+    needs: macos
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    # A binary needs the glibc that it was built with, or a later one. The runner's is too new for Debian 12.
+    # A binary built with the runner's own libraries would load neither on Debian 12 nor on Red Hat 9.
     container: rust:1.95-bookworm
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v7
         with:
           persist-credentials: false
-      - run: make release-packages
+      - uses: actions/download-artifact@v8
+        with:
+          name: macos-${{ runner.arch }}
+          path: target/macos
+      - run: make release-packages MACOS_CLIENT=target/macos/waystation
         env:
           # The clone belongs to the runner's user, and the container runs as root.
           GIT_CONFIG_COUNT: 1
@@ -112,3 +145,13 @@ jobs:
       - run: make release-announce
         env:
           GH_TOKEN: ${{ github.token }}
+
+  # The site describes the last release, so a pre-release leaves it alone.
+  book:
+    needs: publish
+    if: ${{ !contains(github.ref_name, '-') }}
+    permissions:
+      contents: read
+      pages: write
+      id-token: write
+    uses: ./.github/workflows/book.yml

@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Run the make targets of .github/workflows/release.yml against a registry on loopback, and check what they publish.
 #
-# The files of the other architecture are stand-ins, and so is gh. Needs root on Debian, or a Docker Engine and apt-get.
+# The files of the other architecture are stand-ins, and so is gh. The relay stands in for the small clients.
+# Needs root on Debian 12, or a Docker Engine and apt-get.
 #
 # usage: [BINARY=FILE] run.sh
 #   BINARY   the binary to release [default: the one that was built last]
@@ -76,7 +77,7 @@ version=$(scripts/version.sh)
 own=$(dpkg --print-architecture)
 other=arm64
 [ "$own" != arm64 ] || other=amd64
-helm=$(scripts/tools/helm.sh "$cache")/helm
+PATH=$(scripts/tools/helm.sh "$cache"):$PATH
 
 # An engine that was there before stays.
 stop_engine=(scripts/tools/docker.sh stop)
@@ -85,7 +86,7 @@ work=$(mktemp -d)
 trap clean_up EXIT
 DOCKER_HOST=$(scripts/tools/docker.sh start)
 export BINARY DOCKER_HOST BASE=waystation-base DIST=$work/dist DPKG_DEB_COMPRESSOR_LEVEL=0
-export TAG=v$version SERVER=https://git.example REPOSITORY=Some-Owner/Relay
+export TAG=v$version SERVER=https://git.example REPOSITORY=Some-Owner/Relay CLIENT=$BINARY MACOS_CLIENT=$BINARY
 unset ARCHITECTURES
 start_registry
 image=$REGISTRY/some-owner/relay
@@ -96,9 +97,23 @@ for step in check packages library image publish announce; do
     check "$step refuses another tag" is_refused "needs the tag $TAG" make "release-$step" TAG=v9.8.7
 done
 
+# glibc has had this function since 2.36.
+cc -x c -o "$work/too-new" - <<<'unsigned arc4random(void); int main(void) { return arc4random(); }'
+for variable in CLIENT BINARY; do
+    check "a $variable that Red Hat 9 cannot load is refused" is_refused "needs GLIBC_2.36" \
+        make release-packages "$variable=$work/too-new"
+done
+
 package=$DIST/waystation_${version}_$own.deb
 check "the packages are built" make release-packages
 check "the tarball has the licences" prints /NOTICES tar --list --file "$DIST/waystation-$version-linux-$own.tar.gz"
+for system in linux macos; do
+    client=waystation-client-$version-$system-$own
+    tar --extract --file "$DIST/$client.tar.gz" --directory "$work"
+    check "the client for $system is a program" test -x "$work/$client/waystation"
+    check "its notices name what it links" grep '^aws-lc-sys ' "$work/$client/NOTICES"
+    check "and not RocksDB" test "$(grep --count rocksdb "$work/$client/NOTICES")" = 0
+done
 check "the Debian package has the version" prints "${version/-/\~}" dpkg-deb --field "$package" Version
 check "the Debian package names the repository" prints "$SERVER/$REPOSITORY" dpkg-deb --field "$package" Homepage
 check "the image is pushed" make release-image
@@ -108,6 +123,8 @@ check "and leaves no image of the version" is_refused "no such manifest" \
     logged_in docker manifest inspect --insecure "$image:$version"
 
 touch "$DIST/waystation-$version-linux-$other.tar.gz" "$DIST/waystation_${version}_$other.deb"
+check "a release without a client is refused" is_refused "macos-$other.tar.gz" make release-publish
+touch "$DIST/waystation-client-$version"-{linux,macos}-"$other.tar.gz"
 push_stand_in "$image:$version-$other" "$other"
 library=waystation-client-$version.tgz
 check "a release without the library is refused" is_refused "$library" make release-publish
@@ -124,8 +141,8 @@ check "the pulled image runs" prints "waystation $version" logged_in docker run 
 check "its labels name the repository" prints "\"org.opencontainers.image.source\": \"$SERVER/$REPOSITORY\"" \
     docker image inspect "$image:$version"
 check "the pulled chart names that image" prints "$image:$version" \
-    logged_in "$helm" template relay --plain-http "oci://$image/charts/waystation" --version "$version"
-check "six files have checksums" prints 6 grep --count . "$DIST/SHA256SUMS"
+    logged_in helm template relay --plain-http "oci://$image/charts/waystation" --version "$version"
+check "ten files have checksums" prints 10 grep --count . "$DIST/SHA256SUMS"
 
 mkdir "$work/bin"
 ln -s /bin/echo "$work/bin/gh"

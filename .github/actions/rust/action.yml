@@ -22,7 +22,7 @@ runs:
       with:
         path: ~/.cache/waystation/${{ steps.rocksdb.outputs.folder }}
         key: ${{ runner.os }}-${{ runner.arch }}-${{ steps.rocksdb.outputs.folder }}
-    # Every job compiles this crate anew, so the programs in `deps`, which are large, are not kept. The last path is
+    # Every job compiles our crates anew, so the programs in `deps`, which are large, are not kept. The last path is
     # the build of the last release, which docs/upgrades.md names.
     - uses: actions/cache@v5
       with:
@@ -30,8 +30,8 @@ runs:
           ~/.cache/waystation/target/debug/.fingerprint
           ~/.cache/waystation/target/debug/build
           ~/.cache/waystation/target/debug/deps/lib*
-          !~/.cache/waystation/target/debug/deps/libwaystation-*
+          !~/.cache/waystation/target/debug/deps/libwaystation*
           ~/.cache/waystation/waystation-*
         key: >-
           ${{ inputs.job }}-${{ env.RUSTUP_TOOLCHAIN }}-${{ steps.rocksdb.outputs.folder }}-${{
-          hashFiles('Cargo.*', 'docs/upgrades.md') }}
+          hashFiles('Cargo.*', 'crates/*/Cargo.toml', 'docs/upgrades.md') }}
