@@ -17,7 +17,6 @@
 //! | `calls` | implements [`Mailboxes`] for memory and RocksDB |
 //! | `limits` | checks the arguments of calls against the limits, and the clock against the ids |
 //! | `check` | consistency check, for verifying a backup |
-//! | `upgrade` | rebuilds the entries that older formats wrote differently |
 
 mod calls;
 mod changes;
@@ -36,7 +35,6 @@ mod senders;
 mod tails;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
-mod upgrade;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -61,7 +59,6 @@ pub use moves::{
 pub use senders::{SenderPage, SentPage};
 pub use tails::Tail;
 pub(super) use tails::Tails;
-pub(super) use upgrade::{REBUILDS, Rebuild};
 
 /// Largest body, in bytes.
 pub const MAX_BODY_BYTES: usize = 16 << 20;

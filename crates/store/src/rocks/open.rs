@@ -12,19 +12,11 @@ use super::database::Database;
 use super::options::{RocksOptions, options, synced};
 use super::wal_list;
 use crate::StoreError;
-use crate::mailboxes::{REBUILDS, Rebuild};
 use crate::stage::{Family, Scan};
 
 /// The format that this program writes. It is incremented with every change that an older program would misread.
+/// No release has written an earlier format, so there is nothing to convert yet.
 const FORMAT: u32 = 4;
-
-/// Older formats. Format 1 has no mailboxes, and in 2 blobs do not move. In 3 the index by age has one blob for each
-/// id, and every sender's share an entry of its own. Only that index must be upgraded; the rest is read as it is.
-pub(super) const OLDER_FORMATS: [&[u8]; 3] = [b"1", b"2", b"3"];
-
-/// The format marker during an upgrade. No program takes a half-upgraded store for either format, and this one starts
-/// the upgrade again.
-pub(super) const UPGRADING: &[u8] = b"on the way to 4";
 
 /// The key of the format marker in the default family; its value is in decimal digits.
 const FORMAT_KEY: &[u8] = b"format";
@@ -56,7 +48,6 @@ pub(super) fn open_as(path: &Path, own: &RocksOptions, is_truncated: bool) -> Re
     let current = FORMAT.to_string();
     match database.format().map_err(|error| translate_error(path, &error))? {
         Some(format) if format == current.as_bytes() => return Ok(database),
-        Some(format) if format == UPGRADING || OLDER_FORMATS.contains(&&*format) => upgrade(&database, path, REBUILDS)?,
         Some(format) => return Err(wrong_format(path, String::from_utf8_lossy(&format).into_owned())),
         // No marker: a first start, or one that was interrupted before it stored anything.
         None if database.is_empty()? => {}
@@ -69,29 +60,12 @@ pub(super) fn open_as(path: &Path, own: &RocksOptions, is_truncated: bool) -> Re
 }
 
 /// Opens the store in `path`, whatever its format.
-pub(super) fn open_any_format(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
+fn open_any_format(path: &Path, own: &RocksOptions) -> Result<Database, StoreError> {
     let found = families(path)?;
     let (database_options, descriptors) = options(&found, own).map_err(|error| translate_error(path, &error))?;
     let db = DBWithThreadMode::open_cf_descriptors(&database_options, path, descriptors)
         .map_err(|error| translate_error(path, &error))?;
     Ok(Database::new(db))
-}
-
-/// Rebuilds what older formats stored differently. An interrupted upgrade starts again from the beginning at the next
-/// opening.
-pub(super) fn upgrade(database: &Database, path: &Path, rebuilds: &[Rebuild]) -> Result<(), StoreError> {
-    database.set_format(UPGRADING).map_err(|error| translate_error(path, &error))?;
-    for rebuild in rebuilds {
-        let mut from = Some(Vec::new());
-        while let Some(key) = from {
-            let (changes, next) = rebuild(database, &key)?;
-            if !changes.is_empty() {
-                database.write(&changes)?;
-            }
-            from = next;
-        }
-    }
-    Ok(())
 }
 
 /// Opens the store in `path` read-only.
@@ -256,12 +230,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn another_format_is_refused_by_its_number() {
-        let directory = store().await;
-        let database = open(directory.path(), &RocksOptions::DEFAULT).unwrap();
-        database.set_format(b"5").unwrap();
-        drop(database);
-        assert!(matches!(refusal(directory.path()), StoreError::WrongFormat { found, .. } if found == "5"));
+    async fn a_store_of_another_format_is_rejected() {
+        for format in ["3", "5"] {
+            let directory = store().await;
+            let database = open(directory.path(), &RocksOptions::DEFAULT).unwrap();
+            database.set_format(format.as_bytes()).unwrap();
+            drop(database);
+            assert!(matches!(refusal(directory.path()), StoreError::WrongFormat { found, .. } if found == format));
+        }
     }
 
     #[tokio::test]

@@ -8,7 +8,6 @@ mod lookups;
 mod reserve;
 mod sweep;
 mod tombstones;
-mod upgrade;
 
 use bytes::Bytes;
 
