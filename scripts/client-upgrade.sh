@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Test the JavaScript library beside its first release, at a node of that release and at one of this version.
+# Test the JavaScript library beside its last and its first release, at nodes of the last release and of this version.
 #
 # usage: [BINARY=FILE] client-upgrade.sh
 #   BINARY   the waystation of this version [default: the one that was built last]
@@ -9,14 +9,19 @@ cd "$(dirname "$0")/.."
 # `make client-upgrade` has set these paths already.
 [ -n "${WAYSTATION_CACHE:-}" ] || exec scripts/prepare.sh --only-paths "$PWD/scripts/client-upgrade.sh"
 
-commit=df1c1a0a
+# The commits of 0.3.0 and 0.2.1.
+LIBRARIES=(528f6e81 df1c1a0a)
+
 BINARY=$(realpath "$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")")
-WAYSTATION_RELEASED=$(RELEASE_COMMIT=$commit scripts/with-release.sh --print)
-RELEASED_LIBRARY=$(mktemp -d -t waystation-library-XXXXXX)
-trap 'rm -rf "$RELEASED_LIBRARY"' EXIT
-export BINARY WAYSTATION_RELEASED RELEASED_LIBRARY
+WAYSTATION_RELEASED=$(scripts/with-release.sh --print)
+export BINARY WAYSTATION_RELEASED
+work=$(mktemp -d -t waystation-library-XXXXXX)
+trap 'rm -rf "$work"' EXIT
 
 make -s library
-git archive "$commit:clients/js" | tar --extract -C "$RELEASED_LIBRARY"
-(cd "$RELEASED_LIBRARY" && npm ci && npm run --silent build)
-node --test --test-timeout=300000 --test-reporter=spec clients/js/test/released/upgrade.js
+for commit in "${LIBRARIES[@]}"; do
+    echo "client-upgrade: beside the library of $commit" >&2
+    git archive --prefix "$commit/" "$commit:clients/js" | tar --extract -C "$work"
+    (cd "$work/$commit" && npm ci && npm run --silent build)
+    RELEASED_LIBRARY=$work/$commit node --test --test-timeout=300000 --test-reporter=spec clients/js/test/released/upgrade.js
+done

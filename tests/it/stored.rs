@@ -8,11 +8,11 @@ use std::process::Command;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::task::block_in_place;
+use waystation::crypto::ed25519::SigningKey;
 use waystation::domain::clock::Millis;
 use waystation::domain::mailbox::MailboxKey;
 use waystation::edge::admin::proto::{ListMailboxesRequest, ListProblemsRequest};
-use waystation::runtime::time::now;
-use waystation::security::ed25519::SigningKey;
+use waystation::platform::time::now;
 use waystation::store::{Mailboxes, Moment, RocksStore};
 
 use crate::postgres::database::Database;
@@ -218,7 +218,7 @@ async fn start(data: &Path, backend: &[(&str, &str)]) -> TestNode {
 }
 
 /// The folders in `tests/stored` that have this file.
-fn folders_with(file: &str) -> Vec<PathBuf> {
+pub fn folders_with(file: &str) -> Vec<PathBuf> {
     let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/stored").read_dir().unwrap();
     let folders: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.join(file).exists()).collect();
     assert!(!folders.is_empty());

@@ -1,4 +1,4 @@
-//! Web Push in a mixed cluster, in which a node of the last release sends no pushes itself.
+//! Web Push in a mixed cluster, in which a node of the last release is not set up to send pushes itself.
 
 use super::Setup;
 use crate::support::cluster::live_nodes_are;

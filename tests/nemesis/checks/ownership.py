@@ -107,7 +107,9 @@ class Ownership:
 
     def _periods_of_old_release(self) -> list[tuple[float, float]]:
         """Each lasts from the start or from a rollback until the upgraded region has compared its bindings."""
-        periods = [(0.0, math.inf)] if self._run.old_cluster else []
+        if not self._run.old_cluster:
+            return []
+        periods = [(0.0, math.inf)]
         for fault in self._run.faults:
             if fault.name == "roll_up":
                 periods[-1] = (periods[-1][0], self._spread_by(fault.over))

@@ -2,6 +2,7 @@
 
 import secrets
 import shutil
+import subprocess
 import tempfile
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
@@ -49,6 +50,11 @@ class Plan:
     postgres_programs: Path | None = None
     settings: dict = field(default_factory=dict)
     mbit: float = 10
+
+    def has_known_faults(self) -> bool:
+        """Whether the old binary is from before 0.3.0. The checks excuse nothing that a later release does."""
+        version = subprocess.check_output([self.old_binary, "--version"], text=True) if self.old_binary else ""
+        return version.startswith(("waystation 0.1.", "waystation 0.2."))
 
 
 class Testbed:
@@ -202,8 +208,9 @@ class Testbed:
             self._federate(cleanup)
         cleanup.callback(self._kill_all)
         self._add_first_nodes()
-        old_node = self.old_node and self.old_node.name
-        special = {"old_node": old_node, "old_cluster": self.old_cluster, "database_cluster": self.database_cluster}
+        special = {"old_node": None, "database_cluster": self.database_cluster}
+        if self.plan.has_known_faults():
+            special |= {"old_node": self.old_node and self.old_node.name, "old_cluster": self.old_cluster}
         self.history.note("setup", setup=self._family(), skew=self.plan.skew, **special)
         for node in self.nodes:
             self.start(node)

@@ -1,4 +1,4 @@
-/** This library beside the released one, at a released node and at a new one: `make client-upgrade`. */
+/** This library beside a released one, at a released node and at a new one: `make client-upgrade`. */
 
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
@@ -7,9 +7,11 @@ import * as current from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { DAY_MS } from "../../dist/time.js";
 import { newDirectory, startNode } from "../support/node.js";
-import { startDead } from "../support/scripted.js";
+import { startDead, startScripted, startWithFeatures } from "../support/scripted.js";
 import { until } from "../support/until.js";
 import { chunkPoster, numbers, startUser, untilEmpty } from "../support/user.js";
+
+const FIRST_FEATURES = ["answers", "raw"];
 
 const { BINARY, RELEASED_LIBRARY, WAYSTATION_RELEASED } = process.env;
 assert.ok(RELEASED_LIBRARY && WAYSTATION_RELEASED, "run this with: make client-upgrade");
@@ -30,8 +32,9 @@ for (const [name, binary] of [["released", WAYSTATION_RELEASED], ["new", BINARY]
   });
 }
 
-test("at a released node a group gets copies in order despite refusals, and a lifetime is unsupported", async (t) => {
-  const node = await startNode(t, { RELAY_MAX_STORAGE_PER_USER: 2_000_000 }, WAYSTATION_RELEASED);
+test("with the features of 0.2.1, a group gets copies in order despite refusals, but no lifetime", async (t) => {
+  const real = await startNode(t, { RELAY_MAX_STORAGE_PER_USER: 2_000_000 }, WAYSTATION_RELEASED);
+  const node = await startWithFeatures(t, real, FIRST_FEATURES);
   const [alice, bob, identity] = [startUser(t, node), startUser(t, node), current.Identity.generate()];
   const sizes = [500_000, 500_001, 1, 2];
   await Promise.all(sizes.map((bytes) => alice.sendToMany([bob.id, identity.id], randomBytes(bytes))));
@@ -50,8 +53,17 @@ test("in a mixed cluster, copies and lifetimes from a new node reach clients of 
   assert.deepEqual([await bob.texts(1), await carol.texts(1)], [["all"], ["…"]]);
 });
 
-test("a released node corrects a clock that is ahead, and gets no proof for a device's future", async (t) => {
-  const [node, now] = [await startNode(t, {}, WAYSTATION_RELEASED), Date.now()];
+test("a node without challenges corrects a clock that is ahead, and gets no proof for a device's future", async (t) => {
+  const now = Date.now();
+  // Like 0.2.1, it takes the first handshake as the proof if its time is right.
+  const node = await startScripted(t, ({ type, payload, reply }) => {
+    if (type !== "Handshake") return;
+    if (Math.abs(payload.timestamp * 1000 - now) > 60_000) {
+      return reply({ type: "Acknowledgment", status: "Failed", reason: "clock_skew", server_time_ms: now });
+    }
+    reply({ type: "HandshakeAck", features: FIRST_FEATURES, server_time_ms: now });
+    reply({ type: "CaughtUp", complete: true });
+  });
   const clock = t.mock.method(Date, "now", () => now + DAY_MS);
   await startUser(t, node).caughtUp();
   clock.mock.mockImplementation(() => now - DAY_MS);
