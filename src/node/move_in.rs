@@ -200,15 +200,13 @@ impl MoveIn {
 
     /// Returns the next records of the former store that belong in the database; none after the last.
     async fn next_records(&self, after: &mut Option<Bytes>) -> Result<Vec<(Bytes, Record)>, StoreError> {
-        loop {
-            let mut page = self.former.scan(b"", after.as_deref(), PAGE, time::now()).await?;
-            let Some((last, _)) = page.last() else { return Ok(page) };
-            *after = Some(last.clone());
+        while let Some(mut page) = self.former.next_page(b"", after, PAGE).await? {
             page.retain(|(key, _)| !is_table_record(key));
             if !page.is_empty() {
                 return Ok(page);
             }
         }
+        Ok(Vec::new())
     }
 
     fn report(&self, change: impl FnOnce(&mut Progress)) {

@@ -12,7 +12,6 @@ use waystation_cluster::replicated_records::{RECOVERY_PROOF, SUBSCRIPTION, prefi
 use waystation_edge::admin::RecordCounts;
 use waystation_edge::admin::proto::RecordCount;
 use waystation_observe::metrics::{Metrics, RecordLabel};
-use waystation_platform::time;
 use waystation_runtime::rounds::Rounds;
 use waystation_store::{MAX_PAGE_RECORDS, RecordKind, Records, StoreError};
 
@@ -59,11 +58,8 @@ impl RecordCounter {
             ("other", Bytes::new()),
         ];
         let mut counts = kinds.each_ref().map(|(kind, _)| RecordCount { kind: (*kind).to_owned(), count: 0, bytes: 0 });
-        let mut after = None::<Bytes>;
-        loop {
-            let page = self.records.scan(b"", after.as_deref(), MAX_PAGE_RECORDS, time::now()).await?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(b"", &mut after, MAX_PAGE_RECORDS).await? {
             for (key, record) in &page {
                 if let Some(at) = kinds.iter().position(|(_, prefix)| key.starts_with(prefix)) {
                     counts[at].count += 1;

@@ -271,15 +271,13 @@ impl ReplicatedRecords {
     /// When this node's store fails.
     pub async fn count_owned(&self, kind: &str, counts: impl Fn(&SharedRecord) -> bool) -> Result<usize, StoreError> {
         let mut count = 0;
-        let mut after = None::<Bytes>;
-        loop {
-            let page = self.records.scan(&row(kind, ""), after.as_deref(), PAGE, time::now()).await?;
-            let Some((last, _)) = page.last() else { return Ok(count) };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(&row(kind, ""), &mut after, PAGE).await? {
             let records = page.iter().filter_map(|(_, row)| decode(row));
             count += records.filter(|record| counts(record) && self.is_first_owner(kind, &record.id)).count();
             tokio::time::sleep(PAUSE).await;
         }
+        Ok(count)
     }
 
     /// Passes all of this node's records of that kind to `visit`.
@@ -287,13 +285,11 @@ impl ReplicatedRecords {
     /// # Errors
     /// When the store fails.
     pub async fn for_each_here(&self, kind: &str, mut visit: impl FnMut(SharedRecord)) -> Result<(), StoreError> {
-        let mut after = None::<Bytes>;
-        loop {
-            let page = self.records.scan(&row(kind, ""), after.as_deref(), usize::MAX, time::now()).await?;
-            let Some((last, _)) = page.last() else { return Ok(()) };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(&row(kind, ""), &mut after, usize::MAX).await? {
             page.iter().filter_map(|(_, row)| decode(row)).for_each(&mut visit);
         }
+        Ok(())
     }
 
     /// The records of that kind and tag on all nodes: the newest version of each, ordered by id.

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::StoreError;
 use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Longest key, in bytes: a prefix and two ids of the longest kind fit.
 pub const MAX_KEY_BYTES: usize = 1024;
@@ -146,6 +147,20 @@ pub trait Records: Send + Sync {
         limit: usize,
         now: Millis,
     ) -> Result<Vec<(Bytes, Record)>, StoreError>;
+
+    /// Returns the page of a [scan](Self::scan) that follows the cursor `after`, and moves the cursor past it. A cursor
+    /// begins as `None`, and there is no page after the last record.
+    async fn next_page(
+        &self,
+        prefix: &[u8],
+        after: &mut Option<Bytes>,
+        limit: usize,
+    ) -> Result<Option<Vec<(Bytes, Record)>>, StoreError> {
+        let page = self.scan(prefix, after.as_deref(), limit, time::now()).await?;
+        let Some((last, _)) = page.last() else { return Ok(None) };
+        *after = Some(last.clone());
+        Ok(Some(page))
+    }
 
     /// Deletes at most `limit` expired records, those that expired first before others; returns how many.
     ///

@@ -9,7 +9,6 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
@@ -21,7 +20,6 @@ use crate::view::{Member, View};
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_observe::log_limiter;
-use waystation_platform::time;
 use waystation_store::StoreError;
 
 /// The kind of the records that are push subscriptions. Their id is the key of the mailbox in hexadecimal.
@@ -187,11 +185,8 @@ impl ReplicatedRecords {
     }
 
     async fn read_subscribers(&self) -> Result<(), StoreError> {
-        let mut after = None::<Bytes>;
-        loop {
-            let page = self.records.scan(&row(SUBSCRIPTION, ""), after.as_deref(), PAGE, time::now()).await?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(&row(SUBSCRIPTION, ""), &mut after, PAGE).await? {
             page.iter().filter_map(|(_, row)| decode(row)).for_each(|record| self.subscribers.note(&record));
         }
         self.subscribers.state.lock().heard.insert(self.me.clone());

@@ -2,14 +2,11 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use super::{PAGE, ReplicatedRecords, TAG_PREFIX, tag_prefix};
 use crate::index::Topic;
 use waystation_domain::backoff::Backoff;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
-use waystation_platform::time;
 use waystation_store::StoreError;
 
 /// Interval at which tags whose records have expired leave the index.
@@ -48,11 +45,8 @@ impl ReplicatedRecords {
     async fn read_tags(&self) -> Result<(), StoreError> {
         let index = &self.index;
         let begun = index.stamp();
-        let mut after = None::<Bytes>;
-        loop {
-            let page = self.records.scan(TAG_PREFIX.as_bytes(), after.as_deref(), PAGE, time::now()).await?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(TAG_PREFIX.as_bytes(), &mut after, PAGE).await? {
             page.iter().filter_map(|(key, _)| prefix_of(key)).for_each(|tag| index.insert(Topic::Tags, hash(tag)));
         }
         index.remove_all(Topic::Tags, begun).await;

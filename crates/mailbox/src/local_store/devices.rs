@@ -42,11 +42,8 @@ impl LocalStore {
     /// Returns the client and the device id of each device mailbox that this node knows.
     pub async fn devices(&self) -> Result<HashMap<MailboxKey, (String, String)>, StoreError> {
         let mut devices = HashMap::new();
-        let mut after = None::<Bytes>;
-        loop {
-            let page = self.records.scan(PREFIX.as_bytes(), after.as_deref(), 2 * MAX_DEVICES, time::now()).await?;
-            let Some((last, _)) = page.last() else { return Ok(devices) };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(PREFIX.as_bytes(), &mut after, 2 * MAX_DEVICES).await? {
             for (key, _) in &page {
                 let named = std::str::from_utf8(&key[PREFIX.len()..]).ok().and_then(|rest| rest.split_once('/'));
                 if let Some((client, device)) = named {
@@ -54,6 +51,7 @@ impl LocalStore {
                 }
             }
         }
+        Ok(devices)
     }
 
     /// Deletes the records of those devices of a client for which no message waits.

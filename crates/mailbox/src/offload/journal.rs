@@ -94,13 +94,11 @@ impl Journal {
     /// Reads all entries. The journal has a few for each target.
     pub async fn entries(&self) -> Result<Vec<JournalEntry>, StoreError> {
         let mut entries = Vec::new();
-        let mut after: Option<Bytes> = None;
-        loop {
-            let page = self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await?;
-            let Some((last, _)) = page.last() else { return Ok(entries) };
-            after = Some(last.clone());
+        let mut after = None;
+        while let Some(page) = self.records.next_page(PREFIX, &mut after, PAGE).await? {
             entries.extend(page.into_iter().filter_map(|(key, record)| JournalEntry::decode(key, record.value)));
         }
+        Ok(entries)
     }
 
     /// Reads the current entry at a key; `None` if the outcome of all its blobs is known.

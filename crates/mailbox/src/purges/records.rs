@@ -93,10 +93,8 @@ impl PurgeRecords {
     /// Reads the next page of records, and advances the cursor `after`. Returns the purges of each record, or `None` at
     /// the end.
     pub async fn next_page(&self, after: &mut Option<Bytes>) -> Result<Option<Vec<Vec<MailPurge>>>, StoreError> {
-        let page = self.records.scan(PREFIX, after.as_deref(), PAGE, time::now()).await?;
-        let Some((last, _)) = page.last() else { return Ok(None) };
-        *after = Some(last.clone());
-        Ok(Some(page.iter().map(|(_, record)| decode(&record.value)).collect()))
+        let page = self.records.next_page(PREFIX, after, PAGE).await?;
+        Ok(page.map(|page| page.iter().map(|(_, record)| decode(&record.value)).collect()))
     }
 
     /// Records a purge, unless the same or a later purge by its author is already recorded. Returns false if that needs

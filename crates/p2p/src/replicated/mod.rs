@@ -84,10 +84,7 @@ impl<E: Replicated> ReplicatedTable<E> {
     pub async fn open(records: Arc<dyn Records>, max_bytes: usize, context: Context) -> Result<Self, StoreError> {
         let mut table = TableOf::<E>::default();
         let mut after = None;
-        loop {
-            let page = records.scan(E::KEY_PREFIX, after.as_deref(), usize::MAX, time::now()).await?;
-            let Some((last, _)) = page.last() else { break };
-            after = Some(last.clone());
+        while let Some(page) = records.next_page(E::KEY_PREFIX, &mut after, usize::MAX).await? {
             for entry in page.iter().filter_map(|(_, record)| codec::from_record::<E>(record)) {
                 table.insert(entry);
             }
