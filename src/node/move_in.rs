@@ -14,13 +14,13 @@ use tokio::sync::watch;
 
 use super::stores::Stores;
 use waystation_cluster::Cluster;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::clock::Millis;
 use waystation_edge::admin::proto::MoveIn as Progress;
 use waystation_mailbox::MailboxService;
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;
 use waystation_p2p::is_table_record;
+use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_store::{
     MAX_MESSAGES, Mailboxes, Moment, PostgresStore, Record, Records, RocksStore, StoreError, Write,
@@ -96,7 +96,7 @@ impl MoveIn {
         while let Err(error) = self.move_all().await {
             tracing::error!(%error, "could not move the data directory into PostgreSQL: trying again");
             self.report(|progress| progress.error = error.to_string());
-            tokio::time::sleep(backoff.next(rand::random())).await;
+            backoff.wait().await;
         }
         let Progress { records, blobs, blobs_left, .. } = self.progress.send_replace(None).unwrap_or_default();
         tracing::info!(records, blobs, "moved the data directory into PostgreSQL");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{HeaderValue, StatusCode};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_tungstenite::tungstenite;
 
 use super::Observer;
@@ -19,8 +19,8 @@ use super::reasons;
 use super::session::Session;
 use super::socket::Access;
 use waystation_crypto::identity::Identity;
-use waystation_domain::backoff::Backoff;
 use waystation_outbound::Outbound;
+use waystation_platform::backoff::Backoff;
 use waystation_wire::vauchi::handshake::Handshake;
 
 /// The bounds of the backoff between connections.
@@ -97,7 +97,7 @@ impl Dialer {
     pub(super) async fn connect(&mut self, wishes: &Handshake<'_>) -> Result<Session, GaveUp> {
         loop {
             if self.failing_since.is_some() {
-                sleep(self.backoff.next(rand::random())).await;
+                self.backoff.wait().await;
             }
             let mut failures = Vec::new();
             let mut outlook = Outlook::Hopeless;

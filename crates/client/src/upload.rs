@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use waystation_domain::backoff::Backoff;
 use waystation_domain::mailbox::BLOB_OVERHEAD_BYTES;
+use waystation_platform::backoff::Backoff;
 use waystation_wire::blob::{OVERHEAD_BYTES, PREFIX_BYTES, SHARED_OVERHEAD_BYTES};
 use waystation_wire::vauchi::multicast::MAX_RECIPIENTS;
 use waystation_wire::vauchi::reply::Terms;

@@ -52,10 +52,10 @@ use futures::future::{JoinAll, join_all};
 use futures::{FutureExt, StreamExt};
 use tokio::sync::{Semaphore, watch};
 
-use waystation_domain::backoff::Backoff;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::placement::KeyHash;
 use waystation_observe::metrics::Metrics;
+use waystation_platform::backoff::Backoff;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::blocklist::Blocklist;
 use waystation_store::{Record, Records, StoreError};

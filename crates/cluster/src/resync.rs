@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_stream::StreamMap;
 
-use waystation_domain::backoff::Backoff;
+use waystation_platform::backoff::Backoff;
 
 /// Remotes that may have missed something. Their service keeps the data, and sends it.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ impl<R: Clone + Eq + Hash + Unpin> Resync<R> {
                 let resync = async move {
                     let mut backoff = Backoff::new(retry.0, retry.1);
                     while !send(remote.clone()).await {
-                        tokio::time::sleep(backoff.next(rand::random())).await;
+                        backoff.wait().await;
                     }
                 };
                 running.insert(to, Box::pin(stream::once(resync)));

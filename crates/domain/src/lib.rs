@@ -6,12 +6,11 @@
 //! | [`ids`], [`principal`], [`address`] | the ids of nodes and clients, and the address under which a client is counted |
 //! | [`mailbox`], [`offload`] | the keys, order and quotas of blobs, and how many to move to other clusters |
 //! | [`placement`] | which nodes own a key |
-//! | [`clock`], [`backoff`] | timestamps, epochs, and the pauses between attempts |
+//! | [`clock`] | timestamps and epochs |
 //! | [`limits`], [`fair_share`], [`key_counts`] | fixed limits, and how users share what runs short |
 //! | [`spelling`], [`text`], [`causes`] | reads values as people type them, and makes text and errors fit to print |
 
 pub mod address;
-pub mod backoff;
 pub mod causes;
 pub mod clock;
 pub mod fair_share;

@@ -19,8 +19,8 @@ use super::proto::{Frame, Ping, frame};
 use super::reassembly::Reassembly;
 use super::side::{SideChannel, Traffic};
 use waystation_cluster::proto::reply;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::causes::with_selected_causes;
+use waystation_platform::backoff::Backoff;
 
 /// How often a URL that was set aside is dialled again, because it may lead to a different cluster by now.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(60);

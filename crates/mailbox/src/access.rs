@@ -24,10 +24,10 @@ use super::session::{Channel, Identity, MailboxKind, Registry, SHARDS, Session, 
 use waystation_cluster::claims::Proof;
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::{AskError, LinkRefused};
-use waystation_domain::backoff::Backoff;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
+use waystation_platform::backoff::Backoff;
 use waystation_wire::vauchi::proof::{Proof as Signed, TIME_SKEW_SECS};
 
 /// Time after its signature for which a nonce is remembered: the allowed time skew, and a minute for differences
@@ -198,7 +198,7 @@ impl AccessControl {
         self.context.until_stopped(async move {
             let mut backoff = Backoff::new(RETRY.0, RETRY.1);
             loop {
-                tokio::time::sleep(backoff.next(rand::random())).await;
+                backoff.wait().await;
                 if session.channel.outbox.is_closed() || this.decide(&session, Duration::ZERO).await {
                     return;
                 }

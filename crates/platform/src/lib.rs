@@ -3,7 +3,7 @@
 //! | module | content |
 //! |---|---|
 //! | `linux`, `macos` | the same items for each system; `scripts/macos-check.sh` checks the second file on Linux |
-//! | [`time`] | the wall clock and the monotonic clock |
+//! | [`time`], [`backoff`] | the wall clock, the monotonic clock, and the pauses between attempts |
 //! | [`mod@file`] | reads files as people save them, and writes private ones |
 //! | [`memory`] | the memory limit of the container or machine, which is known only on Linux |
 //! | [`usage`] | the CPU time, memory and open files of a process, which are known only on Linux |
@@ -11,6 +11,7 @@
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
 compile_error!("Waystation needs Linux or macOS. Elsewhere, build and run it in a container.");
 
+pub mod backoff;
 pub mod file;
 #[cfg(target_os = "linux")]
 mod linux;

@@ -13,8 +13,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::either::Either;
 
 use super::supervisor::Supervisor;
-use waystation_domain::backoff::Backoff;
 use waystation_observe::log_limiter::LogLimiter;
+use waystation_platform::backoff::Backoff;
 
 /// The first byte of a TLS handshake. No STUN or HTTP request begins with it.
 pub const TLS_HANDSHAKE: u8 = 0x16;
@@ -70,7 +70,7 @@ impl Listener {
                     if let Some(left_out) = self.warnings.pass("accept", Instant::now()) {
                         tracing::warn!(%error, left_out, "{}", self.warning);
                     }
-                    tokio::time::sleep(backoff.next(rand::random())).await;
+                    backoff.wait().await;
                 }
             }
         }

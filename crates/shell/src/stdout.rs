@@ -14,7 +14,7 @@ use anyhow::{Context, bail};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::{Errno, ioctl_fionread};
 
-use waystation_domain::backoff::Backoff;
+use waystation_platform::backoff::Backoff;
 
 /// The bounds of the interval at which a pipe is checked. The kernel has no event for a pipe that becomes empty.
 const FIRST_CHECK: Duration = Duration::from_micros(50);

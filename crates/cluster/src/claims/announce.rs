@@ -14,10 +14,10 @@ use super::{Claims, PAGE};
 use crate::index::Topic;
 use crate::proto::{Bound, frame::Body, reply};
 use crate::view::Member;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
+use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Retry delays, from first to longest, while the store fails.
@@ -36,7 +36,7 @@ impl Claims {
                 let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
                 while let Err(error) = this.announce_all().await {
                     this.log_store(&error);
-                    tokio::time::sleep(backoff.next(rand::random())).await;
+                    backoff.wait().await;
                 }
             }
         });

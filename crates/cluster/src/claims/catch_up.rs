@@ -18,9 +18,9 @@ use super::compare::CompareError;
 use crate::index::Topic;
 use crate::proto::BindingsSpread;
 use crate::view::{Member, View};
-use waystation_domain::backoff::Backoff;
 use waystation_domain::ids::NodeRun;
 use waystation_observe::problems::Kind;
+use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Backoff (first and longest delay) for trying again while this node does not follow the best-ranked node.
@@ -151,7 +151,7 @@ impl Claims {
             let attempt = self.catch_up(&view, nodes_since.1).await.inspect_err(|error| self.log_store(error));
             if attempt.is_err() {
                 // A store error also signals `behind`, so waiting in the `select!` below would retry without a delay.
-                tokio::time::sleep(backoff.next(rand::random())).await;
+                backoff.wait().await;
                 continue;
             }
             let is_due = async {
@@ -162,7 +162,7 @@ impl Claims {
                     backoff.reset();
                     std::future::pending::<()>().await;
                 }
-                tokio::time::sleep(backoff.next(rand::random())).await;
+                backoff.wait().await;
             };
             tokio::select! {
                 // Check `behind` first, so that the node does not settle while another comparison is due.

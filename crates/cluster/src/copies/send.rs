@@ -22,10 +22,10 @@ use crate::copy_queues::CopyQueue;
 use crate::federation_api::{ClusterName, FederationClient};
 use crate::links::AskError;
 use crate::proto::{self, CopyRows, frame::Body, reply, row::Row};
-use waystation_domain::backoff::Backoff;
 use waystation_domain::clock::Epoch;
 use waystation_domain::principal::Principal;
 use waystation_observe::log_limiter;
+use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Timeout for a cluster to compare or store some rows.
@@ -238,7 +238,7 @@ impl Sender {
                 }
                 Ok(None) | Err(_) => {}
             }
-            sleep(backoff.next(rand::random())).await;
+            backoff.wait().await;
         }
     }
 }

@@ -16,8 +16,8 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
 use crate::proto::{Hello, PROTOCOL};
-use waystation_domain::backoff::Backoff;
 use waystation_observe::problems::Kind;
+use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_security::tls::ClusterTls;
 
@@ -88,7 +88,7 @@ pub async fn run(inner: Arc<Inner>, link: Arc<Link>) {
             inner.metrics.drop_one("link", "broken");
         }
         link.broken.notify_waiters();
-        link.gone.run_until_cancelled(tokio::time::sleep(backoff.next(rand::random()))).await;
+        link.gone.run_until_cancelled(backoff.wait()).await;
     }
     inner.metrics.problems.clear(Kind::LinkDown, link.run.node.as_str());
 }

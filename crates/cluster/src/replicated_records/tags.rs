@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use super::{PAGE, ReplicatedRecords, TAG_PREFIX, tag_prefix};
 use crate::index::Topic;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::placement::KeyHash;
+use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Interval at which tags whose records have expired leave the index.

@@ -11,11 +11,11 @@ use tokio::sync::watch;
 
 use super::key_fetcher::KeyFetcher;
 use super::saved_keys::SavedKeys;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::clock::Millis;
 use waystation_domain::text::shown_url;
 use waystation_observe::metrics::{Metrics, count};
 use waystation_observe::problems::Kind;
+use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_security::jwk_set::JwkSet;
 use waystation_security::limiter::ConnectionLimiter;

@@ -12,9 +12,9 @@ use crate::author;
 use crate::nodes::AckResult;
 use crate::session::{Holder, Location, MailboxKind, Outcome, PendingAck, Receipts, Session};
 use waystation_domain::address::AddressKey;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::mailbox::{BlobId, MailboxKey};
 use waystation_observe::work::Work;
+use waystation_platform::backoff::Backoff;
 use waystation_security::quota::Permit;
 use waystation_store::StoreError;
 use waystation_wire::vauchi::payload::ClientPayload;
@@ -243,7 +243,7 @@ impl Connections {
             if session.channel.outbox.is_closed() {
                 return None;
             }
-            tokio::time::sleep(backoff.next(rand::random())).await;
+            backoff.wait().await;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Delivery, RETRY};
 use crate::session::SHARDS;
-use waystation_domain::backoff::Backoff;
+use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 impl Delivery {

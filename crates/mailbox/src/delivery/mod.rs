@@ -32,9 +32,9 @@ use super::nodes::{MIN_PAGE_BYTES, Nodes, Unreadable};
 use super::purges::Purges;
 use super::session::{DedupResult, Holder, Location, MailboxKind, Receipts, Registry, Session};
 use super::span::{self, Timer};
-use waystation_domain::backoff::Backoff;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 use waystation_observe::work::Work;
+use waystation_platform::backoff::Backoff;
 use waystation_store::{Page, PageLimit, StoreError, StoredBlob};
 use waystation_wire::vauchi::extensions::Reason;
 

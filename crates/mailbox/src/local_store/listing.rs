@@ -11,8 +11,8 @@ use tokio::sync::Notify;
 
 use super::LocalStore;
 use waystation_cluster::index::Topic;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::mailbox::MailboxKey;
+use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Name of the task that reads the store.

@@ -18,10 +18,10 @@ use crate::nodes::{Reading, Remote, confirmed};
 use waystation_cluster::convert::principal;
 use waystation_cluster::links::{AskError, LinkRefused};
 use waystation_cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
-use waystation_domain::backoff::Backoff;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
 use waystation_domain::principal::Principal;
+use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_store::StoreError;
 
@@ -137,7 +137,7 @@ impl Purges {
             if answer.is_some() {
                 return answer;
             }
-            tokio::time::sleep(backoff.next(rand::random())).await;
+            backoff.wait().await;
         }
         None
     }

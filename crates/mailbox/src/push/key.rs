@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::context::Context;
 use waystation_cluster::proto::SharedRecord;
-use waystation_domain::backoff::Backoff;
+use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_security::web_push::VapidKey;
 use waystation_store::StoreError;

@@ -39,7 +39,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use self::choice::Choice;
@@ -56,10 +56,10 @@ use self::worker::Worker;
 use crate::StoreError;
 use crate::postgres::connect::{Connection, Endpoint};
 use waystation_config::PostgresConfig;
-use waystation_domain::backoff::Backoff;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_observe::metrics::{PostgresMetrics, Reason};
+use waystation_platform::backoff::Backoff;
 use waystation_runtime::supervisor::Supervisor;
 
 pub use call::Call;
@@ -132,7 +132,7 @@ impl Database {
                         let seconds = OPEN_TIMEOUT.as_secs();
                         tracing::warn!("waiting up to {seconds} seconds for PostgreSQL: {}", failure.detail);
                     }
-                    sleep(backoff.next(rand::random())).await;
+                    backoff.wait().await;
                 }
                 contact => break contact?,
             }

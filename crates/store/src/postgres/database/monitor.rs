@@ -19,8 +19,8 @@ use super::search::{SearchTimeout, best, candidates};
 use super::status::{Durability, PostgresStatus, Report};
 use super::worker::MAX_WAIT;
 use crate::postgres::connect::Reached;
-use waystation_domain::backoff::Backoff;
 use waystation_observe::metrics::DurabilityLevel;
+use waystation_platform::backoff::Backoff;
 
 /// The time between two checks, unless a statement fails.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -85,7 +85,7 @@ impl Monitor {
                     backoff.reset();
                     timeout(INTERVAL - MIN_INTERVAL, health.suspected()).await.ok();
                 } else {
-                    sleep(backoff.next(rand::random())).await;
+                    backoff.wait().await;
                 }
             };
             tokio::select! {

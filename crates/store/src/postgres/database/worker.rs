@@ -15,7 +15,7 @@ use super::failure::{Failure, Kind};
 use super::health::Access;
 use super::pool::{Pool, Pooled};
 use super::queue::{Batch, Queue};
-use waystation_domain::backoff::Backoff;
+use waystation_platform::backoff::Backoff;
 
 /// No attempt begins later than this after a call was queued. Most failovers take less time.
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(5);

@@ -33,9 +33,9 @@ use super::wal_list::WalList;
 use crate::StoreError;
 use crate::error::is_damage;
 use crate::stage::{Changes, Engine, Family, Lookup};
-use waystation_domain::backoff::Backoff;
 use waystation_observe::log_limiter;
 use waystation_observe::metrics::StoreMetrics;
+use waystation_platform::backoff::Backoff;
 
 /// Longest wait between two attempts to reopen the files.
 const MAX_RETRY: Duration = Duration::from_secs(30);

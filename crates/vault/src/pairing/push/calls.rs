@@ -10,9 +10,9 @@ use http_body_util::{BodyExt, Full, Limited};
 
 use super::PushService;
 use waystation_config::Secret;
-use waystation_domain::backoff::Backoff;
 use waystation_observe::metrics::{Metrics, count};
 use waystation_outbound::{OutboundClient, OutboundError};
+use waystation_platform::backoff::Backoff;
 use waystation_wire::expo;
 
 /// The time-out of one attempt.
@@ -81,7 +81,7 @@ impl PushClient {
                 Err(error) if error.is_retryable && left > 0 => {}
                 last => return last,
             }
-            tokio::time::sleep(backoff.next(rand::random())).await;
+            backoff.wait().await;
         }
     }
 

@@ -27,6 +27,11 @@ impl Backoff {
         bound.mul_f64(chance.clamp(0.0, 1.0))
     }
 
+    /// Waits for a random pause before the next attempt.
+    pub fn wait(&mut self) -> tokio::time::Sleep {
+        tokio::time::sleep(self.next(rand::random()))
+    }
+
     /// Starts over with the first pause, after a success.
     pub fn reset(&mut self) {
         self.attempt = 0;
@@ -36,6 +41,15 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_is_an_attempt_and_ends_within_its_bound() {
+        let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
+        for bound in [1, 2, 4] {
+            tokio::time::timeout(Duration::from_secs(bound), backoff.wait()).await.unwrap();
+        }
+        assert_eq!(backoff.next(1.0), Duration::from_secs(8));
+    }
 
     #[test]
     fn doubles_up_to_its_bound_and_starts_over_after_a_success() {
