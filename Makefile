@@ -91,7 +91,7 @@ deny: ## check the licences, sources and advisories of dependencies
 doc: ## build the crate's documentation, and fail on a warning
 	RUSTDOCFLAGS="-D warnings" $(PREPARE) cargo doc --no-deps --lib
 
-sources: ## check that the Dockerfiles and the packed crate get every file that compiling needs
+sources: ## check that the Dockerfiles and the packed crates get every file that compiling needs
 	PYTHONPATH=tests/harness python3 -B tests/sources/main.py
 
 macos-check: ## check on Linux that the Rust code compiles for macOS
@@ -139,7 +139,7 @@ kubernetes: ## test the chart's README on a real Kubernetes (needs root; SCENARI
 containers: ## test the image and the Compose cluster under load
 	$(PREPARE) --only-paths scripts/containers.sh
 
-packages: ## test the Debian package and the packed crate (needs root)
+packages: ## test the Debian package and the packed crates (needs root)
 	$(PREPARE) --release scripts/packages.sh
 
 release-test: ## test the release steps against a local registry (needs root)
@@ -176,7 +176,7 @@ upgrade: ## test a rolling upgrade from the last release, and the rollback
 	$(POSTGRES)
 	$(PREPARE) --only-paths scripts/with-release.sh ::upgrade:: a_node_is_rolled_back
 
-client-upgrade: ## test the JavaScript library beside its first release, at old and new nodes
+client-upgrade: ## test the JavaScript library beside its first and last release, at old and new nodes
 	$(PREPARE) --only-paths scripts/client-upgrade.sh
 
 push-burst: ## test that 150 pushes at once all pass the rate limit of ntfy (BURST_SUBJECTS)

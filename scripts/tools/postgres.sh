@@ -3,7 +3,7 @@
 #
 # Where they are missing, their libraries are installed with apt-get, and Debian's packages of the servers are unpacked.
 # Installing those would create a database and start two services. The folder is not in the cache, because tests that
-# run as root start the servers as another user. tests/support/postgres/system.rs looks in the same places.
+# run as root start the servers as another user. crates/testing/src/postgres/system.rs looks in the same places.
 #
 # usage: postgres.sh
 set -euo pipefail

@@ -45,9 +45,9 @@ def play(urls: list[str]) -> None:
 
 def missing_types() -> list[str]:
     """The types of payloads and the reasons of refusals that the relay has, and that the page does not show."""
-    source = (ROOT / "src/wire/vauchi/payload.rs").read_text(encoding="utf-8")
+    source = (ROOT / "crates/wire/src/vauchi/payload.rs").read_text(encoding="utf-8")
     types = set(re.findall(r'(?:"type":|w\.start\()"(\w+)"', source))
-    extensions = (ROOT / "src/wire/vauchi/extensions.rs").read_text(encoding="utf-8")
+    extensions = (ROOT / "crates/wire/src/vauchi/extensions.rs").read_text(encoding="utf-8")
     reasons = re.findall(r'Self::\w+ => "(\w+)"', extensions)
     assert types and reasons, "the source names no types or no reasons"
     shown = [f'"type":"{name}"' for name in types] + [f"| `{name}` |" for name in reasons]

@@ -22,7 +22,7 @@ const CREDENTIALS: &str = "/v1/turn-credentials";
 /// Collects the paths from the source files of the routes, so that a new route is tested without a change to this file.
 fn all_paths() -> BTreeSet<String> {
     let mut paths = BTreeSet::from(["/any/other".to_owned(), "//relay//poll/".to_owned()]);
-    for file in std::fs::read_dir("src/edge/routes").unwrap() {
+    for file in std::fs::read_dir("crates/edge/src/routes").unwrap() {
         for rest in std::fs::read_to_string(file.unwrap().path()).unwrap().split("\"/").skip(1) {
             let segments = rest.split('"').next().unwrap().split('/');
             let filled = segments.map(|segment| if segment.starts_with('{') { id('b') } else { segment.to_owned() });
