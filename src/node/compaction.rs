@@ -1,9 +1,10 @@
 //! Removes deleted and expired contents from the node's files: every day, and when an operator asks.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::{Buf, Bytes};
+use tokio::time::Instant;
 
 use super::stores::Stores;
 use waystation_domain::clock::Millis;

@@ -15,8 +15,9 @@
 //! Until step 3, an operator can undo a drain that an operator has begun.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::Node;

@@ -5,12 +5,13 @@
 //! neither store ever has a blob without the binding that keeps strangers from reading it.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::stores::Stores;
 use waystation_cluster::Cluster;

@@ -3,7 +3,9 @@
 
 use std::convert::Infallible;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::stores::Stores;
 use waystation_observe::log_limiter;

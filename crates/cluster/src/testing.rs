@@ -5,11 +5,12 @@
 pub mod nodes;
 
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use crate::federation_api::{Answers, Caller, ClusterName, FederationClient};
 use crate::links::{AskError, LinkRefused, RemoteHalf};

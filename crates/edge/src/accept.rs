@@ -86,7 +86,7 @@ pub async fn run(
     loop {
         tokio::select! {
             () = port.stop.cancelled() => break,
-            due = minutes.tick() => port.edge.metrics.refusal_log.log_rest(due.into_std()),
+            due = minutes.tick() => port.edge.metrics.refusal_log.log_rest(due),
             (stream, address) = listener.accept() => admit(&port, stream, address),
         }
     }
@@ -145,7 +145,7 @@ fn certain(edge: &Edge, source: SocketAddr, client: &ClientConnection) -> Socket
     if edge.settings.proxy_protocol == Policy::Required || client.address() == source {
         return client.address();
     }
-    if edge.inner.warnings.lock().pass("guessed header", std::time::Instant::now()).is_some() {
+    if edge.inner.warnings.lock().pass("guessed header", Instant::now()).is_some() {
         tracing::info!(
             proxy = %source.ip(),
             "at the TLS port, TURN and libp2p believe no header of the PROXY protocol unless RELAY_PROXY_PROTOCOL lists \

@@ -1,7 +1,9 @@
 //! The time-outs of one WebSocket: decides when to send a ping and when to cut the connection. It does no input or
 //! output, and is given the current time.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::settings::EdgeSettings;
 use waystation_runtime::pace;

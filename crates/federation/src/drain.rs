@@ -4,7 +4,9 @@
 //! they call may lead to one of the others. A caller that reaches the same node again is served until that has left. If
 //! the whole cluster drains, its capacity reports say so.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::proto::{Capacity, Leaving, frame::Body};
 use super::queue::Queue;

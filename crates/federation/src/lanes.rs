@@ -6,11 +6,12 @@
 //! queueing. Frames that must keep their order share a *lane*, and the lanes send their pieces in round-robin order.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use prometheus_client::metrics::gauge::Gauge;
 use prost::Message;
+use tokio::time::Instant;
 
 use super::proto::{Frame, Piece};
 use waystation_cluster::links::{LinkRefused, QUEUE_BYTES};

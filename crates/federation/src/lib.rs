@@ -69,12 +69,13 @@ use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use rustls::RootCertStore;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use waystation_cluster::Cluster;
 use waystation_cluster::federation_api::ClusterName;

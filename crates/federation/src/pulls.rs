@@ -5,11 +5,12 @@
 //! large pages. A large page is then requested again on the main connection, at the cost of one round trip.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::uri::PathAndQuery;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::Inner;

@@ -3,9 +3,10 @@
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// Like [`LogLimiter::pass`], with one limiter for the whole process. It is for failures of the store, which every
 /// client meets in code that keeps no state.

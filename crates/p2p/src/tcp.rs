@@ -11,7 +11,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{self, BoxFuture, Either, FutureExt, Ready};
 use futures::stream::{FuturesUnordered, StreamExt};
@@ -20,6 +20,7 @@ use libp2p::core::transport::{DialOpts, ListenerId, Transport, TransportError, T
 use libp2p::multiaddr::Protocol;
 use libp2p::tcp::Config;
 use libp2p::tcp::tokio::{TcpStream, Transport as TcpTransport};
+use tokio::time::Instant;
 
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;

@@ -4,9 +4,10 @@
 //! stop for the whole timeout, or stay below [`MIN_BYTES_PER_SECOND`] for long enough.
 
 use std::pin::pin;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 /// The slowest transfer that may go on for any time: 8 kbit/s, an eighth of a throttled mobile plan.
 pub const MIN_BYTES_PER_SECOND: u32 = 1000;
@@ -43,7 +44,7 @@ impl Pace {
         let mut transfer = pin!(transfer);
         loop {
             let since = *self.since.lock();
-            match tokio::time::timeout_at((since + self.timeout).into(), &mut transfer).await {
+            match tokio::time::timeout_at(since + self.timeout, &mut transfer).await {
                 Ok(done) => return Some(done),
                 Err(_) if self.since.lock().elapsed() >= self.timeout => return None,
                 Err(_) => {}

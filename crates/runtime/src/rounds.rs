@@ -4,9 +4,10 @@
 //! next one, and callers can wait for a round's result.
 
 use std::fmt::Display;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 
 /// The requests for one kind of work, and its last round.
 #[derive(Debug, Default)]

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::task::{Context, Wake, Waker};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::runtime::{Handle, RuntimeMetrics};
 use tokio::task::{block_in_place, yield_now};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// How often the load of a single worker is checked. The others join within twice this time if it is busy or stuck.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -1,8 +1,7 @@
 //! Keeps a clock that is ahead from deleting what has not expired.
 
-use std::time::Instant;
-
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};
 

@@ -8,10 +8,11 @@ use std::ops::Range;
 use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use waystation_platform::PollEvent;
 use waystation_runtime::supervisor::Supervisor;

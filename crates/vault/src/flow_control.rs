@@ -5,10 +5,11 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{MaybeDone, maybe_done};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::frames;
 use super::vaults::Vaults;

@@ -1,12 +1,13 @@
 //! The rate limit of one vault: a token bucket, by `governor`.
 
 use std::num::NonZeroU32;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use governor::clock::{Clock, DefaultClock};
 use governor::middleware::StateInformationMiddleware;
 use governor::state::{InMemoryState, NotKeyed};
 use governor::{Quota, RateLimiter};
+use tokio::time::Instant;
 
 /// Limits the requests of one vault per minute; as many may come at once.
 #[derive(Debug)]

@@ -22,10 +22,11 @@ mod send;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, RwLock};
+use tokio::time::Instant;
 
 use super::last_database;
 use super::stores::Stores;

@@ -1,9 +1,10 @@
 //! Finds the nodes or federated clusters that take over from this node, and has them confirm rows.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{TryStreamExt, stream};
+use tokio::time::Instant;
 
 use super::kinds::{Kind, Placement};
 use super::{Evacuation, rows};

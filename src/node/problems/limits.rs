@@ -1,7 +1,9 @@
 //! Raises a problem when a limit that clients share is reached. A limit of a single client affects nobody else, so it
 //! is only logged.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::Kind;

@@ -24,7 +24,8 @@ pub mod stand_in;
 pub mod store;
 
 use std::sync::Arc;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use self::admission::AdmissionCheck;
 use self::stand_in::StandIn;

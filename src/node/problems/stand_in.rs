@@ -5,7 +5,9 @@
 //! no node.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use waystation_cluster::membership::Membership;
 use waystation_config::{Config, Service, ServiceSet};

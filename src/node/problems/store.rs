@@ -1,7 +1,9 @@
 //! Finds the problems of the node's stores, and decides whether the node counts as one that cannot write.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::node::load::gauge;
 use crate::node::stores::Stores;

@@ -9,9 +9,10 @@
 //! Other nodes then stop asking it about every name that they do not know.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::Claims;
 use super::compare::CompareError;
@@ -179,7 +180,7 @@ impl Claims {
     async fn settle(&self, view: &Arc<View>) {
         let last_new_binding = self.inner.progress.lock().last_new_binding;
         if let Some(last_new_binding) = last_new_binding.filter(|_| candidates(view).next().is_some()) {
-            tokio::time::sleep_until((last_new_binding + SPREAD_TIME).into()).await;
+            tokio::time::sleep_until(last_new_binding + SPREAD_TIME).await;
         }
         self.record_progress(|progress| progress.caught_up = Some(view.clone()));
     }

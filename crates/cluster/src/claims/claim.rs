@@ -3,10 +3,11 @@
 //! This node asks both owner nodes of the name for a verdict. If the first owner node gives none, this node decides in
 //! its place, so that an unreachable node does not lock clients out. A granted binding is also stored here.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
+use tokio::time::Instant;
 
 use super::Claims;
 use super::bindings::{Binding, bound};

@@ -3,11 +3,11 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::heartbeat::Heartbeat;
 use super::receivers::Receivers;
@@ -135,7 +135,7 @@ impl Port {
         if let Some(accepts) = part.sender_accepts() {
             sealed.receivers.lock().record(from, accepts);
         }
-        let whole = self.reassembler.add(from, part, Instant::now());
+        let whole = self.reassembler.add(from, part, Instant::now().into_std());
         for _ in 0..self.reassembler.take_dropped() {
             sealed.reject("unfinished", None);
         }
@@ -221,7 +221,7 @@ mod tests {
         let whole = loop {
             let length = other.recv(&mut buffer).await.unwrap();
             assert!(length <= UNFRAGMENTED_BYTES);
-            if let Some(whole) = reassembler.add(from, sealer().open(&buffer[..length]).unwrap(), now) {
+            if let Some(whole) = reassembler.add(from, sealer().open(&buffer[..length]).unwrap(), now.into_std()) {
                 break whole;
             }
         };

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use chitchat::transport::{RecvOutcome, SendOutcome, Socket, Transport};
@@ -12,6 +12,7 @@ use chitchat::{ChitchatEnvelope, ChitchatMessage};
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::{Notify, mpsc};
+use tokio::time::Instant;
 
 use super::exchange::{Exchange, Received};
 use super::port::{Payload, Port, Sealed};
@@ -110,7 +111,7 @@ impl Socket for SealedSocket {
                 // order avoids that while messages wait.
                 biased;
                 Some((from, bytes)) = self.messages.recv(), if free => {
-                    if !self.exchange.start_decoding(from, &bytes, tokio::time::Instant::now()) {
+                    if !self.exchange.start_decoding(from, &bytes, Instant::now()) {
                         self.sealed.reject("lost", None);
                     }
                 }

@@ -3,10 +3,11 @@
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::TcpListener;
+use tokio::time::Instant;
 use tonic::{Request, Status};
 
 use crate::proto::cluster_server::ClusterServer;

@@ -4,10 +4,11 @@
 //! loopback counts only if the operator means that, or if the seeds show that all nodes are on this machine.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::stream::FuturesOrdered;
+use tokio::time::Instant;
 
 use super::MembershipError;
 use super::resolver::{Resolver, reaches};

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use chitchat::{ChitchatId, NodeState};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::roster::{Absence, Roster};
 use super::{GOSSIP_DELAY, MembershipError, Shared};

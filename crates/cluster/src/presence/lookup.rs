@@ -1,10 +1,11 @@
 //! Finds the node that serves a principal: asks its owner nodes first, and all that may serve it before it reports
 //! the principal absent.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::BoxStream;
+use tokio::time::Instant;
 
 use crate::convert;
 use crate::index::Topic;

@@ -1,7 +1,8 @@
 //! Tests that key bindings reach every store whichever links fail, and that a new store never reports a name as free.
 
 use std::ops::Range;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::*;
 use crate::claims::ClaimError;

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Instant;
 
 use http::header::AUTHORIZATION;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
+use tokio::time::Instant;
 use tonic::service::Interceptor;
 use tonic::{Extensions, Request, Status};
 

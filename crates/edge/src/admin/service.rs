@@ -2,11 +2,11 @@
 //! here.
 
 use std::sync::{Arc, Weak};
-use std::time::Instant;
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::auth::Caller;

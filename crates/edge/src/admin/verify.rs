@@ -1,7 +1,9 @@
 //! Verifies a backup while the node serves, and translates the progress into messages.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::proto::{VerifyProgress, VerifyReport};
 use waystation_store::backup::{self, BackupError, Progress, Verified};

@@ -4,8 +4,7 @@
 //! The *decoder* is tungstenite's state. Its read buffer never shrinks, so the only way to free it is to replace the
 //! decoder.
 
-use std::time::Instant;
-
+use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketContext};
 
 use super::{Ended, Phase, READ_BUFFER_BYTES, Socket};

@@ -1,8 +1,8 @@
 //! Checks the time-outs of a WebSocket: once a second, and while nothing happens, only when the next one is due.
 
 use std::task::{Context, Poll};
-use std::time::Instant;
 
+use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::{Bytes, Message};
 
 use super::super::timeouts::Due;

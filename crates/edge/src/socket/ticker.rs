@@ -4,9 +4,9 @@
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use tokio::time::{Sleep, sleep_until};
+use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use waystation_runtime::protocol::Rest;
@@ -26,7 +26,7 @@ impl Ticker {
     /// `origin` is the same for all connections.
     pub(super) fn new(origin: Instant, interval: Duration, now: Instant) -> Self {
         let first = first_from(origin, interval / PHASES, now + interval);
-        Self { timer: Box::pin(sleep_until(first.into())), first, alarm: None }
+        Self { timer: Box::pin(sleep_until(first)), first, alarm: None }
     }
 
     /// Returns how late the tick is, if one is due; [`Ticker::schedule`] must follow then. Every call ends a rest:
@@ -35,14 +35,14 @@ impl Ticker {
     /// A long rest ends with a tick at once, so that a heartbeat wakes its connection once and not twice. After an
     /// alarm the tick keeps its phase.
     pub(super) fn poll(&mut self, context: &mut Context<'_>, interval: Duration, now: Instant) -> Poll<Duration> {
-        let deadline = self.timer.deadline().into_std();
+        let deadline = self.timer.deadline();
         if let Some((mut alarm, began)) = self.alarm.take().filter(|_| deadline > now) {
             if now >= began + interval && alarm.as_mut().poll(context).is_pending() {
                 return Poll::Ready(Duration::ZERO);
             }
-            self.timer.as_mut().reset((now + remainder(deadline - now, interval)).into());
+            self.timer.as_mut().reset(now + remainder(deadline - now, interval));
         }
-        self.timer.as_mut().poll(context).map(|()| now.saturating_duration_since(self.timer.deadline().into_std()))
+        self.timer.as_mut().poll(context).map(|()| now.saturating_duration_since(self.timer.deadline()))
     }
 
     /// Sets the next tick: the first after `rest`, if there is one.
@@ -56,7 +56,7 @@ impl Ticker {
             }
         }
         let next = first_from(self.first, interval, now + pause);
-        self.timer.as_mut().reset(next.into());
+        self.timer.as_mut().reset(next);
         if self.timer.as_mut().poll(context).is_ready() {
             context.waker().wake_by_ref();
         }
@@ -87,7 +87,7 @@ mod tests {
     async fn a_rest_leaves_out_ticks_until_anything_wakes_the_connection() {
         let (start, context) = (Instant::now() + 1000 * SECOND, &mut Context::from_waker(Waker::noop()));
         let mut ticker = Ticker::new(start, SECOND, start);
-        let deadline = |ticker: &Ticker| ticker.timer.deadline().into_std();
+        let deadline = |ticker: &Ticker| ticker.timer.deadline();
         let (first, until) = (deadline(&ticker), CancellationToken::new());
         let rest = || Some(Rest { at_most: SECOND * 59 / 2, until: until.clone() });
         ticker.schedule(context, SECOND, first, rest());

@@ -1,10 +1,11 @@
 //! Asks a node of each store, and retries until each store has replied or has no live node left.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_domain::ids::{NodeRun, StoreId};
 

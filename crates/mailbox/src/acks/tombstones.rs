@@ -2,12 +2,13 @@
 //! Writes tombstones for copies on nodes that cannot be reached.
 
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use prost::Message;
+use tokio::time::Instant;
 
 use super::Acks;
 use super::fan_out::RetryPolicy;

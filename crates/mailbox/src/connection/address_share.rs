@@ -7,10 +7,11 @@
 
 use std::collections::HashMap;
 use std::mem;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_domain::address::AddressKey;
 use waystation_domain::mailbox::{MailboxKey, Quota, Usage};

@@ -1,9 +1,9 @@
 //! Messages between the devices of one client. Each device has its own mailbox, ordered by version.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::blobs::message_key;
 use super::{Connections, Request};

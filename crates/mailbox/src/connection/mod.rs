@@ -20,10 +20,10 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
-use std::time::Instant;
 
 use futures::{FutureExt, StreamExt};
 use tokio::sync::RwLock;
+use tokio::time::Instant;
 
 use super::access::AccessControl;
 use super::acks::Acks;

@@ -9,9 +9,10 @@
 //! prefetched for slow clients are dropped.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::merge::Merge;
 use super::{Delivery, PAGE, Recipient};

@@ -5,9 +5,10 @@
 //! nothing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::LocalStore;
 use waystation_cluster::index::Topic;

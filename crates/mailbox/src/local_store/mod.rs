@@ -13,11 +13,11 @@ mod sweep;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use super::context::Context;
 use waystation_domain::clock::Millis;

@@ -5,9 +5,10 @@
 //! to the same store, and moves are recorded per group.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_cluster::proto::MailMove;
 use waystation_domain::ids::StoreId;

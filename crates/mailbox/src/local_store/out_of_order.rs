@@ -1,9 +1,10 @@
 //! Recent out-of-order arrivals. They are announced again to a subscriber whose link is new.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
 

@@ -5,9 +5,10 @@
 //! node's clock may be wrong, because it could delete blobs that have not expired.
 
 use std::convert::Infallible;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::FutureExt;
+use tokio::time::Instant;
 
 use super::LocalStore;
 use waystation_domain::clock::{MAX_CLOCK_LEAD, Millis};

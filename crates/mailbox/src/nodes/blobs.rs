@@ -2,10 +2,10 @@
 //! recipient reads them page by page, unless they have come attached to the announcement.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
 
 use super::callers::blob_bytes;
 use super::client::{CLUSTER_TIMEOUT, NODE_TIMEOUT};

@@ -5,9 +5,10 @@
 //! NTP, the offset is bounded by a round trip: the other clock was read at some time between the request and the reply.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{Nodes, Remote};
 use waystation_cluster::links::AskError;

@@ -1,7 +1,8 @@
 //! Recovers offers whose answer was lost: the target may or may not have stored the blobs.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::Offload;
 use super::journal::{Item, JournalEntry};

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
+use tokio::time::Instant;
 
 use super::Offload;
 use super::journal::Item;
@@ -126,7 +127,7 @@ impl Offload {
                 (Some(slow), _) => tokio::select! {
                     finished = batches.next() => finished,
                     // Its target is slow now; others may take the next blobs.
-                    () = tokio::time::sleep_until(slow.into()) => continue,
+                    () = tokio::time::sleep_until(slow) => continue,
                 },
                 (None, Goal::Fast(_)) => batches.next().await,
                 (None, Goal::Below(_)) => break,

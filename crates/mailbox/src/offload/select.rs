@@ -1,9 +1,9 @@
 //! Selects the next blobs to move, oldest first, and the target that gets them.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
-use std::time::Instant;
 
 use smallvec::SmallVec;
+use tokio::time::Instant;
 
 use super::Offload;
 use super::in_flight::{OfferGuard, TargetLoad};

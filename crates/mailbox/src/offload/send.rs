@@ -1,6 +1,8 @@
 //! Sends a batch of blobs to a target, and handles its answer for each blob.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::journal::{Item, JournalEntry};
 use super::select::may_move;

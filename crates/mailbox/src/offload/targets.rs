@@ -2,7 +2,9 @@
 //! use that it reports may not include yet.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use crate::ClusterName;
 use waystation_domain::mailbox::BlobId;

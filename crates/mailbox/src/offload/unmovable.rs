@@ -2,7 +2,8 @@
 //! threshold begins one every second, and each would read the whole store again.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::targets::REFUSAL_MEMORY;
 use crate::ClusterName;

@@ -5,12 +5,13 @@
 //! client has its answer, newer blobs must survive. A purge that is *repeated* after that has only its converted time.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::{Purged, Purges, Subject, records};
 use crate::author;

@@ -14,9 +14,10 @@ mod purge;
 mod table;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::context::Context;
 use super::local_store::LocalStore;

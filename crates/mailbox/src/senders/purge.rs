@@ -2,9 +2,10 @@
 //!
 //! Each blob leaves a tombstone, so that the sender cannot store it again by retrying. No receipts are sent.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::future::try_join_all;
+use tokio::time::Instant;
 
 use super::Senders;
 use waystation_domain::mailbox::{MailboxKey, SenderKey, Usage};

@@ -5,9 +5,10 @@
 //! acknowledged. A new census is therefore taken before a sender is refused.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use foldhash::fast::RandomState;
+use tokio::time::Instant;
 
 use crate::session::Origin;
 use waystation_domain::address::AddressKey;

@@ -50,7 +50,6 @@ mod vault;
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Instant;
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -58,6 +57,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::{Metric, Registry};
+use tokio::time::Instant;
 
 use super::problems::Problems;
 use super::refusals::{Refusal, RefusalLog};

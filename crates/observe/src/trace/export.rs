@@ -1,7 +1,7 @@
 //! Exports spans to the OTLP collector: over gRPC or HTTP, with TLS if its URL says `https`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::Uri;
 use http::uri::Scheme;
@@ -15,6 +15,7 @@ use opentelemetry_sdk::trace::{SpanData, SpanExporter as Export};
 use parking_lot::Mutex;
 use rustls::RootCertStore;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 use tracing::Metadata;
 
 use super::otlp_http::Client;

@@ -1,6 +1,6 @@
 //! The client by which the library sends OTLP over HTTP. It is ours, so that `RELAY_OUTBOUND_CA_FILE` applies.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
@@ -9,6 +9,7 @@ use opentelemetry_http::{HttpClient, HttpError};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 use crate::log_limiter::LogLimiter;
 use waystation_outbound::{OutboundClient, OutboundError};

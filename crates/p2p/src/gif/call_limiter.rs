@@ -2,9 +2,10 @@
 
 use std::collections::VecDeque;
 use std::num::NonZeroU32;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_domain::address::AddressKey;
 use waystation_security::quota::{Permit, Quota};

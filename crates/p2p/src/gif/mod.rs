@@ -142,7 +142,7 @@ impl GifSearch {
             return Ok(watch::channel(Some(cached)).1);
         }
         let permit = inner.call_permits.clone().try_acquire_owned().map_err(|_| GifRefusal::Busy)?;
-        inner.call_limiter.check(address, Instant::now())?;
+        inner.call_limiter.check(address, tokio::time::Instant::now())?;
         metrics.gif_requests.inc();
         let (sender, pending) = watch::channel(None);
         in_flight.insert(query.clone(), pending.clone());
@@ -164,7 +164,7 @@ impl GifSearch {
             Ok(gifs) => (!gifs.is_empty()).then(|| gif::write_response(gifs)),
             Err(OutboundError { reason, cause }) => {
                 count(&inner.context.metrics.p2p.gif_errors, reason);
-                if let Some(left_out) = inner.failures.lock().pass(reason, Instant::now()) {
+                if let Some(left_out) = inner.failures.lock().pass(reason, tokio::time::Instant::now()) {
                     tracing::warn!(reason, cause, left_out, "GIF search failed at the provider");
                 }
                 None

@@ -1,8 +1,7 @@
 //! Forwards messages to the peers of this node, and to the other nodes.
 
-use std::time::Instant;
-
 use libp2p::PeerId;
+use tokio::time::Instant;
 
 use crate::rate_limiter::{Payer, peer_key};
 use waystation_cluster::proto::{PeerGossip, frame::Body};

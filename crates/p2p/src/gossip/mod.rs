@@ -31,11 +31,12 @@ mod unlisted_topics;
 mod write;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use libp2p::{PeerId, Stream, StreamProtocol};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
 
 use waystation_config::Config;
 use waystation_wire::p2p::pubsub;

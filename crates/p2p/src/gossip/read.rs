@@ -2,11 +2,12 @@
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use libp2p::Stream;
 use tokio::sync::SemaphorePermit;
+use tokio::time::Instant;
 
 use crate::framing;
 use crate::refusal::StreamRefusal;

@@ -3,7 +3,7 @@
 //! go-libp2p-pubsub sends a message to its mesh only, and announces it to other peers (IHAVE). The relay is outside of a
 //! mesh that is full.
 
-use std::time::Instant;
+use tokio::time::Instant;
 
 use crate::streams::Connection;
 use waystation_wire::p2p::pubsub::{self, Announced};

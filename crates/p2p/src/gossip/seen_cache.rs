@@ -4,11 +4,12 @@
 //! applications must put a time into their messages if that matters.
 
 use std::collections::HashSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use libp2p::PeerId;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
 use waystation_wire::p2p::pubsub::Published;
 

@@ -1,9 +1,10 @@
 //! Warns the operator when peers subscribe to a gossipsub topic that the relay does not forward. The protocol cannot
 //! refuse a subscription, so peers that rely on the relay would otherwise just never hear from each other.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use waystation_domain::limits::MAX_TOPIC_BYTES;
 

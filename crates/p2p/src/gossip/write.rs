@@ -3,10 +3,11 @@
 use std::convert::Infallible;
 use std::io;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures::AsyncWriteExt;
 use libp2p::{Stream, StreamProtocol};
+use tokio::time::Instant;
 
 use crate::streams::{Connection, OpenError, RecordFormat};
 use waystation_wire::p2p::peer_record::LEGACY;

@@ -279,7 +279,7 @@ mod tests {
         let record = PeerRecord::new(&key, Vec::new()).unwrap().into_signed_envelope().into_protobuf_encoding();
         let attempts = async {
             let mut interval = tokio::time::interval(Duration::from_millis(250));
-            while !metrics.work.assess(&metrics.problems, std::time::Instant::now()) {
+            while !metrics.work.assess(&metrics.problems, tokio::time::Instant::now()) {
                 interval.tick().await;
                 let registered = rendezvous.register(&connection, "x", record.clone().into(), None).await;
                 assert_eq!(registered, Err(RendezvousRefusal::Failed));

@@ -1,7 +1,9 @@
 //! Sends entries to other nodes, and fetches theirs.
 
 use std::collections::HashMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use waystation_cluster::FrameHandler;
 use waystation_cluster::proto::frame::Body;

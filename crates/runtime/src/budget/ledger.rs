@@ -9,7 +9,8 @@
 
 use std::collections::BTreeMap;
 use std::task::Waker;
-use std::time::Instant;
+
+use tokio::time::Instant;
 
 use super::stall::STALL_TIMEOUT;
 use waystation_domain::key_counts::KeyCounts;

@@ -1,7 +1,9 @@
 //! Detects *stalled* transfers, which hold memory but make almost no progress. They are ended only while other
 //! transfers wait for that memory. At all other times, the longer [timeouts](crate::pace) apply.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 /// How long a transfer may make no progress. TCP retransmits a lost packet four or five times within this period.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(8);

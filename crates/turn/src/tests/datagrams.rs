@@ -4,11 +4,12 @@ use std::io::{self, IoSlice};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket as StdSocket};
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent};
 use socket2::{Domain, Socket, Type};
+use tokio::time::Instant;
 
 use super::support::{Node, PUBLIC};
 use crate::Family;

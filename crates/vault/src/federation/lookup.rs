@@ -1,11 +1,11 @@
 //! Looks up vaults in federated clusters, and answers the lookups of calling clusters.
 
 use std::future::ready;
-use std::time::Instant;
 
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream, FuturesUnordered};
+use tokio::time::Instant;
 
 use crate::state::Rank;
 use waystation_cluster::convert;

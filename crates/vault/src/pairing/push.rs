@@ -284,7 +284,7 @@ impl Worker {
     }
 
     fn pass(&self, reason: &'static str) -> Option<u64> {
-        self.failures.lock().pass(reason, std::time::Instant::now())
+        self.failures.lock().pass(reason, Instant::now())
     }
 
     async fn tokens_of(&self, vault: &VaultId) -> Result<Tokens, OutboundError> {

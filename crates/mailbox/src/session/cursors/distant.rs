@@ -4,7 +4,9 @@
 //! along with the list of holders, and queues delivery marks and acknowledgments to be sent in batches.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::DeliveryState;
 use crate::session::{AckQueue, Holder, Location, MailboxKind, Pulled};

@@ -74,10 +74,10 @@ impl Pulse {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use futures::FutureExt;
     use tokio::sync::Notify;
+    use tokio::time::Instant;
 
     use super::*;
 
