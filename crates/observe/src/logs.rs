@@ -221,6 +221,17 @@ mod tests {
     }
 
     #[test]
+    fn filters_and_lines_name_a_crate_as_a_module_of_waystation() {
+        for format in [LogFormat::Text, LogFormat::Json] {
+            for (filter, is_logged) in [("waystation::observe=debug", true), ("waystation::store=debug", false)] {
+                let (subscriber, _handle, lines) = set_up(filter, format);
+                with_default(subscriber, || tracing::debug!("quiet"));
+                assert_eq!(lines.take().contains("waystation::observe::logs::tests"), is_logged, "{filter}");
+            }
+        }
+    }
+
+    #[test]
     fn the_level_decides_and_can_be_changed_at_run_time() {
         let (subscriber, handle, lines) = set_up("info", LogFormat::Text);
         with_default(subscriber, || {
