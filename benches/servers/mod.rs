@@ -161,11 +161,6 @@ impl Server {
         Self::serve_with(binary, name, gossip, &settings)
     }
 
-    /// A relay that stores blobs on disk without limits.
-    pub fn relay_on_disk(name: &'static str) -> anyhow::Result<Self> {
-        Self::serve(name, free_port()?, &UNLIMITED_MAILBOXES)
-    }
-
     /// The same with its blobs in a schema of PostgreSQL.
     pub fn relay_on_postgres(name: &'static str, url: &str, schema: &str) -> anyhow::Result<Self> {
         let database = [
