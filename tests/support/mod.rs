@@ -11,6 +11,7 @@ pub mod fake_cluster; // a federated cluster that sends any frame
 pub mod fake_federation; // loses offers of blobs, and withholds answers
 pub mod federation; // clusters that call each other
 pub mod frames; // counts the frames between nodes
+pub mod gate; // counts and holds back the frames from other regions
 pub mod gif_provider; // a fake provider of GIFs
 pub mod gossiper; // a stock gossipsub peer
 pub mod http; // an HTTP client

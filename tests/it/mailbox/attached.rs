@@ -11,10 +11,7 @@ use crate::support::backends::{apply, is_store_shared, on_both_backends};
 use crate::support::cluster::{all_settle, others_know};
 use crate::support::frames::{Cost, FrameBudget};
 use crate::support::intercept::{Verdict, mailbox_frames};
-use crate::support::{TestMailbox, TestNode, id, until};
-
-/// The time for which a test keeps sending blobs until one is fast enough to take the fast path.
-const WARM_UP_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::{TestMailbox, TestNode, id, until, until_async};
 
 /// For this long after a session has begun, its node also looks for tombstones of each blob.
 const NEW_SESSION: Duration = Duration::from_secs(1);
@@ -37,11 +34,12 @@ impl Pair {
 
     /// Connects, and sends blobs until one has arrived attached to its announcement.
     async fn caught_up(nodes: &[TestNode]) -> Self {
-        let (mut pair, begun) = (Self::connect(nodes, &id('a'), &id('b')).await, Instant::now());
-        while nodes[1].node().metrics.mailbox.attached.get() == 0 {
-            assert!(begun.elapsed() < WARM_UP_TIMEOUT, "no blob comes attached");
+        let mut pair = Self::connect(nodes, &id('a'), &id('b')).await;
+        until_async("the recipient has caught up", async || {
             pair.life(true).await;
-        }
+            nodes[1].node().metrics.mailbox.attached.get() > 0
+        })
+        .await;
         pair
     }
 
@@ -132,17 +130,18 @@ async fn a_blobs_life_takes_few_frames_and_no_pull_whichever_nodes_own_the_names
     assert_eq!(pulled(), pulled_before);
 }
 
+/// The mailbox crate tests on a paused clock which of these blobs need a delivery mark.
 #[tokio::test]
-async fn a_recipient_that_acknowledges_promptly_needs_no_marks_until_it_stops() {
+async fn a_sender_gets_both_receipts_while_a_recipient_acknowledges_promptly_and_after_it_stops() {
     let nodes = cluster(2).await;
-    let (mut pair, begun) = (Pair::caught_up(&nodes).await, Instant::now());
-    let marks = count(&nodes[0], |body| matches!(body, Body::MailMark(_)));
-    pair.life(true).await;
-    while marks.swap(0, Ordering::Relaxed) > 0 {
-        assert!(begun.elapsed() < WARM_UP_TIMEOUT, "every blob is marked");
+    let mut pair = Pair::caught_up(&nodes).await;
+    for _ in 0..8 {
         pair.life(false).await;
     }
+    let marks = count(&nodes[0], |body| matches!(body, Body::MailMark(_)));
     pair.life(true).await;
+    assert!(marks.load(Ordering::Relaxed) > 0);
+    pair.sender.settle().await;
 }
 
 #[tokio::test]

@@ -108,3 +108,6 @@ impl Delivery {
             && !self.purges.may_be_recent(&to.mailbox)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -6,9 +6,10 @@ use std::collections::HashSet;
 use serde_json::json;
 use waystation::cluster::proto::frame::Body;
 
-use super::regions::{Gate, Regions, acknowledge, body, expect_backlog, fill};
+use super::regions::{Regions, acknowledge, body, expect_backlog, fill};
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::fake_federation::FakeFederation;
+use crate::support::gate::Gate;
 use crate::support::id;
 use crate::support::metrics::metric_is;
 

@@ -6,11 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::FutureExt;
-use parking_lot::Mutex;
 use serde_json::json;
-use waystation::cluster::federation_api::{Caller, ClusterName, FederationHandler};
-use waystation::cluster::proto::frame::Body;
-use waystation::domain::ids::StoreId;
 
 use crate::support::application::{Application, handshake, update};
 use crate::support::cluster::all_settle;
@@ -95,64 +91,4 @@ pub async fn expect_backlog(recipient: &mut Application, numbers: Range<usize>, 
 pub async fn acknowledge(recipient: &mut Application, blob: &str) {
     let ack = json!({"type": "Acknowledgment", "message_id": blob, "status": "ReceivedByRecipient"});
     recipient.send("ack", &ack, b"").await;
-}
-
-type Delivery = Box<dyn FnOnce() + Send>;
-
-/// Intercepts the frames that a node's mailbox service gets from other regions, and holds selected frames back until
-/// the gate is opened.
-pub struct Gate {
-    service: Arc<dyn FederationHandler>,
-    selects: fn(&mut Body) -> bool,
-    selected: AtomicUsize,
-    /// The frames that are held back, or `None` once the gate is open.
-    held: Mutex<Option<Vec<Delivery>>>,
-}
-
-impl Gate {
-    /// Installs a closed gate. `selects` decides which frames are counted and held back, and may also modify any frame.
-    pub fn install(node: &TestNode, selects: fn(&mut Body) -> bool) -> Arc<Self> {
-        let slot = &node.node().cluster.federation.mailbox;
-        let held = Mutex::new(Some(Vec::new()));
-        let gate = Arc::new(Self { service: slot.get().unwrap(), selects, selected: AtomicUsize::new(0), held });
-        slot.replace(gate.clone());
-        gate
-    }
-
-    pub fn count(&self) -> usize {
-        self.selected.load(Ordering::Relaxed)
-    }
-
-    pub fn open(&self) {
-        self.held.lock().take().into_iter().flatten().for_each(|deliver| deliver());
-    }
-
-    fn pass(&self, mut body: Body, deliver: impl FnOnce(Body) + Send + 'static) {
-        let is_selected = (self.selects)(&mut body);
-        self.selected.fetch_add(is_selected.into(), Ordering::Relaxed);
-        match self.held.lock().as_mut().filter(|_| is_selected) {
-            Some(held) => held.push(Box::new(move || deliver(body))),
-            None => deliver(body),
-        }
-    }
-}
-
-impl FederationHandler for Gate {
-    fn caller_frame(&self, caller: Caller, ask: u64, store: Option<StoreId>, body: Body) {
-        let service = self.service.clone();
-        self.pass(body, move |body| service.caller_frame(caller, ask, store, body));
-    }
-
-    fn caller_gone(&self, caller: Caller) {
-        self.service.caller_gone(caller);
-    }
-
-    fn cluster_frame(&self, cluster: &ClusterName, about: Option<StoreId>, body: Body) {
-        let (service, cluster) = (self.service.clone(), cluster.clone());
-        self.pass(body, move |body| service.cluster_frame(&cluster, about, body));
-    }
-
-    fn cluster_up(&self, cluster: &ClusterName) {
-        self.service.cluster_up(cluster);
-    }
 }

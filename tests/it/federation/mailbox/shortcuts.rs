@@ -1,22 +1,44 @@
 //! Blobs that reach another region without a pull, because they are attached to their announcement or to the reply to a
 //! new session.
 
+use std::time::{Duration, Instant};
+
 use serde_json::json;
 use waystation::cluster::proto::frame::Body;
 
-use super::regions::{Gate, Regions, acknowledge, body, expect_backlog, fill};
-use crate::support::application::Application;
+use super::regions::{Regions, acknowledge, body, expect_backlog, fill};
+use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
+use crate::support::cluster::others_know;
 use crate::support::fake_federation::FakeFederation;
+use crate::support::gate::Gate;
 use crate::support::mailbox::proven_id;
 use crate::support::metrics::counter_is;
-use crate::support::{TestMailbox, id, until, until_async};
+use crate::support::{TestMailbox, id, until};
+
+/// The relay gives up a shortcut after a second, which it counts in whole milliseconds.
+const SHORTCUT_LIFE: Duration = Duration::from_millis(990);
+
+/// Awaits a delivery, and checks that it caused no pull unless its shortcut had expired. The mailbox crate tests both
+/// sides of that limit.
+async fn takes_shortcut(regions: &Regions, delivery: impl Future) {
+    regions.take_pulls();
+    let begun = Instant::now();
+    delivery.await;
+    let (pulls, took) = (regions.take_pulls(), begun.elapsed());
+    assert!(pulls == 0 || took > SHORTCUT_LIFE, "{pulls} pulls within {took:?}");
+}
 
 async fn caught_up() -> (Regions, Application) {
     let regions = Regions::start().await;
+    FakeFederation::transparent(&regions.near).be_patient();
     let mut recipient = regions.recipient().await;
     expect_backlog(&mut recipient, 0..0, 0).await;
     (regions, recipient)
+}
+
+fn is_announcement(body: &mut Body) -> bool {
+    matches!(body, Body::MailWaiting(_))
 }
 
 fn has_blob(body: &mut Body) -> bool {
@@ -27,14 +49,11 @@ fn has_blob(body: &mut Body) -> bool {
 #[tokio::test]
 async fn a_new_blob_of_any_node_needs_no_pull_also_behind_unacknowledged_ones() {
     let (regions, mut recipient) = caught_up().await;
-    let mut number = 0;
-    for node in regions.far.iter().chain(&regions.far) {
-        // On a busy machine a blob may be too old for the shortcut when it arrives.
-        until_async("a blob comes without a pull", async || {
-            number += 1;
-            fill(node, number..number + 1, 1000).await;
+    for (number, node) in regions.far.iter().chain(&regions.far).enumerate() {
+        let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
+        takes_shortcut(&regions, async {
+            sender.store(&number.to_string(), &proven_id(1), &body(number, 1000)).await;
             recipient.expect_blob(&body(number, 1000)).await;
-            regions.take_pulls() == 0
         })
         .await;
     }
@@ -47,11 +66,11 @@ async fn a_short_backlog_of_several_nodes_needs_no_pull_and_keeps_its_order() {
     for number in 0..4 {
         fill(&regions.far[number % 2], number..number + 1, 1000).await;
     }
-    until_async("the backlog comes without a pull", async || {
-        expect_backlog(&mut regions.recipient().await, 0..4, 1000).await;
-        regions.take_pulls() == 0
-    })
-    .await;
+    others_know(&regions.far[1]).await;
+    FakeFederation::transparent(&regions.near).be_patient();
+    // A late announcement of the last blob could overtake the reply, whose pages would then be dropped.
+    Gate::install(&regions.near, is_announcement);
+    takes_shortcut(&regions, async { expect_backlog(&mut regions.recipient().await, 0..4, 1000).await }).await;
 }
 
 #[apply(on_both_backends)]
@@ -77,9 +96,9 @@ async fn a_blob_does_not_overtake_one_whose_announcement_is_late_and_that_one_co
 #[tokio::test]
 async fn a_blob_that_is_purged_on_its_way_is_not_delivered() {
     let (regions, mut recipient) = caught_up().await;
-    let late = Gate::install(&regions.near, has_blob);
+    let late = Gate::install(&regions.near, is_announcement);
     fill(&regions.far[0], 0..1, 1).await;
-    counter_is(|| late.count(), 1).await;
+    until("the blob is on its way", || late.count() > 0).await;
     recipient.send("purge", &json!({"type": "PurgeRequest"}), b"").await;
     recipient.expect("PurgeResponse").await;
     late.open();

@@ -128,3 +128,6 @@ impl DeliveryState {
         self.other_mut(holder)?.distant.as_deref_mut()
     }
 }
+
+#[cfg(test)]
+mod tests;

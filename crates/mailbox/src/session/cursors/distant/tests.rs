@@ -1,0 +1,36 @@
+//! Tests of when the first page of a distant holder saves a pull.
+
+use std::iter::once;
+
+use super::*;
+use crate::ClusterName;
+
+const KIND: MailboxKind = MailboxKind::Blobs;
+
+fn location() -> Location {
+    Location::Federated(ClusterName("eu".into()), "a".parse().unwrap())
+}
+
+fn add_first_page(state: &mut DeliveryState) -> Holder {
+    state.add_distant(&location(), once(KIND), once((KIND, Pulled::default())));
+    state.take_holders(KIND)[0]
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_first_page_is_used_once_and_only_while_it_is_young() {
+    for (age, is_used) in [(FIRST_PAGE_LIFE - Duration::from_millis(1), true), (FIRST_PAGE_LIFE, false)] {
+        let mut state = DeliveryState::default();
+        let holder = add_first_page(&mut state);
+        tokio::time::advance(age).await;
+        assert_eq!(state.take_first_page(KIND, holder).is_some(), is_used, "after {age:?}");
+        assert!(state.take_first_page(KIND, holder).is_none());
+    }
+}
+
+#[test]
+fn a_first_page_that_an_announcement_has_overtaken_is_dropped() {
+    let mut state = DeliveryState::default();
+    state.add_holder(Some(&location()), KIND);
+    let holder = add_first_page(&mut state);
+    assert!(state.take_first_page(KIND, holder).is_none());
+}
