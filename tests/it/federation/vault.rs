@@ -3,14 +3,17 @@
 use std::time::Instant;
 
 use serde_json::json;
-use waystation::cluster::negative_cache;
+use waystation::cluster::proto::frame::Body;
+use waystation::cluster::{convert, negative_cache};
+use waystation::domain::principal::Liveness;
 
 use crate::support::cluster::polled;
 use crate::support::federation::{FEDERATION_SECRET, federated_clusters, federation_settings, is_federated};
+use crate::support::gate::Gate;
 use crate::support::http::{get, post};
 use crate::support::metrics::{metric, metric_is};
 use crate::support::{
-    Process, SEED, TcpProxy, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, free_address, is_open,
+    Process, SEED, TcpProxy, TestAgent, TestNode, TestVault, VAULT, envelope, exchange, free_address, is_open, until,
     until_async,
 };
 
@@ -80,46 +83,37 @@ async fn an_absent_vault_is_reported_at_once_and_remembered_for_a_while() {
     let forgotten = begun.elapsed().div_duration_f64(negative_cache::TTL);
     assert!(answered <= 4.0 + forgotten, "{answered} questions crossed");
     // The clusters forget that as soon as the vault connects to any of them.
+    let news = Gate::watch_vaults(&us[1], |body| matches!(body, Body::Announce(_)));
     let mut vault = TestVault::registered(eu[1].public, VAULT, SEED).await;
-    metric_is(us[1].public, "waystation_federation_frames_received_total", |frames| frames > 0.0).await;
+    until("the agent's node is told", || news.count() > 0).await;
     until_accepted(&mut agent, "req_again").await;
     vault.expect_request("req_again").await;
 }
 
+/// The vault crate tests on a paused clock that an announcement makes a node forget the refusal at once.
 #[tokio::test]
-async fn a_vault_that_returns_is_found_at_once_by_a_region_whose_request_was_refused() {
+async fn a_vault_that_returns_is_reported_to_a_region_whose_request_was_refused() {
     let regions = federated_clusters(&[1, 2], &[]).await;
     let (us, eu) = (&regions[0], &regions[1]);
     let mut agent = TestAgent::connect(us[0].public).await;
-    // A refusal is remembered for a while. Only a vault that was announced is found sooner. A busy machine may need
-    // more than one round to be quick enough.
-    for round in 0..10 {
-        let mut vault = TestVault::registered(eu[1].public, VAULT, SEED).await;
-        let before = format!("before_{round}");
-        until_accepted(&mut agent, &before).await;
-        vault.expect_request(&before).await;
-        vault.respond(&before, "EjRW").await;
-        agent.expect_response(&before).await;
+    let is_answered = async |agent: &mut TestAgent, vault: &mut TestVault, id: &str| {
+        until_accepted(agent, id).await;
+        vault.expect_request(id).await;
+        vault.respond(id, "EjRW").await;
+        agent.expect_response(id).await;
+    };
+    let mut vault = TestVault::registered(eu[1].public, VAULT, SEED).await;
+    is_answered(&mut agent, &mut vault, "before").await;
 
-        vault.send_frame("unregister", json!({"vault_id": VAULT})).await;
-        vault.close().await;
-        let refused = Instant::now();
-        // It goes to the region that had the vault until now, without a look-up.
-        agent.send_frame("request", envelope(VAULT, "away")).await;
-        agent.expect_error(NOT_CONNECTED.0, NOT_CONNECTED.1).await;
-        let mut vault = TestVault::registered(eu[1].public, VAULT, SEED).await;
-        let back = format!("back_{round}");
-        until_accepted(&mut agent, &back).await;
-        let took = refused.elapsed();
-        vault.expect_request(&back).await;
-        vault.respond(&back, "EjRW").await;
-        agent.expect_response(&back).await;
-        vault.close().await;
-        if took < negative_cache::TTL {
-            return;
-        }
-    }
-    panic!("the vault was never found before the refusal was forgotten");
+    vault.send_frame("unregister", json!({"vault_id": VAULT})).await;
+    vault.close().await;
+    agent.send_frame("request", envelope(VAULT, "away")).await;
+    agent.expect_error(NOT_CONNECTED.0, NOT_CONNECTED.1).await;
+
+    let news = Gate::watch_vaults(&us[0], reports_session);
+    let mut vault = TestVault::registered(eu[1].public, VAULT, SEED).await;
+    until("the region is told without asking", || news.count() > 0).await;
+    is_answered(&mut agent, &mut vault, "back").await;
 }
 
 /// One address may lead to all nodes of a region, and so to one that has just started.
@@ -141,6 +135,14 @@ async fn a_node_that_has_not_joined_its_cluster_does_not_answer_other_clusters()
     let mut agent = TestAgent::connect(us.public).await;
     exchange(&mut agent, &mut vault, "req_1").await;
     get(public, "/ready").await.expect(503);
+}
+
+/// Whether a frame says that a vault has connected to the region that sent it.
+fn reports_session(body: &mut Body) -> bool {
+    match body {
+        Body::VaultRank(rank) => convert::liveness_from(rank.standing()) > Some(Liveness::Waiting),
+        other => matches!(other, Body::Announce(_)),
+    }
 }
 
 /// Repeats a request until it is accepted.

@@ -175,3 +175,6 @@ impl Federation {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
