@@ -2,11 +2,16 @@
 //! database is back.
 
 use std::net::Ipv4Addr;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::future::join_all;
 use serde_json::json;
 use tokio::task::block_in_place;
+use waystation::cluster::links::AskError;
+use waystation::cluster::proto::{MailHolds, PullRequest, frame::Body};
+use waystation::cluster::stall::Stalled;
+use waystation::domain::mailbox::MailboxKey;
 use waystation::observe::problems::Kind;
 
 use super::{Layout, bodies, server};
@@ -15,38 +20,50 @@ use crate::support::application::{Application, handshake};
 use crate::support::mailbox::proven_id;
 use crate::support::postgres::Server;
 use crate::support::problems::{becomes_ready, ends, listed};
-use crate::support::{TcpProxy, TestMailbox, id, until, until_async};
+use crate::support::{TIMEOUT, TcpProxy, TestMailbox, TestNode, id, intercept, until, until_async};
 
 /// With this many clients, most pairs of nodes are the owner nodes of some client's name.
 const READERS: u8 = 6;
 
-/// The machine may be busy, so only one of this many outages has to meet the time limit. Every attempt must deliver the
-/// right blobs.
-const ATTEMPTS: u8 = 4;
-
-async fn outages(begin: fn(&Server), end: fn(&Server)) {
-    let (kept, failing) = (server(), server());
-    let layout = Layout::of(&[kept.url(), failing.url()]).await;
-    let mut times = Vec::new();
-    for attempt in 0..ATTEMPTS {
-        let (usual, time) = outage(&layout, attempt * 20, || begin(&failing), || end(&failing)).await;
-        println!("the last reader had its blob after {time:?}, and without an outage after {usual:?}");
-        if time < usual + Duration::from_secs(1) {
-            return;
-        }
-        times.push(time);
-        until("all nodes use their database", || {
-            layout.nodes.iter().all(|node| node.node().metrics.postgres.up.get() == 1)
-        })
-        .await;
+/// Checks that `node` answers each request on a reader's path with a stall, and so leaves nobody to wait for a timeout.
+/// The store crate tests on a paused clock how soon a stall is noticed.
+async fn reports_stall(asker: &TestNode, node: &TestNode) {
+    let (links, stalled) = (&asker.node().cluster.links, &node.node().cluster);
+    // The first request reaches the database. From then on the stall is known, and the others need no content.
+    let requests = [
+        Body::MailHolds(MailHolds { mailboxes: MailboxKey::blobs(&id('b')).0.to_vec().into(), with_pages: false }),
+        Body::MailKnown(Default::default()),
+        Body::MailHints(Default::default()),
+        Body::Claim(Default::default()),
+        Body::Bound(Default::default()),
+        Body::BindingQuery(Default::default()),
+    ];
+    for request in requests {
+        let reply = links.ask(&stalled.me, request.clone(), TIMEOUT).await;
+        assert!(reply.as_ref().is_err_and(Stalled::is_cause_of), "{request:?}: {reply:?}");
     }
-    panic!("readers waited for {times:?}");
+    let page = stalled.links.mailbox_handler().unwrap().pull(None, PullRequest::default()).await;
+    assert!(Stalled::is_cause_of(&AskError::Failed(page.unwrap_err())));
 }
 
-/// Runs one outage, and returns how long the slowest reader waited before it and during it. The first time is a
-/// baseline for this machine's speed.
-async fn outage(layout: &Layout, first: u8, begin: impl Fn(), end: impl Fn()) -> (Duration, Duration) {
-    let (seeds, unproven) = (first..first + READERS, format!("{first:064x}"));
+/// Counts how often these nodes are asked whether messages have been acknowledged.
+fn count_lookups(nodes: [&TestNode; 2]) -> Arc<AtomicUsize> {
+    let lookups = Arc::new(AtomicUsize::new(0));
+    for node in nodes {
+        let lookups = lookups.clone();
+        intercept::watch(node, &node.node().cluster.services.mailbox, move |body, _| {
+            lookups.fetch_add(matches!(body, Body::MailKnown(_)).into(), Ordering::Relaxed);
+        });
+    }
+    lookups
+}
+
+/// Keeps the second database down until all readers have their blobs of the first.
+async fn outage(begin: fn(&Server), end: fn(&Server)) {
+    let (kept, failing) = (server(), server());
+    let layout = Layout::of(&[kept.url(), failing.url()]).await;
+    let [healthy, stalled] = [["a1", "a2"], ["b1", "b2"]].map(|names| names.map(|name| layout.node(name)));
+    let (seeds, unproven) = (0..READERS, id('0'));
     for seed in seeds.clone() {
         layout.reader("a1", seed).await;
         layout.store("b1", seed, "stuck").await;
@@ -56,18 +73,19 @@ async fn outage(layout: &Layout, first: u8, begin: impl Fn(), end: impl Fn()) ->
     for (node, body) in [("b2", "stuck"), ("a2", "kept")] {
         TestMailbox::plain(layout.node(node).public, &id('a')).await.store(body, &unproven, body.as_bytes()).await;
     }
-    let connected_seed = first + READERS;
+    let connected_seed = READERS;
     let mut connected = layout.reader("a2", connected_seed).await;
     connected.backlog().await;
 
-    let begun = Instant::now();
-    join_all(seeds.clone().map(async |seed| layout.reader("a1", seed).await.backlog().await)).await;
-    let usual = begun.elapsed();
-
-    block_in_place(begin);
-    let begun = Instant::now();
+    let lookups = count_lookups(stalled);
+    block_in_place(|| begin(&failing));
     let catch_up = async |mut reader: Application| {
-        assert_eq!(reader.backlog().await, (bodies(&["kept"]), "unavailable".to_owned()));
+        let (mut blobs, report) = reader.backlog().await;
+        // On a busy machine the first database can stall too. Its blob then follows the report.
+        if blobs.is_empty() && healthy.iter().any(|node| node.node().metrics.postgres.stalls.get() > 0) {
+            blobs.push(reader.expect("EncryptedUpdate").await.contents);
+        }
+        assert_eq!((blobs, report.as_str()), (bodies(&["kept"]), "unavailable"));
         reader
     };
     let proven = seeds.map(async |seed| catch_up(layout.reader(["a1", "a2"][usize::from(seed % 2)], seed).await).await);
@@ -79,27 +97,28 @@ async fn outage(layout: &Layout, first: u8, begin: impl Fn(), end: impl Fn()) ->
             connected.expect_blob(b"live").await;
         }
     );
-    let time = begun.elapsed();
-
-    block_in_place(end);
     readers.push(last);
+    // A reader that did not take a stall for an answer would ask up to a hundred times.
+    assert!(lookups.load(Ordering::Relaxed) < 10 * readers.len(), "{lookups:?} look-ups");
+    join_all(stalled.map(|node| reports_stall(healthy[0], node))).await;
+
+    block_in_place(|| end(&failing));
     for mut reader in readers {
         reader.expect_blob(b"stuck").await;
         reader.ping().await;
     }
-    (usual, time)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn readers_do_not_wait_for_a_database_that_refuses_connections() {
-    outages(Server::kill, Server::restart).await;
+    outage(Server::kill, Server::restart).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs PostgreSQL"]
 async fn readers_do_not_wait_for_a_frozen_database() {
-    outages(Server::freeze, Server::thaw).await;
+    outage(Server::freeze, Server::thaw).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -129,3 +129,6 @@ impl Health {
         });
     }
 }
+
+#[cfg(test)]
+mod tests;
