@@ -97,7 +97,22 @@ async fn the_health_command_names_each_node_that_has_a_problem() {
 }
 
 #[tokio::test]
-async fn a_joining_node_is_not_ready_and_its_clients_wait() {
+async fn a_joining_node_is_healthy_and_not_ready() {
+    // Nobody gossips at the seed's address.
+    let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (seed, address) = (nobody.local_addr().unwrap().to_string(), free_address());
+    let _joining = Process::launch_with_log(&[
+        ("RELAY_LISTEN_ADDR", &address.to_string()),
+        ("RELAY_CLUSTER_SEEDS", &seed),
+        ("RELAY_JOIN_TIMEOUT_SECS", "300"),
+    ]);
+    is_open(address).await;
+    assert_eq!(get(address, "/ready").await.expect(503)["ready"], false);
+    assert_eq!(get(address, "/health").await.expect(200)["status"], "ok");
+}
+
+#[tokio::test]
+async fn the_clients_of_a_joining_node_wait_until_it_is_ready() {
     // Nobody gossips at the seed's address.
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let (seed, address) = (nobody.local_addr().unwrap().to_string(), free_address());
@@ -106,8 +121,6 @@ async fn a_joining_node_is_not_ready_and_its_clients_wait() {
         TestNode::named("seeker", "cluster-of-one", &seed, &settings).await
     });
     is_open(address).await;
-    assert_eq!(get(address, "/ready").await.expect(503)["ready"], false);
-    assert_eq!(get(address, "/health").await.expect(200)["status"], "ok");
     let agent = TestAgent::connect(address).await;
     assert_eq!(get(address, "/ready").await.expect(200)["ready"], true, "the agent was let in too early");
     drop((agent, starting.await.unwrap()));

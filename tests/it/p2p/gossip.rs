@@ -229,7 +229,9 @@ async fn the_memory_of_queued_messages_is_limited_and_slow_subscribers_delay_no_
         assert_eq!(listener.receive().await.2[0], number);
         assert!(p2p(&node).gossip_waiting_bytes.get() <= 131_072);
     }
-    counter_is(|| dropped(&node, "memory") > 10, true).await;
+    // Once a write has hung for 20 seconds, the subscriber misses further messages for other reasons than memory.
+    let missed = || ["memory", "old", "slow", "shut"].map(|reason| dropped(&node, reason)).iter().sum::<u64>();
+    until("messages give way to newer ones", || dropped(&node, "memory") > 0 && missed() > 10).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
-use std::time::Duration;
 
 use serde_json::Value;
 use tokio::net::UdpSocket;
@@ -17,7 +16,7 @@ use crate::support::admin::{admin, printed, run};
 use crate::support::free_address;
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts, coturn_client};
-use crate::support::{ELSEWHERE, Process, TestNode, in_time, until};
+use crate::support::{ELSEWHERE, Process, TestNode, until, until_async};
 
 /// A client of this user that has an allocation, and its relayed address.
 async fn allocated(ports: &TurnPorts, user: &str) -> (TurnClient, SocketAddr) {
@@ -103,18 +102,18 @@ async fn the_transport_of_each_client_is_listed() {
     let (certificate, key) = (files.path("cert.pem"), files.path("key.pem"));
     let tls = [TURN_SECRET, ("RELAY_TURN_TLS_CERT", certificate.as_str()), ("RELAY_TURN_TLS_KEY", key.as_str())];
     let node = TestNode::start(&ports.with(&tls)).await;
-    // Enough messages for a second.
-    let tcp = coturn_client(ports.clients, &["-t", "-y", "-n", "50"]);
-    let tls = coturn_client(ports.tls, &["-t", "-S", "-y", "-n", "50"]);
+    // With this many messages, the clients stay until the test ends them.
+    let tcp = coturn_client(ports.clients, &["-t", "-y", "-n", "5000"]);
+    let tls = coturn_client(ports.tls, &["-t", "-S", "-y", "-n", "5000"]);
     let expected = BTreeSet::from([Transport::Tcp as i32, Transport::Tls as i32]);
-    let listed = in_time("clients over TCP and TLS are listed", async {
-        let mut seen = BTreeSet::new();
-        while seen != expected {
-            seen.extend(allocations(&node, 0, false).await.0.iter().map(|allocation| allocation.transport));
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+    let listed = until_async("clients over TCP and TLS are listed", async || {
+        let listed = allocations(&node, 0, false).await.0;
+        listed.iter().map(|allocation| allocation.transport).collect::<BTreeSet<_>>() == expected
     });
-    tokio::join!(tcp, tls, listed);
+    tokio::select! {
+        _ = futures::future::join(tcp, tls) => panic!("the clients have ended before they were listed"),
+        () = listed => {}
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
