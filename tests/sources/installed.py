@@ -10,12 +10,9 @@ import sys
 from pathlib import Path
 
 from inputs import ROOT
-from node import Node
 from packed import unpacked_crates
 from report import Report
-from until import until
-
-MESSAGE = "Hello, Bob"
+from small_client import carry_message
 
 
 def _from_git(folder: Path) -> list[str]:
@@ -42,24 +39,6 @@ def _install(root: Path, *options: str) -> Path:
     return root / "bin/waystation"
 
 
-def _carry_message(relay: Path, client: Path, folder: Path) -> None:
-    node = Node("node", "here", folder)
-
-    def is_ready() -> bool:
-        node.check_ready()
-        return True
-
-    def run(*arguments: str, text: str = "") -> str:
-        command, settings = [str(client), *arguments], {"WAYSTATION_URL": node.url}
-        return subprocess.check_output(command, cwd=folder, env=settings, input=text, text=True, timeout=60).strip()
-
-    with node.start(relay, {}):
-        until("the node is ready", is_ready)
-        run("send", "--key=alice.key", run("id", "--key=bob.key"), text=MESSAGE)
-        assert run("receive", "--key=bob.key") == MESSAGE
-    assert client.stat().st_size < relay.stat().st_size / 2, "the client is not small"
-
-
 def main() -> int:
     # With a new path in each run, cargo would keep yet another build of every member.
     report, folder = Report(), Path(os.environ["WAYSTATION_CACHE"]) / "installed"
@@ -68,7 +47,7 @@ def main() -> int:
         with report.check(f"the relay and the small client from {origin} carry a message"):
             options = prepare(folder / "source")
             client = _install(folder / "client", *options, "--no-default-features")
-            _carry_message(_install(folder / "relay", *options), client, folder)
+            carry_message(_install(folder / "relay", *options), client, folder)
     shutil.rmtree(folder, ignore_errors=True)
     print(report)
     return 1 if report.failed else 0
