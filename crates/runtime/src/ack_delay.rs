@@ -79,20 +79,19 @@ mod tests {
 
     use super::*;
 
-    /// A delay that is longer than any test, so that no wait ends by itself.
-    const HOUR: u64 = 3_600_000;
+    const MILLIS: u64 = 10;
 
-    fn busy<const MILLIS: u64>() -> AckDelay<MILLIS> {
+    fn busy() -> AckDelay<MILLIS> {
         AckDelay { streak: BUSY_STREAK, ..AckDelay::default() }
     }
 
-    fn is_due<const MILLIS: u64>(delay: &mut AckDelay<MILLIS>) -> bool {
+    fn is_due(delay: &mut AckDelay<MILLIS>) -> bool {
         poll_fn(|context| delay.poll_due(context)).now_or_never().is_some()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn acknowledgments_wait_for_the_next_message_once_the_connection_is_busy() {
-        let mut delay = AckDelay::<HOUR>::default();
+        let mut delay = AckDelay::<MILLIS>::default();
         for _ in 0..BUSY_STREAK {
             assert!(delay.ack_queued(0) && is_due(&mut delay));
             delay.message_queued();
@@ -104,20 +103,22 @@ mod tests {
         assert!(!delay.ack_queued(0), "the timer still runs");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn no_message_waits_and_no_more_acknowledgments_than_the_limit() {
-        let mut delay = busy::<HOUR>();
+        let mut delay = busy();
         assert!(delay.ack_queued(1) && is_due(&mut delay), "a message is queued before it");
         assert!(delay.ack_queued(0) && !is_due(&mut delay));
         assert!(!delay.ack_queued(MAX_HELD_BYTES - 1));
         assert!(delay.ack_queued(MAX_HELD_BYTES) && is_due(&mut delay));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_acknowledgment_without_a_next_message_leaves_alone_and_the_one_after_it_does_not_wait() {
-        let mut delay = busy::<1>();
+        let mut delay = busy();
         assert!(delay.ack_queued(0));
+        let begun = Instant::now();
         poll_fn(|context| delay.poll_due(context)).await;
+        assert_eq!(begun.elapsed(), Duration::from_millis(MILLIS));
         delay.message_queued();
         assert!(delay.ack_queued(0) && is_due(&mut delay));
     }

@@ -415,4 +415,14 @@ mod tests {
         drain.end();
         drain.ended().await;
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_are_waited_for_until_the_timeout() {
+        let (drain, moment) = (DrainState::default(), Duration::from_millis(1));
+        drain.begin("somebody", LONG, true, NO_OPTIONS).unwrap();
+        for (time, next) in [(LONG - moment, NextStep::Wait), (moment, NextStep::Close)] {
+            tokio::time::advance(time).await;
+            assert_eq!(drain.report(1, 0, Remaining::Connections), next);
+        }
+    }
 }

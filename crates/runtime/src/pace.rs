@@ -66,21 +66,19 @@ mod tests {
         assert_eq!(credit(start, u64::MAX, start + 5 * SECOND), start + 5 * SECOND);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_transfer_outlasts_its_timeout_only_with_progress() {
-        const TIMEOUT: Duration = Duration::from_secs(10);
-        for (bytes, result) in [(0, None), (1 << 20, Some(()))] {
-            // The timeout has passed when the transfer is polled for the first time.
-            let pace = Pace { since: Mutex::new(Instant::now()), timeout: TIMEOUT };
-            *pace.since.lock() -= TIMEOUT;
+        // The transfer takes 20 seconds, and moves its bytes after 8 and 16.
+        for (bytes, result, seconds) in [(0, None, 10), (3000, None, 13), (1 << 20, Some(()), 20)] {
+            let (pace, begun) = (Pace::new(10 * SECOND), Instant::now());
             let transfer = async {
-                pace.moved(bytes);
-                match bytes {
-                    0 => std::future::pending().await,
-                    _ => tokio::task::yield_now().await,
+                for _ in 0..2 {
+                    tokio::time::sleep(8 * SECOND).await;
+                    pace.moved(bytes);
                 }
+                tokio::time::sleep(4 * SECOND).await;
             };
-            assert_eq!(pace.limit(transfer).await, result);
+            assert_eq!((pace.limit(transfer).await, begun.elapsed()), (result, seconds * SECOND));
         }
     }
 }

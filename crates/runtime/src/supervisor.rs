@@ -271,7 +271,11 @@ impl Drop for Guard {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
 
     #[tokio::test]
     async fn the_first_failure_ends_all_and_is_named() {
@@ -293,13 +297,13 @@ mod tests {
         assert_eq!(supervisor.failed().await, "careless: panicked: on purpose");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_outliving_task_works_on_after_the_stop_and_its_failure_is_reported() {
         let supervisor = Supervisor::new();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         supervisor.spawn_outliving("worker", async { Err::<(), &str>(receiver.await.unwrap()) });
         supervisor.spawn::<String>("deaf", std::future::pending());
-        assert_eq!(supervisor.stop(Duration::from_millis(10)).await, ["deaf"]);
+        assert_eq!(supervisor.stop(SECOND).await, ["deaf"]);
         assert_eq!(supervisor.tasks()["worker"].running, 1);
         sender.send("disk is full").unwrap();
         assert_eq!(supervisor.failed().await, "worker: disk is full");
@@ -324,30 +328,35 @@ mod tests {
         assert!(brief.since.0 > 0 && brief.last_error.as_ref().is_some_and(|(text, _)| text.len() == MAX_ERROR_BYTES));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_periodic_task_runs_until_it_must_stop() {
         let supervisor = Supervisor::new();
         let (sender, mut calls) = tokio::sync::mpsc::unbounded_channel();
-        supervisor.spawn_every("periodic", Duration::from_millis(1), move || sender.send(()).unwrap());
+        supervisor.spawn_every("periodic", SECOND, move || sender.send(()).unwrap());
         supervisor.spawn_until_stopped("patient", std::future::pending());
         supervisor.spawn_quiet_until_stopped(std::future::pending());
-        assert!(calls.recv().await.is_some() && calls.recv().await.is_some());
+        calls.recv().await.unwrap();
+        let first = Instant::now();
+        calls.recv().await.unwrap();
+        assert_eq!(first.elapsed(), SECOND);
         assert!(supervisor.stop(Duration::from_secs(5)).await.is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn tasks_that_do_not_end_are_named() {
         let supervisor = Supervisor::new();
         supervisor.spawn::<String>("deaf", std::future::pending());
         assert_eq!(supervisor.running(), ["deaf"]);
-        assert_eq!(supervisor.stop(Duration::from_millis(10)).await, ["deaf"]);
+        assert_eq!(supervisor.stop(SECOND).await, ["deaf"]);
         let supervisor = Supervisor::new();
         supervisor.spawn_quiet(std::future::pending());
         supervisor.spawn::<String>("deaf", std::future::pending());
-        assert_eq!(supervisor.stop(Duration::from_millis(10)).await, ["deaf", NAMELESS]);
+        let begun = Instant::now();
+        assert_eq!(supervisor.stop(SECOND).await, ["deaf", NAMELESS]);
+        assert_eq!(begun.elapsed(), SECOND);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_task_is_aborted_though_another_of_its_name_ended_at_once() {
         let supervisor = Supervisor::new();
         // Two threads start a task each. The first task ends before its handle is stored.
@@ -362,7 +371,7 @@ mod tests {
         }
         supervisor.set_abort_handle(brief_id, brief.abort_handle());
         supervisor.set_abort_handle(deaf_id, deaf.abort_handle());
-        assert_eq!(supervisor.stop(Duration::from_millis(10)).await, ["twin"]);
+        assert_eq!(supervisor.stop(SECOND).await, ["twin"]);
         assert!(deaf.await.unwrap_err().is_cancelled());
     }
 }
