@@ -41,3 +41,17 @@ impl ClockCheck {
 pub(super) fn is_short_lived(stored: Millis, expires: Millis) -> bool {
     stored < expires && expires.since(stored) <= MAX_CLOCK_LEAD
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_clock_is_ahead_if_it_has_gained_more_than_the_limit_since_it_agreed() {
+        let (check, passed) = (ClockCheck::default(), 10 * MAX_CLOCK_LEAD);
+        check.set(Some(Millis(0)));
+        tokio::time::advance(passed).await;
+        let limit = Millis(0).plus(passed + MAX_CLOCK_LEAD);
+        assert!(!check.may_be_ahead(limit) && check.may_be_ahead(Millis(limit.0 + 1)));
+    }
+}

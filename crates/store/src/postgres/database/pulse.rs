@@ -81,20 +81,21 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_server_is_waited_for_once_and_a_slow_one_for_longer() {
         let pulse = Pulse::default();
-        for (check, least) in
+        for (check, timeout) in
             [(Duration::ZERO, QUIET + MIN_CHECK_TIMEOUT), (MIN_CHECK_TIMEOUT, QUIET + 3 * MIN_CHECK_TIMEOUT)]
         {
             pulse.checked(check);
             let begun = Instant::now();
-            assert!(pulse.stopped(|| ()).await && begun.elapsed() >= least);
+            assert!(pulse.stopped(|| ()).await);
+            assert_eq!(begun.elapsed(), timeout);
             assert_eq!(pulse.stopped(|| ()).now_or_never(), Some(false));
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_server_that_answers_nothing_but_its_checks_has_not_stopped() {
         let (pulse, asked) = (Pulse::default(), Notify::new());
         let check = || {
