@@ -71,15 +71,16 @@ mod tests {
     use std::pin::pin;
 
     use futures::poll;
+    use tokio::time::Instant;
 
     use super::*;
 
-    const NO_PAUSE: (Duration, Duration) = (Duration::ZERO, Duration::ZERO);
+    const RETRY: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(8));
 
     #[tokio::test]
     async fn a_slow_remote_delays_neither_others_nor_its_own_next_link() {
         let (resync, begun, answer) = (Resync::default(), &RefCell::new(Vec::new()), &Notify::new());
-        let mut run = pin!(resync.run(NO_PAUSE, |to: &'static str| async move {
+        let mut run = pin!(resync.run(RETRY, |to: &'static str| async move {
             begun.borrow_mut().push(to);
             if to == "slow" {
                 answer.notified().await;
@@ -102,7 +103,7 @@ mod tests {
     #[tokio::test]
     async fn a_remote_that_is_gone_is_sent_to_once_for_each_request() {
         let (resync, sent) = (Resync::default(), &Cell::new(0));
-        let mut run = pin!(resync.run(NO_PAUSE, |_| async move {
+        let mut run = pin!(resync.run(RETRY, |_| async move {
             sent.set(sent.get() + 1);
             true
         }));
@@ -113,20 +114,19 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_remote_is_sent_to_until_it_has_all() {
-        let (resync, attempts, has_all) = (Resync::default(), &Cell::new(0), &Notify::new());
+        const ATTEMPTS: usize = 50;
+        let (resync, attempts) = (Resync::default(), &RefCell::new(Vec::new()));
         resync.request("full");
-        let run = resync.run(NO_PAUSE, |_| async move {
-            attempts.set(attempts.get() + 1);
-            if attempts.get() == 3 {
-                has_all.notify_one();
-            }
-            attempts.get() == 3
+        let run = resync.run(RETRY, |_| async move {
+            attempts.borrow_mut().push(Instant::now());
+            attempts.borrow().len() == ATTEMPTS
         });
-        tokio::select! {
-            () = run => {}
-            () = has_all.notified() => {}
-        }
+        tokio::time::timeout(100 * RETRY.1, run).await.unwrap_err();
+        let pauses: Vec<_> = attempts.borrow().windows(2).map(|pair| pair[1] - pair[0]).collect();
+        assert_eq!(pauses.len(), ATTEMPTS - 1);
+        let longest = *pauses.iter().max().unwrap();
+        assert!(pauses[0] <= RETRY.0 && RETRY.1 / 2 < longest && longest <= RETRY.1, "{pauses:?}");
     }
 }

@@ -143,11 +143,13 @@ mod tests {
         assert!(other.is_free());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unreadable_message_does_not_block_the_next() {
         let mut exchange = Exchange::open().await.unwrap();
         assert!(exchange.start_decoding(([10, 0, 0, 1], 7).into(), b"nonsense", Instant::now()));
+        let begun = Instant::now();
         assert!(matches!(exchange.recv().await.unwrap(), Received::Unreadable));
+        assert_eq!(begun.elapsed(), EXCHANGE_TIMEOUT);
         assert!(exchange.is_free());
     }
 

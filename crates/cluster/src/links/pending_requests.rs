@@ -153,6 +153,8 @@ impl Drop for PendingReply {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
     use crate::proto::Done;
 
@@ -177,5 +179,12 @@ mod tests {
         assert!(matches!(check(AskError::TimedOut.into()), Err(AskError::Failed(_))));
         let done = reply::Body::Done(Done::default());
         assert_eq!(check(done.clone()), Ok(done));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_without_a_reply_times_out_and_is_forgotten() {
+        let (pending, timeout, begun) = (PendingRequests::default(), Duration::from_secs(2), Instant::now());
+        assert_eq!((pending.open().1.within(timeout).await, begun.elapsed()), (Err(AskError::TimedOut), timeout));
+        assert!(pending.waiting.lock().is_empty());
     }
 }

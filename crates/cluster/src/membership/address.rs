@@ -212,14 +212,16 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_name_that_is_not_known_yet_is_waited_for() {
         let asked = AtomicUsize::new(0);
         let resolver = Resolver::by(move |name| match asked.fetch_add(1, Ordering::Relaxed) {
             0 => Err(io::Error::other("Name or service not known")),
             _ => Ok(vec![name.replace("relay-1", "10.0.0.1").parse().unwrap()]),
         });
+        let begun = Instant::now();
         let found = advertised("0.0.0.0:7".parse().unwrap(), Some("relay-1"), &[], &resolver).await.unwrap();
+        assert_eq!(begun.elapsed(), RETRY_PAUSE);
         assert_eq!(found.to_string(), "10.0.0.1:7");
     }
 
@@ -291,7 +293,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_network_that_is_not_up_yet_is_waited_for() {
         let asked = AtomicUsize::new(0);
         let resolver = Resolver::by(|name| Ok(vec![name.replace("relay1", "127.0.1.1").parse().unwrap()]));
@@ -301,11 +303,13 @@ mod tests {
             _ => Err(io::ErrorKind::NetworkUnreachable.into()),
         });
         let seeds = ["relay1:7401", "10.0.0.2:7401"].map(str::to_owned);
+        let begun = Instant::now();
         let found = advertised("0.0.0.0:7401".parse().unwrap(), None, &seeds, &resolver).await.unwrap();
+        assert_eq!(begun.elapsed(), RETRY_PAUSE);
         assert_eq!(found.to_string(), "10.0.0.1:7401");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn names_of_other_machines_are_waited_for_while_there_is_no_route() {
         let asked = AtomicUsize::new(0);
         let resolver = Resolver::by(move |name| match name {
@@ -319,7 +323,18 @@ mod tests {
             _ => Err(io::ErrorKind::NetworkUnreachable.into()),
         });
         let seeds = ["relay1:7401", "relay2:7401"].map(str::to_owned);
+        let begun = Instant::now();
         let found = advertised("0.0.0.0:7401".parse().unwrap(), None, &seeds, &resolver).await.unwrap();
+        assert_eq!(begun.elapsed(), RETRY_PAUSE);
         assert_eq!(found.to_string(), "10.0.0.1:7401");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_machine_without_a_network_uses_loopback_after_the_timeout() {
+        let resolver = Resolver::by(|_| Err(io::Error::other("Temporary failure in name resolution")));
+        let resolver = resolver.with_sources(|_| Err(io::ErrorKind::NetworkUnreachable.into()));
+        let (own, seeds, begun) = (IpAddr::from([127, 0, 1, 1]), ["relay2:7401".to_owned()], Instant::now());
+        let found = facing_seeds(Some(own), &seeds, "0.0.0.0:7401".parse().unwrap(), &resolver).await;
+        assert_eq!((found, begun.elapsed()), (own, NETWORK_TIMEOUT));
     }
 }

@@ -25,13 +25,12 @@ type Source = dyn Fn(IpAddr, SocketAddr) -> io::Result<IpAddr> + Send + Sync;
 pub struct Resolver {
     lookup: Arc<Lookup>,
     source: Arc<Source>,
-    timeout: Duration,
 }
 
 impl Default for Resolver {
     fn default() -> Self {
         let lookup = |name: String| async move { Ok(tokio::net::lookup_host(name).await?.collect()) }.boxed();
-        Self { lookup: Arc::new(lookup), source: Arc::new(system_source), timeout: LOOKUP_TIMEOUT }
+        Self { lookup: Arc::new(lookup), source: Arc::new(system_source) }
     }
 }
 
@@ -77,7 +76,7 @@ impl Resolver {
     pub async fn lookup(&self, name: &str, bound: SocketAddr) -> io::Result<Vec<SocketAddr>> {
         let silent = || io::Error::new(io::ErrorKind::TimedOut, "the name server does not answer");
         let found =
-            tokio::time::timeout(self.timeout, (self.lookup)(name.to_owned())).await.map_err(|_| silent())??;
+            tokio::time::timeout(LOOKUP_TIMEOUT, (self.lookup)(name.to_owned())).await.map_err(|_| silent())??;
         let mut reachable: Vec<_> = found.into_iter().filter(|address| reaches(bound, *address)).collect();
         reachable.sort_unstable();
         reachable.dedup();
@@ -103,6 +102,8 @@ pub fn reaches(bound: SocketAddr, address: SocketAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     #[tokio::test]
@@ -131,11 +132,13 @@ mod tests {
         assert!(!resolver.is_local([192, 0, 2, 1].into()));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_silent_name_server_is_not_waited_for() {
         let lookup = Arc::new(|_| futures::future::pending().boxed());
-        let silent = Resolver { lookup, timeout: Duration::from_millis(1), ..Resolver::default() };
+        let silent = Resolver { lookup, ..Resolver::default() };
+        let begun = Instant::now();
         let error = silent.lookup("relay:7", "0.0.0.0:1".parse().unwrap()).await.unwrap_err();
+        assert_eq!(begun.elapsed(), LOOKUP_TIMEOUT);
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);
     }
 }

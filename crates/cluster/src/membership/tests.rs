@@ -167,9 +167,7 @@ async fn a_node_whose_seeds_lead_to_itself_alone_serves_without_waiting_for_othe
     let resolver = Resolver::by(move |_| Ok(own.get().copied().into_iter().collect()));
     let a = start(Plan { seeds: vec!["relay:7401".to_owned()], resolver, ..plan("a", &[]) }).await;
     address.set(a.membership.gossip_address()).unwrap();
-    let before = tokio::time::Instant::now();
-    a.membership.wait_for_nodes(TIMEOUT * 10).await;
-    assert!(before.elapsed() < TIMEOUT);
+    tokio::time::timeout(TIMEOUT, a.membership.wait_for_nodes(TIMEOUT * 10)).await.expect("the node still waits");
 }
 
 /// All machines got other addresses, and a name server knows the new ones.
