@@ -86,6 +86,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+    use crate::acks::tombstones::RETRY;
     use waystation_domain::ids::Generation;
 
     fn run(node: &str, generation: u64) -> NodeRun {
@@ -96,18 +97,12 @@ mod tests {
         ((&run.node).into(), run.clone())
     }
 
-    const LONG: RetryPolicy = RetryPolicy { timeout: Duration::from_secs(3600), pause: Duration::from_millis(1) };
-
     /// Asks nodes that answer only after the given number of requests. Returns how often each was asked, and which
     /// answered.
-    async fn ask(
-        how: RetryPolicy,
-        unresponsive: &Unresponsive,
-        nodes: &[(&NodeRun, usize)],
-    ) -> (Vec<usize>, Vec<NodeRun>) {
+    async fn ask(unresponsive: &Unresponsive, nodes: &[(&NodeRun, usize)]) -> (Vec<usize>, Vec<NodeRun>) {
         let counts = Mutex::new(vec![0; nodes.len()]);
         let others = || nodes.iter().map(|(run, _)| with_own_store(run)).collect();
-        let answered = how.ask_all(others, unresponsive, |run| {
+        let answered = RETRY.ask_all(others, unresponsive, |run| {
             let at = nodes.iter().position(|(node, _)| **node == run).unwrap();
             counts.lock()[at] += 1;
             let answers = counts.lock()[at] > nodes[at].1;
@@ -117,23 +112,26 @@ mod tests {
         (counts.into_inner(), answered)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_node_is_asked_until_it_answers() {
         let (a, b) = (run("a", 1), run("b", 1));
-        assert_eq!(ask(LONG, &Unresponsive::default(), &[(&a, 0), (&b, 20)]).await, (vec![1, 21], vec![a, b]));
+        let begun = Instant::now();
+        assert_eq!(ask(&Unresponsive::default(), &[(&a, 0), (&b, 20)]).await, (vec![1, 21], vec![a, b]));
+        assert_eq!(begun.elapsed(), 20 * RETRY.pause);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn an_unresponsive_node_is_asked_once_each_time_until_it_answers() {
         let (unresponsive, a) = (Unresponsive::default(), run("a", 1));
-        let short = RetryPolicy { timeout: Duration::ZERO, ..LONG };
-        assert_eq!(ask(short, &unresponsive, &[(&a, usize::MAX)]).await, (vec![1], vec![]));
-        assert_eq!(ask(LONG, &unresponsive, &[(&a, usize::MAX)]).await, (vec![1], vec![]));
-        assert_eq!(ask(LONG, &unresponsive, &[(&a, 0)]).await, (vec![1], vec![a.clone()]));
-        assert_eq!(ask(LONG, &unresponsive, &[(&a, 3)]).await, (vec![4], vec![a]));
+        let begun = Instant::now();
+        assert_eq!(ask(&unresponsive, &[(&a, usize::MAX)]).await.1, []);
+        assert_eq!(begun.elapsed(), RETRY.timeout);
+        assert_eq!(ask(&unresponsive, &[(&a, usize::MAX)]).await, (vec![1], vec![]));
+        assert_eq!(ask(&unresponsive, &[(&a, 0)]).await, (vec![1], vec![a.clone()]));
+        assert_eq!(ask(&unresponsive, &[(&a, 3)]).await, (vec![4], vec![a]));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_dead_node_is_not_waited_for_and_a_restarted_one_is_asked() {
         let (old, new) = (run("a", 1), run("a", 2));
         let asked = Mutex::new(Vec::new());
@@ -143,7 +141,7 @@ mod tests {
             _ => Vec::new(),
         };
         let unresponsive = Unresponsive::default();
-        let answered = LONG.ask_all(others, &unresponsive, |run| {
+        let answered = RETRY.ask_all(others, &unresponsive, |run| {
             asked.lock().push(run);
             async { None::<()> }.boxed()
         });
@@ -151,7 +149,7 @@ mod tests {
         assert_eq!(asked.into_inner()[6..], [new.clone(), new]);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_store_whose_node_has_died_is_asked_at_another() {
         let (store, dead) = ("database".parse::<StoreId>().unwrap(), Mutex::new(false));
         let others = || vec![(store.clone(), run(if *dead.lock() { "b" } else { "a" }, 1))];
@@ -159,6 +157,16 @@ mod tests {
             *dead.lock() = true;
             async move { (asked == run("b", 1)).then_some(()) }.boxed()
         };
-        assert_eq!(LONG.ask_all(others, &Unresponsive::default(), ask).await, [(store.clone(), ())]);
+        assert_eq!(RETRY.ask_all(others, &Unresponsive::default(), ask).await, [(store.clone(), ())]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_counts_as_unresponsive_only_for_a_while() {
+        let (unresponsive, a, moment) = (Unresponsive::default(), run("a", 1), Duration::from_millis(1));
+        unresponsive.add(&a);
+        tokio::time::advance(UNRESPONSIVE_TTL - moment).await;
+        assert!(unresponsive.contains(&a));
+        tokio::time::advance(moment).await;
+        assert!(!unresponsive.contains(&a));
     }
 }

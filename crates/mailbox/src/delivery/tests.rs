@@ -18,7 +18,7 @@ use waystation_runtime::outbox::{Next, Outbox};
 use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, NewBlob, Put, Records};
 use waystation_wire::vauchi::handshake::Handshake;
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_delivery_is_retried_after_the_store_has_failed() {
     static HAS_FAILED: AtomicBool = AtomicBool::new(false);
     // Only the first look for tombstones fails.
@@ -51,7 +51,8 @@ async fn a_delivery_is_retried_after_the_store_has_failed() {
     session.grant(MailboxKind::Blobs);
     sessions.insert(&session, |_| {});
     delivery.wake_all(session.blobs, None, None, false);
-    let sent = tokio::time::timeout(Duration::from_secs(30), poll_fn(|context| outbox.poll_next(context))).await;
+    let first_backoff = super::RETRY.0 + Duration::from_millis(1);
+    let sent = tokio::time::timeout(first_backoff, poll_fn(|context| outbox.poll_next(context))).await;
     assert!(matches!(sent, Ok(Next::Write(_))), "{sent:?}");
     assert!(HAS_FAILED.load(Ordering::Relaxed));
 }

@@ -164,7 +164,7 @@ mod tests {
         ["a", "b"].map(|node| Lease::new("work", &Arc::new(sharing(node, records.clone())), &records))
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn another_node_gets_a_lease_when_its_last_guard_is_dropped() {
         let [a, b] = of_two_nodes();
         let (first, second) = (a.acquire().await.unwrap(), a.acquire().await.unwrap());
@@ -172,21 +172,23 @@ mod tests {
         assert!(b.try_acquire().await.unwrap().is_none());
         assert!(second.is_valid().await.unwrap());
         drop(second);
+        let begun = Instant::now();
         let _theirs = b.acquire().await.unwrap();
+        assert_eq!(begun.elapsed(), RETRY);
         assert!(a.try_acquire().await.unwrap().is_none());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_lease_is_taken_over_after_a_term_without_renewal_and_the_old_guard_stays_invalid() {
         let [a, b] = of_two_nodes();
-        let pass_a_term = async || b.state.lock().await.seen.as_mut().unwrap().1 -= TERM;
         let paused = a.acquire().await.unwrap();
-        assert!(b.try_acquire().await.unwrap().is_none());
-        pass_a_term().await;
+        assert!(timeout(3 * TERM, b.acquire()).await.is_err(), "the lease is renewed");
+        // This stops the regular renewals, so the check of the guard is the last one.
+        a.context.supervisor.stop(TERM).await;
         assert!(paused.is_valid().await.unwrap());
-        assert!(b.try_acquire().await.unwrap().is_none(), "the lease was renewed");
-        pass_a_term().await;
-        let theirs = b.try_acquire().await.unwrap().unwrap();
+        let renewed = Instant::now();
+        let theirs = b.acquire().await.unwrap();
+        assert_eq!(renewed.elapsed(), TERM);
         assert!(!paused.is_valid().await.unwrap());
         drop(theirs);
         let _again = a.acquire().await.unwrap();

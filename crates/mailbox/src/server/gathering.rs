@@ -112,12 +112,12 @@ impl Gathering {
 mod tests {
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn questions_that_follow_a_round_wait_for_the_next() {
         let (gathering, begun) = (Gathering::new(&Supervisor::new(), 2), Instant::now());
         let ask = |name| gathering.run(MailboxKey::blobs(name), async move { Ok(begun.elapsed()) }.boxed());
-        ask("a").await.unwrap();
-        assert!(join_all(["b", "c"].map(ask)).await.into_iter().all(|time| time.unwrap() >= 2 * INTERVAL));
+        assert_eq!(ask("a").await, Ok(Duration::ZERO));
+        assert_eq!(join_all(["b", "c"].map(ask)).await, [Ok(2 * INTERVAL), Ok(2 * INTERVAL)]);
     }
 
     #[test]

@@ -93,7 +93,7 @@ mod tests {
         (delay, ack)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_prompt_acknowledgment_replaces_the_mark() {
         let now = Instant::now();
         let (mut delay, ack) = waiting(now);
@@ -102,19 +102,20 @@ mod tests {
         assert!(delay.begin(message("next"), now).is_some());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_mark_that_waits_in_vain_is_sent_at_the_limit_and_the_next_does_not_wait() {
-        let now = Instant::now();
         for acknowledged_late in ["lone", "another"] {
-            let (mut delay, ack) = waiting(now - MAX_DELAY);
-            delay.acknowledged(message("another"), now);
-            assert_eq!((ack.deadline, ack.arrives().await), (now, false));
+            let begun = Instant::now();
+            let (mut delay, ack) = waiting(begun);
+            delay.acknowledged(message("another"), begun);
+            assert_eq!((ack.arrives().await, begun.elapsed()), (false, MAX_DELAY));
+            let now = Instant::now();
             delay.acknowledged(message(acknowledged_late), now);
             assert!(delay.begin(message("next"), now).is_none());
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_mark_holds_up_no_further_blob() {
         let mut state = DeliveryState::default();
         let next_blob = |state: &mut DeliveryState| {
