@@ -209,6 +209,7 @@ mod tests {
     use futures::TryStreamExt;
     use futures::executor::block_on;
     use futures::io::Cursor;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -233,9 +234,9 @@ mod tests {
         assert!(matches!(longer, Err(FrameError::Length(LengthError::TooLong))));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn messages_are_read_one_after_another_until_the_stream_ends() {
-        let (timeout, mut stream) = (Duration::from_millis(20), Cursor::new([1, 7, 0, 2, 8]));
+        let (timeout, mut stream) = (Duration::from_secs(10), Cursor::new([1, 7, 0, 2, 8]));
         assert_eq!(read_next(&mut stream, 8, timeout).await, Ok(Some(vec![7])));
         assert_eq!(read_next(&mut stream, 8, timeout).await, Ok(Some(vec![])));
         assert_eq!(read_next(&mut stream, 8, timeout).await, Err(StreamRefusal::Broken), "cut off");
@@ -243,16 +244,20 @@ mod tests {
         assert_eq!(read_next(&mut Cursor::new([9]), 8, timeout).await, Err(StreamRefusal::Malformed));
         let mut unfinished =
             Cursor::new([2, 7]).chain(futures::stream::pending::<std::io::Result<Vec<u8>>>().into_async_read());
+        let begun = Instant::now();
         assert_eq!(read_next(&mut unfinished, 8, timeout).await, Err(StreamRefusal::Slow));
+        assert_eq!(begun.elapsed(), timeout);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_request_that_does_not_arrive_in_time_has_a_reason() {
-        let timeout = Duration::from_millis(20);
+        let timeout = Duration::from_secs(10);
         let asked = |bytes: &'static [u8]| async move { in_time(read(&mut Cursor::new(bytes), 8), timeout).await };
         assert_eq!(asked(&[1, 7]).await, Ok(Ok(vec![7])));
         assert_eq!(asked(&[9, 7]).await, Ok(Err(LengthError::TooLong)));
         assert_eq!(asked(&[2, 7]).await, Err(StreamRefusal::Broken));
+        let begun = Instant::now();
         assert_eq!(in_time(std::future::pending(), timeout).await, Err(StreamRefusal::Slow));
+        assert_eq!(begun.elapsed(), timeout);
     }
 }

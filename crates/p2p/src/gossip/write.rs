@@ -84,12 +84,12 @@ impl Gossip {
     }
 
     async fn write_on_stream(&self, connection: &Connection, mut stream: Stream, queue: &Queue) -> io::Result<()> {
-        pause_if_slow(queue, WRITE_TIMEOUT, stream.write_all(&self.inner.hello)).await?;
+        pause_if_slow(queue, stream.write_all(&self.inner.hello)).await?;
         loop {
             let next = match queue.pop(Instant::now()) {
                 Some(next) => Some(next),
                 None => {
-                    pause_if_slow(queue, WRITE_TIMEOUT, stream.flush()).await?;
+                    pause_if_slow(queue, stream.flush()).await?;
                     queue.next().await
                 }
             };
@@ -99,7 +99,7 @@ impl Gossip {
                 DropReason::TooLarge.count(&self.inner.context.metrics);
                 continue;
             }
-            pause_if_slow(queue, WRITE_TIMEOUT, stream.write_all(&frame)).await?;
+            pause_if_slow(queue, stream.write_all(&frame)).await?;
             drop(message);
         }
     }
@@ -114,15 +114,11 @@ async fn reads_only_small_rpcs(connection: &Connection) -> bool {
         || connection.is_named_rust_libp2p.load(Ordering::Relaxed)
 }
 
-/// Waits until the peer has accepted the data, however long that takes. After `timeout`, the peer misses the messages
-/// that wait behind it and those that arrive meanwhile.
-async fn pause_if_slow(
-    queue: &Queue,
-    timeout: Duration,
-    write: impl Future<Output = io::Result<()>>,
-) -> io::Result<()> {
+/// Waits until the peer has accepted the data, however long that takes. After [`WRITE_TIMEOUT`], the peer misses the
+/// messages that wait behind it and those that arrive meanwhile.
+async fn pause_if_slow(queue: &Queue, write: impl Future<Output = io::Result<()>>) -> io::Result<()> {
     tokio::pin!(write);
-    if let Ok(result) = tokio::time::timeout(timeout, &mut write).await {
+    if let Ok(result) = tokio::time::timeout(WRITE_TIMEOUT, &mut write).await {
         return result;
     }
     queue.pause(DropReason::Slow);
@@ -142,27 +138,30 @@ mod tests {
     use crate::gossip::message_pool::MessagePool;
     use waystation_observe::metrics::Metrics;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_slow_peer_misses_waiting_messages_and_gets_later_ones() {
-        let metrics = Metrics::new();
+        // The queue is read as of this time, so that no message is missed merely for its age.
+        let (published, metrics) = (Instant::now(), Metrics::new());
         let queue = Arc::new(Queue::new(metrics.clone()));
-        let message =
-            MessagePool::new(1, &metrics.p2p.gossip_waiting_bytes).add("data".into(), Instant::now()).unwrap();
+        let message = MessagePool::new(1, &metrics.p2p.gossip_waiting_bytes).add("data".into(), published).unwrap();
         queue.push(&message).unwrap();
         let (written, writing) = oneshot::channel();
         let work = writing.map(|written| written.map_err(io::Error::other));
         let writing = tokio::spawn({
             let queue = queue.clone();
-            async move { pause_if_slow(&queue, Duration::ZERO, work).await }
+            async move { pause_if_slow(&queue, work).await }
         });
-        while queue.push(&message) != Err(DropReason::Shut) {
+        let moment = Duration::from_millis(1);
+        for (time, pushed) in [(WRITE_TIMEOUT - moment, Ok(())), (moment, Err(DropReason::Shut))] {
+            tokio::time::sleep(time).await;
             tokio::task::yield_now().await;
+            assert_eq!(queue.push(&message), pushed);
         }
         written.send(()).unwrap();
         writing.await.unwrap().unwrap();
-        assert!(queue.pop(Instant::now()).is_none(), "missed");
+        assert!(queue.pop(published).is_none(), "missed");
         assert_eq!(queue.push(&message), Ok(()));
-        let broken = pause_if_slow(&queue, WRITE_TIMEOUT, async { Err(io::ErrorKind::BrokenPipe.into()) }).await;
-        assert!(broken.is_err() && queue.pop(Instant::now()).is_some(), "the message waits for the next stream");
+        let broken = pause_if_slow(&queue, async { Err(io::ErrorKind::BrokenPipe.into()) }).await;
+        assert!(broken.is_err() && queue.pop(published).is_some(), "the message waits for the next stream");
     }
 }

@@ -229,6 +229,7 @@ mod tests {
     use libp2p::identity::Keypair;
     use libp2p::swarm::ConnectionId;
     use tokio::sync::watch;
+    use tokio::time::Instant;
 
     use super::*;
     use crate::context::tests::context;
@@ -269,7 +270,7 @@ mod tests {
         assert_eq!(metrics.dropped.get_or_create(&Dropped { queue: "rendezvous", reason: "link" }).get(), 1);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_store_that_keeps_failing_is_a_problem_with_its_error() {
         let (config, context) = (Config::from_pairs([]).unwrap(), context());
         let metrics = context.metrics.clone();
@@ -279,13 +280,15 @@ mod tests {
         let record = PeerRecord::new(&key, Vec::new()).unwrap().into_signed_envelope().into_protobuf_encoding();
         let attempts = async {
             let mut interval = tokio::time::interval(Duration::from_millis(250));
-            while !metrics.work.assess(&metrics.problems, tokio::time::Instant::now()) {
+            while !metrics.work.assess(&metrics.problems, Instant::now()) {
                 interval.tick().await;
                 let registered = rendezvous.register(&connection, "x", record.clone().into(), None).await;
                 assert_eq!(registered, Err(RendezvousRefusal::Failed));
             }
         };
+        let begun = Instant::now();
         tokio::time::timeout(Duration::from_secs(60), attempts).await.unwrap();
+        assert_eq!(begun.elapsed(), Duration::from_secs(5));
         let problem = &metrics.problems.list()[0];
         assert!(problem.subject == "registrations" && problem.detail.contains("full"), "{problem:?}");
     }

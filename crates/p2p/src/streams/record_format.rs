@@ -64,14 +64,10 @@ impl RecordFormatProbe {
     /// Returns the format. If it is not known yet, opens `stream` and sends a request, which takes at most twice
     /// [`IDENTIFY_TIMEOUT`].
     pub async fn get<E>(&self, stream: impl Future<Output = Result<Stream, E>>) -> RecordFormat {
-        self.get_within(IDENTIFY_TIMEOUT, stream).await
-    }
-
-    async fn get_within<E>(&self, timeout: Duration, stream: impl Future<Output = Result<Stream, E>>) -> RecordFormat {
         let _requesting = self.requesting.lock().await;
         let mut state = self.state.subscribe();
         let is_ready = |state: &State| state.received > 0 || matches!(state.format, RecordFormat::Known(_));
-        if tokio::time::timeout(timeout, state.wait_for(is_ready)).await.is_err() {
+        if tokio::time::timeout(IDENTIFY_TIMEOUT, state.wait_for(is_ready)).await.is_err() {
             // The peer does not speak identify. Later calls do not wait for it.
             self.state.send_modify(|state| (state.received, state.requested_at) = (1, 1));
         }
@@ -79,7 +75,7 @@ impl RecordFormatProbe {
         if matches!(format, RecordFormat::Known(_)) || received == requested_at {
             return format;
         }
-        let format = match tokio::time::timeout(timeout, request(stream)).await {
+        let format = match tokio::time::timeout(IDENTIFY_TIMEOUT, request(stream)).await {
             Ok(Some(response)) => match response.signed_peer_record.as_deref().and_then(format_of) {
                 Some(format) => RecordFormat::Known(format),
                 None if response.addresses.is_empty() => RecordFormat::Unknown,
@@ -123,6 +119,7 @@ mod tests {
     use std::task::Poll;
 
     use futures::FutureExt;
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -130,29 +127,33 @@ mod tests {
         pending()
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_peer_without_identify_is_waited_for_once() {
         let probe = RecordFormatProbe::default();
         assert_eq!(probe.get(never()).now_or_never(), None);
-        assert_eq!(probe.get_within(Duration::ZERO, never()).await, RecordFormat::Unknown);
+        let begun = Instant::now();
+        assert_eq!(probe.get(never()).await, RecordFormat::Unknown);
+        assert_eq!(begun.elapsed(), IDENTIFY_TIMEOUT);
         assert_eq!(probe.get(never()).now_or_never(), Some(RecordFormat::Unknown));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_peer_that_is_slow_to_identify_again_is_waited_for_once() {
         let probe = RecordFormatProbe::default();
         probe.identify_received();
-        assert_eq!(probe.get_within(Duration::ZERO, never()).await, RecordFormat::Unknown);
+        let begun = Instant::now();
+        assert_eq!(probe.get(never()).await, RecordFormat::Unknown);
+        assert_eq!(begun.elapsed(), IDENTIFY_TIMEOUT);
         assert_eq!(probe.get(never()).now_or_never(), Some(RecordFormat::Unknown));
         probe.identify_received();
         assert_eq!(probe.get(never()).now_or_never(), None, "it may be faster now");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_record_that_the_peer_signs_while_it_is_asked_shows_its_format() {
         let probe = RecordFormatProbe::default();
         probe.identify_received();
-        let mut asking = std::pin::pin!(probe.get_within(Duration::from_millis(1), never()));
+        let mut asking = std::pin::pin!(probe.get(never()));
         assert_eq!(futures::poll!(asking.as_mut()), Poll::Pending);
         probe.set(1);
         assert_eq!(asking.await, RecordFormat::Known(1));

@@ -83,16 +83,19 @@ async fn a_circuit_ends_at_its_byte_limit() {
     assert_eq!(target.read(&mut [0; 1]).await.unwrap(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_circuit_ends_at_its_duration_limit() {
-    let limited = CircuitLimits { duration: Some(Duration::from_millis(10)), ..CircuitLimits::default() };
+    let duration = Duration::from_secs(120);
+    let limited = CircuitLimits { duration: Some(duration), ..CircuitLimits::default() };
     let (_source, _target, spliced) = circuit(limited, 64);
+    let begun = Instant::now();
     assert!(matches!(spliced.await.unwrap().0, CircuitEnd::DurationLimit));
+    assert_eq!(begun.elapsed(), duration);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_circuit_ends_after_its_idle_timeout() {
-    let idle = Duration::from_millis(600);
+    let idle = Duration::from_secs(600);
     let (mut source, mut target, spliced) = circuit(CircuitLimits { idle: Some(idle), ..CircuitLimits::default() }, 64);
     tokio::time::sleep(idle / 10).await;
     let sent = Instant::now();
@@ -100,21 +103,23 @@ async fn a_circuit_ends_after_its_idle_timeout() {
     target.read_exact(&mut [0]).await.unwrap();
     let (end, _) = spliced.await.unwrap();
     assert!(matches!(end, CircuitEnd::Idle), "{end:?}");
-    assert!(sent.elapsed() >= idle, "{:?}", sent.elapsed());
+    assert_eq!(sent.elapsed(), idle);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_throttled_circuit_is_not_idle() {
     let idle = Some(Duration::from_millis(20));
     let limited = CircuitLimits { rate: NonZeroU32::new(200_000), idle, ..CircuitLimits::default() };
     let (mut source, mut target, _spliced) = circuit(limited, 100_000);
-    // More than one read takes, so the rest waits for about 80 ms.
+    // More than one read takes, so the rest waits for 78 ms.
     let sent = vec![1; READ_BYTES + 1000];
     source.write_all(&sent).await.unwrap();
+    let begun = Instant::now();
     target.read_exact(&mut sent.clone()).await.unwrap();
+    assert_eq!(begun.elapsed(), Duration::from_millis(78));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn a_rate_limit_delays_data_and_loses_none() {
     let limited = CircuitLimits { rate: NonZeroU32::new(10_000_000), ..CircuitLimits::default() };
