@@ -139,9 +139,6 @@ pub mod tests {
     use waystation_runtime::supervisor::Supervisor;
     use waystation_store::MemoryRecords;
 
-    /// Long, so that a busy machine does not fail the test.
-    const TIMEOUT: Duration = Duration::from_secs(30);
-
     /// The federation of a cluster of one node, without authentication.
     pub fn federation(config: FederationConfig, metrics: &Arc<Metrics>) -> Federation {
         federation_with(ClusterAuth::Nothing, config, metrics)
@@ -165,7 +162,7 @@ pub mod tests {
         Federation::start(settings, &cluster, records, TcpSocket::new_v4().unwrap(), metrics, &supervisor)
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_report_that_does_not_fit_into_the_queue_is_repeated_soon() {
         let metrics = Metrics::new();
         let hourly = Config::from_pairs([("RELAY_FEDERATION_CAPACITY_INTERVAL", "3600")]).unwrap().federation;
@@ -177,9 +174,11 @@ pub mod tests {
         assert!(futures::poll!(&mut reporting).is_pending());
         let is_report = |batch: Batch| batch.frames.iter().any(|frame| matches!(frame.body, Some(Body::Capacity(_))));
         let mut reports = batches.map(is_report).filter(|is_report| std::future::ready(*is_report));
+        let begun = Instant::now();
         tokio::select! {
             () = reporting => panic!("the link has not ended"),
-            report = tokio::time::timeout(TIMEOUT, reports.next()) => assert_eq!(report, Ok(Some(true))),
+            report = tokio::time::timeout(2 * CHECK_INTERVAL, reports.next()) => assert_eq!(report, Ok(Some(true))),
         }
+        assert_eq!(begun.elapsed(), CHECK_INTERVAL);
     }
 }

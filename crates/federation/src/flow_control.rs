@@ -116,10 +116,10 @@ impl Window {
         }
     }
 
-    /// Waits until everything has been sent, or the other side has reported no consumed bytes for `linger`.
-    async fn finish_sending(&self, linger: Duration) {
+    /// Waits until everything has been sent, or the other side has reported no consumed bytes for [`LINGER`].
+    async fn finish_sending(&self) {
         let mut reports = self.reports.load(Ordering::Relaxed);
-        while timeout(linger, self.sent_all.cancelled()).await.is_err() {
+        while timeout(LINGER, self.sent_all.cancelled()).await.is_err() {
             let before = std::mem::replace(&mut reports, self.reports.load(Ordering::Relaxed));
             if reports == before {
                 break;
@@ -207,7 +207,7 @@ pub fn remote_half(
         let reader_gone = async {
             sender.closed().await;
             // The other side still has to consume the data sent before.
-            receiving.finish_sending(LINGER).await;
+            receiving.finish_sending().await;
         };
         tokio::select! {
             () = receive_all(&receiving, incoming, &sender) => {}
@@ -255,6 +255,7 @@ mod tests {
 
     use futures::future::{join, poll_immediate};
     use futures::{AsyncReadExt, AsyncWriteExt};
+    use tokio::time::Instant;
 
     use super::*;
 
@@ -310,19 +311,21 @@ mod tests {
         assert!(all.is_ok() && read.len() >= sent);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn data_is_not_given_up_while_it_moves_although_a_part_waits_for_room() {
-        const LINGER: Duration = Duration::from_millis(1);
         let (window, _guard) = Window::new();
         window.credit.acquire_many(WINDOW_BYTES as u32).await.unwrap().forget();
         let mut waiting = pin!(window.credit.acquire_many(PART_LIMIT as u32));
         assert!(futures::poll!(&mut waiting).is_pending());
-        let mut finishing = pin!(window.finish_sending(LINGER));
+        let mut finishing = pin!(window.finish_sending());
         for _ in 0..3 {
             assert!(futures::poll!(&mut finishing).is_pending());
             assert!(window.receive(&CircuitPart { part: Some(Part::Taken(1)) }));
-            tokio::time::sleep(2 * LINGER).await;
+            tokio::time::sleep(LINGER).await;
         }
+        let stalled = Instant::now();
+        finishing.await;
+        assert_eq!(stalled.elapsed(), LINGER);
     }
 
     #[tokio::test]

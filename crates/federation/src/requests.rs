@@ -181,6 +181,7 @@ mod tests {
 
     use futures::{StreamExt, stream};
     use http_body_util::StreamBody;
+    use tokio::time::Instant;
     use tonic::Status;
     use tonic::codec::Codec;
 
@@ -191,23 +192,34 @@ mod tests {
     use waystation_config::{Config, FederationConfig};
     use waystation_observe::metrics::Metrics;
 
-    #[tokio::test]
-    async fn a_caller_may_be_silent_for_longer_than_the_time_out_of_the_node_that_it_calls() {
-        let config = FederationConfig {
-            peer_timeout: Duration::ZERO,
-            capacity_interval: Duration::from_millis(1),
-            ..Config::from_pairs([]).unwrap().federation
-        };
+    const INTERVAL: Duration = Duration::from_secs(60);
+
+    /// Serves a caller that sends nothing after its hello, until the link ends or has carried ten reports. Returns
+    /// whether it has ended, and the time that has passed.
+    async fn serve_silent_caller(hello: Hello) -> (bool, Duration) {
+        let defaults = Config::from_pairs([]).unwrap().federation;
+        let config = FederationConfig { peer_timeout: INTERVAL, capacity_interval: INTERVAL, ..defaults };
         let metrics = Metrics::new();
         let inner = federation(config, &metrics).inner;
         let (queue, reports) = Queue::new(metrics);
         let link = inner.inbound.register(Tenant::at(Ipv4Addr::LOCALHOST.into()), Default::default(), &queue).unwrap();
         let body = StreamBody::new(stream::pending::<Result<hyper::body::Frame<Bytes>, Status>>());
         let silent = Streaming::new_request(ClusterCodec::<Batch, Batch>::default().decoder(), body, None, None);
-        let reading = read(inner, link, queue, Hello::default(), TransportInfo::default(), silent);
+        let begun = Instant::now();
         tokio::select! {
-            () = reading => panic!("the link has ended"),
-            count = reports.take(10).count() => assert_eq!(count, 10),
+            () = read(inner, link, queue, hello, TransportInfo::default(), silent) => (true, begun.elapsed()),
+            count = reports.take(10).count() => (count < 10, begun.elapsed()),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_caller_may_be_silent_for_longer_than_the_time_out_of_the_node_that_it_calls() {
+        assert_eq!(serve_silent_caller(Hello::default()).await, (false, 9 * INTERVAL));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_caller_is_disconnected_at_the_timeout_in_its_hello() {
+        let hello = Hello { timeout_ms: 90_000, ..Hello::default() };
+        assert_eq!(serve_silent_caller(hello).await, (true, Duration::from_secs(90)));
     }
 }
