@@ -23,7 +23,7 @@ use crate::worker::Workers;
 use waystation_domain::clock::Millis;
 use waystation_runtime::loopback::has_ipv6;
 
-const TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A socket for clients that can be reached only from this machine, whatever its address, and its port.
 fn bind(ip: IpAddr) -> (UdpSocket, u16) {

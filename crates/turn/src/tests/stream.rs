@@ -26,3 +26,15 @@ async fn a_client_that_has_sent_many_messages_lets_other_tasks_run() {
     let answered = shared.metrics.turn.bindings.get();
     assert!((1..1000).contains(&answered), "{answered}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_without_an_allocation_is_cut_at_the_deadline_or_a_minute_after_its_first_message() {
+    let workers = Workers::new(Node::new().shared, [([None, None], None)]).unwrap();
+    let address = User::new("alice", 1).client.address;
+    for (messages, seconds) in [(0, 10), (1, 60)] {
+        let ((mut client, server), begun) = (tokio::io::duplex(4096), Instant::now());
+        client.write_all(&request(BINDING, &[]).finish().repeat(messages)).await.unwrap();
+        serve_stream(&workers, server, address, Transport::Tcp, begun + Duration::from_secs(10)).await;
+        assert_eq!(begun.elapsed(), Duration::from_secs(seconds));
+    }
+}
