@@ -194,3 +194,54 @@ fn outlook_of(error: &ClientError) -> Outlook {
         _ => Outlook::Unreachable,
     }
 }
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    const RETRY_FOR: Duration = Duration::from_secs(60);
+
+    struct Unobserved;
+
+    impl Observer for Unobserved {
+        fn progress(&self, _: usize, _: usize) {}
+
+        fn warn(&self, _: &str) {}
+    }
+
+    /// A dialer whose attempts all fail before they open a socket, because it gets no token.
+    pub fn failing() -> Dialer {
+        let relay = Relay {
+            urls: vec!["ws://localhost".parse().unwrap()],
+            outbound: Outbound::direct(waystation_outbound::public_roots()),
+            token: Box::new(|| Err("no token".to_owned())),
+            retry_for: RETRY_FOR,
+            retries_at_start: true,
+        };
+        Dialer::new(relay, Identity::from_seed([1; 32]).unwrap(), Arc::new(Unobserved))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_gives_up_at_the_start_or_within_one_backoff_of_its_time() {
+        for (retries, expected) in
+            [(false, Duration::ZERO..=Duration::ZERO), (true, RETRY_FOR..=RETRY_FOR + LONGEST_BACKOFF)]
+        {
+            let (mut dialer, begun) = (failing(), Instant::now());
+            dialer.relay.retries_at_start = retries;
+            dialer.connect(&Handshake::default()).await.unwrap_err();
+            assert!(expected.contains(&begun.elapsed()), "{:?}", begun.elapsed());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_for_retries_counts_from_the_first_failure_after_progress() {
+        let (mut dialer, moment) = (failing(), Duration::from_millis(1));
+        for _ in 0..2 {
+            for (time, gives_up) in [(RETRY_FOR, false), (RETRY_FOR - moment, false), (moment, true)] {
+                tokio::time::advance(time).await;
+                assert_eq!(dialer.lost(&ClientError::Protocol).is_err(), gives_up);
+            }
+            dialer.progressed();
+        }
+    }
+}

@@ -284,3 +284,21 @@ impl Outbox {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_withdrawal_is_given_up_at_its_timeout() {
+        let dialer = crate::dialer::tests::failing();
+        let recipient = dialer.identity.id();
+        let (mut outbox, begun) = (Outbox::new(dialer, &[recipient]).unwrap(), Instant::now());
+        let total = 10 << 20;
+        let mut upload = Upload::new(total, 1);
+        upload.next_frame(Cut::new(&Default::default(), 1), begun).unwrap();
+        upload.fail_all("interrupted");
+        outbox.withdraw(&upload, Contents { data: Bytes::new(), total, expires_at: None }).await;
+        assert_eq!(begun.elapsed(), WITHDRAWAL_TIMEOUT);
+    }
+}

@@ -160,3 +160,26 @@ fn with_reason(error: ClientError) -> ClientError {
         other => other,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use waystation_outbound::{Outbound, public_roots};
+
+    #[tokio::test]
+    async fn a_session_fails_when_its_heartbeat_stays_unanswered() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("ws://{}", listener.local_addr().unwrap()).parse().unwrap();
+        let access = Access { outbound: Outbound::direct(public_roots()), authorization: None };
+        let accept = async { tokio_tungstenite::accept_async(listener.accept().await.unwrap().0).await.unwrap() };
+        let (client, _frozen) = tokio::join!(MailboxClient::open(&url, ConnectOptions::BUSY, &access), accept);
+
+        tokio::time::pause();
+        let due = Instant::now() + HEARTBEAT_INTERVAL;
+        let mut session =
+            Session { client: client.unwrap(), terms: Terms::default(), heartbeat: Heartbeat::DueAt(due) };
+        assert!(matches!(session.next().await, Err(ClientError::TimedOut { .. })));
+        // A clock that is paused between two milliseconds makes each timer one millisecond late.
+        assert!((SILENCE_TIMEOUT..=SILENCE_TIMEOUT + Duration::from_millis(2)).contains(&due.elapsed()));
+    }
+}
