@@ -17,7 +17,7 @@ use crate::Environment;
 use crate::process::{Failure, block_on};
 use waystation_client::Observer;
 use waystation_client::assembly::{Incomplete, Message};
-use waystation_client::dialer::Dialer;
+use waystation_client::dialer::{Dialer, GaveUp};
 use waystation_client::inbox::{Event, Inbox};
 use waystation_client::reasons::explain;
 
@@ -72,7 +72,7 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
         receiver.status.clear();
         let left_behind = receiver.left_behind.take().filter(|_| !follow);
         // The messages that were written before a failure must not come again either.
-        let closed = receiver.close().await;
+        let closed = await_confirmation(receiver.inbox.close(), &receiver.stop).await;
         result.and(closed).map(|()| left_behind)
     })?;
     left_behind.map_or(Ok(()), |reason| Err(Failure::Partial(reason)))
@@ -156,19 +156,52 @@ impl Receiver {
              delete it with --discard incomplete"
         ));
     }
+}
 
-    /// Waits until the relay has confirmed the deletion of all written messages.
-    async fn close(self) -> anyhow::Result<()> {
-        let closed = tokio::select! {
-            closed = timeout(CONFIRM_TIMEOUT, self.inbox.close()) => closed.map_err(|_| anyhow!("it does not answer")),
-            () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
-        };
-        let context = "the relay has not confirmed that it has deleted the written messages, so they may come again";
-        closed.and_then(|closed| Ok(closed?)).context(context)
-    }
+/// Waits until the relay has confirmed the deletion of all written messages.
+async fn await_confirmation(
+    closing: impl Future<Output = Result<(), GaveUp>>,
+    stop: &CancellationToken,
+) -> anyhow::Result<()> {
+    let closed = tokio::select! {
+        closed = timeout(CONFIRM_TIMEOUT, closing) => closed.map_err(|_| anyhow!("it does not answer")),
+        () = after_grace(stop) => Err(anyhow!("the command was interrupted")),
+    };
+    let context = "the relay has not confirmed that it has deleted the written messages, so they may come again";
+    closed.and_then(|closed| Ok(closed?)).context(context)
 }
 
 async fn after_grace(stop: &CancellationToken) {
     stop.cancelled().await;
     sleep(SIGNAL_GRACE).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use tokio::time::Instant;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_confirmation_is_awaited_until_its_timeout() {
+        let begun = Instant::now();
+        let error = await_confirmation(pending(), &CancellationToken::new()).await.unwrap_err();
+        assert_eq!(error.root_cause().to_string(), "it does not answer");
+        assert_eq!(begun.elapsed(), CONFIRM_TIMEOUT);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn after_a_signal_a_confirmation_is_awaited_only_for_the_grace() {
+        let stop = CancellationToken::new();
+        let signal = async {
+            sleep(CONFIRM_TIMEOUT / 2).await;
+            stop.cancel();
+            Instant::now()
+        };
+        let (confirmed, signalled) = tokio::join!(await_confirmation(pending(), &stop), signal);
+        assert_eq!(confirmed.unwrap_err().root_cause().to_string(), "the command was interrupted");
+        assert_eq!(signalled.elapsed(), SIGNAL_GRACE);
+    }
 }
