@@ -243,12 +243,13 @@ mod tests {
         assert!(matches!(json(post(None, "{}"), &settings()).await.unwrap_err(), BodyError::MediaType(_)));
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_body_that_does_not_arrive_times_out() {
         let never = Body::from_stream(futures::stream::pending::<Result<Bytes, std::io::Error>>());
-        let settings = EdgeSettings { handshake_timeout: Duration::from_millis(1), ..settings() };
         let request = post(Some("application/json"), never);
-        assert_eq!(json(request, &settings).await.unwrap_err(), BodyError::Timeout);
+        let begun = Instant::now();
+        assert_eq!(json(request, &settings()).await.unwrap_err(), BodyError::Timeout);
+        assert_eq!(begun.elapsed(), settings().handshake_timeout);
     }
 
     proptest! {

@@ -1,5 +1,6 @@
 //! Tests the public port as clients use it: real sockets, an echo protocol, and tokio-tungstenite as the client.
 
+pub mod clock;
 mod connections;
 mod websocket;
 
@@ -24,6 +25,7 @@ use tokio_tungstenite::{MaybeTlsStream, WebSocketStream, connect_async};
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use clock::Clock;
 use waystation_observe::metrics::Reason;
 use waystation_runtime::budget::Budget;
 use waystation_runtime::outbox::Outbox;
@@ -164,6 +166,11 @@ async fn server() -> Server {
     serve(quick(), limits(), &[]).await
 }
 
+/// A server whose time passes only when the test says so. The test must start paused.
+async fn serve_with_clock(settings: EdgeSettings) -> (Clock, Server) {
+    (Clock::hold(), serve(settings, limits(), &[]).await)
+}
+
 impl Server {
     async fn connect(&self) -> Client {
         connect_async(format!("ws://{}/ws", self.address)).await.unwrap().0
@@ -172,6 +179,12 @@ impl Server {
     async fn session(&mut self) -> (Client, Session) {
         let client = self.connect().await;
         (client, self.sessions.recv().await.unwrap())
+    }
+
+    /// Connects a client that answers neither pings nor a close.
+    async fn silent_session(&mut self) -> (TcpStream, Session) {
+        let stream = raw_websocket(self).await;
+        (stream, self.sessions.recv().await.unwrap())
     }
 
     /// Sends `request` unchanged and returns everything received until the connection ends.
@@ -191,14 +204,8 @@ impl Server {
         self.edge.metrics.edge.closed.get_or_create(&Reason { reason }).get()
     }
 
-    /// Waits until `condition` holds, or fails after 20 seconds.
     async fn until(&self, condition: impl Fn(&Edge) -> bool) {
-        let patient = async {
-            while !condition(&self.edge) {
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), patient).await.expect("the condition never held");
+        clock::until(|| condition(&self.edge)).await;
     }
 }
 

@@ -165,6 +165,7 @@ mod tests {
     use tonic_health::pb::health_client::HealthClient;
 
     use super::*;
+    use crate::tests::clock::{Clock, until};
     use waystation_security::pem;
 
     /// The port over TLS, and a client. Both have the same certificate, which is also the only authority.
@@ -242,11 +243,12 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn silent_connections_do_not_keep_operators_out() {
+        let (clock, metrics) = (Clock::hold(), Metrics::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let accepted = incoming(listener, None, Metrics::new(), &Supervisor::new(), Duration::from_millis(100));
+        let accepted = incoming(listener, None, metrics.clone(), &Supervisor::new(), HANDSHAKE_TIMEOUT);
         let (_, health) = tonic_health::server::health_reporter();
         tokio::spawn(Server::builder().add_service(health).serve_with_incoming(accepted));
 
@@ -254,11 +256,14 @@ mod tests {
         for _ in 0..MAX_CONNECTIONS {
             silent.push(TcpStream::connect(address).await.unwrap());
         }
+        let is_full = || metrics.admin.connections.get() == MAX_CONNECTIONS as i64;
+        until(is_full).await;
         let call = async {
             let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
             let mut client = HealthClient::new(endpoint.connect().await.unwrap());
             client.check(HealthCheckRequest::default()).await.unwrap();
         };
-        tokio::time::timeout(Duration::from_secs(20), call).await.expect("the port is full");
+        let call = tokio::time::timeout(2 * HANDSHAKE_TIMEOUT, call);
+        tokio::join!(call, clock.expires(HANDSHAKE_TIMEOUT, || !is_full())).0.expect("the port is full");
     }
 }

@@ -188,9 +188,9 @@ async fn ask(stream: &mut TcpStream) -> String {
     String::from_utf8(answer).unwrap()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn idle_connections_of_trusted_proxies_stay_open_unless_the_node_is_almost_full() {
-    let settings = EdgeSettings { keep_alive: Duration::from_millis(100), ..quick() };
+    let (clock, settings) = (Clock::hold(), EdgeSettings::default());
     let almost_full = EdgeSettings { max_proxy_keep_alives: 0, ..settings.clone() };
     let server = serve(settings.clone(), limits(), &["127.0.0.0/8"]).await;
     let mut kept = TcpStream::connect(server.address).await.unwrap();
@@ -198,8 +198,8 @@ async fn idle_connections_of_trusted_proxies_stay_open_unless_the_node_is_almost
     for other in [serve(settings, limits(), &[]).await, serve(almost_full, limits(), &["127.0.0.0/8"]).await] {
         let mut idle = TcpStream::connect(other.address).await.unwrap();
         assert!(ask(&mut idle).await.ends_with("ok"));
-        let ended = tokio::time::timeout(Duration::from_secs(20), idle.read_to_end(&mut Vec::new())).await;
-        ended.expect("the connection stays open").unwrap();
+        clock.expires(other.edge.settings.keep_alive, || other.edge.metrics.edge.connections.get() == 0).await;
+        idle.read_to_end(&mut Vec::new()).await.unwrap();
     }
     assert!(ask(&mut kept).await.ends_with("ok"));
 }

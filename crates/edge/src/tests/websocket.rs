@@ -163,35 +163,37 @@ async fn a_reader_that_takes_nothing_is_cut_off_in_time() {
 }
 
 #[cfg(target_os = "linux")]
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_is_not_silent_while_the_kernel_still_sends_it_a_long_message() {
     const LENGTH: usize = 512 << 10;
-    let (silence_timeout, write_timeout) = (Duration::from_secs(2), Duration::from_secs(600));
-    let mut server = serve(EdgeSettings { silence_timeout, write_timeout, ..quick() }, limits(), &[]).await;
+    let settings = EdgeSettings { write_timeout: Duration::from_secs(600), ..EdgeSettings::default() };
+    let (clock, mut server) = serve_with_clock(settings).await;
     let (mut slow, session) = server.session().await;
     // The sender's kernel takes all of it, and that of the client only a part.
     session.outbox.push(Outgoing::Binary(vec![0; LENGTH].into())).unwrap();
     // A client that connects later is cut for its silence first.
-    raw_websocket(&server).await.read_to_end(&mut Vec::new()).await.unwrap();
+    let (_silent, later) = server.silent_session().await;
+    clock.expires(server.edge.settings.silence_timeout, || later.outbox.is_closed()).await;
     assert!(!session.outbox.is_closed());
     assert_eq!(next(&mut slow).await.len(), LENGTH);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_the_relay_does_not_read_is_neither_silent_nor_idle() {
-    let short = Duration::from_millis(100);
-    let settings = EdgeSettings { send_queue_bytes: 64 << 20, close_timeout: short, ..quick() };
+    let short = Duration::from_secs(5);
+    let settings = EdgeSettings { send_queue_bytes: 64 << 20, ..EdgeSettings::default() };
     for settings in [
         EdgeSettings { silence_timeout: short, ..settings.clone() },
         EdgeSettings { idle_timeout: short, ..settings.clone() },
     ] {
-        let mut server = serve(settings, limits(), &[]).await;
+        let (clock, mut server) = serve_with_clock(settings).await;
         let (_slow, session) = server.session().await;
         let block = Outgoing::Binary(vec![0; 64 << 10].into());
         (0..768).for_each(|_| session.outbox.push(block.clone()).unwrap());
         server.until(|edge| edge.metrics.edge.queued_bytes.get() > 0).await;
-        let mut silent = raw_websocket(&server).await;
-        silent.read_to_end(&mut Vec::new()).await.unwrap();
+        let (_silent, later) = server.silent_session().await;
+        clock.expires(short, || later.outbox.is_closed()).await;
+        clock.pass(server.edge.settings.close_timeout).await;
         assert!(!session.outbox.is_closed());
     }
 }
@@ -296,53 +298,50 @@ async fn a_client_over_its_rate_limit_is_closed() {
     assert_eq!(server.edge.metrics.refusal_log.since_last_line("RELAY_CONNECTION_RATE_LIMIT"), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_is_closed_with_a_reason() {
-    let settings = EdgeSettings { idle_timeout: Duration::from_millis(20), ..quick() };
-    let server = serve(settings, limits(), &[]).await;
-    let mut client = server.connect().await;
+    let settings = EdgeSettings { silence_timeout: Duration::from_secs(3600), ..EdgeSettings::default() };
+    let (clock, mut server) = serve_with_clock(settings).await;
+    let (mut client, session) = server.session().await;
+    clock.expires(server.edge.settings.idle_timeout, || session.outbox.is_closed()).await;
     assert_eq!(close_of(&mut client).await, closed(1000, "Idle timeout"));
     assert_eq!(server.closed("idle"), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_silent_client_is_pinged_and_then_cut() {
-    let settings =
-        EdgeSettings { ping_interval: Duration::from_millis(10), silence_timeout: Duration::from_secs(1), ..quick() };
-    let server = serve(settings, limits(), &[]).await;
-    let mut stream = raw_websocket(&server).await;
+    let (clock, mut server) = serve_with_clock(EdgeSettings::default()).await;
+    let (mut stream, session) = server.silent_session().await;
+    clock.expires(server.edge.settings.silence_timeout, || session.outbox.is_closed()).await;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer).await.unwrap();
     assert_eq!(answer, [0x89, 0], "one ping, then the end");
     assert_eq!(server.closed("silent"), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn messages_that_wait_after_a_pause_of_the_node_are_read() {
-    let pause = Duration::from_millis(100);
-    let settings = EdgeSettings { silence_timeout: pause, ..quick() };
-    let server = serve(settings, limits(), &[]).await;
+    let (_clock, server) = serve_with_clock(EdgeSettings::default()).await;
     let mut client = server.connect().await;
     client.send("before".into()).await.unwrap();
     assert_eq!(next(&mut client).await, Message::Text("before".into()));
     client.send("meanwhile".into()).await.unwrap();
-    // The server runs on this thread, so it stands still.
-    std::thread::sleep(pause);
+    // To the server, a single jump of the clock is a pause.
+    tokio::time::advance(server.edge.settings.silence_timeout).await;
     assert_eq!(next(&mut client).await, Message::Text("meanwhile".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_client_that_does_not_answer_a_probe_is_cut() {
-    let settings = EdgeSettings { probe_timeout: Duration::from_secs(1), ..quick() };
-    let mut server = serve(settings, limits(), &[]).await;
+    let (clock, mut server) = serve_with_clock(EdgeSettings::default()).await;
     let (mut client, lively) = server.session().await;
-    let mut dead = raw_websocket(&server).await;
-    let probed = server.sessions.recv().await.unwrap();
+    let (mut dead, probed) = server.silent_session().await;
     lively.outbox.probe();
     assert_eq!(client.next().await.unwrap().unwrap(), Message::Ping(bytes::Bytes::new()));
     client.send("here".into()).await.unwrap();
     assert_eq!(next(&mut client).await, Message::Text("here".into()));
     probed.outbox.probe();
+    clock.expires(server.edge.settings.probe_timeout, || probed.outbox.is_closed()).await;
     let mut answer = Vec::new();
     dead.read_to_end(&mut answer).await.unwrap();
     assert_eq!(answer, [0x89, 0], "one ping, then the end");
@@ -351,13 +350,12 @@ async fn only_a_client_that_does_not_answer_a_probe_is_cut() {
     assert_eq!(next(&mut client).await, Message::Text("still here".into()));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_close_that_is_not_answered_ends_anyway() {
-    let settings = EdgeSettings { close_timeout: Duration::from_millis(20), ..quick() };
-    let mut server = serve(settings, limits(), &[]).await;
-    let _deaf = raw_websocket(&server).await;
-    server.sessions.recv().await.unwrap().outbox.close(1000, "done");
-    server.until(|edge| edge.metrics.edge.websockets.get() == 0).await;
+    let (clock, mut server) = serve_with_clock(EdgeSettings::default()).await;
+    let (_deaf, session) = server.silent_session().await;
+    session.outbox.close(1000, "done");
+    clock.expires(server.edge.settings.close_timeout, || server.edge.metrics.edge.websockets.get() == 0).await;
     assert_eq!(server.closed("normal"), 1);
 }
 
