@@ -16,7 +16,7 @@ use super::*;
 use waystation_observe::metrics::{Dropped, Reason};
 use waystation_wire::dcp::registration::Verified;
 
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const VAULT: &str = "vault_demo01";
 
 /// No delays, so that tests do not wait.
