@@ -219,17 +219,19 @@ mod tests {
     use waystation_edge::accept;
     use waystation_runtime::supervisor::Supervisor;
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn http_that_does_not_end_delays_a_stop_until_the_time_out() {
         let edge = Edge::new(metrics_port(&Supervisor::new()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = accept::run(edge.clone(), listener, None, Router::new(), CancellationToken::new());
-        let waiting = tokio::time::timeout(Duration::from_secs(20), http_ended(&edge, Duration::ZERO));
+        let begun = Instant::now();
+        let waiting = tokio::time::timeout(2 * LAST_REQUESTS_TIMEOUT, http_ended(&edge, LAST_REQUESTS_TIMEOUT));
         tokio::select! {
             // The port comes first, so that it is open before its end is awaited.
             biased;
             _ = port => panic!("the port has closed"),
             ended = waiting => ended.expect("the time-out has no effect"),
         }
+        assert_eq!(begun.elapsed(), LAST_REQUESTS_TIMEOUT);
     }
 }

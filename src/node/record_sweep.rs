@@ -57,17 +57,35 @@ async fn sweep(records: &dyn Records, supervisor: &Supervisor) -> Result<(), Sto
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
     use waystation_domain::clock::Millis;
-    use waystation_store::{MemoryRecords, Record};
+    use waystation_store::{MemoryMailboxes, MemoryRecords, Record};
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_sweep_deletes_all_expired_records() {
         let records = MemoryRecords::new(1 << 24);
         for number in 0..5 * STEP / 2 {
             records.put(number.to_string().into(), Record::until("x", Millis(1)), Millis(0)).await.unwrap();
         }
+        let begun = Instant::now();
         sweep(&records, &Supervisor::new()).await.unwrap();
+        assert_eq!(begun.elapsed(), 2 * PAUSE);
         assert_eq!(records.scan(b"", None, 1, Millis(0)).await.unwrap(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn no_record_is_deleted_before_the_clock_has_had_time_to_be_set() {
+        let (records, mailboxes) = (Arc::new(MemoryRecords::new(1 << 20)), Arc::new(MemoryMailboxes::new()));
+        records.put("key".into(), Record::until("x", Millis(1)), Millis(0)).await.unwrap();
+        let stores =
+            Stores { records: records.clone(), mailboxes, own_records: records.clone(), disk: None, database: None };
+        tokio::spawn(run(stores, Supervisor::new()));
+        let moment = Duration::from_millis(1);
+        for (time, left) in [(FIRST_SWEEP - moment, 1), (2 * moment, 0)] {
+            tokio::time::sleep(time).await;
+            assert_eq!(records.scan(b"", None, 1, Millis(0)).await.unwrap().len(), left);
+        }
     }
 }
