@@ -99,10 +99,11 @@ impl<F: Fn(&NodeRun, u64, &Body) -> Verdict + Send + Sync> FrameHandler for Fram
 }
 
 /// Replaces the handler that serves pages of blobs and stores moved blobs. The node keeps its frame handlers for the
-/// cluster and mailbox services.
+/// cluster, mailbox and vault services.
 pub fn replace_mailbox_handler(node: &TestNode, handler: Arc<dyn MailboxHandler>) {
     let cluster = &node.node().cluster;
-    let kept = [&cluster.services.cluster, &cluster.services.mailbox].map(|slot| (slot, slot.get().unwrap()));
+    let kept = [&cluster.services.cluster, &cluster.services.mailbox, &cluster.services.vault]
+        .map(|slot| (slot, slot.get().unwrap()));
     cluster.links.clear();
     kept.into_iter().for_each(|(slot, service)| slot.fill(service));
     cluster.links.set_mailbox_handler(handler);

@@ -83,7 +83,7 @@ impl Modules {
 
     /// The folder of a module. In [`WITHOUT_LOOPS`], each file counts as one.
     fn folder<'a>(&self, module: &'a str) -> &'a str {
-        let declares_others = self.0.keys().any(|other| parent(other) == module);
+        let declares_others = self.0.keys().any(|other| parent(other) == module && !other.ends_with("::tests"));
         if declares_others || WITHOUT_LOOPS.contains(&first_name(module)) { module } else { parent(module) }
     }
 

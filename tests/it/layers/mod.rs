@@ -10,7 +10,7 @@ use sources::Source;
 
 #[test]
 fn a_node_does_not_use_the_command_line() {
-    assert_confined("crate::cli", &["src/cli/"]);
+    assert_confined("crate::cli::", &["src/cli/"]);
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn has_blob(body: &mut Body) -> bool {
 async fn a_new_blob_of_any_node_needs_no_pull_also_behind_unacknowledged_ones() {
     let (regions, mut recipient) = caught_up().await;
     for (number, node) in regions.far.iter().chain(&regions.far).enumerate() {
-        let mut sender = Application::idle(node.public, handshake(&id('a'))).await;
+        let mut sender = Application::idle(node.public, handshake(&format!("a{number:063x}"))).await;
         takes_shortcut(&regions, async {
             sender.store(&number.to_string(), &proven_id(1), &body(number, 1000)).await;
             recipient.expect_blob(&body(number, 1000)).await;
