@@ -88,7 +88,7 @@ impl Pauses {
         self.misses(view, now) || (is_silent && now < self.before.lock().until)
     }
 
-    /// Records at each [`BEAT_INTERVAL`] that the process is running, until the future is dropped.
+    /// Records at each `BEAT_INTERVAL` that the process is running, until the future is dropped.
     pub async fn run(&self, mut view: watch::Receiver<Arc<View>>) {
         self.beat(&view.borrow().clone(), time::monotonic());
         loop {

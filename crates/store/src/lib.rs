@@ -1,6 +1,13 @@
 //! Storage of a node: records (small values with expiry) and mailboxes (blobs that wait for a recipient), in memory,
 //! in RocksDB, or in a PostgreSQL that all nodes share. This page is the contract that every backend keeps.
 //!
+//! | module | content |
+//! |---|---|
+//! | `records`, `mailboxes`, `kinds` | the two interfaces, and the kinds of records |
+//! | `backend`, `stage` | what RocksDB and the store in memory share, so that their rules are written once |
+//! | `rocks`, `postgres`, `memory` | the three backends, which all pass the tests in `contract` |
+//! | `data_dir`, `backup` | the files of a node, and making, verifying and restoring backups |
+//!
 //! # Records
 //!
 //! [`Records`] holds small values by key, each with an optional expiry time: key bindings, nonces, pairing claims.

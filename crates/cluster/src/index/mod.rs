@@ -84,7 +84,7 @@ pub struct Listing {
 pub struct Stamp(u64);
 
 impl Index {
-    /// Creates an empty index. The caller must drive [`Index::run`].
+    /// Creates an empty index. The caller must drive `Index::run`.
     pub fn new(
         mut views: watch::Receiver<Arc<View>>,
         links: Links,
@@ -107,7 +107,7 @@ impl Index {
     }
 
     /// Lists this node for a key until it is removed. The owner learns of it with the next look-up of the key, or
-    /// within a [`TICK`].
+    /// within a `TICK`.
     pub fn insert(&self, topic: Topic, key: KeyHash) {
         self.with(|locked, io| locked.insert(Entry::new(topic, key), false, io));
     }

@@ -123,7 +123,7 @@ impl RemoteHalf {
         Self { outgoing: PollSender::new(outgoing), incoming, current: Bytes::new(), ended: false }
     }
 
-    /// Reports the status of the circuit to the other node. Bytes may follow only if it is [`OK`].
+    /// Reports the status of the circuit to the other node. Bytes may follow only if it is `OK`.
     pub async fn answer(&mut self, status: i32) {
         if let Some(sender) = self.outgoing.get_ref() {
             // If this fails, the other node has closed the call.

@@ -53,7 +53,7 @@ impl Rounds {
         loop {
             let now = time::monotonic();
             let is_busy = self.is_spreading(now) || (self.is_alone() && !self.shared.seeds.lock().is_empty());
-            let due = time::instant_of(self.detector.next_tick(is_busy, now)).into();
+            let due = time::instant_of(self.detector.next_tick(is_busy, now));
             if timer.deadline() != due {
                 timer.as_mut().reset(due);
             }

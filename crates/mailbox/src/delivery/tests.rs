@@ -29,7 +29,7 @@ async fn a_delivery_is_retried_after_the_store_has_failed() {
         };
         ready(result).boxed()
     };
-    // `store/tests.rs` makes such a pair a store.
+    // The store's feature `testing` makes such a pair a store.
     let records: Arc<dyn Records> = Arc::new((MemoryRecords::new(1 << 20), before_scan));
     let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
     let Parts { context, sessions, delivery, .. } = Parts::new(context(records.clone()), &blobs, &records);

@@ -73,7 +73,7 @@ fn push_time(out: &mut String, now: Millis) {
     });
 }
 
-/// Returns the payload of a frame made by [`write`]. Clients that use HTTP get only this part.
+/// Returns the payload of a frame made by [`write()`]. Clients that use HTTP get only this part.
 #[must_use]
 pub fn payload_of(frame: &str) -> &str {
     const TAIL: usize = r#","timestamp":"2026-01-02T03:04:05.678Z"}"#.len();

@@ -1,7 +1,7 @@
 //! Byte strings as the protocol writes them: JSON arrays of integers from 0 to 255, such as `[104,105]`.
 //!
 //! They make up nearly all of a frame: a random byte takes 3.57 characters on average. [`decode`] writes each byte
-//! once, into a buffer that is allocated once and is at most twice as long as its content. [`write`] copies the digits
+//! once, into a buffer that is allocated once and is at most twice as long as its content. [`write()`] copies the digits
 //! of each byte twice: into a block on the stack, and with that block into the frame.
 
 use bytes::Bytes;
@@ -122,7 +122,7 @@ fn parse_digits(digits: u64, len: u32) -> (u8, bool) {
     (value as u8, (value >= LEAST[len as usize % 8]) & (value <= 255))
 }
 
-/// Returns how many characters [`write`] writes.
+/// Returns how many characters [`write()`] writes.
 #[must_use]
 pub fn encoded_len(bytes: &[u8]) -> usize {
     let more_digits = |byte: &u8| u8::from(*byte >= 10) + u8::from(*byte >= 100);
