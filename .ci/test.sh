@@ -15,7 +15,8 @@ cat >"$work/stand-in" <<'END'
 case "${0##*/} $*" in "${BROKEN:-nothing}"*) exit "${CODE:-1}" ;; esac
 END
 chmod +x "$work/stand-in"
-for program in .ci/test.sh bin/{cargo,curl,make,nft,python3,unshare} scripts/{lint,prepare,smoke,version}.sh; do
+for program in .ci/test.sh bin/{cargo,curl,make,nft,python3,qemu-x86_64,tar,unshare} \
+    scripts/{features,lint,prepare,smoke,version}.sh; do
     ln -s "$work/stand-in" "$work/$program"
 done
 # At the lowest priority, even a stand-in is slow on a busy machine.
