@@ -39,16 +39,7 @@ cd "$(dirname "$0")/.."
 
 command -v g++ >/dev/null || fail "g++ is missing; run this script through scripts/prepare.sh"
 
-# Where cargo unpacked the crates that this lock file names.
-crates=$(cargo metadata --format-version 1 --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
-    grep -o '"manifest_path":"[^"]*"' | sed -e 's/^"manifest_path":"//' -e 's,/Cargo.toml"$,,')
-crate_dir() { grep -m 1 "/$1-[0-9][^/]*\$" <<<"$crates" || fail "cargo has not unpacked the crate $1"; }
-sys=$(crate_dir librocksdb-sys)
-lz4=$(crate_dir lz4-sys)/liblz4/lib
-zstd=$(crate_dir zstd-sys)/zstd/lib
-
 flags=(
-    -I "$sys/rocksdb/include" -I "$sys/rocksdb" -I "$sys" -I "$lz4" -I "$zstd"
     -DLZ4=1 -DZSTD=1 -DNDEBUG=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION
     -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX
     -std=c++20 -include cstdint -ffunction-sections -fdata-sections -fPIC -w "$optimise"
@@ -59,15 +50,17 @@ else
     flags+=(-DOS_LINUX -DROCKSDB_{SCHED_GETCPU,AUXV_GETAUXVAL,FALLOCATE,RANGESYNC}_PRESENT)
     flags+=(-include "$PWD/scripts/rocksdb/libstdcxx.h")
 fi
-own_units=("$sys/build_version.cc")
+checksums=
 case $(uname -sm) in
-    'Linux x86_64') own_units+=(scripts/rocksdb/crc32c.cc) left_out+='|^util/crc32c\.cc' ;;
+    'Linux x86_64') checksums=scripts/rocksdb/crc32c.cc left_out+='|^util/crc32c\.cc' ;;
     # Every Intel Mac has the instructions for CRC-32C.
     'Darwin x86_64') flags+=(-march=x86-64-v2) ;;
 esac
 
+# Every command of a contributor passes through here, so the version is read without the second that cargo would take.
+version=$(grep -A 1 '^name = "librocksdb-sys"' Cargo.lock)
 compiler=$(LC_ALL=C g++ --version | sed -n 1p)
-name=rocksdb-$profile-$(printf '%s\n' "$compiler" "$units" "$left_out" "${flags[@]##*/}" |
+name=rocksdb-$profile-$(printf '%s\n' "$version" "$compiler" "$units" "$left_out" "${flags[@]##*/}" |
     cat - scripts/rocksdb/* | cksum | cut -d ' ' -f 1)
 [ "$cache" != --name ] || { printf '%s\n' "$name"; exit 0; }
 out=$cache/$name
@@ -81,8 +74,21 @@ optimise_strings() {
     flags+=(-include strings.h)
 }
 
+# Finds out where cargo has unpacked RocksDB and its compression libraries.
+find_sources() {
+    local crates lz4 zstd
+    crates=$(cargo metadata --format-version 1 --filter-platform "$(rustc -vV | sed -n 's/^host: //p')" |
+        grep -o '"manifest_path":"[^"]*"' | sed -e 's/^"manifest_path":"//' -e 's,/Cargo.toml"$,,')
+    crate_dir() { grep -m 1 "/$1-[0-9][^/]*\$" <<<"$crates" || fail "cargo has not unpacked the crate $1"; }
+    sys=$(crate_dir librocksdb-sys)
+    lz4=$(crate_dir lz4-sys)/liblz4/lib
+    zstd=$(crate_dir zstd-sys)/zstd/lib
+    flags+=(-I "$sys/rocksdb/include" -I "$sys/rocksdb" -I "$sys" -I "$lz4" -I "$zstd")
+}
+
 build() {
     local part
+    find_sources
     work=$(mktemp -d "$cache/rocksdb-build.XXXXXX")
     trap 'rm -rf "$work"' EXIT
     say "compiling $(basename "$sys") for $profile builds, once for this machine, which takes a few minutes"
@@ -91,7 +97,8 @@ build() {
         grep -Ev -e util/build_version.cc -e "$left_out" >"$work/sources"
     split -l $((($(wc -l <"$work/sources") + units - 1) / units)) "$work/sources" "$work/unit_"
     for part in "$work"/unit_*; do sed 's,.*,#include "rocksdb/&",' "$part" >"$part.cc"; done
-    for part in "${own_units[@]}"; do cp "$part" "$work/unit_${part##*/}"; done
+    cp "$sys/build_version.cc" "$work/unit_version.cc"
+    [ -z "$checksums" ] || cp "$checksums" "$work/unit_checksums.cc"
 
     cd "$work"
     [ "$profile $(uname -s)" != 'debug Linux' ] || optimise_strings
