@@ -60,6 +60,8 @@ async fn new_bindings_reach_all_stores_without_another_comparison() {
     let nodes = start_ranked::<5>().await;
     show_each_other(&nodes.each_ref());
     until("all links are up", || nodes.iter().all(|node| node.cluster.metrics.cluster.links_up.get() == 4)).await;
+    // A node that follows a substitute counts as settled too, but has yet to compare its store with the best node.
+    until("all follow the best node", || nodes.iter().all(|node| node.cluster.claims.follows_best())).await;
     claim_all(&nodes[4], 0..20).await;
     for node in &nodes {
         has_key(node, 0..20, KEY).await;
