@@ -50,7 +50,7 @@ COPY LICENSE ./
 COPY scripts/notices.sh scripts/notices.awk scripts/
 RUN scripts/notices.sh /NOTICES
 COPY . .
-ENV CARGO_PROFILE_RELEASE_LTO=fat CARGO_PROFILE_RELEASE_CODEGEN_UNITS=1
+ENV CARGO_PROFILE_RELEASE_LTO=fat
 # The target folder outlives the build, so that an edit compiles no dependency again; it is in no layer.
 RUN --mount=type=cache,target=/cache/waystation/target,sharing=locked \
     scripts/prepare.sh cargo build --release --locked -p waystation && \

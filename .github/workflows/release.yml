@@ -40,7 +40,6 @@ jobs:
     env:
       RUSTUP_TOOLCHAIN: "1.95"
       CARGO_PROFILE_RELEASE_LTO: fat
-      CARGO_PROFILE_RELEASE_CODEGEN_UNITS: 1
       CARGO_PROFILE_RELEASE_STRIP: symbols
     steps:
       - uses: actions/checkout@v7
