@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use libp2p::swarm::ConnectionId;
 use libp2p::{Multiaddr, PeerId};
 
@@ -100,7 +101,12 @@ impl Host {
     ///
     /// # Errors
     /// [`HostError`].
-    pub async fn start(config: &Config, parts: HostParts) -> Result<Self, HostError> {
+    pub fn start(config: &Config, parts: HostParts) -> BoxFuture<'_, Result<Self, HostError>> {
+        // An `async fn` is compiled in the crate that awaits it, which would then compile libp2p's swarm a second time.
+        Box::pin(Self::open(config, parts))
+    }
+
+    async fn open(config: &Config, parts: HostParts) -> Result<Self, HostError> {
         let HostParts { turn_credentials, tls, records, cluster, membership, metrics, supervisor, joining } = parts;
         let p2p = &config.p2p;
         let context = Context { cluster, metrics, supervisor };
