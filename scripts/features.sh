@@ -25,5 +25,5 @@ done
 
 ! crates --package waystation --edges no-dev | grep -E '[ ,]test-util(,|$)' ||
     fail "the relay would be released with features that are meant for tests"
-! crates --package waystation --edges no-dev --no-default-features | grep -E '^(bindgen|libp2p|librocksdb|tonic)' ||
+! crates --package waystation --edges no-dev --no-default-features | grep -E '^(bindgen|h2|libp2p|librocksdb|tonic)' ||
     fail "the small client must not need the crates above"
