@@ -30,7 +30,7 @@ impl BackupArgs {
     fn directories(&self, environment: BTreeMap<String, OsString>) -> Result<(PathBuf, PathBuf), Failure> {
         let mut sources = Sources::new(self.config.clone(), environment, BTreeMap::new());
         sources.environment.extend(self.data_dir.clone().map(|path| ("RELAY_DATA_DIR".to_owned(), path.into())));
-        let (data_dir, backups) = Config::directories(&sources)?;
+        let (data_dir, backups) = Config::directories(&sources).map_err(Failure::usage)?;
         let named = backups.join(&self.backup);
         let is_name = self.backup.components().count() == 1 && !self.backup.exists() && named.exists();
         Ok((if is_name { named } else { self.backup.clone() }, data_dir))

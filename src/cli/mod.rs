@@ -25,41 +25,15 @@ use crate::node;
 use args::{Arguments, Command};
 use health::Probe;
 use waystation_cluster::view::Superseded;
-use waystation_config::{Config, ConfigErrors, ExplainedErrors, Sources, table};
-use waystation_domain::causes::with_causes;
+use waystation_config::{Config, Sources, table};
 use waystation_observe::logs;
 use waystation_runtime::loopback::reached_from_here;
 use waystation_runtime::standby::Standby;
 use waystation_shell::Environment;
-use waystation_shell::process::{block_on, print_usage, stop_signal};
+use waystation_shell::process::{Failure, block_on, print_usage, stop_signal};
 use waystation_store::{reassign_sql, schema_sql};
 
 pub use waystation_shell::process::EXIT_USAGE;
-
-/// Why a command failed. Each variant has its exit code.
-#[derive(Debug, thiserror::Error)]
-enum Failure {
-    #[error(transparent)]
-    Config(#[from] ConfigErrors),
-    #[error(transparent)]
-    Explained(#[from] ExplainedErrors),
-    #[error("{}", with_causes(.0.as_ref()))]
-    Run(#[from] anyhow::Error),
-    #[error(transparent)]
-    Messages(#[from] waystation_shell::process::Failure),
-}
-
-impl Failure {
-    fn exit_code(&self) -> ExitCode {
-        match self {
-            Self::Config(_) | Self::Explained(_) => EXIT_USAGE.into(),
-            Self::Messages(failure) => failure.exit_code(),
-            // If it were started again, it would take the id back, and the two would stop each other for ever.
-            Self::Run(error) if error.is::<Superseded>() => EXIT_USAGE.into(),
-            Self::Run(_) => ExitCode::FAILURE,
-        }
-    }
-}
 
 /// Runs the command in `arguments` (the program's name first) with the variables of `environment`.
 ///
@@ -84,15 +58,16 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     let command = arguments.command.unwrap_or(Command::Serve(arguments.flags));
     match command {
         Command::Serve(flags) => {
-            let config = Config::load_explained(&flags.sources(environment))?;
+            let config = Config::load_explained(&flags.sources(environment)).map_err(Failure::usage)?;
             block_on(async {
                 let _standby = Standby::start(&Handle::current());
                 node::serve(config).await
-            })?;
+            })
+            .map_err(failure_of_node)?;
         }
         Command::Demo { once } => block_on(demo::demo(once))?,
         Command::CheckConfig(flags) => {
-            let config = Config::load_explained(&flags.sources(environment))?;
+            let config = Config::load_explained(&flags.sources(environment)).map_err(Failure::usage)?;
             for name in &config.unknown_variables {
                 let meant =
                     table::nearest(name).map(|nearest| format!("; did you mean {nearest}?")).unwrap_or_default();
@@ -119,7 +94,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
         Command::PostgresSchema { schema, role, reassign, config } => {
             let mut sources = Sources::new(config, environment, BTreeMap::new());
             sources.environment.extend(schema.map(|name| ("RELAY_POSTGRES_SCHEMA".to_owned(), name.into())));
-            let schema = Config::postgres_schema(&sources)?;
+            let schema = Config::postgres_schema(&sources).map_err(Failure::usage)?;
             say!("{}", schema_sql(&schema, role.as_deref()).trim_end());
             if reassign {
                 say!("\n{}", reassign_sql(&schema).trim_end());
@@ -130,6 +105,12 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
         Command::Settings { grouped: true } => say!("{}", table::grouped_markdown().trim_end()),
     }
     Ok(())
+}
+
+/// A node whose id was taken must not be started again. It would take the id back, and the two would stop each other for
+/// ever.
+fn failure_of_node(error: anyhow::Error) -> Failure {
+    if error.is::<Superseded>() { Failure::Usage(error) } else { Failure::Run(error) }
 }
 
 /// Base URL of the node on this machine for probes. Health checks know two exit codes, so a wrong configuration is an
@@ -173,8 +154,8 @@ mod tests {
     fn a_node_whose_id_was_taken_is_not_to_be_started_again() {
         let run = NodeRun { node: "twin".parse().unwrap(), generation: Generation(1) };
         let superseded = Superseded { run, gossip: ([127, 0, 0, 1], 7401).into() };
-        assert_eq!(Failure::Run(superseded.into()).exit_code(), EXIT_USAGE.into());
-        assert_eq!(Failure::Run(anyhow::anyhow!("disk is full")).exit_code(), ExitCode::FAILURE);
+        assert_eq!(failure_of_node(superseded.into()).exit_code(), EXIT_USAGE.into());
+        assert_eq!(failure_of_node(anyhow::anyhow!("disk is full")).exit_code(), ExitCode::FAILURE);
     }
 
     /// A node goes on with its old secrets and certificates if the files become invalid, and must not be restarted then.

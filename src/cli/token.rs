@@ -55,7 +55,7 @@ impl TokenArgs {
     }
 
     fn sign(self, sources: &Sources) -> Result<(), Failure> {
-        let TokenSettings { secret, audience, issuer } = Config::for_tokens(sources)?;
+        let TokenSettings { secret, audience, issuer } = Config::for_tokens(sources).map_err(Failure::usage)?;
         let now = time::now().0 / 1000;
         let mut claims = json!({"sub": self.subject, "iat": now, "exp": now + self.ttl});
         for (name, value) in [("aud", audience), ("iss", issuer)] {
@@ -72,7 +72,7 @@ impl TokenArgs {
 }
 
 fn check(sources: &Sources) -> Result<(), Failure> {
-    let (config, outbound) = Config::for_admission(sources)?;
+    let (config, outbound) = Config::for_admission(sources).map_err(Failure::usage)?;
     let config = config.context(
         "admission is off with these settings, so a node would admit everybody and check no token: set \
          RELAY_AUTH_ISSUER or RELAY_AUTH_SECRET as on your nodes",

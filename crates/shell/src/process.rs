@@ -35,6 +35,11 @@ pub enum Failure {
 }
 
 impl Failure {
+    /// The failure for an error in the configuration or the command line.
+    pub fn usage(error: impl Into<anyhow::Error>) -> Self {
+        Self::Usage(error.into())
+    }
+
     /// The code with which the process exits.
     pub fn exit_code(&self) -> ExitCode {
         match self {
