@@ -101,7 +101,7 @@ pub use reservation_peers::ReservationPeers;
 pub use secret::Secret;
 pub use service_set::{Service, ServiceSet};
 pub use setting::{Alias, Meaning, Setting};
-pub use sources::{FILE_VARIABLE, Sources, process_environment};
+pub use sources::{FILE_VARIABLE, Sources};
 #[doc(hidden)]
 pub use spelling::log_filter;
 pub use table::gif::GifConfig;
@@ -119,6 +119,7 @@ pub use telemetry::{OtlpProtocol, TraceConfig};
 pub use tls::{AcmeChallenge, AcmeConfig, CertificateSource, TlsConfig};
 pub use turn::TurnConfig;
 pub use turn_users::{TurnPassword, TurnUsers};
+pub use waystation_platform::process_environment;
 
 use from_files::FromFiles;
 use telemetry::Telemetry;

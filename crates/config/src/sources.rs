@@ -1,7 +1,7 @@
 //! Reads the layers of the configuration: the defaults, a TOML file, the environment and flags.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -193,10 +193,4 @@ fn text_of(setting: &Setting, value: &Value) -> String {
         ValueKind::Table(_) => "[a table]".to_owned(),
         scalar => scalar.to_string(),
     }
-}
-
-/// The environment of this process, without variables whose names are not UTF-8: they cannot be settings.
-#[must_use]
-pub fn process_environment() -> BTreeMap<String, OsString> {
-    std::env::vars_os().filter_map(|(name, value)| Some((OsStr::to_str(&name)?.to_owned(), value))).collect()
 }

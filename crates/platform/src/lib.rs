@@ -21,6 +21,8 @@ pub mod memory;
 pub mod time;
 pub mod usage;
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::io;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -41,4 +43,10 @@ pub fn raise_open_files_limit() -> io::Result<()> {
         setrlimit(Resource::Nofile, Rlimit { current: highest, maximum })?;
     }
     Ok(())
+}
+
+/// The environment of this process, without variables whose names are not UTF-8: they cannot be settings.
+#[must_use]
+pub fn process_environment() -> BTreeMap<String, OsString> {
+    std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect()
 }

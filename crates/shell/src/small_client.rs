@@ -35,7 +35,7 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
             return code;
         }
     };
-    let variables = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, value))).collect();
+    let variables = waystation_platform::process_environment();
     match command.run(&Environment { variables, local_node: |_| Ok((Ipv4Addr::LOCALHOST, LOCAL_PORT).into()) }) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
