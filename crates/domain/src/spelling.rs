@@ -43,9 +43,8 @@ pub fn milliseconds(text: &str) -> Option<u64> {
     count(text).or_else(|| duration(text))
 }
 
-/// Parses a time that is a whole number of seconds, with or without quotes and a unit.
+/// Parses a time that is a whole number of seconds, with or without a unit.
 pub fn seconds(text: &str) -> Option<u64> {
-    let text = unquoted(text);
     count(text).or_else(|| duration(text).filter(|time| time.is_multiple_of(1000)).map(|time| time / 1000))
 }
 

@@ -14,8 +14,7 @@ use crate::values::{MAX_INPUT_BYTES, as_pasted, path, ttl};
 use waystation_client::dialer::{Relay, TokenSource};
 use waystation_client::mailbox_url::MailboxUrl;
 use waystation_crypto::identity::{ClientId, KeyError};
-use waystation_domain::spelling::seconds;
-use waystation_domain::spelling::unquoted;
+use waystation_domain::spelling::{seconds, unquoted};
 use waystation_domain::text::shown_url;
 use waystation_outbound::{Outbound, add_roots, public_roots};
 use waystation_platform::file;
@@ -169,5 +168,5 @@ fn recipient(text: &str) -> Result<ClientId, String> {
 }
 
 fn retry_for(text: &str) -> Result<Duration, &'static str> {
-    seconds(text).map(Duration::from_secs).ok_or("give a time such as 0, 30s or 2h")
+    seconds(unquoted(text)).map(Duration::from_secs).ok_or("give a time such as 0, 30s or 2h")
 }

@@ -20,7 +20,7 @@ pub fn path(text: &str) -> Result<PathBuf, Infallible> {
 
 /// Parses the lifetime of a token or a message, in seconds.
 pub fn ttl(text: &str) -> Result<u64, &'static str> {
-    let ttl = seconds(text).filter(|ttl| (1..=MAX_TTL_SECS).contains(ttl));
+    let ttl = seconds(unquoted(text)).filter(|ttl| (1..=MAX_TTL_SECS).contains(ttl));
     ttl.ok_or("give a time from 1s to 36500d, such as 15m, 12h or 30d")
 }
 

@@ -311,7 +311,7 @@ impl ClientArgs {
 }
 
 fn block_time(text: &str) -> Result<u32, &'static str> {
-    seconds(text)
+    seconds(unquoted(text))
         .and_then(|time| time.try_into().ok())
         .filter(|time| *time > 0)
         .ok_or("give a time such as 90s, 30m or 7d")
