@@ -115,7 +115,7 @@ impl FrameHandler for Cluster {
                 links.reply(from, ask, reply::Body::Done(Done::default()));
             }
             Body::MoveRows(moved) => match self.services.rows.get() {
-                Some(handler) => self.spawn_reply(from, ask, handler.clone().store_rows(moved)),
+                Some(handler) => self.spawn_reply(from, ask, handler.store_rows(moved)),
                 None => links.reply(from, ask, pending_requests::busy()),
             },
             Body::AdminQuery(query) => match self.services.admin.get() {

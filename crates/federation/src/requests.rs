@@ -145,7 +145,7 @@ async fn answer_owners(inner: Arc<Inner>, caller: Caller, ask: u64, query: Owner
 /// Takes over rows from the last node of the caller's cluster.
 async fn place_rows(inner: Arc<Inner>, caller: Caller, ask: u64, moved: proto::MoveRows) {
     let reply = match inner.cluster.services.rows.get() {
-        Some(handler) => handler.clone().place_rows(moved).await,
+        Some(handler) => handler.place_rows(moved).await,
         // The caller would take any other error for a release that does not know the frame.
         None => pending_requests::busy(),
     };
