@@ -104,3 +104,6 @@ async fn await_outcome(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -112,3 +112,29 @@ impl Export for Exporter {
 pub(crate) fn is_logged_by_exporter(event: &Metadata<'_>) -> bool {
     event.name() == "BatchSpanProcessor.ExportError" || event.name().starts_with("Export.Failed.")
 }
+
+#[cfg(test)]
+mod tests {
+    use opentelemetry_http::HttpClient;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_to_a_silent_collector_ends_after_five_seconds_and_keeps_its_cause() {
+        // The system accepts the connection, and nobody reads from it.
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client {
+            client: Outbound::direct(RootCertStore::empty()).client(RETRY_TIMEOUT).unwrap(),
+            headers: Default::default(),
+            timeout: EXPORT_TIMEOUT,
+            runtime: Handle::current(),
+            cause: Mutex::default(),
+            warnings: Mutex::new(LogLimiter::once_a_minute()),
+        };
+        let request = http::Request::post(format!("http://{}/v1/traces", silent.local_addr().unwrap()));
+        let begun = Instant::now();
+        client.send_bytes(request.body(Default::default()).unwrap()).await.unwrap_err();
+        assert_eq!(begun.elapsed(), Duration::from_secs(5));
+        assert!(client.cause.lock().is_some());
+    }
+}
