@@ -135,15 +135,24 @@ fn quick() -> EdgeSettings {
     }
 }
 
-async fn serve(settings: EdgeSettings, limits: AdmissionLimits, trusted: &[&str]) -> Server {
-    let edge = Edge::new(Parts {
+fn edge(settings: EdgeSettings, limits: AdmissionLimits, trusted: &[&str]) -> Edge {
+    Edge::new(Parts {
         settings,
         admission: std::sync::Arc::new(Admission::new(limits)),
         budget: Budget::unlimited(),
         proxies: TrustedProxies { networks: trusted.iter().map(|net| net.parse().unwrap()).collect(), header: None },
         metrics: Metrics::new(),
         supervisor: Supervisor::new(),
-    });
+    })
+}
+
+/// An edge without a port, for the tests of other modules.
+pub fn quick_edge() -> Edge {
+    edge(quick(), limits(), &[])
+}
+
+async fn serve(settings: EdgeSettings, limits: AdmissionLimits, trusted: &[&str]) -> Server {
+    let edge = edge(settings, limits, trusted);
     let (sender, sessions) = mpsc::unbounded_channel();
     let router = Router::new()
         .route("/ws", get(ws))

@@ -65,15 +65,14 @@ async fn any_listed_audience_admits_and_a_named_claim_stands_in_only_for_a_missi
     }
 }
 
+/// The edge crate tests that a new token outlasts the expiry of the one before it.
 #[tokio::test]
 async fn a_connection_ends_with_its_token_unless_it_sends_a_new_one_of_its_subject() {
     let node = TestNode::start(&[SECRET]).await;
     let mut renewed = mailbox(node.public, &token("first"), 1).await;
-    let brief = signed_with(SECRET.1, json!({"exp": now().0 / 1000 + 4}));
-    let mut expiring = socket(node.public, "/ws-client", &brief).await;
-    renewed.socket.send_raw(format!("Bearer {brief}")).await;
     renewed.socket.send_raw(format!("bearer {}", token("first"))).await;
-    expiring.expect_nothing().await;
+    let mut expiring = socket(node.public, "/ws-client", &token("first")).await;
+    expiring.send_raw(format!("Bearer {}", signed_with(SECRET.1, json!({"exp": now().0 / 1000 + 2})))).await;
     expect_close(&mut expiring, 4401, "token_expired").await;
     renewed.ping().await;
     renewed.socket.send_raw(format!("Bearer {}", token("second"))).await;

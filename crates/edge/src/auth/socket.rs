@@ -180,3 +180,6 @@ impl Protocol for Guarded {
         self.inner.in_use()
     }
 }
+
+#[cfg(test)]
+mod tests;
