@@ -4,6 +4,7 @@ pub mod admin; // clients of the admin port
 pub mod agent; // an agent on a WebSocket
 pub mod application; // a mailbox client with the extensions
 pub mod backends; // gives each node a store, and runs a test also on PostgreSQL
+pub mod clock; // stops the clock of a node
 pub mod cluster; // nodes die, and networks break
 pub mod dusk; // protocols of Dusk
 pub mod everything; // stores and finds some of everything

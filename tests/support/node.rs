@@ -14,6 +14,7 @@ use waystation::config::{Config, Sources};
 use waystation::node::{Node, StartError};
 
 use super::backends::Store;
+use super::clock::{Clock, NodeThread, STOPPABLE_CLOCK};
 use super::cluster::{all_catch_up, all_meet};
 use super::tls::choose_provider;
 use super::{LONG_TIMEOUT, as_settings, until, within};
@@ -50,7 +51,8 @@ pub struct TestNode {
     pub public: SocketAddr,
     settings: BTreeMap<String, String>,
     node: Option<Node>,
-    runtime: Option<Runtime>,
+    runtime: Option<Arc<Runtime>>,
+    thread: Option<NodeThread>,
     _folder: Option<TempDir>,
 }
 
@@ -60,6 +62,13 @@ impl TestNode {
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let cluster = format!("cluster-{number}");
         Self::named(&format!("node-{number}"), &cluster, "", settings).await
+    }
+
+    /// Like [`TestNode::start`], but no time passes at the node unless the test allows it.
+    pub async fn with_stopped_clock(settings: &[(&str, &str)]) -> (Self, Clock) {
+        let node = Self::start(&[settings, &[STOPPABLE_CLOCK]].concat()).await;
+        let clock = node.stop_clock().await;
+        (node, clock)
     }
 
     /// `count` nodes of one cluster, each with `settings`, that all see each other and are linked.
@@ -101,9 +110,14 @@ impl TestNode {
         let given = [DEFAULTS, &named, settings].concat();
         let store = Store::new(&given);
         let settings = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let (runtime, thread) = if given.contains(&STOPPABLE_CLOCK) {
+            let (runtime, thread) = NodeThread::start();
+            (runtime, Some(thread))
+        } else {
+            (Arc::new(Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap()), None)
+        };
         let all: BTreeMap<_, _> = given.into_iter().chain(as_settings(&store.settings)).collect();
         choose_provider();
-        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let environment = all.into_iter().map(|(name, value)| (name.to_owned(), value.into())).collect();
         let config = Config::load(&Sources::new(None, environment, BTreeMap::new())).unwrap();
         let starting = runtime.spawn(async move { Node::start(&config).await });
@@ -111,12 +125,17 @@ impl TestNode {
             within(LONG_TIMEOUT, "a node starts", starting).await.unwrap().unwrap_or_else(|error: StartError| {
                 panic!("the node did not start: {error}");
             });
-        Self { public: node.public, settings, node: Some(node), runtime: Some(runtime), _folder: store.folder }
+        Self { public: node.public, settings, node: Some(node), runtime: Some(runtime), thread, _folder: store.folder }
     }
 
     /// The node itself.
     pub fn node(&self) -> &Node {
         self.node.as_ref().unwrap()
+    }
+
+    /// Stops the clock of a node that has the setting [`STOPPABLE_CLOCK`].
+    pub async fn stop_clock(&self) -> Clock {
+        Clock::stop(self.runtime.as_ref().unwrap().handle()).await
     }
 
     /// Counts the blobs in its store. The metric of a shared store follows each change up to a second later.
@@ -195,11 +214,18 @@ impl TestNode {
     /// Stops the node without a drain, and waits until all its threads have ended. Returns the tasks that did not stop
     /// in time.
     pub async fn stop(mut self) -> Vec<&'static str> {
-        let (node, runtime) = (self.node.take().unwrap(), self.runtime.take().unwrap());
-        let late = runtime.spawn(node.stop()).await.unwrap();
+        let late = self.runtime.as_ref().unwrap().spawn(self.node.take().unwrap().stop()).await.unwrap();
+        let runtime = self.take_runtime().unwrap();
         // Open connections of clients keep the store open.
         tokio::task::spawn_blocking(move || runtime.shutdown_timeout(LONG_TIMEOUT)).await.unwrap();
         late
+    }
+
+    fn take_runtime(&mut self) -> Option<Runtime> {
+        if let Some(thread) = self.thread.take() {
+            thread.end();
+        }
+        Arc::into_inner(self.runtime.take()?)
     }
 }
 
@@ -207,7 +233,7 @@ impl Drop for TestNode {
     fn drop(&mut self) {
         // A store that is still closing when the process exits would use RocksDB's static data after its destructors.
         // Tokio refuses to wait for one runtime inside another, hence the thread.
-        if let Some(runtime) = self.runtime.take() {
+        if let Some(runtime) = self.take_runtime() {
             drop(std::thread::spawn(move || runtime.shutdown_timeout(DROP_TIMEOUT)).join());
         }
         // The parts of a node refer to each other, and would keep its store and its files open until all tests end.

@@ -54,7 +54,7 @@ async fn nothing_that_was_signed_on_one_connection_opens_another() {
 
 #[tokio::test]
 async fn a_client_that_does_not_respond_is_disconnected() {
-    let node = TestNode::start(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "3")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "1")]).await;
     let _silent = challenged(&node, 1).await;
-    node.websockets_are(0).await;
+    clock.run_until(node.websockets_are(0)).await;
 }

@@ -104,7 +104,7 @@ async fn posts_share_the_rates_of_websockets() {
 
 #[tokio::test]
 async fn invalid_names_and_half_a_body_store_nothing() {
-    let node = TestNode::start(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "2")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "2")]).await;
     let (b, long) = (id('b'), "n".repeat(257));
     for target in ["bob", "%ff", &format!("{b}?sender_id={long}"), &format!("{b}?sender_id=1&sender_id=2")] {
         expect_problem(post(node.public, target), 400, "malformed").await;
@@ -115,7 +115,7 @@ async fn invalid_names_and_half_a_body_store_nothing() {
     let half = format!("POST /v1/mailboxes/{b} HTTP/1.1\r\nhost: relay\r\ncontent-length: 2\r\n\r\nx");
     stream.write_all(half.as_bytes()).await.unwrap();
     let mut status = [0; 12];
-    in_time("a response", stream.read_exact(&mut status)).await.unwrap();
+    clock.run_until(in_time("a response", stream.read_exact(&mut status))).await.unwrap();
     assert_eq!((&status, node.count_blobs()), (b"HTTP/1.1 408", 0));
 }
 

@@ -65,9 +65,9 @@ async fn version_length_and_unknown_members_are_ignored() {
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn a_client_without_a_handshake_is_disconnected() {
-    let node = TestNode::start(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "3")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "1")]).await;
     let mut silent = Socket::open(node.public, "/mailbox", None).await.unwrap();
-    silent.ended().await;
+    clock.run_until(silent.ended()).await;
     counter_is(|| node.node().metrics.mailbox.handshake_errors.get(), 1).await;
 }
 
@@ -75,9 +75,9 @@ async fn a_client_without_a_handshake_is_disconnected() {
 #[tokio::test]
 async fn an_idle_connection_is_closed() {
     let closes = async |setting| {
-        let node = TestNode::start(&[setting]).await;
+        let (node, clock) = TestNode::with_stopped_clock(&[setting]).await;
         let mut client = TestMailbox::plain(node.public, &id('a')).await;
-        assert_eq!(client.closed().await, (1000, "Idle timeout".to_owned()), "{setting:?}");
+        assert_eq!(clock.run_until(client.closed()).await, (1000, "Idle timeout".to_owned()), "{setting:?}");
     };
     tokio::join!(closes(("RELAY_IDLE_TIMEOUT", "3")), closes(("RELAY_IDLE_TIMEOUT_MS", "3000")));
 }
@@ -88,7 +88,7 @@ async fn a_client_is_not_idle_while_its_message_is_on_the_way() {
     use tokio_tungstenite::tungstenite::protocol::frame::Frame;
     use tokio_tungstenite::tungstenite::protocol::frame::coding::{Data, OpCode};
 
-    let node = TestNode::start(&[("RELAY_IDLE_TIMEOUT", "5")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_IDLE_TIMEOUT", "2")]).await;
     let update = json!({"type": "EncryptedUpdate", "recipient_id": id('b'), "sender_id": "S", "ciphertext": [1]});
     let mut first = frame("m", &update);
     let rest = first.split_off(10);
@@ -96,7 +96,8 @@ async fn a_client_is_not_idle_while_its_message_is_on_the_way() {
     slow.send_raw(Message::Frame(Frame::message(first, OpCode::Data(Data::Binary), false))).await;
     // Clients that connect later are closed first. The second outlasts a tick of the slow one.
     for _ in 0..2 {
-        assert_eq!(TestMailbox::plain(node.public, &id('c')).await.closed().await.0, 1000);
+        let mut idle = TestMailbox::plain(node.public, &id('c')).await;
+        assert_eq!(clock.run_until(idle.closed()).await.0, 1000);
     }
     slow.send_raw(Message::Frame(Frame::message(rest, OpCode::Data(Data::Continue), true))).await;
     slow.expect_status("m", "Stored").await;

@@ -1,9 +1,12 @@
 //! The GIF search of Dusk, with a fake provider.
 
+use std::time::Duration;
+
 use futures::future::join_all;
 use libp2p::StreamProtocol;
 use serde::{Deserialize, Serialize};
 
+use crate::support::clock::STOPPABLE_CLOCK;
 use crate::support::gif_provider::{Answer, GifProvider};
 use crate::support::metrics::{count, counter_is};
 use crate::support::p2p::{P2P, connected, relay, relay_id, with};
@@ -115,11 +118,13 @@ async fn identical_searches_share_one_call() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_slow_provider_times_out_and_delays_no_other_request() {
     let provider = GifProvider::start(Answer::Never).await;
-    let (node, peer) = asking(&provider, &[("RELAY_P2P_GIF_TIMEOUT_SECS", "5")]).await;
+    let (node, peer) = asking(&provider, &[("RELAY_P2P_GIF_TIMEOUT_SECS", "2"), STOPPABLE_CLOCK]).await;
+    let clock = node.stop_clock().await;
     let others = async {
         until("the provider is asked", || !provider.calls().is_empty()).await;
         peer.reserve(&relay(&node)).await.unwrap();
         assert_eq!(failed(&node, "timed_out"), 0, "the reservation was granted meanwhile");
+        clock.pass(Duration::from_secs(3)).await;
     };
     let (found, ()) = tokio::join!(search(&peer, &node, "cat"), others);
     assert_eq!(found, 0);

@@ -221,7 +221,7 @@ async fn the_bytes_sent_for_one_source_are_limited() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_memory_of_queued_messages_is_limited_and_slow_subscribers_delay_no_other() {
-    let node = TestNode::start(&with(&[("RELAY_P2P_GOSSIP_QUEUE_BYTES", "131072")])).await;
+    let (node, _clock) = TestNode::with_stopped_clock(&with(&[("RELAY_P2P_GOSSIP_QUEUE_BYTES", "131072")])).await;
     let (mut listener, publisher) = (subscriber(&node, SYNC).await, subscriber(&node, DIRECTORY).await);
     let _deaf = raw_subscriber(&node, SYNC).await;
     for number in 0..40_u8 {
@@ -229,9 +229,7 @@ async fn the_memory_of_queued_messages_is_limited_and_slow_subscribers_delay_no_
         assert_eq!(listener.receive().await.2[0], number);
         assert!(p2p(&node).gossip_waiting_bytes.get() <= 131_072);
     }
-    // Once a write has hung for 20 seconds, the subscriber misses further messages for other reasons than memory.
-    let missed = || ["memory", "old", "slow", "shut"].map(|reason| dropped(&node, reason)).iter().sum::<u64>();
-    until("messages give way to newer ones", || dropped(&node, "memory") > 0 && missed() > 10).await;
+    counter_is(|| dropped(&node, "memory") > 10, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -380,13 +378,14 @@ async fn gossip_is_limited_to_the_configured_topics_and_can_be_disabled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_subscription_keeps_a_connection_open_and_a_gossipsub_stream_does_not() {
-    let node = TestNode::start(&with(&[("RELAY_P2P_IDLE_TIMEOUT_SECS", "5")])).await;
+    let (node, clock) = TestNode::with_stopped_clock(&with(&[("RELAY_P2P_IDLE_TIMEOUT_SECS", "5")])).await;
     // Peers that have the relay in their mesh do not disconnect by themselves.
     let mut listener = Gossiper::join(&relay(&node), As::Mesh, &[SYNC]).await;
     listener.is_meshed(SYNC).await;
     let (idle, publisher) = (TestPeer::start(), TestPeer::start());
     let mut unused = rpc_stream(&node, &idle).await;
-    assert_eq!(in_time("the relay closes the connection", unused.read(&mut [0])).await.unwrap_or_default(), 0);
+    let read = clock.run_until(in_time("the relay closes the connection", unused.read(&mut [0]))).await;
+    assert_eq!(read.unwrap_or_default(), 0);
     let message = PubsubMessage::by(&publisher.key, 1, SYNC, b"heard");
     send_rpc(&mut rpc_stream(&node, &publisher).await, &publishing(&[message])).await;
     assert_eq!(listener.receive().await.2, b"heard");

@@ -99,13 +99,14 @@ async fn a_circuit_is_slowed_to_its_rate() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connection_is_closed_if_its_peer_has_no_reservation_and_only_identifies() {
-    let node = TestNode::start(&with(&[("RELAY_P2P_IDLE_TIMEOUT_SECS", "5")])).await;
+    let (node, clock) = TestNode::with_stopped_clock(&with(&[("RELAY_P2P_IDLE_TIMEOUT_SECS", "5")])).await;
     let (reserved, idle) = (TestPeer::start(), TestPeer::start_as_of_go());
     reserved.reserve(&relay(&node)).await.unwrap();
     idle.dial(&relay(&node), relay_id(&node)).await.unwrap();
     let connections = &node.node().metrics.p2p.connections;
     until("both are connected", || connections.get() == 2).await;
-    until_async("one is not any more", async || idle.try_open(relay_id(&node), IDENTIFY).await.is_none()).await;
+    let is_closed = async || idle.try_open(relay_id(&node), IDENTIFY).await.is_none();
+    clock.run_until(until_async("one is not any more", is_closed)).await;
     until("its connection is not counted", || connections.get() == 1).await;
     assert_eq!(node.node().metrics.p2p.reservations.get(), 1);
 }

@@ -189,14 +189,13 @@ async fn discovered_records_have_the_format_in_which_the_requester_signs() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_registration_keeps_a_connection_open() {
-    let node = TestNode::start(&with(&[("RELAY_P2P_IDLE_TIMEOUT_SECS", "5")])).await;
+    let (node, clock) = TestNode::with_stopped_clock(&with(&[("RELAY_P2P_IDLE_TIMEOUT_SECS", "5")])).await;
     let ((registered, _), idle, at) = (registered_as_of_go(&node).await, TestPeer::start_as_of_go(), relay_id(&node));
     idle.dial(&relay(&node), at).await.unwrap();
     // The streams keep the peers from disconnecting by themselves.
-    until_async("one is disconnected", async || {
-        registered.try_open(at, IDENTIFY).await.is_none() || idle.try_open(at, IDENTIFY).await.is_none()
-    })
-    .await;
+    let one_is_closed =
+        async || registered.try_open(at, IDENTIFY).await.is_none() || idle.try_open(at, IDENTIFY).await.is_none();
+    clock.run_until(until_async("one is disconnected", one_is_closed)).await;
     assert!(registered.try_open(at, IDENTIFY).await.is_some());
 }
 

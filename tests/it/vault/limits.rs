@@ -1,6 +1,7 @@
 //! Limits of vaults, agents and addresses, as clients see them.
 
 use std::net::IpAddr;
+use std::time::Duration;
 
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -214,12 +215,14 @@ async fn a_vault_that_does_not_read_is_disconnected_and_loses_no_request() {
 
 #[tokio::test]
 async fn idle_connections_are_closed_and_those_in_use_are_not() {
-    let (node, mut vault, mut waiting) = one_of_each(&[("RELAY_IDLE_TIMEOUT_MS", "3000")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
+    let mut vault = TestVault::registered(node.public, VAULT, SEED).await;
+    let mut waiting = TestAgent::connect(node.public).await;
     waiting.ask(VAULT, "req_1").await;
     vault.expect_request("req_1").await;
     let (mut stranger, mut idle) = (TestVault::connect(node.public).await, TestAgent::connect(node.public).await);
-    assert_eq!(stranger.closed().await, closed(1000, "Idle timeout"));
-    assert_eq!(idle.closed().await, closed(1000, "Idle timeout"));
+    assert_eq!(clock.run_until(stranger.closed()).await, closed(1000, "Idle timeout"));
+    assert_eq!(clock.run_until(idle.closed()).await, closed(1000, "Idle timeout"));
     vault.respond("req_1", "EjRW").await;
     assert_eq!(waiting.expect_response("req_1").await, "EjRW");
 }
@@ -278,24 +281,22 @@ async fn the_memory_for_requests_and_responses_is_bounded_and_the_oldest_respons
 
 #[tokio::test]
 async fn an_incomplete_request_times_out() {
-    let node = TestNode::start(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "3")]).await;
-    let patient = TestNode::start(&[]).await;
-    let answer_from = async |node: &TestNode, request: &str| {
+    const HEAD: &str = "POST /relay/request HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n";
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_HANDSHAKE_TIMEOUT_SECS", "1")]).await;
+    let answer_to = async |request: &str| {
         let mut stream = connect(node.public, None).await;
         stream.write_all(request.as_bytes()).await.unwrap();
+        // Once the node has served a later connection, it has read this one.
+        get(node.public, "/health").await.expect(200);
+        // This is less than the default timeout.
+        clock.pass(Duration::from_secs(3)).await;
         let mut answer = Vec::new();
         // It may be cut while bytes of ours are unread.
         in_time("the relay gives up", stream.read_to_end(&mut answer)).await.ok();
         String::from_utf8(answer).unwrap()
     };
-    const HEAD: &str = "POST /relay/request HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\n";
-    let half_a_body = format!("{HEAD}Content-Length: 100\r\n\r\n{{");
-    let answers =
-        async { tokio::join!(answer_from(&node, ""), answer_from(&node, HEAD), answer_from(&node, &half_a_body)) };
-    let (nothing, no_request, late) = tokio::select! {
-        all = answers => all,
-        _ = answer_from(&patient, "") => panic!("not sooner than by default"),
-    };
+    let (nothing, no_request) = (answer_to("").await, answer_to(HEAD).await);
+    let late = answer_to(&format!("{HEAD}Content-Length: 100\r\n\r\n{{")).await;
     assert_eq!((nothing.as_str(), no_request.as_str()), ("", ""));
     assert!(late.starts_with("HTTP/1.1 408 "), "{late}");
 }

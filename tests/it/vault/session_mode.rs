@@ -1,6 +1,7 @@
 //! Session mode, for vaults and agents without signatures.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde_json::{Value, json};
 use waystation::observe::metrics::EdgeMetrics;
@@ -251,9 +252,9 @@ async fn session_mode_can_be_disabled() {
 
 #[tokio::test]
 async fn an_idle_agent_is_disconnected_although_it_is_paired_and_its_vault_stays() {
-    let node = TestNode::start(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
     let (mut vault, mut agent, session) = paired(node.public, node.public, "v").await;
-    assert_eq!(agent.closed().await, (1000, "Idle timeout".to_owned()));
+    assert_eq!(clock.run_until(agent.closed()).await, (1000, "Idle timeout".to_owned()));
     drop(agent);
     expect_closed(&mut vault, &session, "the agent has disconnected").await;
     let mut agent = agent_at(node.public, "/", "v").await;
@@ -263,20 +264,16 @@ async fn an_idle_agent_is_disconnected_although_it_is_paired_and_its_vault_stays
 
 #[tokio::test]
 async fn an_agent_that_only_listens_to_its_vault_is_not_idle() {
-    let node = TestNode::start(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
+    let (node, clock) = TestNode::with_stopped_clock(&[("RELAY_IDLE_TIMEOUT_MS", "2000")]).await;
     let (mut vault, mut agent, session) = paired(node.public, node.public, "v").await;
     let message = json!({"type": "message", "session_id": session, "payload": 1});
-    let listening = async {
-        loop {
-            vault.send(&message).await;
-            assert_eq!(agent.next().await, message);
-        }
-    };
     let mut idle = Socket::open(node.public, "/", None).await.unwrap();
-    tokio::select! {
-        () = listening => {}
-        closed = idle.closed() => assert_eq!(closed, (1000, "Idle timeout".to_owned())),
+    for _ in 0..10 {
+        vault.send(&message).await;
+        assert_eq!(agent.next().await, message);
+        clock.pass(Duration::from_millis(500)).await;
     }
+    assert_eq!(idle.closed().await, (1000, "Idle timeout".to_owned()));
     agent.send(&json!({"type": "message", "payload": 2})).await;
     assert_eq!(vault.next().await["payload"], 2);
 }

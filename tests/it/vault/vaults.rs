@@ -5,6 +5,7 @@ use waystation::platform::time::now;
 use waystation::wire::dcp::registration::Registration;
 use waystation::wire::dcp::time;
 
+use crate::support::clock::STOPPABLE_CLOCK;
 use crate::support::vault::{PUBLIC_KEY, key, response};
 use crate::support::{Process, SEED, TestAgent, TestNode, TestVault, VAULT, on_disk, one_of_each, registration};
 
@@ -245,7 +246,8 @@ async fn requests_wait_for_a_vault_that_has_just_disconnected() {
 
 #[tokio::test]
 async fn after_the_grace_requests_to_a_disconnected_vault_fail_at_once() {
-    let (node, mut vault, mut agent) = one_of_each(&[("RELAY_VAULT_RECONNECT_GRACE_SECS", "1")]).await;
+    let (node, mut vault, mut agent) = one_of_each(&[("RELAY_VAULT_RECONNECT_GRACE_SECS", "1"), STOPPABLE_CLOCK]).await;
+    let clock = node.stop_clock().await;
     agent.ask(VAULT, "req_1").await;
     vault.expect_request("req_1").await;
     drop(vault);
@@ -253,7 +255,7 @@ async fn after_the_grace_requests_to_a_disconnected_vault_fail_at_once() {
     agent.send_frame("request", crate::support::envelope(VAULT, "req_2")).await;
     let message = "Vault vault_demo01 is not connected";
     for request in ["req_1", "req_2"] {
-        let error = agent.expect_refusal("RELAY_VAULT_NOT_CONNECTED", message).await;
+        let error = clock.run_until(agent.expect_refusal("RELAY_VAULT_NOT_CONNECTED", message)).await;
         assert_eq!(error["request_id"], request);
     }
     agent.send_frame("request", crate::support::envelope(VAULT, "req_3")).await;

@@ -34,7 +34,12 @@ impl Regions {
     /// Starts the regions, and waits until the resync of the new links is over, so that it cannot announce a test's
     /// blobs.
     pub async fn start() -> Self {
-        let mut regions = federated_clusters(&[1, 2], &WIDE).await;
+        Self::with(&[]).await
+    }
+
+    /// Like [`Regions::start`], with further settings for all nodes.
+    pub async fn with(settings: &[(&str, &str)]) -> Self {
+        let mut regions = federated_clusters(&[1, 2], &[&WIDE, settings].concat()).await;
         let this = Self { far: regions.remove(1), near: regions.remove(0).remove(0), pulls: Arc::default() };
         all_settle(&this.far).await;
         let pulls = this.pulls.clone();

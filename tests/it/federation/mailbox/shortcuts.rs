@@ -3,31 +3,23 @@
 
 use std::time::{Duration, Instant};
 
+use futures::future::join_all;
 use serde_json::json;
 use waystation::cluster::proto::frame::Body;
 
 use super::regions::{Regions, acknowledge, body, expect_backlog, fill};
 use crate::support::application::{Application, handshake};
 use crate::support::backends::{apply, on_both_backends};
+use crate::support::clock::STOPPABLE_CLOCK;
 use crate::support::cluster::others_know;
 use crate::support::fake_federation::FakeFederation;
 use crate::support::gate::Gate;
 use crate::support::mailbox::proven_id;
 use crate::support::metrics::counter_is;
-use crate::support::{TestMailbox, id, until};
+use crate::support::{TestMailbox, TestNode, id, until};
 
-/// The relay gives up a shortcut after a second, which it counts in whole milliseconds.
-const SHORTCUT_LIFE: Duration = Duration::from_millis(990);
-
-/// Awaits a delivery, and checks that it caused no pull unless its shortcut had expired. The mailbox crate tests both
-/// sides of that limit.
-async fn takes_shortcut(regions: &Regions, delivery: impl Future) {
-    regions.take_pulls();
-    let begun = Instant::now();
-    delivery.await;
-    let (pulls, took) = (regions.take_pulls(), begun.elapsed());
-    assert!(pulls == 0 || took > SHORTCUT_LIFE, "{pulls} pulls within {took:?}");
-}
+/// An attached blob is used for a second of the wall clock, which the relay counts in whole milliseconds.
+const ATTACHED_LIFE: Duration = Duration::from_millis(990);
 
 async fn caught_up() -> (Regions, Application) {
     let regions = Regions::start().await;
@@ -49,28 +41,34 @@ fn has_blob(body: &mut Body) -> bool {
 #[tokio::test]
 async fn a_new_blob_of_any_node_needs_no_pull_also_behind_unacknowledged_ones() {
     let (regions, mut recipient) = caught_up().await;
+    let attached = Gate::install(&regions.near, has_blob);
+    attached.open();
     for (number, node) in regions.far.iter().chain(&regions.far).enumerate() {
         let mut sender = Application::idle(node.public, handshake(&format!("a{number:063x}"))).await;
-        takes_shortcut(&regions, async {
-            sender.store(&number.to_string(), &proven_id(1), &body(number, 1000)).await;
-            recipient.expect_blob(&body(number, 1000)).await;
-        })
-        .await;
+        regions.take_pulls();
+        let begun = Instant::now();
+        sender.store(&number.to_string(), &proven_id(1), &body(number, 1000)).await;
+        recipient.expect_blob(&body(number, 1000)).await;
+        let (pulls, took) = (regions.take_pulls(), begun.elapsed());
+        counter_is(|| attached.count(), number + 1).await;
+        // No test can stop the wall clock. The mailbox crate tests both sides of this limit.
+        assert!(pulls == 0 || took > ATTACHED_LIFE, "{pulls} pulls within {took:?}");
     }
 }
 
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn a_short_backlog_of_several_nodes_needs_no_pull_and_keeps_its_order() {
-    let regions = Regions::start().await;
+    let regions = Regions::with(&[STOPPABLE_CLOCK]).await;
     for number in 0..4 {
         fill(&regions.far[number % 2], number..number + 1, 1000).await;
     }
     others_know(&regions.far[1]).await;
-    FakeFederation::transparent(&regions.near).be_patient();
+    let _clocks = join_all(regions.far.iter().chain([&regions.near]).map(TestNode::stop_clock)).await;
     // A late announcement of the last blob could overtake the reply, whose pages would then be dropped.
     Gate::install(&regions.near, is_announcement);
-    takes_shortcut(&regions, async { expect_backlog(&mut regions.recipient().await, 0..4, 1000).await }).await;
+    expect_backlog(&mut regions.recipient().await, 0..4, 1000).await;
+    assert_eq!(regions.take_pulls(), 0);
 }
 
 #[apply(on_both_backends)]
