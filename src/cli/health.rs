@@ -102,7 +102,8 @@ async fn request_status(uri: Uri) -> anyhow::Result<Option<String>> {
     // Probes use plain HTTP, so no certificate authority is needed.
     let client = Outbound::direct(RootCertStore::empty()).client(TIMEOUT)?;
     let advice = "cannot reach the node (check that it is running, or pass its URL as an argument)";
-    let response = client.get(uri).await.context(advice)?;
+    let request = http::Request::get(uri).body(Default::default())?;
+    let response = client.request(request).await.context(advice)?;
     let code = response.status();
     let body = Limited::new(response.into_body(), MAX_BODY_BYTES).collect().await;
     let body = body.map_err(|error| anyhow::anyhow!(error))?.to_bytes();

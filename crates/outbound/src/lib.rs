@@ -22,10 +22,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::RETRY_AFTER;
-use http::{HeaderMap, Uri};
+use http::{HeaderMap, Request, Uri};
 use http_body_util::Full;
 use hyper_rustls::HttpsConnector;
-use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::{Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
@@ -49,7 +49,15 @@ pub const USER_AGENT: &str = concat!("waystation/", env!("CARGO_PKG_VERSION"));
 const MAX_BUNDLE_BYTES: u64 = 1024 * 1024;
 
 /// An HTTP client. Clones share its connections. It follows no redirects.
-pub type OutboundClient = Client<HttpsConnector<Connector>, Full<Bytes>>;
+#[derive(Debug, Clone)]
+pub struct OutboundClient(Client<HttpsConnector<Connector>, Full<Bytes>>);
+
+impl OutboundClient {
+    /// Sends a request. The library's own method is generic, so each crate that called it would compile hyper again.
+    pub fn request(&self, request: Request<Full<Bytes>>) -> ResponseFuture {
+        self.0.request(request)
+    }
+}
 
 /// The operator's rules for outgoing calls.
 #[derive(Debug, Clone)]
@@ -89,7 +97,7 @@ impl Outbound {
     /// Like [`Outbound::client`].
     pub fn restricted_client(&self, resolver: Resolver, connecting: Duration) -> Result<OutboundClient, rustls::Error> {
         let connector = self.connector(resolver, connecting)?;
-        Ok(Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector))
+        Ok(OutboundClient(Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector)))
     }
 
     /// Opens a TLS connection to `host:port`, for a protocol that the HTTP client cannot carry, such as WebSocket.
