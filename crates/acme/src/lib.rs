@@ -28,6 +28,7 @@ mod validation;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use authority::Authority;
@@ -84,35 +85,42 @@ impl Acme {
     ///
     /// # Errors
     /// If TLS for calls to the authority cannot be set up.
-    pub async fn start(node: &Config, config: &AcmeConfig, parts: AcmeParts) -> Result<Self, rustls::Error> {
-        let records = Records::new(parts.cluster.records.clone(), parts.seal, &config.directory);
-        let challenges = Challenges::new(records.clone());
-        let unprotected = Seal::new(&ClusterSecret::unprotected(), &node.cluster.cluster_id).ok();
-        let unprotected = unprotected.filter(|_| node.cluster.secret.is_some());
-        let outbound = node.outbound();
-        let setup = Setup::of(node, config, outbound.proxy.as_deref());
-        if let Err(error) = parts.membership.publish(announcement::SETTINGS_KEY, &setup.fingerprint).await {
-            tracing::warn!(%error, "cannot announce the settings for ACME: a change may not be tried at once");
-        }
-        let shared = Arc::new(Shared {
-            authority: Authority::new(config.clone(), http::Client::new(outbound)?, records.clone()),
-            setup,
-            unprotected: unprotected.map(|seal| Records::new(parts.cluster.records.clone(), seal, &config.directory)),
-            records,
-            challenges: challenges.clone(),
-            membership: parts.membership,
-            metrics: parts.metrics,
-            announced: tokio::sync::Mutex::default(),
-        });
-        let mut names = Vec::new();
-        for name in &config.names {
-            let (report, status) = watch::channel(NameStatus::default());
-            let (force, forced) = mpsc::channel(1);
-            let renewal = Renewal::load(name.clone(), shared.clone(), report).await;
-            parts.supervisor.spawn_until_stopped("certificate renewal", renewal.run(parts.joining.clone(), forced));
-            names.push(Name { name: name.clone(), status, force });
-        }
-        Ok(Self { names: names.into(), challenges })
+    pub fn start<'a>(
+        node: &'a Config,
+        config: &'a AcmeConfig,
+        parts: AcmeParts,
+    ) -> BoxFuture<'a, Result<Self, rustls::Error>> {
+        Box::pin(async move {
+            let records = Records::new(parts.cluster.records.clone(), parts.seal, &config.directory);
+            let challenges = Challenges::new(records.clone());
+            let unprotected = Seal::new(&ClusterSecret::unprotected(), &node.cluster.cluster_id).ok();
+            let unprotected = unprotected.filter(|_| node.cluster.secret.is_some());
+            let outbound = node.outbound();
+            let setup = Setup::of(node, config, outbound.proxy.as_deref());
+            if let Err(error) = parts.membership.publish(announcement::SETTINGS_KEY, &setup.fingerprint).await {
+                tracing::warn!(%error, "cannot announce the settings for ACME: a change may not be tried at once");
+            }
+            let shared = Arc::new(Shared {
+                authority: Authority::new(config.clone(), http::Client::new(outbound)?, records.clone()),
+                setup,
+                unprotected: unprotected
+                    .map(|seal| Records::new(parts.cluster.records.clone(), seal, &config.directory)),
+                records,
+                challenges: challenges.clone(),
+                membership: parts.membership,
+                metrics: parts.metrics,
+                announced: tokio::sync::Mutex::default(),
+            });
+            let mut names = Vec::new();
+            for name in &config.names {
+                let (report, status) = watch::channel(NameStatus::default());
+                let (force, forced) = mpsc::channel(1);
+                let renewal = Renewal::load(name.clone(), shared.clone(), report).await;
+                parts.supervisor.spawn_until_stopped("certificate renewal", renewal.run(parts.joining.clone(), forced));
+                names.push(Name { name: name.clone(), status, force });
+            }
+            Ok(Self { names: names.into(), challenges })
+        })
     }
 
     /// Returns the status of this name; `None` for a name of others.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use futures::future::BoxFuture;
 
 use super::error::BenchError;
 use super::floor::Floor;
@@ -149,26 +150,28 @@ impl BenchArgs {
     ///
     /// # Errors
     /// See [`BenchError`]; errors of single requests are in the report instead.
-    pub async fn run(self) -> Result<(), BenchError> {
-        match self.command {
-            BenchCommand::Vault(args) => {
-                let report = args.load().run().await?;
-                print(args.json, &report, || report.to_json())
+    pub fn run(self) -> BoxFuture<'static, Result<(), BenchError>> {
+        Box::pin(async move {
+            match self.command {
+                BenchCommand::Vault(args) => {
+                    let report = args.load().run().await?;
+                    print(args.json, &report, || report.to_json())
+                }
+                BenchCommand::Idle(args) => {
+                    let report = args.idle().run().await?;
+                    print(args.json, &report, || report.to_json())
+                }
+                BenchCommand::Mailbox(args) => {
+                    let report = args.load().run().await?;
+                    print(args.json, &report, || report.to_json())
+                }
+                BenchCommand::Floor(args) => {
+                    let floor = Floor::bind(args.listen).await?;
+                    writeln!(std::io::stdout(), "floor listens on {}", floor.address())?;
+                    match floor.run().await? {}
+                }
             }
-            BenchCommand::Idle(args) => {
-                let report = args.idle().run().await?;
-                print(args.json, &report, || report.to_json())
-            }
-            BenchCommand::Mailbox(args) => {
-                let report = args.load().run().await?;
-                print(args.json, &report, || report.to_json())
-            }
-            BenchCommand::Floor(args) => {
-                let floor = Floor::bind(args.listen).await?;
-                writeln!(std::io::stdout(), "floor listens on {}", floor.address())?;
-                match floor.run().await? {}
-            }
-        }
+        })
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use axum::Router;
 use futures::TryFutureExt;
+use futures::future::BoxFuture;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -66,34 +67,36 @@ struct Port {
 ///
 /// # Errors
 /// None: an error concerns one connection only, or accepting is retried.
-pub async fn run(
+pub fn run(
     edge: Edge,
     listener: TcpListener,
     tls: Option<Tls>,
     router: Router,
     stop: CancellationToken,
-) -> Result<(), Infallible> {
-    let _token = edge.inner.http.token();
-    let warning = "cannot accept connections: if too many files are open, raise their limit (ulimit -n, LimitNOFILE=), \
+) -> BoxFuture<'static, Result<(), Infallible>> {
+    Box::pin(async move {
+        let _token = edge.inner.http.token();
+        let warning = "cannot accept connections: if too many files are open, raise their limit (ulimit -n, LimitNOFILE=), \
                    or lower RELAY_MAX_CONNECTIONS";
-    let metrics = edge.metrics.clone();
-    let mut listener = Listener::new(listener, warning).on_failure(move |error| {
-        count(&metrics.edge.refused, "accept_error");
-        metrics.work.failed(Work::Connections, error);
-    });
-    let port = Arc::new(Port { rejecter: Rejecter::new(router.clone(), tls.is_some()), edge, router, tls, stop });
-    let mut minutes = tokio::time::interval(Duration::from_secs(60));
-    loop {
-        tokio::select! {
-            () = port.stop.cancelled() => break,
-            due = minutes.tick() => port.edge.metrics.refusal_log.log_rest(due),
-            (stream, address) = listener.accept() => admit(&port, stream, address),
+        let metrics = edge.metrics.clone();
+        let mut listener = Listener::new(listener, warning).on_failure(move |error| {
+            count(&metrics.edge.refused, "accept_error");
+            metrics.work.failed(Work::Connections, error);
+        });
+        let port = Arc::new(Port { rejecter: Rejecter::new(router.clone(), tls.is_some()), edge, router, tls, stop });
+        let mut minutes = tokio::time::interval(Duration::from_secs(60));
+        loop {
+            tokio::select! {
+                () = port.stop.cancelled() => break,
+                due = minutes.tick() => port.edge.metrics.refusal_log.log_rest(due),
+                (stream, address) = listener.accept() => admit(&port, stream, address),
+            }
         }
-    }
-    if let Err(error) = listener.close(MAX_BACKLOG, |stream, address| admit(&port, stream, address)) {
-        tracing::warn!(%error, "cannot accept the last connections of a port that closes: their clients see a reset");
-    }
-    Ok(())
+        if let Err(error) = listener.close(MAX_BACKLOG, |stream, address| admit(&port, stream, address)) {
+            tracing::warn!(%error, "cannot accept the last connections of a port that closes: their clients see a reset");
+        }
+        Ok(())
+    })
 }
 
 fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {

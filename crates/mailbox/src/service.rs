@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use super::SenderInfo;
 use super::access::AccessControl;
@@ -95,42 +96,44 @@ impl MailboxService {
 
     /// Starts the background tasks, which run until the node stops, and subscribes to changes of who owns a name.
     /// Web Push waits for the end of `joining` before it creates a key.
-    pub async fn start(&self, joining: JoinPhase) {
-        let Inner { context, parts, access, connections, push, offload, server, .. } = &*self.inner;
-        // The clock may not be set yet: the first sweep compares it.
-        parts.store.blobs.set_clock_check(None);
-        parts.store.count().await;
-        server.start();
-        let store = parts.store.clone();
-        context.run(LISTING, async move { store.keep_listed().await });
-        let of = parts.clone();
-        let recovery = connections.clone();
-        let last_stored = parts.store.blobs.last_time().await.ok();
-        context.run(SWEEP, async move {
-            let interval = of.context.config.cleanup_interval;
-            let mut pause = interval.min(FIRST_SWEEP);
-            let upkeep = async {
-                loop {
-                    of.acks.record_nodes().await;
-                    of.purges.count().await;
-                    recovery.count_proofs().await;
-                    tokio::time::sleep(pause).await;
-                    pause = interval;
-                }
-            };
-            tokio::join!(of.store.keep_swept(last_stored), upkeep);
-        });
-        context.run("sender census", parts.senders.clone().run());
-        offload.start();
-        if let Some(push) = push {
-            push.start(joining);
-        }
-        let purges = parts.purges.clone();
-        context.run("mailbox clock", async move { purges.watch_clock().await });
-        let purges = parts.purges.clone();
-        context.cluster.claims.on_rebound(Arc::new(move |principal, _| purges.owner_changed(principal)));
-        let access = access.clone();
-        context.cluster.claims.on_rebound(Arc::new(move |principal, key| access.owner_changed(principal, key)));
+    pub fn start(&self, joining: JoinPhase) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let Inner { context, parts, access, connections, push, offload, server, .. } = &*self.inner;
+            // The clock may not be set yet: the first sweep compares it.
+            parts.store.blobs.set_clock_check(None);
+            parts.store.count().await;
+            server.start();
+            let store = parts.store.clone();
+            context.run(LISTING, async move { store.keep_listed().await });
+            let of = parts.clone();
+            let recovery = connections.clone();
+            let last_stored = parts.store.blobs.last_time().await.ok();
+            context.run(SWEEP, async move {
+                let interval = of.context.config.cleanup_interval;
+                let mut pause = interval.min(FIRST_SWEEP);
+                let upkeep = async {
+                    loop {
+                        of.acks.record_nodes().await;
+                        of.purges.count().await;
+                        recovery.count_proofs().await;
+                        tokio::time::sleep(pause).await;
+                        pause = interval;
+                    }
+                };
+                tokio::join!(of.store.keep_swept(last_stored), upkeep);
+            });
+            context.run("sender census", parts.senders.clone().run());
+            offload.start();
+            if let Some(push) = push {
+                push.start(joining);
+            }
+            let purges = parts.purges.clone();
+            context.run("mailbox clock", async move { purges.watch_clock().await });
+            let purges = parts.purges.clone();
+            context.cluster.claims.on_rebound(Arc::new(move |principal, _| purges.owner_changed(principal)));
+            let access = access.clone();
+            context.cluster.claims.on_rebound(Arc::new(move |principal, key| access.owner_changed(principal, key)));
+        })
     }
 
     /// Applies reloaded rates and quotas.
@@ -183,10 +186,12 @@ impl MailboxService {
     }
 
     /// Sends the pushes that wait, for a few seconds at most. Only this node knows of them.
-    pub async fn flush_pushes(&self) {
-        if let Some(push) = &self.inner.push {
-            push.flush().await;
-        }
+    pub fn flush_pushes(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(push) = &self.inner.push {
+                push.flush().await;
+            }
+        })
     }
 
     /// Has each connection check whether it is blocked.
@@ -268,16 +273,20 @@ impl MailboxService {
     ///
     /// # Errors
     /// When the purge must be repeated. Some blobs may be deleted by then.
-    pub async fn purge_everywhere(&self, mailbox: MailboxKey) -> Result<u64, PurgeError> {
-        self.inner.parts.purges.purge(purges::Subject::Mailbox(mailbox), None).await
+    pub fn purge_everywhere(&self, mailbox: MailboxKey) -> BoxFuture<'_, Result<u64, PurgeError>> {
+        Box::pin(async move { self.inner.parts.purges.purge(purges::Subject::Mailbox(mailbox), None).await })
     }
 
     /// Erases what all regions hold under a name, and under the other names of its `key`.
     ///
     /// # Errors
     /// When the erasure must be repeated.
-    pub async fn erase(&self, name: &str, key: Option<[u8; 32]>) -> Result<purges::Erased, PurgeError> {
-        self.inner.parts.purges.erase(name, key).await
+    pub fn erase<'a>(
+        &'a self,
+        name: &'a str,
+        key: Option<[u8; 32]>,
+    ) -> BoxFuture<'a, Result<purges::Erased, PurgeError>> {
+        Box::pin(async move { self.inner.parts.purges.erase(name, key).await })
     }
 
     /// Returns the value of a purge record as another node or cluster must get it: one for each purge that is not void,
@@ -369,9 +378,11 @@ impl MailboxService {
     ///
     /// # Errors
     /// When the store fails.
-    pub async fn move_record_in(&self, key: &Bytes, record: &Record) -> Result<bool, StoreError> {
-        let Parts { purges, acks, .. } = &self.inner.parts;
-        Ok(purges.move_in(key, record).await? || acks.move_in(key, record).await?)
+    pub fn move_record_in<'a>(&'a self, key: &'a Bytes, record: &'a Record) -> BoxFuture<'a, Result<bool, StoreError>> {
+        Box::pin(async move {
+            let Parts { purges, acks, .. } = &self.inner.parts;
+            Ok(purges.move_in(key, record).await? || acks.move_in(key, record).await?)
+        })
     }
 
     /// Moves all blobs from the store that this node had before into its present one, whatever the quotas. The records

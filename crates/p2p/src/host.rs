@@ -102,7 +102,6 @@ impl Host {
     /// # Errors
     /// [`HostError`].
     pub fn start(config: &Config, parts: HostParts) -> BoxFuture<'_, Result<Self, HostError>> {
-        // An `async fn` is compiled in the crate that awaits it, which would then compile libp2p's swarm a second time.
         Box::pin(Self::open(config, parts))
     }
 

@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use tokio::net::TcpListener;
 use tokio::sync::Notify;
@@ -146,8 +147,8 @@ impl Links {
     ///
     /// # Errors
     /// When the gRPC server fails.
-    pub async fn serve(&self, listener: TcpListener) -> Result<(), tonic::transport::Error> {
-        server::serve(self.inner.clone(), listener).await
+    pub fn serve(&self, listener: TcpListener) -> BoxFuture<'_, Result<(), tonic::transport::Error>> {
+        Box::pin(async move { server::serve(self.inner.clone(), listener).await })
     }
 
     /// The nodes of the view to which this node has no link now, sorted.

@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatId, FailureDetectorConfig, ProtocolVersion};
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::net::UdpSocket;
 use tokio::sync::watch;
@@ -96,83 +97,85 @@ impl Membership {
     ///
     /// # Errors
     /// [`MembershipError`].
-    pub async fn start(
+    pub fn start<'a>(
         config: MembershipConfig,
-        secret: &ClusterSecret,
+        secret: &'a ClusterSecret,
         partition: Partition,
         metrics: Arc<Metrics>,
-        supervisor: &Supervisor,
-    ) -> Result<Self, MembershipError> {
-        let MembershipConfig { cluster, me, grpc, shared_store, resolver } = config;
-        let id = &cluster.cluster_id;
-        let listen = cluster.gossip;
-        let host = cluster.advertise_host.as_deref();
-        if !secret.protects() && !listen.ip().is_loopback() {
-            return Err(MembershipError::Unprotected(listen));
-        }
-        let bind = |source| MembershipError::Bind { address: listen, source };
-        let socket = UdpSocket::bind(listen).await.map_err(bind)?;
-        let bound = socket.local_addr().map_err(bind)?;
-        let gossip = address::advertised(bound, host, &cluster.seeds, &resolver).await?;
-        let grpc = host.map_or_else(|| grpc.to_string(), |host| with_port(host, grpc.port()));
-        let listening = NodeInfo { shared_store, ..NodeInfo::new(grpc, cluster.region.clone()) };
-        let mut info = listening.clone();
-        info.reached_at(gossip.ip());
-        let seeds = Seeds::new(&cluster.seeds, bound, resolver.clone());
-        let mut sealer = Sealer::new(&secret.gossip_key(id)?, id)?;
-        if let Some(secondary) = secret.secondary() {
-            sealer = sealer.with_secondary(&secondary.gossip_key(id)?)?;
-        }
-        let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
-        // Gossip sends keys in order, so a node of which any key has arrived is never taken for an earlier release.
-        let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS), (STORES, "")];
-        let first = first.map(|(key, value)| (key.into(), value.into()));
-        let pairs = first.into_iter().chain(info.to_pairs()).collect();
-        let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
-            .await
-            .map_err(|error| MembershipError::Start(format!("{error:#}")))?;
+        supervisor: &'a Supervisor,
+    ) -> BoxFuture<'a, Result<Self, MembershipError>> {
+        Box::pin(async move {
+            let MembershipConfig { cluster, me, grpc, shared_store, resolver } = config;
+            let id = &cluster.cluster_id;
+            let listen = cluster.gossip;
+            let host = cluster.advertise_host.as_deref();
+            if !secret.protects() && !listen.ip().is_loopback() {
+                return Err(MembershipError::Unprotected(listen));
+            }
+            let bind = |source| MembershipError::Bind { address: listen, source };
+            let socket = UdpSocket::bind(listen).await.map_err(bind)?;
+            let bound = socket.local_addr().map_err(bind)?;
+            let gossip = address::advertised(bound, host, &cluster.seeds, &resolver).await?;
+            let grpc = host.map_or_else(|| grpc.to_string(), |host| with_port(host, grpc.port()));
+            let listening = NodeInfo { shared_store, ..NodeInfo::new(grpc, cluster.region.clone()) };
+            let mut info = listening.clone();
+            info.reached_at(gossip.ip());
+            let seeds = Seeds::new(&cluster.seeds, bound, resolver.clone());
+            let mut sealer = Sealer::new(&secret.gossip_key(id)?, id)?;
+            if let Some(secondary) = secret.secondary() {
+                sealer = sealer.with_secondary(&secondary.gossip_key(id)?)?;
+            }
+            let (transport, port) = SealedTransport::new(socket, sealer, partition, metrics.clone());
+            // Gossip sends keys in order, so a node of which any key has arrived is never taken for an earlier release.
+            let first = [(HEARTBEATS, flag(true)), (PROBLEMS, NO_PROBLEMS), (STORES, "")];
+            let first = first.map(|(key, value)| (key.into(), value.into()));
+            let pairs = first.into_iter().chain(info.to_pairs()).collect();
+            let handle = chitchat::spawn_chitchat(chitchat_config(id, &me, bound, gossip), pairs, &transport)
+                .await
+                .map_err(|error| MembershipError::Start(format!("{error:#}")))?;
 
-        let mine = Member::new(me.clone(), gossip, info);
-        let (roster_sender, roster) = watch::channel(Roster::default());
-        let (view_sender, view) = watch::channel(Arc::new(View::assemble(mine.clone(), []).0));
-        let (superseded_sender, superseded) = watch::channel(None);
-        let (leads_sender, leads) = watch::channel(Leads::Unknown);
-        let leave = supervisor.token().child_token();
-        let left = CancellationToken::new();
-        let shared = Arc::new(Shared {
-            me,
-            gossip,
-            handle,
-            changed: transport.processed(),
-            follows_load: AtomicBool::new(false),
-            standing: Mutex::default(),
-            seeds: Mutex::default(),
-            seeded_nodes: cluster.seeds.len().into(),
-            roster,
-            view,
-            superseded,
-            leads,
-            leave,
-            left,
-        });
-        let updater = ViewUpdater::new(shared.clone(), mine, view_sender, superseded_sender, metrics);
-        let rounds = Rounds::new(shared.clone(), port, roster_sender);
-        supervisor.spawn("membership", async move {
-            tokio::select! {
-                result = updater.run() => result,
-                Err(error) = rounds.run() => Err(MembershipError::Ended(error.to_string())),
-            }
-        });
-        supervisor.spawn("seeds", {
-            let shared = shared.clone();
-            async move {
-                let leave = shared.leave.clone();
-                let address = address_change::publish_changes(shared.clone(), listening, resolver);
-                leave.run_until_cancelled(futures::future::join(seeds.run(shared, leads_sender), address)).await;
-                Ok::<(), std::convert::Infallible>(())
-            }
-        });
-        Ok(Self { shared })
+            let mine = Member::new(me.clone(), gossip, info);
+            let (roster_sender, roster) = watch::channel(Roster::default());
+            let (view_sender, view) = watch::channel(Arc::new(View::assemble(mine.clone(), []).0));
+            let (superseded_sender, superseded) = watch::channel(None);
+            let (leads_sender, leads) = watch::channel(Leads::Unknown);
+            let leave = supervisor.token().child_token();
+            let left = CancellationToken::new();
+            let shared = Arc::new(Shared {
+                me,
+                gossip,
+                handle,
+                changed: transport.processed(),
+                follows_load: AtomicBool::new(false),
+                standing: Mutex::default(),
+                seeds: Mutex::default(),
+                seeded_nodes: cluster.seeds.len().into(),
+                roster,
+                view,
+                superseded,
+                leads,
+                leave,
+                left,
+            });
+            let updater = ViewUpdater::new(shared.clone(), mine, view_sender, superseded_sender, metrics);
+            let rounds = Rounds::new(shared.clone(), port, roster_sender);
+            supervisor.spawn("membership", async move {
+                tokio::select! {
+                    result = updater.run() => result,
+                    Err(error) = rounds.run() => Err(MembershipError::Ended(error.to_string())),
+                }
+            });
+            supervisor.spawn("seeds", {
+                let shared = shared.clone();
+                async move {
+                    let leave = shared.leave.clone();
+                    let address = address_change::publish_changes(shared.clone(), listening, resolver);
+                    leave.run_until_cancelled(futures::future::join(seeds.run(shared, leads_sender), address)).await;
+                    Ok::<(), std::convert::Infallible>(())
+                }
+            });
+            Ok(Self { shared })
+        })
     }
 }
 

@@ -48,6 +48,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tonic::Status;
 use tonic::service::interceptor::InterceptedService;
@@ -162,44 +163,46 @@ pub enum ServeError {
 ///
 /// # Errors
 /// [`ServeError`].
-pub async fn serve(parts: AdminParts, listener: TcpListener) -> Result<(), ServeError> {
-    let supervisor = parts.supervisor.clone();
-    let metrics = parts.metrics.clone();
-    let stop = parts.supervisor.token();
-    let settings = parts.config.admin.clone();
-    let readiness = parts.readiness.clone();
-    let auth = Auth::new(settings.token, settings.secondary_token, metrics.clone());
-    let (health, checks) = tonic_health::server::health_reporter();
-    let accepted = listener::incoming(listener, settings.tls, metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);
-    // The library initially reports "serving".
-    set_health(&health, readiness.is_ready()).await;
-    supervisor.spawn_until_stopped("health of the operators' port", report_health(readiness, health));
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    let service = Service::new(parts);
-    service.parts.cluster.services.admin.fill(service.clone());
-    let admin = AdminServer::from_arc(service).max_decoding_message_size(MAX_CALL_BYTES);
-    let serving = tonic::transport::Server::builder()
-        .max_concurrent_streams(MAX_CALLS)
-        .http2_keepalive_interval(Some(KEEPALIVE.0))
-        .http2_keepalive_timeout(Some(KEEPALIVE.1))
-        // The health service needs no token: probes have none, and it reveals no more than `/ready`.
-        .add_service(checks)
-        .add_service(InterceptedService::new(reflection().build_v1()?, auth.clone()))
-        .add_service(InterceptedService::new(reflection().build_v1alpha()?, auth.clone()))
-        .add_service(InterceptedService::new(admin, auth))
-        .serve_with_incoming_shutdown(accepted, stop.clone().cancelled_owned());
-    let timeout = async {
-        stop.cancelled().await;
-        tokio::time::sleep(STREAM_END_TIMEOUT).await;
-    };
-    tokio::select! {
-        served = serving => Ok(served?),
-        () = timeout => Ok(()),
-    }
+pub fn serve(parts: AdminParts, listener: TcpListener) -> BoxFuture<'static, Result<(), ServeError>> {
+    Box::pin(async move {
+        let supervisor = parts.supervisor.clone();
+        let metrics = parts.metrics.clone();
+        let stop = parts.supervisor.token();
+        let settings = parts.config.admin.clone();
+        let readiness = parts.readiness.clone();
+        let auth = Auth::new(settings.token, settings.secondary_token, metrics.clone());
+        let (health, checks) = tonic_health::server::health_reporter();
+        let accepted = listener::incoming(listener, settings.tls, metrics, &supervisor, listener::HANDSHAKE_TIMEOUT);
+        // The library initially reports "serving".
+        set_health(&health, readiness.is_ready()).await;
+        supervisor.spawn_until_stopped("health of the operators' port", report_health(readiness, health));
+        let reflection = || {
+            tonic_reflection::server::Builder::configure()
+                .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
+                .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        };
+        let service = Service::new(parts);
+        service.parts.cluster.services.admin.fill(service.clone());
+        let admin = AdminServer::from_arc(service).max_decoding_message_size(MAX_CALL_BYTES);
+        let serving = tonic::transport::Server::builder()
+            .max_concurrent_streams(MAX_CALLS)
+            .http2_keepalive_interval(Some(KEEPALIVE.0))
+            .http2_keepalive_timeout(Some(KEEPALIVE.1))
+            // The health service needs no token: probes have none, and it reveals no more than `/ready`.
+            .add_service(checks)
+            .add_service(InterceptedService::new(reflection().build_v1()?, auth.clone()))
+            .add_service(InterceptedService::new(reflection().build_v1alpha()?, auth.clone()))
+            .add_service(InterceptedService::new(admin, auth))
+            .serve_with_incoming_shutdown(accepted, stop.clone().cancelled_owned());
+        let timeout = async {
+            stop.cancelled().await;
+            tokio::time::sleep(STREAM_END_TIMEOUT).await;
+        };
+        tokio::select! {
+            served = serving => Ok(served?),
+            () = timeout => Ok(()),
+        }
+    })
 }
 
 /// Keeps the gRPC health status equal to `/ready`.

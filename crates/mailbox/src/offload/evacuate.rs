@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -42,55 +43,61 @@ struct Target {
 
 impl Offload {
     /// See [`MailboxService::evacuate`](crate::MailboxService::evacuate).
-    pub async fn evacuate(self: &Arc<Self>, report: &mut (dyn FnMut(u64) + Send)) -> Result<u64, StoreError> {
-        let view = self.context.cluster.nodes();
-        if view.siblings().any(|member| !member.info.draining) {
-            report(0);
-            return Ok(0);
-        }
-        let serving = view.others().filter(|member| !member.info.draining);
-        let mut targets: Vec<_> =
-            serving.map(|node| Target { run: node.run.clone(), store: node.store.clone() }).collect();
-        let is_last = targets.is_empty();
-        // The permit prevents offers to federated clusters meanwhile. Blobs already offered are skipped until the
-        // outcome of their offer is known, unless the cluster is away: then no answer may come before this node is
-        // gone.
-        let permit = self.permit.clone().acquire_owned().await;
-        let _lease = self.lease.acquire().await?;
-        self.reconcile_soon();
-        let offered = self.journal.offered().await?;
-        let unanswerable = self.unanswerable_offers().await?;
-        let may_move = |blob: &TransferBlob| {
-            let mailbox = blob.mailbox;
-            let message = blob.position.id.message();
-            !offered.contains(mailbox, message) || unanswerable.contains(mailbox, message)
-        };
-        self.count_for_evacuation().await?;
-        let devices = self.store.devices().await?;
-        let mut after = None;
-        while !targets.is_empty() {
-            let oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
-            self.distribute(oldest.blobs.into_iter().filter(may_move).collect(), &mut targets, &devices).await?;
-            report(self.store.blobs.usage().await?.blobs);
-            after = oldest.next;
-            if after.is_none() {
-                break;
+    pub fn evacuate<'a>(
+        self: &'a Arc<Self>,
+        report: &'a mut (dyn FnMut(u64) + Send),
+    ) -> BoxFuture<'a, Result<u64, StoreError>> {
+        Box::pin(async move {
+            let view = self.context.cluster.nodes();
+            if view.siblings().any(|member| !member.info.draining) {
+                report(0);
+                return Ok(0);
             }
-        }
-        drop(permit);
-        // This node cannot wait until a refusal is forgotten.
-        self.targets.lock().forget_refusals();
-        // Messages between devices go last: a cluster of an older release refuses them, and then takes nothing for a
-        // while.
-        for scope in [Scope::Blobs].into_iter().chain(is_last.then_some(Scope::Everything)) {
-            let before = self.store.blobs.usage().await?.blobs;
-            if before > 0 {
-                self.run_in(scope, Goal::Fast(0.0), &mut |moved| report(before.saturating_sub(moved.blobs))).await?;
+            let serving = view.others().filter(|member| !member.info.draining);
+            let mut targets: Vec<_> =
+                serving.map(|node| Target { run: node.run.clone(), store: node.store.clone() }).collect();
+            let is_last = targets.is_empty();
+            // The permit prevents offers to federated clusters meanwhile. Blobs already offered are skipped until the
+            // outcome of their offer is known, unless the cluster is away: then no answer may come before this node is
+            // gone.
+            let permit = self.permit.clone().acquire_owned().await;
+            let _lease = self.lease.acquire().await?;
+            self.reconcile_soon();
+            let offered = self.journal.offered().await?;
+            let unanswerable = self.unanswerable_offers().await?;
+            let may_move = |blob: &TransferBlob| {
+                let mailbox = blob.mailbox;
+                let message = blob.position.id.message();
+                !offered.contains(mailbox, message) || unanswerable.contains(mailbox, message)
+            };
+            self.count_for_evacuation().await?;
+            let devices = self.store.devices().await?;
+            let mut after = None;
+            while !targets.is_empty() {
+                let oldest = self.store.blobs.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
+                self.distribute(oldest.blobs.into_iter().filter(may_move).collect(), &mut targets, &devices).await?;
+                report(self.store.blobs.usage().await?.blobs);
+                after = oldest.next;
+                if after.is_none() {
+                    break;
+                }
             }
-        }
-        let left = self.store.blobs.usage().await?.blobs;
-        report(left);
-        Ok(left)
+            drop(permit);
+            // This node cannot wait until a refusal is forgotten.
+            self.targets.lock().forget_refusals();
+            // Messages between devices go last: a cluster of an older release refuses them, and then takes nothing for a
+            // while.
+            for scope in [Scope::Blobs].into_iter().chain(is_last.then_some(Scope::Everything)) {
+                let before = self.store.blobs.usage().await?.blobs;
+                if before > 0 {
+                    self.run_in(scope, Goal::Fast(0.0), &mut |moved| report(before.saturating_sub(moved.blobs)))
+                        .await?;
+                }
+            }
+            let left = self.store.blobs.usage().await?.blobs;
+            report(left);
+            Ok(left)
+        })
     }
 
     /// See [`MailboxService::count_for_evacuation`](crate::MailboxService::count_for_evacuation).

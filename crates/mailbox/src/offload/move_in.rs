@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use futures::future::try_join_all;
 
 use super::{Offload, codec};
@@ -16,34 +17,36 @@ const BATCH: PageLimit = PageLimit { blobs: 256, bytes: 4 << 20 };
 
 impl Offload {
     /// See [`MailboxService::move_blobs_in`](crate::MailboxService::move_blobs_in).
-    pub async fn move_in(
-        &self,
-        former: &dyn Mailboxes,
-        report: &mut (dyn FnMut(u64) + Send),
-    ) -> Result<(), StoreError> {
-        let devices = self.store.devices().await?;
-        let mut after = None;
-        let mut last = Stamp::default();
-        loop {
-            let mut oldest = former.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
-            let now = self.context.moment().now;
-            let mut moved = HashMap::<MailboxKey, Vec<MessageKey>>::new();
-            for TransferBlob { mailbox, position, .. } in &mut oldest.blobs {
-                position.id = codec::not_ahead(position.id, now, &mut last).unwrap_or(position.id);
-                moved.entry(*mailbox).or_default().push(position.id.message());
+    pub fn move_in<'a>(
+        &'a self,
+        former: &'a dyn Mailboxes,
+        report: &'a mut (dyn FnMut(u64) + Send),
+    ) -> BoxFuture<'a, Result<(), StoreError>> {
+        Box::pin(async move {
+            let devices = self.store.devices().await?;
+            let mut after = None;
+            let mut last = Stamp::default();
+            loop {
+                let mut oldest = former.oldest(after, u8::MAX, BATCH, self.context.moment()).await?;
+                let now = self.context.moment().now;
+                let mut moved = HashMap::<MailboxKey, Vec<MessageKey>>::new();
+                for TransferBlob { mailbox, position, .. } in &mut oldest.blobs {
+                    position.id = codec::not_ahead(position.id, now, &mut last).unwrap_or(position.id);
+                    moved.entry(*mailbox).or_default().push(position.id.message());
+                }
+                let count = oldest.blobs.len() as u64;
+                let client = |blob: &TransferBlob| devices.get(&blob.mailbox).map(|(client, _)| client.as_str());
+                try_join_all(oldest.blobs.into_iter().map(|blob| self.move_one_in(client(&blob), blob))).await?;
+                // Without a tombstone: the messages are not acknowledged.
+                let delete = |(mailbox, messages)| former.ack(mailbox, messages, self.context.moment(), Duration::ZERO);
+                try_join_all(moved.into_iter().map(delete)).await?;
+                report(count);
+                after = oldest.next;
+                if after.is_none() {
+                    return self.acks.forget_former_store().await;
+                }
             }
-            let count = oldest.blobs.len() as u64;
-            let client = |blob: &TransferBlob| devices.get(&blob.mailbox).map(|(client, _)| client.as_str());
-            try_join_all(oldest.blobs.into_iter().map(|blob| self.move_one_in(client(&blob), blob))).await?;
-            // Without a tombstone: the messages are not acknowledged.
-            let delete = |(mailbox, messages)| former.ack(mailbox, messages, self.context.moment(), Duration::ZERO);
-            try_join_all(moved.into_iter().map(delete)).await?;
-            report(count);
-            after = oldest.next;
-            if after.is_none() {
-                return self.acks.forget_former_store().await;
-            }
-        }
+        })
     }
 
     /// `client`: the owner of the device, for a device mailbox.

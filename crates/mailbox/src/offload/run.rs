@@ -89,12 +89,12 @@ type Batches = FuturesUnordered<BoxFuture<'static, Option<Finished>>>;
 
 impl Offload {
     /// See [`MailboxService::offload`](crate::MailboxService::offload).
-    pub async fn run(
-        self: &Arc<Self>,
+    pub fn run<'a>(
+        self: &'a Arc<Self>,
         goal: Goal,
-        report: &mut (dyn FnMut(&Progress) + Send),
-    ) -> Result<Progress, StoreError> {
-        self.run_in(Scope::Unmoved, goal, report).await
+        report: &'a mut (dyn FnMut(&Progress) + Send),
+    ) -> BoxFuture<'a, Result<Progress, StoreError>> {
+        Box::pin(async move { self.run_in(Scope::Unmoved, goal, report).await })
     }
 
     pub(super) async fn run_in(

@@ -25,6 +25,7 @@ mod sweeps;
 #[cfg(test)]
 mod tests;
 
+use futures::future::BoxFuture;
 use tokio::sync::watch;
 
 use self::database::Database;
@@ -64,13 +65,13 @@ impl PostgresStore {
     ///
     /// # Errors
     /// As [`Self::open`], and if the store belongs to another cluster, or is not the one that the node has used.
-    pub async fn open_for(
+    pub fn open_for<'a>(
         tenant: Tenant,
-        config: &PostgresConfig,
+        config: &'a PostgresConfig,
         metrics: PostgresMetrics,
-        supervisor: &Supervisor,
-    ) -> Result<Self, StoreError> {
-        Ok(Self::of(Database::open(config, Some(tenant), metrics, supervisor).await?))
+        supervisor: &'a Supervisor,
+    ) -> BoxFuture<'a, Result<Self, StoreError>> {
+        Box::pin(async move { Ok(Self::of(Database::open(config, Some(tenant), metrics, supervisor).await?)) })
     }
 
     fn of(database: Database) -> Self {
