@@ -44,8 +44,9 @@ chat: ## start the example chat on two nodes (needs Node.js)
 build: ## build the optimised binary
 	$(PREPARE) cargo build --release -p waystation
 
+small-client: PROFILE := client
 small-client: ## build a binary with only id, send and receive, and print its path (PROFILE)
-	@$(PREPARE) --only-paths sh -c 'cargo build --profile $(PROFILE:debug=dev) -p waystation --no-default-features \
+	@$(PREPARE) --only-paths sh -c 'cargo build --locked --profile $(PROFILE:debug=dev) -p waystation --no-default-features \
 		--target-dir "$$CARGO_TARGET_DIR/client" && echo "$$CARGO_TARGET_DIR/client/$(PROFILE)/waystation"'
 
 where: ## print the folder of the optimised binary, or with PROFILE=debug that of make run

@@ -101,12 +101,8 @@ pack() {
 }
 
 pack_clients() {
-    local architecture=$1 name target
-    if [ -z "${CLIENT:-}" ]; then
-        target=$(make -s where PROFILE=client)
-        cargo build --release --locked -p waystation --no-default-features --target-dir "$target"
-        CLIENT=$target/release/waystation
-    fi
+    local architecture=$1 name
+    [ -n "${CLIENT:-}" ] || CLIENT=$(make -s small-client PROFILE=release)
     name=$(client_name linux "$architecture")
     add_binary "$name" "$CLIENT"
     pack "$name" --client
