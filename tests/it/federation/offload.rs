@@ -148,14 +148,15 @@ async fn blobs_move_only_to_a_clearly_emptier_cluster_and_do_not_return() {
     let (us, eu) = (&regions[0][0], &regions[1][0]);
     fill(us, 0, 40).await;
     know_of_each_other(us, eu).await;
-    // 0.3 is room for 29.
-    assert_eq!(moved(us, Goal::Below(0.3)).await, 11);
+    // A run returns without the answer to a slow offer, so this test waits for the blobs themselves.
+    moved(us, Goal::Below(0.3)).await;
+    until("the 29 blobs are left for which 0.3 is room", || (blobs(us), blobs(eu)) == (29, 11)).await;
     fill(eu, 100, 5).await;
     know_of_each_other(us, eu).await;
     assert_eq!(moved(eu, Goal::Below(0.0)).await, 0);
     moved(us, Goal::Below(0.0)).await;
+    until("each blob is in one cluster", || blobs(us) + blobs(eu) == 45).await;
     assert!(blobs(us) > blobs(eu), "{} and {}", blobs(us), blobs(eu));
-    assert_eq!(blobs(us) + blobs(eu), 45);
 }
 
 #[apply(on_both_backends)]
