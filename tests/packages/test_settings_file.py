@@ -9,6 +9,9 @@ from concurrent.futures import ThreadPoolExecutor
 from artefacts import relay, unpacked
 
 COMMENTED_OUT = re.compile(r"^#([a-z0-9_]+ = .*)$", re.MULTILINE)
+# An empty key is accepted with a warning, because it may be a secret that a template has failed to fill in.
+OPEN_RELAY = "OK\nwarning: {} is set but empty, so admission is off and anybody may use this relay"
+KEYS = ["auth_secret", "auth_secret_file", "auth_jwks", "auth_issuer"]
 
 
 def verdict(settings: str) -> str:
@@ -36,7 +39,8 @@ class SettingsFile(unittest.TestCase):
     def test_each_line_may_be_put_in_force(self) -> None:
         with ThreadPoolExecutor(os.cpu_count()) as threads:
             verdicts = dict(zip(self.lines, threads.map(verdict, self.lines)))
-        self.assertEqual({line: said for line, said in verdicts.items() if said != "OK"}, {})
+        warned = {f'{key} = ""': OPEN_RELAY.format(key) for key in KEYS}
+        self.assertEqual({line: said for line, said in verdicts.items() if said != "OK"}, warned)
 
     def test_all_lines_may_be_put_in_force(self) -> None:
-        self.assertEqual(verdict(COMMENTED_OUT.sub(r"\1", self.shipped)), "OK")
+        self.assertEqual(verdict(COMMENTED_OUT.sub(r"\1", self.shipped)), OPEN_RELAY.format("auth_secret"))
