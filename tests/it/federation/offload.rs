@@ -148,8 +148,10 @@ async fn blobs_move_only_to_a_clearly_emptier_cluster_and_do_not_return() {
     let (us, eu) = (&regions[0][0], &regions[1][0]);
     fill(us, 0, 40).await;
     know_of_each_other(us, eu).await;
-    // A run returns without the answer to a slow offer, so this test waits for the blobs themselves.
-    moved(us, Goal::Below(0.3)).await;
+    let begun = std::time::Instant::now();
+    let reported = moved(us, Goal::Below(0.3)).await;
+    // After three seconds, a run returns without the answer to its offer, and the blobs move later.
+    assert!(reported == 11 || begun.elapsed().as_secs() >= 3, "{reported} blobs have moved");
     until("the 29 blobs are left for which 0.3 is room", || (blobs(us), blobs(eu)) == (29, 11)).await;
     fill(eu, 100, 5).await;
     know_of_each_other(us, eu).await;
