@@ -17,9 +17,9 @@ use super::typed::Typed;
 use super::values::Values;
 use super::{check, parse, secondary, table};
 
-/// The default of `RELAY_RATE_LIMIT` for clients with a token. It is enough for a shared drawing at 30 updates a
-/// second.
-const ADMITTED_RATE: &str = "3000";
+/// The defaults for mailbox clients with a token. The rate is enough for a shared drawing at 30 updates a second, and
+/// only bytes limit a backlog, because a lively group writes more short lines than any fixed number.
+const ADMITTED_DEFAULTS: [(&Setting, &str); 2] = [(&table::RATE_LIMIT, "3000"), (&table::MAX_BLOBS_PER_USER, "0")];
 
 /// The settings that turn admission on.
 const KEYS: [&Setting; 4] = [&table::AUTH_SECRET, &table::AUTH_SECRET_FILE, &table::AUTH_JWKS, &table::AUTH_ISSUER];
@@ -178,15 +178,16 @@ pub(super) fn notes(values: &Values, config: Option<&AuthConfig>) -> Vec<String>
     config.issuers().into_iter().filter_map(note).chain(lost_secret).collect()
 }
 
-/// Chooses the defaults of the rates that depend on other settings. A limit that the operator has set stays in effect.
-pub(super) fn apply_rates(values: &mut Values) {
+/// Chooses the defaults of the limits that depend on other settings. A limit that the operator has set stays in effect.
+pub(super) fn apply_defaults(values: &mut Values) {
     let default_of =
         |values: &Values, setting| values.origin(setting).filter(|of| of.layer == LayerKind::Default).cloned();
-    if let Some(origin) = default_of(values, &table::RATE_LIMIT)
-        && has_keys(values)
-        && values.required(&table::AUTH_SERVICES, services).is_ok_and(|closed| closed.has(Service::Mailbox))
-    {
-        values.replace(&table::RATE_LIMIT, origin, ADMITTED_RATE);
+    if has_keys(values) && values.required(&table::AUTH_SERVICES, services).is_ok_and(|of| of.has(Service::Mailbox)) {
+        for (setting, default) in ADMITTED_DEFAULTS {
+            if let Some(origin) = default_of(values, setting) {
+                values.replace(setting, origin, default);
+            }
+        }
     }
     if default_of(values, &table::SUBJECT_MESSAGE_RATE_LIMIT).is_some()
         && let Some(origin) = values.origin(&table::SUBJECT_RATE_LIMIT).filter(|of| of.layer != LayerKind::Default)

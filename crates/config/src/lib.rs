@@ -238,7 +238,7 @@ impl Config {
         let layers = sources.layers(&mut errors);
         let mut values = merge(layers, &errors).map_err(ConfigErrors::from)?;
         errors.extend(services::apply(&mut values));
-        auth::apply_rates(&mut values);
+        auth::apply_defaults(&mut values);
         errors.extend(check::send_queue(&values).err());
         errors.extend(federation::check_ratios(&values).err());
         let cluster_secret = check::secret(&values, &table::CLUSTER_SECRET, &table::CLUSTER_SECRET_FILE);

@@ -33,7 +33,7 @@ settings! {
     MAX_BLOBS_PER_USER => max_blobs: Option<u64> = Setting::new(
         "RELAY_MAX_BLOBS_PER_USER",
         count(0, 1_000_000_000),
-        "Maximum blobs in one mailbox, or 0 for no limit",
+        "Maximum blobs in one mailbox, or 0 for no limit, which is the default if mailboxes need a token",
     )
     .or("1000");
     MAX_STORAGE_PER_USER => max_bytes: Option<u64> = Setting::new(
