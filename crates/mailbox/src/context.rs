@@ -14,7 +14,7 @@ use waystation_cluster::federation_api::FederationClient;
 use waystation_config::{Config, Limits, MailboxConfig, Service};
 use waystation_crypto::noise::MAX_FRAME_BYTES;
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::Quota;
+use waystation_domain::mailbox::{Quota, Usage};
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
@@ -95,6 +95,11 @@ impl Context {
 
     pub fn quota(&self) -> Quota {
         self.terms.load().quota
+    }
+
+    /// Lowers a quota for a sender who has `held` in the mailbox, unless the operator has turned fair sharing off.
+    pub fn fair(&self, quota: Quota, held: Usage) -> Quota {
+        if self.terms.load().is_fair { quota.leaving_room(held) } else { quota }
     }
 
     /// Current time and expiry horizon for a call to the store.
@@ -190,7 +195,6 @@ fn quota(config: &MailboxConfig) -> Quota {
         sender_blobs: config.max_blobs.map(share),
         sender_bytes: config.max_bytes.map(share),
         total_bytes: config.total_bytes,
-        ..Quota::UNLIMITED
     }
 }
 

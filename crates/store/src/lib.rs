@@ -66,9 +66,9 @@
 //!    PostgreSQL deletes only the 16 largest with an expiry of their own, and others that share their expiry.
 //! 7. **A message is marked delivered once**, also with concurrent callers and after restarts.
 //! 8. **Costs do not grow** with the depth of a mailbox or the number of mailboxes: `put`, `ack`, `mark_delivered`,
-//!    `message_states`, `mailbox_usage` and `usage` look up keys and never scan. `page` costs as much as it returns,
-//!    `sweep` as much as it deletes, and `usage_page` reads a bounded part of all counts. Only `purge`, and a `put`
-//!    into a full mailbox, read more entries than they change.
+//!    `message_states`, `mailbox_usage`, `sender_usage` and `usage` look up keys and never scan. `page` costs as much
+//!    as it returns, `sweep` as much as it deletes, and `usage_page` reads a bounded part of all counts. Only `purge`,
+//!    and a `put` into a full mailbox, read more entries than they change.
 //! 9. **Everything has a limit**: [`MAX_BODY_BYTES`], [`MAX_HEADER_BYTES`], [`MAX_RECEIPT_BYTES`], [`MAX_MESSAGES`],
 //!    [`MAX_PAGE_BLOBS`], [`MAX_PAGE_BLOB_BYTES`], [`MAX_TOMBSTONES`]; and the quota.
 //! 10. **A blob that moves between stores is always in at least one.** `import` returns [`Import::Stored`] once the

@@ -77,8 +77,8 @@ settings! {
     FAIR_SHARING = Setting::new(
         "RELAY_FAIR_SHARING",
         Kind::Boolean,
-        "Whether the heaviest users are refused the last tenth of the store, of an address's connections and of the \
-         slots for pushes. Turn it off for a relay with a single sender",
+        "Whether the heaviest users are refused the last tenth of the store, of a mailbox, of an address's \
+         connections and of the slots for pushes. Turn it off for a relay with a single sender",
     )
     .or("true");
     DRAIN_TIMEOUT_SECS = Setting::new(

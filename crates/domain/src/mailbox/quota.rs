@@ -1,5 +1,7 @@
 //! Storage quotas: for one mailbox, for one sender in a mailbox, and for the whole store.
 
+use crate::fair_share;
+
 /// Bytes charged for a blob besides its body: index entries and their keys, header and receipt, and RocksDB's overhead
 /// for each. This is about the real size with the clients in use.
 pub const BLOB_OVERHEAD_BYTES: u64 = 512;
@@ -20,16 +22,13 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// More than any sender can hold.
+    pub const MAX: Self = Self { blobs: u64::MAX, bytes: u64::MAX };
+
     /// Adds one blob.
     #[must_use]
     pub fn plus(self, charge: u64) -> Self {
         Self { blobs: self.blobs.saturating_add(1), bytes: self.bytes.saturating_add(charge) }
-    }
-
-    /// The smaller number of blobs, and the smaller number of bytes.
-    #[must_use]
-    pub fn min(self, other: Self) -> Self {
-        Self { blobs: self.blobs.min(other.blobs), bytes: self.bytes.min(other.bytes) }
     }
 
     /// Removes one blob; `None` if fewer blobs or bytes are in use.
@@ -47,8 +46,21 @@ impl std::ops::Add for Usage {
     }
 }
 
-/// Limits on stored blobs (`None` means no limit), and the usage of the sender's address, which the store does not
-/// know.
+impl std::ops::Sub for Usage {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self { blobs: self.blobs.saturating_sub(other.blobs), bytes: self.bytes.saturating_sub(other.bytes) }
+    }
+}
+
+impl std::iter::Sum for Usage {
+    fn sum<I: Iterator<Item = Self>>(usages: I) -> Self {
+        usages.fold(Self::default(), |sum, usage| sum + usage)
+    }
+}
+
+/// Limits on stored blobs. `None` means no limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Quota {
     /// Blobs in one mailbox.
@@ -61,30 +73,21 @@ pub struct Quota {
     pub sender_bytes: Option<u64>,
     /// Bytes in the whole store.
     pub total_bytes: u64,
-    /// Blobs that the sender's address has stored in the mailbox, the new one included. Some may be gone, so they count
-    /// for no more than the mailbox holds. The limits of one sender apply to them too.
-    pub address: Usage,
 }
 
 impl Quota {
     /// No limits.
-    pub const UNLIMITED: Self = Self {
-        blobs: None,
-        bytes: None,
-        sender_blobs: None,
-        sender_bytes: None,
-        total_bytes: u64::MAX,
-        address: Usage { blobs: 0, bytes: 0 },
-    };
+    pub const UNLIMITED: Self =
+        Self { blobs: None, bytes: None, sender_blobs: None, sender_bytes: None, total_bytes: u64::MAX };
 
     /// Returns the quota that this usage exceeds, if any.
     #[must_use]
     pub fn exceeded_by(&self, mailbox: Usage, sender: Usage, total: Usage) -> Option<QuotaExceeded> {
         if total.bytes > self.total_bytes {
             Some(QuotaExceeded::Store)
-        } else if exceeds(mailbox, self.blobs, self.bytes) {
+        } else if self.is_mailbox_exceeded(mailbox) {
             Some(QuotaExceeded::Mailbox)
-        } else if self.is_share_exceeded(sender) || self.is_share_exceeded(self.address.min(mailbox)) {
+        } else if self.is_share_exceeded(sender) {
             Some(QuotaExceeded::Sender)
         } else {
             None
@@ -95,6 +98,23 @@ impl Quota {
     #[must_use]
     pub fn is_share_exceeded(&self, sender: Usage) -> bool {
         exceeds(sender, self.sender_blobs, self.sender_bytes)
+    }
+
+    /// Lowers the limits of the mailbox by the rule of [`fair_share`], for a sender who already has `held` in it. They
+    /// never fall below the sender's own share, so whoever is alone in a mailbox gets all that the operator has allowed.
+    #[must_use]
+    pub fn leaving_room(self, held: Usage) -> Self {
+        let lower = |limit: Option<u64>, share: Option<u64>, held| {
+            limit.map(|limit| fair_share::ceiling(limit, held).max(share.unwrap_or(limit)).min(limit))
+        };
+        let blobs = lower(self.blobs, self.sender_blobs, held.blobs);
+        Self { blobs, bytes: lower(self.bytes, self.sender_bytes, held.bytes), ..self }
+    }
+
+    /// Whether a mailbox with this usage exceeds its limits.
+    #[must_use]
+    pub fn is_mailbox_exceeded(&self, mailbox: Usage) -> bool {
+        exceeds(mailbox, self.blobs, self.bytes)
     }
 }
 
@@ -135,10 +155,16 @@ mod tests {
     }
 
     #[test]
-    fn an_address_counts_for_no_more_than_the_mailbox_holds() {
-        let quota = Quota { sender_blobs: Some(2), address: Usage { blobs: 9, bytes: 900 }, ..Quota::UNLIMITED };
-        let exceeded = |blobs| quota.exceeded_by(Usage { blobs, bytes: 0 }, Usage::default(), Usage::default());
-        assert_eq!([exceeded(2), exceeded(3)], [None, Some(QuotaExceeded::Sender)]);
+    fn the_last_tenth_of_a_mailbox_is_kept_for_light_senders_unless_a_share_includes_it() {
+        let limits = |share: Option<u64>, held: u64| {
+            let quota = Quota { blobs: Some(100), sender_blobs: share, ..Quota::UNLIMITED };
+            let in_bytes = Quota { bytes: Some(100), sender_bytes: share, ..Quota::UNLIMITED };
+            let held = Usage { blobs: held, bytes: held };
+            assert_eq!(quota.leaving_room(held).blobs, in_bytes.leaving_room(held).bytes);
+            quota.leaving_room(held).blobs.unwrap()
+        };
+        assert_eq!([0, 3, 40].map(|held| limits(Some(50), held)), [100, 97, 90]);
+        assert_eq!([Some(95), Some(100), None].map(|share| limits(share, 40)), [95, 100, 100]);
     }
 
     #[test]

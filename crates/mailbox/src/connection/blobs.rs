@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::address_share::is_recount_due;
 use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::local_store::{BlobHeader, Receipt};
@@ -20,10 +19,9 @@ use crate::session::{
     Announcement, Attached, Chained, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
 use crate::span::{self, Timer};
-use waystation_domain::address::AddressKey;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, charge};
 use waystation_observe::work::Work;
-use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoreError, StoredBlob, Tail};
+use waystation_store::{MAX_TOMBSTONES, NewBlob, Put, StoreError, StoredBlob};
 use waystation_wire::vauchi::handshake::is_id;
 use waystation_wire::vauchi::incoming::Incoming as Message;
 use waystation_wire::vauchi::payload::{AccountRevoked, EncryptedUpdate, Status};
@@ -164,7 +162,7 @@ impl Connections {
         let mut share = self.senders.share(blob.from, origin, charge(body.len()), begun, &turn).await;
         // The put is tried even if the sender has no room left, because a repeat of a stored message must still be
         // answered `Stored`.
-        let (put, tail) = self.put_in_turn(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;
+        let (put, tail) = self.shares.put(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;
         share.is_stored = matches!(put, Ok(Put::Stored(_)));
         if let Some(timer) = timer {
             span::store(timer, &body, &put);
@@ -216,43 +214,6 @@ impl Connections {
                 Err(BlobRefusal::StoreFailed)
             }
         }
-    }
-
-    /// Writes a blob to the store, in order with the connection's other blobs. If `from` is given, the blob counts
-    /// against that address's share of the mailbox. A stored blob is durable on return.
-    pub(super) async fn put_in_turn(
-        &self,
-        from: Option<AddressKey>,
-        blob: NewBlob,
-        quota: Quota,
-        turn: Turn,
-    ) -> (Result<Put, StoreError>, Option<Tail>) {
-        let context = &self.context;
-        let blobs = &self.store.blobs;
-        let mailbox = blob.mailbox;
-        let charge = charge(blob.body.len());
-        let quota =
-            Quota { address: from.map(|from| self.shares.begin((from, mailbox), charge)).unwrap_or_default(), ..quota };
-        // Nothing may wait before this put, except in `Turn::prepare`: the store keeps the order in which puts start.
-        let (put, tail) = match blobs.put_in_order(&blob, quota, context.moment(), turn.is_held()).await {
-            Ok(Some((put, tail))) => (Ok(put), tail),
-            Ok(None) => {
-                turn.wait().await;
-                let put = blobs.put(blob, quota, context.moment()).await;
-                // A put searches only a part of the mailbox for expired blobs.
-                self.store.sweeps.request();
-                (put, None)
-            }
-            Err(error) => (Err(error), None),
-        };
-        let Some(from) = from else { return (put, tail) };
-        self.shares.end((from, mailbox), charge, matches!(put, Ok(Put::Stored(_))));
-        if is_recount_due(&quota, charge)
-            && let Ok(held) = blobs.mailbox_usage(mailbox).await
-        {
-            self.shares.limit((from, mailbox), held);
-        }
-        (put, tail)
     }
 }
 

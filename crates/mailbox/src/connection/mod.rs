@@ -7,6 +7,7 @@ mod answers;
 mod blobs;
 mod device_sync;
 mod handshake;
+mod mailbox_shares;
 mod multicast;
 mod post;
 mod purge;
@@ -53,8 +54,8 @@ use waystation_wire::vauchi::payload::{Chain, ClientPayload, Status};
 use waystation_wire::vauchi::proof::NONCE_BYTES;
 
 use acks::AckShare;
-use address_share::AddressShare;
 use answers::RefusalBudget;
+use mailbox_shares::MailboxShares;
 pub use post::Post;
 use rates::Rates;
 
@@ -88,7 +89,7 @@ pub struct Connections {
     delivery: Arc<Delivery>,
     push: Option<Arc<WebPush>>,
     pub rates: Rates,
-    shares: AddressShare,
+    shares: MailboxShares,
     senders: Arc<Senders>,
     admission: Arc<Admission>,
     /// The size of the last blob for which the store had no room.
@@ -255,7 +256,7 @@ impl Connections {
         let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
         let access = access.clone();
         let rates = Rates::new(&context);
-        let shares = AddressShare::new(context.config.ttl);
+        let shares = MailboxShares::new(&context, &store);
         Arc::new(Self {
             access,
             noise,

@@ -44,7 +44,7 @@ fn a_blob_keeps_its_turn_while_the_share_of_its_address_is_counted() {
         let (connections, mailbox) = (connections(&parts), MailboxKey::blobs("r"));
         let from = AddressKey::from(IpAddr::from(Ipv4Addr::LOCALHOST));
         let put = async |blob, quota| {
-            connections.put_in_turn(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
+            connections.shares.put(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
         };
         let blob = |id| blob(mailbox, id);
         let quota = Quota { sender_blobs: Some(1), ..Quota::UNLIMITED };
@@ -111,7 +111,7 @@ async fn blobs_that_were_read_do_not_count_for_an_address_once_others_fill_the_m
         let put = async |sender: u8, number: u64| {
             let blob = NewBlob { from: SenderKey([sender; 16]), ..blob(mailbox, &format!("{sender} {number}")) };
             let from = AddressKey::from(IpAddr::from([192, 0, 2, sender]));
-            connections.put_in_turn(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
+            connections.shares.put(Some(from), blob, quota, Pipeline::default().next_turn()).await.0
         };
         for number in 0..SHARE {
             assert!(matches!(put(1, number).await, Ok(Put::Stored(_))));

@@ -12,7 +12,9 @@ use super::{Offload, codec, span};
 use crate::span::Timer;
 use waystation_cluster::proto::{MailMoveOutcome, MailMoved, MailMoving};
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, charge};
+use waystation_domain::mailbox::{
+    BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, Usage, charge,
+};
 use waystation_domain::offload::{StorageCapacity, expiry_tolerance};
 use waystation_observe::metrics::count;
 use waystation_store::{CopyState, Import, StoreError, TransferBlob};
@@ -205,7 +207,8 @@ impl Offload {
             Origin::Node | Origin::LeavingCluster => {
                 Quota { total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED }
             }
-            Origin::Cluster => self.context.quota(),
+            // Such a blob can stay where it is, so it leaves the end of the mailbox to new senders.
+            Origin::Cluster => self.context.fair(self.context.quota(), Usage::MAX),
         };
         let metrics = &self.context.metrics;
         let bytes = charge(blob.body.len());

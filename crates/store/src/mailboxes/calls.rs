@@ -51,13 +51,17 @@ type Tombstone = (MailboxKey, MessageKey, Millis);
 #[async_trait]
 impl<B: Backend> Mailboxes for B {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
-        if let Some((put, _)) = self.put_in_order(&blob, quota, at, Arc::default()).await? {
-            return Ok(put);
+        let attempt = async || {
+            let (encoded, expires, size) = encode(self, &blob, at)?;
+            self.commit(size, move |stage| changes::put(stage, &encoded, expires, &quota, at)).await
+        };
+        let first = attempt().await?;
+        if !first.may_reclaim {
+            return Ok(first.put);
         }
         // Expired blobs make room for the new one.
         reclaim(self, blob.mailbox, at).await?;
-        let (encoded, expires, size) = encode(self, &blob, at)?;
-        Ok(self.commit(size, move |stage| changes::put(stage, &encoded, expires, &quota, at)).await?.put)
+        Ok(attempt().await?.put)
     }
 
     async fn put_in_order(
@@ -75,11 +79,11 @@ impl<B: Backend> Mailboxes for B {
             }
             Ok(match changes::put(stage, &encoded, expires, &quota, at)? {
                 Outcome::Commit(attempt) => Outcome::Commit(Some((attempt.put, attempt.tail))),
-                Outcome::Rollback(PutAttempt { put, may_reclaim: false, .. }) => Outcome::Rollback(Some((put, None))),
-                Outcome::Rollback(PutAttempt { may_reclaim: true, .. }) => {
+                Outcome::Rollback(PutAttempt { put, .. }) if put.lacks_room_in_mailbox() => {
                     is_held.store(true, Ordering::Relaxed);
                     Outcome::Rollback(None)
                 }
+                Outcome::Rollback(PutAttempt { put, .. }) => Outcome::Rollback(Some((put, None))),
             })
         })
         .await
@@ -169,6 +173,10 @@ impl<B: Backend> Mailboxes for B {
 
     async fn mailbox_usage(&self, mailbox: MailboxKey) -> Result<Usage, StoreError> {
         self.read(move |database| reads::mailbox_usage(database, mailbox)).await
+    }
+
+    async fn sender_usage(&self, mailbox: MailboxKey, senders: Vec<SenderKey>) -> Result<Vec<Usage>, StoreError> {
+        self.read(move |database| senders::usage(database, mailbox, &senders)).await
     }
 
     async fn with_blobs(&self, mailboxes: Vec<MailboxKey>) -> Result<Vec<MailboxKey>, StoreError> {

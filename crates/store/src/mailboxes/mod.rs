@@ -149,6 +149,14 @@ pub enum Put {
     Refused(QuotaExceeded),
 }
 
+impl Put {
+    /// Whether the blob was refused because its mailbox, or its sender's share of that, is full.
+    #[must_use]
+    pub fn lacks_room_in_mailbox(&self) -> bool {
+        matches!(self, Self::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender))
+    }
+}
+
 /// A blob that waits for its recipient.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredBlob {
@@ -248,8 +256,9 @@ pub trait Mailboxes: Send + Sync {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError>;
 
     /// Like [`Mailboxes::put`], for a caller that has several puts in progress and needs their blobs in order. If
-    /// expired blobs must make room first, it sets `is_held`. While that is set, it stores nothing and returns `None`:
-    /// the caller repeats such puts with [`Mailboxes::put`], one after the other, and then clears `is_held`.
+    /// the mailbox or the sender's share is full, it sets `is_held`. While that is set, it stores nothing and returns
+    /// `None`: the caller repeats such puts with [`Mailboxes::put`], which lets expired blobs make room. It does that
+    /// one after the other, perhaps with another quota, and then clears `is_held`.
     ///
     /// For a blob that it has stored, it also returns the former tail of the mailbox, if that is known without a read.
     async fn put_in_order(
@@ -319,6 +328,10 @@ pub trait Mailboxes: Send + Sync {
 
     /// Returns how much a mailbox holds, including expired blobs that are not swept yet.
     async fn mailbox_usage(&self, mailbox: MailboxKey) -> Result<Usage, StoreError>;
+
+    /// Returns how much each of these senders has in a mailbox, in their order, including expired blobs that are not
+    /// swept yet.
+    async fn sender_usage(&self, mailbox: MailboxKey, senders: Vec<SenderKey>) -> Result<Vec<Usage>, StoreError>;
 
     /// Returns those of these mailboxes (at most [`MAX_PAGE_BLOBS`]) that hold blobs, in their order and in one read.
     /// Expired blobs count until they are swept.

@@ -1,10 +1,10 @@
 //! Reads how much each sender has stored, and which blobs. Fair sharing and the operator's commands for senders use
-//! this. Both reads are paginated, so that no call scans the whole store.
+//! this. The lists are paginated, so that no call scans the whole store.
 
 use bytes::Bytes;
 
 use super::entries::{Message, decode_message};
-use super::layout::{decode_mailbox_usage, decode_message_key, decode_usage, message_key};
+use super::layout::{decode_mailbox_usage, decode_message_key, decode_usage, message_key, sender_usage_key};
 use super::{MAX_MESSAGES, MAX_USAGE_ENTRIES, UsageCursor};
 use crate::StoreError;
 use crate::stage::{Family, Scan, prefix_end};
@@ -29,6 +29,20 @@ pub struct SentPage {
     pub blobs: Vec<(MessageKey, u64)>,
     /// The message after which the next page begins, or `None` after the last page.
     pub next: Option<MessageKey>,
+}
+
+/// Looks up how much each of the senders has in a mailbox.
+pub(super) fn usage(database: &dyn Scan, mailbox: MailboxKey, senders: &[SenderKey]) -> Result<Vec<Usage>, StoreError> {
+    let entry = database.get(Family::Usage, &mailbox.0)?.map(|value| decode_mailbox_usage(&value)).transpose()?;
+    let first = entry.and_then(|entry| entry.first_sender);
+    let usage_of = |sender: &SenderKey| match first {
+        Some((first, usage)) if first == *sender => Ok(usage),
+        _ => {
+            let own = database.get(Family::Usage, &sender_usage_key(mailbox, *sender))?;
+            own.map_or(Ok(Usage::default()), |value| decode_usage(&value))
+        }
+    };
+    senders.iter().map(usage_of).collect()
 }
 
 /// Reads up to [`MAX_USAGE_ENTRIES`] counts, starting at the cursor `from`.

@@ -1,5 +1,6 @@
 //! Implements [`Mailboxes`] on PostgreSQL: checks the limits, and chooses the request and its lane.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,19 +20,19 @@ use crate::{
     SentPage, StoreError, StoredBlob, Sweep, Tail, TombstonePage, TransferBlob, UsageCursor, UsagePage,
 };
 use waystation_domain::clock::Millis;
-use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Usage};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, Quota, SenderKey, Usage};
 
 #[async_trait]
 impl Mailboxes for PostgresStore {
     async fn put(&self, blob: NewBlob, quota: Quota, at: Moment) -> Result<Put, StoreError> {
-        if let Some((put, _)) = self.put_in_order(&blob, quota, at, Arc::default()).await? {
+        let put = self.put_once(&blob, quota, at).await?;
+        if !put.lacks_room_in_mailbox() || !self.reclaim(blob.mailbox, at).await? {
             return Ok(put);
         }
-        self.reclaim(blob.mailbox, at).await?;
         self.put_once(&blob, quota, at).await
     }
 
-    /// Puts that have started cannot be held, so one that fits may overtake one for which room is being made. Other nodes
+    /// Puts that have started cannot be held, so one that fits may overtake one that must be repeated. Other nodes
     /// write too, so no tail is known.
     async fn put_in_order(
         &self,
@@ -44,9 +45,7 @@ impl Mailboxes for PostgresStore {
             return Ok(None);
         }
         let put = self.put_once(blob, quota, at).await?;
-        let is_full = matches!(put, Put::Refused(QuotaExceeded::Mailbox | QuotaExceeded::Sender));
-        // An earlier put of the caller may have made room already.
-        if is_full && (!self.expired_early(blob.mailbox, at).await?.is_empty() || is_held.load(Ordering::Relaxed)) {
+        if put.lacks_room_in_mailbox() {
             is_held.store(true, Ordering::Relaxed);
             return Ok(None);
         }
@@ -118,6 +117,15 @@ impl Mailboxes for PostgresStore {
 
     async fn mailbox_usage(&self, mailbox: MailboxKey) -> Result<Usage, StoreError> {
         Ok(self.database.read(ReadUsage(vec![mailbox])).await?.pop().unwrap_or_default())
+    }
+
+    async fn sender_usage(&self, mailbox: MailboxKey, senders: Vec<SenderKey>) -> Result<Vec<Usage>, StoreError> {
+        let call = Call::select("senders WHERE mailbox = $1 AND sender = ANY ($2)").value(mailbox);
+        let mut counts = HashMap::new();
+        for row in self.database.read(call.array(senders.iter().map(|sender| sender.0.to_vec()))).await? {
+            counts.insert(SenderKey(row.array("sender")?), row.usage()?);
+        }
+        Ok(senders.iter().map(|sender| counts.get(sender).copied().unwrap_or_default()).collect())
     }
 
     async fn with_blobs(&self, mailboxes: Vec<MailboxKey>) -> Result<Vec<MailboxKey>, StoreError> {

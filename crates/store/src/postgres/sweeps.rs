@@ -98,7 +98,7 @@ impl PostgresStore {
     }
 
     /// Returns the expiries of the largest blobs of a mailbox that have reached one of their own, and may be deleted.
-    pub(super) async fn expired_early(&self, mailbox: MailboxKey, at: Moment) -> Result<BTreeSet<Millis>, StoreError> {
+    async fn expired_early(&self, mailbox: MailboxKey, at: Moment) -> Result<BTreeSet<Millis>, StoreError> {
         // The addition keeps the planner from the index by expiry, which has the blobs of all mailboxes.
         let query = "blobs WHERE mailbox = $1 AND expires + 0 <= $2 ORDER BY charge DESC LIMIT $3";
         let call = Call::select_only("stamp, expires", query).value(mailbox).value(columns::now(at));
@@ -112,12 +112,14 @@ impl PostgresStore {
     }
 
     /// Sweeps just those milliseconds, because `put_v1` itself reclaims only the blobs that have expired by age.
-    pub(super) async fn reclaim(&self, mailbox: MailboxKey, at: Moment) -> Result<(), StoreError> {
-        for expires in self.expired_early(mailbox, at).await?.into_iter().map(columns::time) {
+    /// Returns whether the mailbox had any such blobs.
+    pub(super) async fn reclaim(&self, mailbox: MailboxKey, at: Moment) -> Result<bool, StoreError> {
+        let expiries = self.expired_early(mailbox, at).await?;
+        for expires in expiries.iter().copied().map(columns::time) {
             let call = Call::new("sweep_by_expiry_v1").value(expires).value(small(STEP)).value(expires);
             self.database.write(Lane::Of(mailbox), call.value(columns::horizon(at))).await?;
         }
-        Ok(())
+        Ok(!expiries.is_empty())
     }
 
     pub(super) async fn purge_mailbox(

@@ -90,7 +90,7 @@ fn quota() -> impl Strategy<Value = Quota> {
     let bytes = || prop::option::of((0_u64..5).prop_map(|n| n * (BLOB_OVERHEAD_BYTES + 1)));
     let total = prop_oneof![3 => Just(u64::MAX), 1 => (0_u64..8).prop_map(|n| n * BLOB_OVERHEAD_BYTES)];
     (blobs(), bytes(), blobs(), bytes(), total).prop_map(|(blobs, bytes, sender_blobs, sender_bytes, total_bytes)| {
-        Quota { blobs, bytes, sender_blobs, sender_bytes, total_bytes, ..Quota::UNLIMITED }
+        Quota { blobs, bytes, sender_blobs, sender_bytes, total_bytes }
     })
 }
 

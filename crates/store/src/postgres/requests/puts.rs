@@ -111,8 +111,9 @@ fn call<'a>(puts: impl Iterator<Item = &'a PutBlob> + Clone, imports: Option<&'a
         .array(limits(|quota| quota.sender_blobs))
         .array(limits(|quota| quota.sender_bytes))
         .array(limits(|quota| Some(quota.total_bytes)))
-        .array(limits(|quota| Some(quota.address.blobs)))
-        .array(limits(|quota| Some(quota.address.bytes)))
+        // Only older releases use the next two arguments, for the blobs and bytes of the sender's address.
+        .array(limits(|_| Some(0)))
+        .array(limits(|_| Some(0)))
         .array(puts.clone().map(|put| columns::now(put.at)))
         .array(puts.clone().map(|put| columns::horizon(put.at)))
         .array(puts.clone().map(|put| put.may_reclaim))
