@@ -52,7 +52,7 @@ pub use connection::{MailboxProtocol, Post};
 pub use local_store::{LargestMailboxes, MAX_LARGEST};
 pub use offload::{Goal, Progress as OffloadProgress};
 pub use purges::{Erased, PurgeError};
-pub use senders::SenderInfo;
+pub use senders::{AddressInfo, SenderInfo};
 pub use service::{MailboxParts, MailboxService};
 
 /// Maximum length of a name that a client chooses (recipient, sender, device or message id), in bytes. Shipped clients

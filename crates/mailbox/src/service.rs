@@ -1,6 +1,6 @@
 //! `MailboxService`: creates and starts the parts of the service, and passes calls of other modules to them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::SenderInfo;
 use super::access::AccessControl;
 use super::connection::{Connections, MailboxProtocol, Post};
 use super::context::Context;
@@ -18,6 +17,7 @@ use super::offload::{Goal, Offload, Progress};
 use super::parts::Parts;
 use super::purges::{self, PurgeError};
 use super::push::WebPush;
+use super::senders::{AddressInfo, SenderInfo};
 use super::server::Server;
 use super::session::{SHARDS, Session};
 use waystation_cluster::Cluster;
@@ -250,22 +250,29 @@ impl MailboxService {
         self.inner.largest.result(anew, timeout).await
     }
 
-    /// Returns the `most` senders that hold most and those that send most, with the census that has counted them.
-    pub async fn senders(&self, most: usize) -> (Vec<SenderInfo>, Option<Round>) {
+    /// Returns the `most` senders that hold most and those that send most, the heaviest addresses with several senders,
+    /// and the census that has counted them.
+    pub async fn senders(&self, most: usize) -> (Vec<SenderInfo>, Vec<AddressInfo>, Option<Round>) {
         self.inner.parts.senders.heaviest(most).await
     }
 
-    /// Deletes some blobs of a sender from this node's store. Returns how much that was, and where to go on.
+    /// Returns the senders without a token that this node has last seen at the address with this digest.
+    #[must_use]
+    pub fn senders_at(&self, address: SenderKey) -> Vec<SenderKey> {
+        self.inner.parts.senders.seen_at(address)
+    }
+
+    /// Deletes some blobs of these senders from this node's store. Returns how much that was, and where to go on.
     ///
     /// # Errors
     /// When the store fails.
     pub async fn purge_sender(
         &self,
-        sender: SenderKey,
+        senders: &HashSet<SenderKey>,
         from: UsageCursor,
         dry_run: bool,
     ) -> Result<(Usage, Option<UsageCursor>), StoreError> {
-        self.inner.parts.senders.purge_step(sender, from, dry_run).await
+        self.inner.parts.senders.purge_step(senders, from, dry_run).await
     }
 
     /// Purges a mailbox on all nodes on the operator's behalf, without a check of access. Returns the number of deleted

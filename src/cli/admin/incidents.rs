@@ -17,10 +17,13 @@ impl AdminCli {
     pub(super) async fn senders(&mut self, reveal_ids: bool, limit: u32) -> anyhow::Result<()> {
         let answer = self.client.list_senders(ListSendersRequest { limit, reveal_ids }).await?.into_inner();
         let headings = ["sender", "kind", "blobs", "stored", "sent lately", "blocked", "name", "from"];
-        self.list(&headings, &answer.senders, |sender| {
+        self.list(&headings, &[answer.senders, answer.addresses].concat(), |sender| {
             vec![
                 sender.hash.clone(),
-                sender.kind.clone(),
+                match sender.senders {
+                    0 => sender.kind.clone(),
+                    senders => format!("{} of {senders} senders", sender.kind),
+                },
                 sender.stored_blobs.to_string(),
                 bytes(sender.stored_bytes),
                 format!("{} in {} blobs", bytes(sender.sent_bytes), sender.sent_blobs),
@@ -60,6 +63,11 @@ impl AdminCli {
             if report.done {
                 bar.finish_and_clear();
                 self.print(&report, || text)?;
+                if report.blobs == 0 {
+                    eprintln!(
+                        "no waiting blob matches this sender; `waystation admin senders` lists those who have some"
+                    );
+                }
                 return undone::check_nodes(&report.failures, "repeat the command when these nodes answer");
             }
             if self.json {

@@ -113,6 +113,9 @@ impl AdminCli {
         let named = which.routing_id.map(Mailbox::RoutingId).or(which.hash.map(Mailbox::Hash));
         let mailbox = Some(named.context("name a mailbox")?);
         let purged = self.client.purge_mailbox(PurgeMailboxRequest { mailbox }).await?;
+        if purged.get_ref().deleted == 0 {
+            eprintln!("no waiting blob matches this mailbox");
+        }
         self.print(purged.get_ref(), || format!("deleted {} blobs", purged.get_ref().deleted))
     }
 

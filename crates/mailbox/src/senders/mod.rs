@@ -8,7 +8,7 @@
 //! | file | content |
 //! |---|---|
 //! | `table` | estimates how much each sender has stored and recently sent |
-//! | `purge` | deletes the blobs of one sender |
+//! | `purge` | deletes the blobs of some senders |
 
 mod purge;
 mod table;
@@ -28,7 +28,7 @@ use waystation_domain::mailbox::{SenderKey, Usage};
 use waystation_runtime::rounds::{Round, Rounds};
 use waystation_store::StoreError;
 
-pub use table::SenderInfo;
+pub use table::{AddressInfo, SenderInfo};
 
 /// How long a new blob, or an operator's request, waits for a census. If the census takes longer, the previous one is
 /// used.
@@ -154,10 +154,17 @@ impl Senders {
         Ok(usage)
     }
 
-    /// Takes a census, and returns the senders that store or send the most, along with the status of the latest census.
-    pub async fn heaviest(&self, most: usize) -> (Vec<SenderInfo>, Option<Round>) {
+    /// Takes a census, and returns the senders and the addresses that store or send the most, along with the status of
+    /// the latest census.
+    pub async fn heaviest(&self, most: usize) -> (Vec<SenderInfo>, Vec<AddressInfo>, Option<Round>) {
         self.censuses.refresh(Duration::ZERO, CENSUS_TIMEOUT).await;
-        (self.table.lock().heaviest(most), self.censuses.last())
+        let table = self.table.lock();
+        (table.heaviest(most), table.heaviest_addresses(most), self.censuses.last())
+    }
+
+    /// Returns the senders without a token that this node has last seen at the address with this digest.
+    pub fn seen_at(&self, address: SenderKey) -> Vec<SenderKey> {
+        self.table.lock().seen_at(address)
     }
 
     /// Runs a census on request, and at least every [`CENSUS_INTERVAL`]. Never returns.

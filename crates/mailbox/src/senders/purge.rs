@@ -1,7 +1,8 @@
-//! Deletes all blobs of one sender from this node's store, so that an operator can clean up after a spammer.
+//! Deletes the blobs of some senders from this node's store, so that an operator can clean up after a spammer.
 //!
 //! Each blob leaves a tombstone, so that the sender cannot store it again by retrying. No receipts are sent.
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use futures::future::try_join_all;
@@ -18,24 +19,23 @@ const STEP_TIME: Duration = Duration::from_millis(500);
 const PARALLEL: usize = 32;
 
 impl Senders {
-    /// Deletes the sender's blobs from the next page of mailboxes, starting at the cursor `from`. Returns the amount
+    /// Deletes the senders' blobs from the next page of mailboxes, starting at the cursor `from`. Returns the amount
     /// deleted, and the cursor for the next step or `None` at the end. With `dry_run`, it only counts the blobs.
     pub async fn purge_step(
         &self,
-        sender: SenderKey,
+        senders: &HashSet<SenderKey>,
         from: UsageCursor,
         dry_run: bool,
     ) -> Result<(Usage, Option<UsageCursor>), StoreError> {
         let mut page = self.store.blobs.sender_page(Some(from.clone())).await?;
-        page.counts.retain(|(_, of, _)| *of == sender);
+        page.counts.retain(|(_, of, _)| senders.contains(of));
         if dry_run {
-            return Ok((page.counts.iter().fold(Usage::default(), |sum, (.., usage)| sum + *usage), page.next));
+            return Ok((page.counts.iter().map(|(.., usage)| *usage).sum(), page.next));
         }
         let (deadline, mut deleted) = (Instant::now() + STEP_TIME, Usage::default());
         for some in page.counts.chunks(PARALLEL) {
-            let purged =
-                try_join_all(some.iter().map(|(mailbox, ..)| self.purge_in(*mailbox, sender, deadline))).await?;
-            deleted = purged.into_iter().fold(deleted, |sum, usage| sum + usage);
+            let purges = some.iter().map(|(mailbox, sender, _)| self.purge_in(*mailbox, *sender, Some(deadline)));
+            deleted = deleted + try_join_all(purges).await?.into_iter().sum();
             if deleted.blobs > 0 && Instant::now() >= deadline {
                 return Ok((deleted, Some(from)));
             }
@@ -44,7 +44,12 @@ impl Senders {
     }
 
     /// Deletes the sender's blobs from one mailbox. Stops early if the deadline has passed and some progress was made.
-    async fn purge_in(&self, mailbox: MailboxKey, sender: SenderKey, deadline: Instant) -> Result<Usage, StoreError> {
+    pub async fn purge_in(
+        &self,
+        mailbox: MailboxKey,
+        sender: SenderKey,
+        deadline: Option<Instant>,
+    ) -> Result<Usage, StoreError> {
         let (context, blobs) = (&self.context, &self.store.blobs);
         let (mut deleted, mut after) = (Usage::default(), None);
         loop {
@@ -59,7 +64,7 @@ impl Senders {
                 }
             }
             after = page.next;
-            if after.is_none() || (deleted.blobs > 0 && Instant::now() >= deadline) {
+            if after.is_none() || (deleted.blobs > 0 && deadline.is_some_and(|deadline| Instant::now() >= deadline)) {
                 return Ok(deleted);
             }
         }

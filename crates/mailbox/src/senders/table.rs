@@ -14,6 +14,7 @@ use crate::session::Origin;
 use waystation_domain::address::AddressKey;
 use waystation_domain::key_counts::KeyCounts;
 use waystation_domain::mailbox::{SenderKey, Usage};
+use waystation_security::limiter::DigestKey;
 
 /// Maximum number of senders whose origin and traffic are tracked, which take about 3 MB. When the limit is reached,
 /// the lighter half is evicted.
@@ -62,6 +63,16 @@ pub struct SenderInfo {
     pub stored: Usage,
     /// The blobs that the sender has sent to this node in the last five to ten minutes, including refused ones.
     pub sent: Usage,
+}
+
+/// All that was sent without a token from an address at which several senders were last seen.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct AddressInfo {
+    /// The sums, under the digest of the address.
+    pub total: SenderInfo,
+    /// The number of those senders.
+    pub senders: u64,
 }
 
 impl Activity {
@@ -155,6 +166,37 @@ impl Table {
         senders.into_keys().map(info).collect()
     }
 
+    /// Returns the `most` heaviest addresses with several senders. A client that takes a new key at each start is light
+    /// under each of them.
+    pub fn heaviest_addresses(&self, most: usize) -> Vec<AddressInfo> {
+        let mut addresses = BySender::<AddressInfo>::default();
+        for (sender, active) in self.without_token() {
+            let (address, key) = (active.origin.address, digest_of(active.origin.address));
+            let AddressInfo { total, senders } = addresses.entry(key).or_insert_with(|| {
+                let origin = Some(Origin { address, key: None, subject: None });
+                let total = SenderInfo { key, origin, stored: Usage::default(), sent: Usage::default() };
+                AddressInfo { total, senders: 0 }
+            });
+            total.stored = total.stored + self.counted.get(sender).copied().unwrap_or_default();
+            total.sent = total.sent + active.sent[0] + active.sent[1];
+            *senders += 1;
+        }
+        addresses.retain(|_, address| address.senders > 1);
+        keep_heaviest(&mut addresses, most, |_, address| address.total.stored.bytes.max(address.total.sent.bytes));
+        addresses.into_values().collect()
+    }
+
+    /// Returns the senders without a token that were last seen at the address with this digest.
+    pub fn seen_at(&self, address: SenderKey) -> Vec<SenderKey> {
+        let there = self.without_token().filter(|(_, active)| digest_of(active.origin.address) == address);
+        there.map(|(sender, _)| *sender).collect()
+    }
+
+    /// A subject cannot change its name, so it is never held to account for its address.
+    fn without_token(&self) -> impl Iterator<Item = (&SenderKey, &Activity)> {
+        self.active.iter().filter(|(_, active)| active.origin.subject.is_none())
+    }
+
     fn sum_addresses(&mut self) {
         self.addresses = KeyCounts::default();
         for (sender, activity) in &self.active {
@@ -172,6 +214,11 @@ impl Table {
             }
         }
     }
+}
+
+/// Returns the sender that the clients at an address are if they prove no key.
+fn digest_of(address: AddressKey) -> SenderKey {
+    SenderKey(DigestKey::of_address(address).0)
 }
 
 /// Removes all but the `most` heaviest senders.

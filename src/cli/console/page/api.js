@@ -77,14 +77,17 @@
 
 /** @typedef {{hash: string, blobs: number, bytes: number, sessions: number}} Mailbox */
 
-/** @typedef {{hash: string, kind: string, stored_bytes: number, sent_bytes: number, blocked: boolean}} Sender */
+/**
+ * @typedef {{hash: string, kind: string, stored_bytes: number, sent_bytes: number, blocked: boolean, senders: number}}
+ *   Sender
+ */
 
 /**
  * @typedef {object} Description
  * @property {string} [error]
  * @property {{sessions: Session[], next_page_token: string} | null} [sessions]
  * @property {{mailboxes: Mailbox[], counted: number, counted_ms: number, error: string} | null} [mailboxes]
- * @property {{senders: Sender[], failures: {error: string}[]} | null} [senders]
+ * @property {{senders: Sender[], addresses: Sender[], failures: {error: string}[]} | null} [senders]
  * @property {{settings: {name: string, value: string, origin: string, meaning: string}[]} | null} [config]
  */
 

@@ -119,9 +119,9 @@ function showDescription({ sessions, mailboxes, senders, config }, note) {
     "Heaviest senders",
     senders?.failures.map(({ error }) => `The counts are incomplete: ${error}`).join(" ") || "Names are hashed.",
     ["Hash", "Kind", "Stored", "Sent lately"],
-    senders?.senders.map(({ hash, kind, stored_bytes, sent_bytes, blocked }) => [
+    senders?.senders.concat(senders.addresses).map(({ hash, kind, stored_bytes, sent_bytes, blocked, senders }) => [
       html("code", { class: "hash", title: hash }, hash),
-      [kind, blocked && "blocked"].filter(Boolean).join(", "),
+      [kind, senders && `${senders} senders`, blocked && "blocked"].filter(Boolean).join(", "),
       format.bytes(stored_bytes),
       format.bytes(sent_bytes),
     ]),
