@@ -5,31 +5,41 @@
 
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use super::{Delivery, WINDOW_BYTES};
 use crate::session::{MailboxKind, Session, frame};
+use waystation_cluster::proto::{MailHint, MailHinted};
 use waystation_wire::vauchi::extensions::Reason;
 use waystation_wire::vauchi::outgoing::RelayPayload;
 
 impl Delivery {
-    /// Finds the stores that hold the backlog of a new session. Returns when this cluster's stores are known. Federated
-    /// clusters are searched in the background.
-    pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) {
+    /// Finds the stores that hold the backlog of a new session, and returns the hints for its offloaded blobs. It waits
+    /// for this cluster's stores, and for the federated clusters that have such blobs, because an offload moves the
+    /// oldest. All other clusters are searched in the background.
+    pub(super) async fn find_backlog(self: &Arc<Self>, session: &Arc<Session>) -> Vec<MailHint> {
+        let (progress, mut searched) = watch::channel(Vec::new());
         // Check for missing stores before the search, because a store that comes back during the search is not asked.
         let sees_all = session.wants_answers() && self.nodes.sees_all_stores();
         if self.context.cluster.federation.is_federated() {
             // Search in the background, so that this cluster's blobs are not delayed by slow federated clusters.
             let (this, session) = (self.clone(), session.clone());
             self.context.until_stopped(async move {
-                let all_answered = this.nodes.find_federated_holders(&session).await;
+                let all_answered = this.nodes.find_federated_holders(&session, progress).await;
                 end_search(&session, sees_all && all_answered);
                 this.wake(&session);
             });
         } else {
+            drop(progress);
             end_search(session, sees_all);
         }
         // It is safe to have marked the search as ended above, because no delivery pass begins before this function
         // returns.
-        self.nodes.find_holders(session).await;
+        let ((), MailHinted { hints, clusters }) =
+            tokio::join!(self.nodes.find_holders(session), self.find_hints(session));
+        // The search of a cluster that is down ends too, and the wait fails once all searches have ended.
+        drop(searched.wait_for(|searched| clusters.iter().all(|cluster| searched.contains(cluster))).await);
+        hints
     }
 
     /// Sends `CaughtUp` if the delivery pass that has just ended was the first to read all holders.

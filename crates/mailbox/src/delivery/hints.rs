@@ -1,5 +1,5 @@
-//! Forwarding hints: tells clients that requested it which clusters store their moved blobs, so that they fetch them
-//! there.
+//! Forwarding hints: finds out which clusters store the blobs of a mailbox that this cluster has offloaded. A new session
+//! waits for those clusters, and clients that have asked for it are told to fetch the blobs there.
 
 use std::collections::HashSet;
 
@@ -24,22 +24,35 @@ const FRAME_BYTES: usize = 512;
 const HINT_BYTES: usize = 128;
 
 impl Delivery {
-    /// Collects the hints for a session that accepts them, and excludes their blobs from its delivery. Returns the
-    /// frame with the hints, to be sent after the delivered blobs.
-    pub(super) async fn hints(&self, session: &Session) -> Option<Bytes> {
-        if !session.who.accept_hints || !session.may_read(MailboxKind::Blobs).await {
-            return None;
+    /// Collects the hints for a session's mailbox from all stores of this cluster, if the session has a use for them.
+    pub(super) async fn find_hints(&self, session: &Session) -> MailHinted {
+        let cluster = &self.context.cluster;
+        let is_useful = session.who.accept_hints || (cluster.federation.is_federated() && !session.who.send_only);
+        if !is_useful || !session.may_read(MailboxKind::Blobs).await {
+            return MailHinted::default();
         }
-        let mut hints = self.hints_here(session.blobs).await.unwrap_or_else(|error| {
-            self.context.store_failed("hints", &error);
-            Vec::new()
-        });
-        let question = Body::MailHints(MailHints { mailbox: convert::mailbox(&session.blobs) });
-        let nodes = self.context.cluster.index.nodes_with(Topic::Blobs | Topic::Tombstones, session.blobs.into()).await;
-        for (_, answer) in self.context.cluster.ask_stores_of(&nodes, &question, NODE_TIMEOUT).await {
+        let elsewhere = async {
+            let question = Body::MailHints(MailHints { mailbox: convert::mailbox(&session.blobs) });
+            let nodes = cluster.index.nodes_with(Topic::Blobs | Topic::Tombstones, session.blobs.into()).await;
+            cluster.ask_stores_of(&nodes, &question, NODE_TIMEOUT).await
+        };
+        let (here, elsewhere) = tokio::join!(cluster.unless_stalled(self.hints_here(session.blobs)), elsewhere);
+        let here = here.ok().and_then(|here| here.inspect_err(|error| self.context.store_failed("hints", error)).ok());
+        let mut all = here.unwrap_or_default();
+        for (_, answer) in elsewhere {
             if let Ok(reply::Body::MailHinted(hinted)) = answer {
-                hints.extend(hinted.hints);
+                all.hints.extend(hinted.hints);
+                all.clusters.extend(hinted.clusters);
             }
+        }
+        all
+    }
+
+    /// Excludes the hinted blobs from the delivery of a session that accepts hints. Returns the frame with the hints, to
+    /// be sent after the delivered blobs.
+    pub(super) fn leave_to_client(session: &Session, hints: &[MailHint]) -> Option<Bytes> {
+        if !session.who.accept_hints {
+            return None;
         }
         let mut bytes = FRAME_BYTES;
         let fitting = hints.iter().filter_map(|hint| Some((convert::blob_id_from(&hint.id)?, hint)));
@@ -61,21 +74,27 @@ impl Delivery {
     }
 
     pub async fn answer_hints(&self, asked: &MailHints) -> Result<reply::Body, StoreError> {
-        let hints = match convert::mailbox_from(&asked.mailbox) {
+        Ok(reply::Body::MailHinted(match convert::mailbox_from(&asked.mailbox) {
             Some(mailbox) => self.hints_here(mailbox).await?,
-            None => Vec::new(),
-        };
-        Ok(reply::Body::MailHinted(MailHinted { hints }))
+            None => MailHinted::default(),
+        }))
     }
 
-    /// Returns hints for the blobs of a mailbox that this node moved to clusters with a public URL.
-    async fn hints_here(&self, mailbox: MailboxKey) -> Result<Vec<MailHint>, StoreError> {
-        let Some(federation) = self.context.federation() else { return Ok(Vec::new()) };
-        let moved = self.store.moved_blobs(mailbox, MAX_HINTS).await?;
-        let hints = moved.into_iter().filter(|entry| !entry.ack_pending).filter_map(|entry| {
-            let relay_url = federation.public_url(&convert::destination_from(&entry.destination)?)?;
-            Some(MailHint { id: Bytes::copy_from_slice(&entry.id.to_bytes()), relay_url, ends_ms: entry.expires.0 })
-        });
-        Ok(hints.collect())
+    /// Returns the clusters to which this node's store has moved blobs of a mailbox, and hints for the blobs in those
+    /// with a public URL.
+    async fn hints_here(&self, mailbox: MailboxKey) -> Result<MailHinted, StoreError> {
+        let mut hinted = MailHinted::default();
+        let Some(federation) = self.context.federation() else { return Ok(hinted) };
+        for entry in self.store.moved_blobs(mailbox, MAX_HINTS).await? {
+            let Some(cluster) = convert::destination_from(&entry.destination).filter(|_| !entry.ack_pending) else {
+                continue;
+            };
+            let (id, ends_ms) = (Bytes::copy_from_slice(&entry.id.to_bytes()), entry.expires.0);
+            hinted.hints.extend(federation.public_url(&cluster).map(|relay_url| MailHint { id, relay_url, ends_ms }));
+            if !hinted.clusters.iter().any(|known| *known == *cluster.0) {
+                hinted.clusters.push(cluster.0.to_string());
+            }
+        }
+        Ok(hinted)
     }
 }

@@ -159,7 +159,7 @@ impl Delivery {
         let mut hints = None;
         let memory = Allowance::default();
         if session.delivery.lock().is_first() {
-            (_, hints) = tokio::join!(self.find_backlog(session), self.hints(session));
+            hints = Self::leave_to_client(session, &self.find_backlog(session).await);
         }
         while session.delivery.lock().next_pass() {
             let delivered = self.deliver(session, &memory).await;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use smallvec::SmallVec;
+use tokio::sync::watch;
 
 use super::callers::{MAX_FRAME_BLOB_BYTES, blob_bytes};
 use super::{NODE_TIMEOUT, Nodes, Remote, convert};
@@ -54,8 +55,9 @@ impl Nodes {
     }
 
     /// Finds a new session's holders in all federated clusters, whose replies may include the first blobs. Returns true
-    /// if every store of every cluster was asked.
-    pub async fn find_federated_holders(&self, session: &Session) -> bool {
+    /// if every store of every cluster was asked. `searched` gets the name of each cluster whose search has ended.
+    pub async fn find_federated_holders(&self, session: &Session, searched: watch::Sender<Vec<String>>) -> bool {
+        let searched = &searched;
         let may_read = session.may_read(MailboxKind::Blobs).await
             && (session.device.is_none() || session.may_read(MailboxKind::Devices).await);
         let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
@@ -71,6 +73,7 @@ impl Nodes {
             if is_complete.is_none() {
                 mailboxes_of(session).iter().for_each(|mailbox| self.request_report(&cluster, mailbox));
             }
+            searched.send_modify(|searched| searched.push(cluster.0.to_string()));
             is_complete == Some(true)
         });
         !join_all(asked).await.contains(&false)
