@@ -174,7 +174,7 @@ impl Cluster {
         let index = this.index.clone();
         let records = this.records.clone();
         this.supervisor.spawn_until_stopped("index", async move {
-            tokio::join!(index.run(), records.list_tags(), records.spread_subscribers());
+            tokio::join!(index.run(), records.list_tags(), records.spread_filter());
         });
         let follower = this.clone();
         this.supervisor.spawn_until_stopped("cluster upkeep", async move { follower.follow().await });

@@ -27,6 +27,7 @@ const BINDINGS: &str = "bindings";
 const LIVE_MAIL: &str = "live-mail";
 const VAULT_RANKS: &str = "vault-ranks";
 const RESERVES_MEMORY: &str = "reserves-memory";
+const REFUSES_SENDERS: &str = "refuses-senders";
 const GRPC: &str = "grpc";
 const REGION: &str = "region";
 const VERSION: &str = "version";
@@ -71,6 +72,8 @@ pub struct NodeInfo {
     pub follows_vaults: bool,
     /// Whether the node answers `ReserveMemory`. Releases up to 0.2.1 do not.
     pub reserves_memory: bool,
+    /// Whether the node lets recipients refuse senders. Releases up to 0.3.0 do not.
+    pub refuses_senders: bool,
     /// Release of the node.
     pub version: String,
     /// Version of the protocol between nodes.
@@ -118,6 +121,7 @@ impl NodeInfo {
             has_live_mail: true,
             follows_vaults: true,
             reserves_memory: true,
+            refuses_senders: true,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             protocol: PROTOCOL,
             draining: false,
@@ -163,11 +167,13 @@ impl NodeInfo {
         let bindings = self.has_all_bindings.then(|| (BINDINGS, flag(true).to_owned()));
         let live_mail = self.has_live_mail.then(|| (LIVE_MAIL, flag(true).to_owned()));
         let memory = self.reserves_memory.then(|| (RESERVES_MEMORY, flag(true).to_owned()));
+        let refuses = self.refuses_senders.then(|| (REFUSES_SENDERS, flag(true).to_owned()));
         let ranks = self.follows_vaults.then(|| (VAULT_RANKS, flag(true).to_owned()));
         let unwritable = self.unwritable.then(|| (UNWRITABLE, flag(true).to_owned()));
         let optional =
             store.chain(index).chain(rows).chain(admin).chain(bindings).chain(live_mail).chain(ranks).chain(unwritable);
-        optional.chain(memory).chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
+        let optional = optional.chain(memory).chain(refuses);
+        optional.chain(pairs).map(|(key, value)| (key.to_owned(), value)).chain(extras).collect()
     }
 
     /// Decodes the pairs that another node published. Unknown keys are from a later release and are ignored.
@@ -204,6 +210,7 @@ impl NodeInfo {
             has_all_bindings: is_on(BINDINGS).unwrap_or(false),
             has_live_mail: is_on(LIVE_MAIL).unwrap_or(false),
             reserves_memory: is_on(RESERVES_MEMORY).unwrap_or(false),
+            refuses_senders: is_on(REFUSES_SENDERS).unwrap_or(false),
             follows_vaults: is_on(VAULT_RANKS).unwrap_or(false),
             version: text(VERSION)?.to_owned(),
             protocol,
@@ -311,6 +318,7 @@ mod tests {
             has_live_mail: true,
             follows_vaults: true,
             reserves_memory: true,
+            refuses_senders: true,
             version: "0.1.0".into(),
             protocol: PROTOCOL,
             draining: true,

@@ -5,8 +5,8 @@
 //! nodes that the index lists for it. Nodes that share a store count as one, and never ask each other.
 
 mod blocks;
+mod filter;
 mod moves;
-mod subscribers;
 mod tags;
 
 use std::sync::Arc;
@@ -30,8 +30,8 @@ use crate::pauses::Pauses;
 use crate::proto::{FetchShared, SharedFound, SharedRecord, StoreShared, frame::Body, reply};
 use crate::view::{Member, View};
 pub use blocks::{BLOCK, Blocks, MAX_BLOCKS};
-use subscribers::Subscribers;
-pub use subscribers::{PUSHES, SUBSCRIPTION};
+use filter::Filter;
+pub use filter::{PUSHES, REFUSED_SENDERS, SUBSCRIPTION};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::placement::KeyHash;
@@ -49,7 +49,7 @@ pub const PUSH_TOKENS: &str = "push_tokens";
 const BLANK_BYTES: usize = 2;
 
 /// The kinds of records that are [copied](super::copies) to federated clusters.
-pub(super) const COPIED: [&str; 2] = [SUBSCRIPTION, RECOVERY_PROOF];
+pub(super) const COPIED: [&str; 3] = [SUBSCRIPTION, RECOVERY_PROOF, REFUSED_SENDERS];
 
 /// Prefixes of the keys of records, and of their index by tag.
 const PREFIX: &str = RecordKind::Replicated.prefix();
@@ -83,7 +83,7 @@ pub struct ReplicatedRecords {
     records: Arc<dyn Records>,
     /// Nodes that did not answer when records were sent to them.
     lagging: Arc<Mutex<LaggingNodes>>,
-    subscribers: Arc<Subscribers>,
+    filter: Arc<Filter>,
     copy_queues: Arc<CopyQueues>,
 }
 
@@ -101,7 +101,7 @@ impl ReplicatedRecords {
             records,
             lagging: Arc::default(),
             blocks: Arc::default(),
-            subscribers: Arc::default(),
+            filter: Arc::default(),
             copy_queues,
         }
     }
@@ -360,7 +360,7 @@ impl ReplicatedRecords {
     pub async fn merge(&self, record: &SharedRecord) -> Result<(), StoreError> {
         let key = row(&record.kind, &record.id);
         let expires = Millis(record.expires_ms);
-        self.subscribers.note(record);
+        self.filter.note(record);
         self.blocks.note(record);
         loop {
             let known = self.records.get(&key, time::now()).await?;

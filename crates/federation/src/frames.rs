@@ -20,7 +20,7 @@ pub fn wrap(store: Option<&StoreId>, body: Body) -> frame::Body {
 
 /// Whether a caller may send this frame about mailboxes, the owners of names, or its evacuation.
 pub fn is_mailbox_request(body: &Body) -> bool {
-    use Body::{MailAck, MailHolds, MailInterest, MailKnown, MailMark, MailPurge, MoveRows, OwnersQuery};
+    use Body::{MailAck, MailHolds, MailInterest, MailKnown, MailMark, MailPurge, MailSender, MoveRows, OwnersQuery};
     matches!(
         body,
         MailInterest(_)
@@ -29,6 +29,7 @@ pub fn is_mailbox_request(body: &Body) -> bool {
             | MailAck(_)
             | MailKnown(_)
             | MailPurge(_)
+            | MailSender(_)
             | OwnersQuery(_)
             | MoveRows(_)
     )

@@ -14,6 +14,7 @@
 //! | `access` | opens sessions, and decides which of them may read a mailbox |
 //! | `parts` | creates the parts below |
 //! | `delivery/` | reads blobs from the nodes that store them, and sends them to recipients |
+//! | `refused_senders/` | lets a recipient refuse a sender, whose blobs are then dropped |
 //! | `acks/` | deletes acknowledged messages, and recognizes copies of them by tombstones |
 //! | `purges/` | purges mailboxes on all nodes |
 //! | `senders/` | shares the store among senders, lists the heaviest senders, and deletes a sender's blobs |
@@ -40,6 +41,7 @@ mod proof;
 mod purges;
 mod push;
 mod refusal;
+mod refused_senders;
 mod senders;
 mod server;
 mod service;

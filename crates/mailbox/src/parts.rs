@@ -8,6 +8,7 @@ use super::delivery::Delivery;
 use super::local_store::LocalStore;
 use super::nodes::Nodes;
 use super::purges::Purges;
+use super::refused_senders::RefusedSenders;
 use super::senders::Senders;
 use super::session::Registry;
 use waystation_store::{Mailboxes, Records};
@@ -22,6 +23,7 @@ pub struct Parts {
     pub nodes: Arc<Nodes>,
     pub purges: Arc<Purges>,
     pub acks: Arc<Acks>,
+    pub refused: Arc<RefusedSenders>,
     pub delivery: Arc<Delivery>,
 }
 
@@ -35,6 +37,7 @@ impl Parts {
         let acks = Acks::new(&context, &store, &nodes, &purges);
         let delivery = Delivery::new(&context, &sessions, &store, &nodes, &purges, &acks);
         let senders = Senders::new(&context, &store);
-        Self { context, sessions, store, senders, nodes, purges, acks, delivery }
+        let refused = RefusedSenders::new(&context, &store, &senders, &nodes);
+        Self { context, sessions, store, senders, nodes, purges, acks, refused, delivery }
     }
 }

@@ -68,7 +68,7 @@ refusals! {
 }
 
 refusals! {
-    /// A reason to answer `Failed` to a blob, a message between devices, a recovery proof, a purge or a subscription.
+    /// A reason to answer `Failed` to a blob, a message between devices, a recovery proof, a purge or a client's setting.
     pub enum BlobRefusal {
         /// A name is too long, or is not an id where one is needed.
         Name = "name";
@@ -106,6 +106,11 @@ refusals! {
         PushKeys = "push_keys";
         /// The node has not learnt the cluster's VAPID key yet.
         PushKeyUnknown = "push_key_unknown";
+        /// The blob whose sender is to be refused is not waiting, or the sender that is to be allowed is not refused.
+        NotFound = "not_found";
+        TooManyRefused = "refused_senders";
+        /// A node that may have the blob, or the list of refused senders, has not answered.
+        NoAnswer = "no_answer";
     }
 }
 
@@ -155,7 +160,9 @@ impl From<BlobRefusal> for Reason {
         match why {
             Why::Name | Why::PushKeys => Self::Malformed,
             Why::PushEndpoint => Self::EndpointRefused,
-            Why::PushKeyUnknown => Self::Unavailable,
+            Why::PushKeyUnknown | Why::NoAnswer => Self::Unavailable,
+            Why::NotFound => Self::NotFound,
+            Why::TooManyRefused => Self::TooManyRefused,
             Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients => Self::TooLarge,
             Why::OutOfOrder => Self::OutOfOrder,
             Why::Unproven => Self::NotOwner,

@@ -1,5 +1,5 @@
-//! Copies key bindings, push subscriptions and recovery proofs to federated clusters, so that they apply in every
-//! region even while the links are down. All three are called *rows* here.
+//! Copies key bindings, push subscriptions, refused senders and recovery proofs to federated clusters, so that they
+//! apply in every region even while the links are down. All four are called *rows* here.
 //!
 //! This works like the [spreading](super::claims) of bindings between nodes. When a node gets a new link to a cluster,
 //! it compares its store with that cluster, and from then on sends it each new row. The node that answers there spreads

@@ -15,7 +15,7 @@ use crate::claims::bindings::{Binding, bound, bound_from};
 use crate::federation_api::{Caller, ClusterName};
 use crate::links::pending_requests;
 use crate::proto::{self, Bound, CopyRows, RowsCopied, SharedRecord, frame::Body, reply, row::Row};
-use crate::replicated_records::{COPIED, SUBSCRIPTION};
+use crate::replicated_records::{COPIED, RECOVERY_PROOF};
 use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
@@ -114,8 +114,8 @@ impl Copies {
     /// Stores a record if its version is newer. Otherwise returns this cluster's record if it differs.
     async fn merge_record(&self, from: &ClusterName, offered: SharedRecord) -> Result<Option<Row>, StoreError> {
         let Some((id, offered)) = check_record(offered, time::now()) else { return Ok(self.skip()) };
-        // The other key's subscription must not replace that of the key which owns the mailbox in this cluster.
-        if offered.kind == SUBSCRIPTION && self.is_mailbox_in_conflict(&MailboxKey(id)) {
+        // The other key's records must not replace those of the key which owns the mailbox in this cluster.
+        if offered.kind != RECOVERY_PROOF && self.is_mailbox_in_conflict(&MailboxKey(id)) {
             return Ok(None);
         }
         match self.records.fetch_here(&offered.kind, &offered.id).await? {
@@ -176,7 +176,8 @@ mod tests {
 
     #[test]
     fn only_records_that_a_client_could_have_made_are_taken() {
-        let good = SharedRecord { kind: SUBSCRIPTION.into(), id: "ab".repeat(32), expires_ms: 9, ..Default::default() };
+        let good =
+            SharedRecord { kind: RECOVERY_PROOF.into(), id: "ab".repeat(32), expires_ms: 9, ..Default::default() };
         let bad = [
             SharedRecord { kind: "peer-watermark".into(), ..good.clone() },
             SharedRecord { id: "ab".into(), ..good.clone() },

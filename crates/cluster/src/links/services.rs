@@ -124,6 +124,7 @@ impl Services {
             | Body::MailNotice(_)
             | Body::MailHints(_)
             | Body::MailCopies(_)
+            | Body::MailSender(_)
             | Body::MailHolds(_) => Some(&self.mailbox),
             Body::RendezvousPut(_) | Body::RendezvousPull(_) => Some(&self.rendezvous),
             Body::RendezvousCheck(_) | Body::RendezvousDiscover(_) => Some(&self.rendezvous_owner),

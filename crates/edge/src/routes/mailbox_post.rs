@@ -114,6 +114,8 @@ impl From<Failure> for Problem {
             | Reason::EndpointRefused
             | Reason::Blocked
             | Reason::OutOfOrder
+            | Reason::NotFound
+            | Reason::TooManyRefused
             | Reason::ClockSkew
             | Reason::InvalidProof
             | Reason::NonceReused => (StatusCode::FORBIDDEN, "you may not store this blob"),

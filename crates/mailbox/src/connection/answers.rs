@@ -6,10 +6,12 @@
 use std::num::NonZeroU32;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::refusal::{BlobRefusal, FrameRefusal};
-use crate::session::{Outcome, Pipeline, Session, acknowledgment, frame, frame_as};
+use crate::session::{MailboxKind, Outcome, Pipeline, Session, acknowledgment, frame, frame_as};
 use waystation_security::limiter::ConnectionLimiter;
 use waystation_wire::vauchi::extensions::{Failure, Reason};
 use waystation_wire::vauchi::incoming::Salvaged;
@@ -77,6 +79,33 @@ impl Connections {
     ) {
         let id = if session.wants_answers() { Salvaged::from_frame(frame).message_id } else { "".into() };
         self.ignore(Request { session, pipeline, id: id_to_echo(&id), bytes: 0 }, why);
+    }
+
+    /// Runs a request that only the mailbox's owner may make, with no other beside it. `work` may return the frame of an
+    /// answer, and the answer is `Stored` otherwise.
+    ///
+    /// It needs a proven key. Anybody may read a mailbox that no key owns, but a stranger's settings would remain after
+    /// the rightful owner had claimed the mailbox.
+    pub(super) fn as_owner<F: Future<Output = Result<Option<Bytes>, BlobRefusal>> + Send>(
+        self: &Arc<Self>,
+        request: Request<'_>,
+        work: impl FnOnce(Arc<Self>, Arc<Session>) -> F + Send + 'static,
+    ) {
+        if request.session.who.key.is_none() {
+            return self.refuse(request, BlobRefusal::Unproven);
+        }
+        let (this, session, id) = (self.clone(), request.session.clone(), request.id.to_owned());
+        request.run(true, async move {
+            let done = match session.may_read(MailboxKind::Blobs).await {
+                true => work(this.clone(), session.clone()).await,
+                false if session.is_denied(MailboxKind::Blobs) => Err(BlobRefusal::Unproven),
+                false => Err(BlobRefusal::AccessUnknown),
+            };
+            match done {
+                Ok(answer) => Outcome::answer(answer.unwrap_or_else(|| acknowledgment(&id, Status::Stored))),
+                Err(why) => this.failed(&session, &id, why),
+            }
+        });
     }
 
     /// Answers `Failed`, in order with the other answers of the session.

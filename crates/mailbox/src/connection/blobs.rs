@@ -15,6 +15,7 @@ use super::{Connections, Request};
 use crate::MAX_NAME_BYTES;
 use crate::local_store::{BlobHeader, Receipt};
 use crate::refusal::BlobRefusal;
+use crate::refused_senders::Verdict;
 use crate::session::{
     Announcement, Attached, Chained, Origin, Outcome, Session, Stored, Turn, acknowledgment, random_id,
 };
@@ -147,12 +148,23 @@ impl Connections {
         &self,
         origin: Origin,
         blob: NewBlob,
-        wakes: bool,
+        mut wakes: bool,
         quota: Quota,
         begun: Instant,
         turn: Turn,
     ) -> Result<Stored, BlobRefusal> {
         let NewBlob { mailbox, rank, lifetime, .. } = blob;
+        if self.refused.may_refuse(mailbox, blob.from, &origin) {
+            match turn.prepare(Box::pin(self.refused.verdict(mailbox, blob.from, &origin))).await {
+                Verdict::Allowed => {}
+                Verdict::Muted => wakes = false,
+                // The sender is answered `Stored`, so it does not learn that it is refused.
+                Verdict::Refused => {
+                    self.context.metrics.mailbox.unwanted.inc();
+                    return Ok(None);
+                }
+            }
+        }
         let (header, body) = (blob.header.clone(), blob.body.clone());
         let timer = Timer::start();
         let from = origin.subject.is_none().then_some(origin.address);

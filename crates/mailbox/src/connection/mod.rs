@@ -14,6 +14,7 @@ mod purge;
 mod push;
 mod rates;
 mod recovery;
+mod refused_senders;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use super::parts::Parts;
 use super::purges::Purges;
 use super::push::WebPush;
 use super::refusal::{FrameRefusal, HandshakeRefusal};
+use super::refused_senders::RefusedSenders;
 use super::senders::Senders;
 use super::session::{Chained, Channel, MailboxKind, Outcome, Pipeline, Session};
 use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
@@ -91,6 +93,7 @@ pub struct Connections {
     pub rates: Rates,
     shares: MailboxShares,
     senders: Arc<Senders>,
+    refused: Arc<RefusedSenders>,
     admission: Arc<Admission>,
     /// The size of the last blob for which the store had no room.
     pub refused_bytes: AtomicU64,
@@ -271,6 +274,7 @@ impl Connections {
             rates,
             shares,
             senders: parts.senders.clone(),
+            refused: parts.refused.clone(),
             admission,
             refused_bytes: AtomicU64::default(),
             background_acks: Quota::default(),
@@ -315,6 +319,10 @@ impl Connections {
             ClientPayload::AccountRevoked(ref revoked) => self.revocation(request, &message, revoked),
             ClientPayload::PushSubscribe(wanted) => self.set_subscription(request, Some(&wanted)),
             ClientPayload::PushUnsubscribe(_) => self.set_subscription(request, None),
+            ClientPayload::RefuseSender(sender) => self.refuse_sender(request, &sender),
+            ClientPayload::MuteSender(sender) => self.mute_sender(request, &sender),
+            ClientPayload::AllowSender(sender) => self.allow_sender(request, &sender),
+            ClientPayload::ListRefusedSenders(_) => self.list_refused_senders(request),
             ClientPayload::Ping(_) if session.wants_answers() => request.pong(),
             _ => self.ignore(request, FrameRefusal::Unexpected),
         }

@@ -19,7 +19,7 @@ use crate::session::{Origin, Pipeline, random_id};
 use waystation_domain::address::AddressKey;
 use waystation_domain::mailbox::{MailboxKey, MessageKey, SenderKey};
 use waystation_security::subject::Subject;
-use waystation_store::{MessageState, NewBlob};
+use waystation_store::NewBlob;
 use waystation_wire::vauchi::extensions::{Failure, Reason};
 use waystation_wire::vauchi::handshake::is_id;
 
@@ -102,13 +102,7 @@ impl Connections {
 
     /// Returns the sender of a message that waits in this node's store.
     async fn sender_of(&self, mailbox: MailboxKey, message: MessageKey) -> Option<SenderKey> {
-        let (blobs, at) = (&self.store.blobs, self.context.moment());
-        let look_up = async {
-            let states = blobs.message_states(mailbox, vec![message], at).await.ok()?;
-            let [MessageState::Live(position)] = states[..] else { return None };
-            Some(blobs.get_for_transfer(mailbox, position, at).await.ok()??.from)
-        };
-        tokio::time::timeout(LOOK_UP_TIMEOUT, look_up).await.ok()?
+        tokio::time::timeout(LOOK_UP_TIMEOUT, self.store.sender_of(mailbox, message)).await.ok()?.ok()?
     }
 
     fn check_post(&self, sender_id: &str, recipient_id: &str, id: &str) -> Result<(), BlobRefusal> {

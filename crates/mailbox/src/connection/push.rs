@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{Connections, Request};
 use crate::refusal::{BlobRefusal, FrameRefusal};
-use crate::session::{Channel, MailboxKind};
+use crate::session::Channel;
 use waystation_wire::vauchi::payload::PushSubscribe;
 
 impl Connections {
@@ -19,8 +19,6 @@ impl Connections {
     /// Handles `PushSubscribe`, or `PushUnsubscribe` if `wanted` is `None`.
     pub(super) fn set_subscription(self: &Arc<Self>, request: Request<'_>, wanted: Option<&PushSubscribe<'_>>) {
         let Some(push) = self.push.clone() else { return self.ignore(request, FrameRefusal::Unexpected) };
-        // Require a proven key. Anybody may read a mailbox that no key owns, but a stranger's subscription would remain
-        // after the rightful owner had claimed the mailbox.
         if request.session.who.key.is_none() {
             return self.refuse(request, BlobRefusal::Unproven);
         }
@@ -28,16 +26,8 @@ impl Connections {
             Ok(subscription) => subscription,
             Err(why) => return self.refuse(request, why),
         };
-        let this = self.clone();
-        let session = request.session.clone();
-        let id = request.id.to_owned();
-        request.run(true, async move {
-            let stored = match session.may_read(MailboxKind::Blobs).await {
-                true => push.set(session.blobs, subscription.as_ref()).await,
-                false if session.is_denied(MailboxKind::Blobs) => Err(BlobRefusal::Unproven),
-                false => Err(BlobRefusal::AccessUnknown),
-            };
-            this.outcome_of(&session, &id, stored.map(|()| None))
+        self.as_owner(request, |_, session| async move {
+            push.set(session.blobs, subscription.as_ref()).await.map(|()| None)
         });
     }
 }

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
-use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey};
+use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, SenderKey};
 use waystation_runtime::rounds::Rounds;
 use waystation_store::{
     Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records, StoreError,
@@ -136,6 +136,15 @@ impl LocalStore {
         self.context.metrics.mailbox.purged.inc_by(purged);
         self.context.count_blobs(0, purged);
         Ok(purged)
+    }
+
+    /// Returns the sender of a message that waits here.
+    pub async fn sender_of(&self, mailbox: MailboxKey, message: MessageKey) -> Result<Option<SenderKey>, StoreError> {
+        let at = self.context.moment();
+        let [MessageState::Live(position)] = self.blobs.message_states(mailbox, vec![message], at).await?[..] else {
+            return Ok(None);
+        };
+        Ok(self.blobs.get_for_transfer(mailbox, position, at).await?.map(|blob| blob.from))
     }
 
     /// Returns those of these mailboxes that hold blobs.

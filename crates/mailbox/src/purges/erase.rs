@@ -2,7 +2,7 @@
 //!
 //! An erasure is a purge with the flag `erases`. Like any purge, it reaches every store of every federated cluster, and
 //! a store that is down gets it on its return. Besides deleting the blobs, each store then removes its own copies of
-//! the user's records, such as push subscriptions, devices, recovery proofs and profiles.
+//! the user's records, such as push subscriptions, refused senders, devices, recovery proofs and profiles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::{PurgeError, Purges, Subject};
 use crate::proof;
 use waystation_cluster::proto::SharedRecord;
 use waystation_cluster::remote::Remote;
-use waystation_cluster::replicated_records::{PUSH_TOKENS, RECOVERY_PROOF, SUBSCRIPTION};
+use waystation_cluster::replicated_records::{PUSH_TOKENS, RECOVERY_PROOF, REFUSED_SENDERS, SUBSCRIPTION};
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
@@ -90,7 +90,9 @@ impl Purges {
         };
         match subject {
             Subject::Mailbox(mailbox) => {
-                blank(records.fetch_here(SUBSCRIPTION, &hex::encode(mailbox.0)).await?, Bytes::new())
+                for kind in [SUBSCRIPTION, REFUSED_SENDERS] {
+                    blank(records.fetch_here(kind, &hex::encode(mailbox.0)).await?, Bytes::new());
+                }
             }
             Subject::Devices(name) => {
                 self.store.forget_devices(name).await?;

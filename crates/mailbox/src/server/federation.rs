@@ -119,6 +119,7 @@ impl Server {
                 let purged = self.purges.apply_in_cluster(&purge).await?;
                 Ok(reply::Body::Done(Done { count: purged.deleted, yes: !purged.is_safe }))
             }
+            Body::MailSender(request) => Ok(reply::Body::MailSender(self.refused.ask_cluster(&request).await)),
             question => self.answer(question).await,
         }
     }

@@ -20,6 +20,7 @@ use super::nodes::{AckResult, MAX_ACK_BATCH, Nodes, Remote, convert};
 use super::offload::Offload;
 use super::parts::Parts;
 use super::purges::{Purges, Subject};
+use super::refused_senders::RefusedSenders;
 use super::session::{Location, Receipts};
 use waystation_cluster::FrameHandler;
 use waystation_cluster::links::MailboxHandler;
@@ -48,6 +49,7 @@ pub struct Server {
     nodes: Arc<Nodes>,
     purges: Arc<Purges>,
     acks: Arc<Acks>,
+    refused: Arc<RefusedSenders>,
     delivery: Arc<Delivery>,
     access: Arc<AccessControl>,
     offload: Arc<Offload>,
@@ -136,12 +138,25 @@ impl MailboxHandler for Server {
 
 impl Server {
     pub fn new(parts: &Parts, access: &Arc<AccessControl>, offload: &Arc<Offload>) -> Arc<Self> {
-        let Parts { context, store, nodes, purges, acks, delivery, .. } = parts.clone();
+        let Parts { context, store, nodes, purges, acks, refused, delivery, .. } = parts.clone();
         let access = access.clone();
         let offload = offload.clone();
         let permits = Arc::new(Semaphore::new(MAX_REQUESTS));
         let [holds, known] = [1, 2].map(|statements| Gathering::new(&context.supervisor, statements));
-        Arc::new(Self { context, store, nodes, purges, acks, delivery, access, offload, permits, holds, known })
+        Arc::new(Self {
+            context,
+            store,
+            nodes,
+            purges,
+            acks,
+            refused,
+            delivery,
+            access,
+            offload,
+            permits,
+            holds,
+            known,
+        })
     }
 
     /// Runs a request in its own task, so that it does not block the link, and replies.
@@ -200,6 +215,7 @@ impl Server {
             Body::MailHints(hints) => self.delivery.answer_hints(&hints).await,
             Body::MailCopies(copies) => self.offload.answer_copies(&copies).await,
             Body::MailPurge(purge) => self.answer_purge(purge).await,
+            Body::MailSender(request) => self.refused.ask_here(&request).await.map(reply::Body::MailSender),
             // A frame of a newer version.
             _ => {
                 self.context.metrics.drop_one("mailbox", "unknown_frame");

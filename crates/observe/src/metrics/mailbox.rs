@@ -41,6 +41,7 @@ metrics! {
         Histogram::new(exponential_buckets(0.000_1, 2.0, 18));
     posts: Counter = "mailbox_posts", "Blobs received by HTTP, whether they were stored or refused";
     multicasts: Counter = "mailbox_multicasts", "Frames with a blob for several mailboxes, whether stored or refused";
+    unwanted: Counter = "mailbox_unwanted", "Blobs that were dropped because their recipient refuses the sender";
     stored: Counter = "mailbox_stored", "Blobs stored, messages between a client's devices included";
     duplicates: Counter = "mailbox_repeats", "Duplicates of messages that were already stored or acknowledged";
     blobs: Sampled = "mailbox_blobs", "Blobs in the store of this node, expired ones included until they are deleted";

@@ -115,6 +115,10 @@ pub enum Reason {
     Blocked,
     /// The blob before this one in its chain was not stored.
     OutOfOrder,
+    /// The blob is not waiting, or the sender is not refused.
+    NotFound,
+    /// The mailbox refuses as many senders as it may.
+    TooManyRefused,
 }
 
 impl Reason {
@@ -139,6 +143,8 @@ impl Reason {
             Self::EndpointRefused => "endpoint_refused",
             Self::Blocked => "blocked",
             Self::OutOfOrder => "out_of_order",
+            Self::NotFound => "not_found",
+            Self::TooManyRefused => "too_many_refused",
         }
     }
 }
@@ -171,6 +177,19 @@ impl From<Reason> for Failure {
         // The length of an outage is unknown, but a failover or a reconnect between nodes takes about a second.
         Self { reason, retry_after: (reason == Reason::Unavailable).then_some(Duration::from_secs(1)) }
     }
+}
+
+/// An entry in the list of the senders whom a mailbox refuses.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct RefusedSender {
+    /// The relay's name for the entry, which says nothing about the sender.
+    pub id: String,
+    /// The id that the recipient has given for the sender, if any.
+    pub sender_id: Option<String>,
+    /// The time at which the entry was made.
+    pub since_ms: u64,
+    /// Whether the sender's blobs are stored all the same, and only cause no push.
+    pub muted: bool,
 }
 
 /// The limits that apply to a connection. A quota is `None` if the operator has lifted it.

@@ -8,7 +8,7 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::extensions::{Extensions, Failure, Limits, Offers, Reason};
+use super::extensions::{Extensions, Failure, Limits, Offers, Reason, RefusedSender};
 use super::handshake::{PROTOCOL_VERSION, features};
 use super::multicast::Recipient;
 use super::table::client_payloads;
@@ -175,6 +175,29 @@ client_payloads! {
 
     /// Ends the subscription of the mailbox.
     PushUnsubscribe {}
+
+    /// Has the relay drop all blobs of a sender for this mailbox, with the feature `refuse`.
+    RefuseSender<'a> {
+        /// The id of one of the sender's blobs, which must still be waiting.
+        blob_id: Cow<'a, str> = text,
+        /// The id under which the client knows the sender. The relay only shows it in the list.
+        sender_id: Option<Cow<'a, str>> = optional_text,
+    }
+
+    /// Keeps the blobs of a sender from causing pushes. They are still stored.
+    MuteSender<'a> {
+        /// The key that the sender proves, in hexadecimal.
+        sender_id: Cow<'a, str> = text,
+    }
+
+    /// Undoes a [`RefuseSender`] or a [`MuteSender`].
+    AllowSender<'a> {
+        /// The `id` or the `sender_id` of an entry in the list.
+        id: Cow<'a, str> = text,
+    }
+
+    /// Asks for the refused and the muted senders.
+    ListRefusedSenders {}
 }
 
 /// The payload of a message from the relay.
@@ -257,6 +280,8 @@ pub enum RelayPayload<'a> {
     Challenge(&'a [u8]),
     /// The answer to a [`Ping`].
     Pong,
+    /// The answer to [`ListRefusedSenders`].
+    RefusedSenders(&'a [RefusedSender]),
     /// The end of the backlog, with the extension `answers`.
     CaughtUp {
         /// Why a part of the backlog may be missing.
@@ -359,6 +384,16 @@ impl RelayPayload<'_> {
                 w.text("challenge", &hex::encode(challenge));
             }
             Self::Pong => w.start("Pong"),
+            Self::RefusedSenders(senders) => {
+                w.start("RefusedSenders");
+                w.list("senders", *senders, |w, sender| {
+                    w.object("id", &sender.id, |w| {
+                        w.optional_text("sender_id", &sender.sender_id);
+                        w.number("since_ms", &sender.since_ms);
+                        w.flag("muted", &sender.muted);
+                    });
+                });
+            }
             Self::CaughtUp { gap } => {
                 w.start("CaughtUp");
                 w.flag("complete", &gap.is_none());

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Deserialize;
 
+use super::extensions::RefusedSender;
 use super::frame::{DecodeError, split_raw};
 use super::proof::NONCE_BYTES;
 use waystation_domain::mailbox::BlobId;
@@ -34,6 +35,8 @@ pub enum Reply {
     },
     /// The answer to the `Ping` with this id. All earlier requests and acknowledgments have been processed.
     Pong(String),
+    /// The senders whom the mailbox refuses, with their ids made safe for a terminal.
+    RefusedSenders(Vec<RefusedSender>),
     /// The end of the backlog.
     CaughtUp {
         /// The reason why a part of the backlog may be missing, made safe for a terminal.
@@ -123,6 +126,9 @@ enum Payload {
         retry_after_ms: Option<u64>,
     },
     Pong {},
+    RefusedSenders {
+        senders: Vec<RefusedSender>,
+    },
     CaughtUp {
         complete: bool,
         reason: Option<String>,
@@ -165,6 +171,13 @@ impl Reply {
                 _ => Self::Other,
             },
             Payload::Pong {} => Self::Pong(message_id),
+            Payload::RefusedSenders { mut senders } => {
+                for text in senders.iter_mut().flat_map(|each| std::iter::once(&mut each.id).chain(&mut each.sender_id))
+                {
+                    text.retain(|letter| letter.is_ascii_alphanumeric());
+                }
+                Self::RefusedSenders(senders)
+            }
             Payload::CaughtUp { complete, reason } => Self::CaughtUp { gap: (!complete).then(|| shown(reason)) },
             Payload::Other => Self::Other,
         })

@@ -1,10 +1,14 @@
-//! Keeps a filter of the mailboxes that may have a push subscription, so that a blob for any other mailbox needs no
-//! look-up. Like a Bloom filter, it has false positives but no false negatives.
+//! Keeps a filter of the mailboxes that may have a push subscription, and of the senders that a mailbox may refuse, so
+//! that other blobs need no look-up of either record. Like a Bloom filter, it has false positives.
 //!
-//! The filter has one bit, a *slot*, for all mailboxes whose keys begin with the same three bytes. Each node lists the
-//! slots of the subscriptions in its store, and sends that list and later additions to all nodes that send pushes.
-//! Until a node has the lists of all live nodes, its filter matches every mailbox, which also covers nodes of older
-//! releases. Bits are not cleared until a restart, because a stale bit only costs a look-up.
+//! The filter has one bit, a *slot*, for all mailboxes whose keys begin with the same three bytes, and two further slots
+//! for each pair of a mailbox and a sender. Each node lists the slots of the records in its store, and sends that list
+//! and later additions to the other nodes. Bits are not cleared until a restart, because a stale bit only costs a
+//! look-up.
+//!
+//! Until a node has the lists of all live nodes, its filter matches the subscription of every mailbox, which also covers
+//! nodes of older releases. A blob waits for the look-up of a refusal, so that part matches every sender only until the
+//! node has read its own store.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -12,11 +16,13 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::join_all;
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::Notify;
 
 use super::{NODE_TIMEOUT, PAGE, ReplicatedRecords, decode, row};
-use crate::proto::{PushSlots, SharedRecord, frame::Body};
+use crate::proto::{PushSlots, RefusedSenders, SharedRecord, frame::Body};
 use crate::view::{Member, View};
+use waystation_domain::digest;
 use waystation_domain::ids::NodeRun;
 use waystation_domain::mailbox::MailboxKey;
 use waystation_observe::log_limiter;
@@ -25,10 +31,14 @@ use waystation_store::StoreError;
 /// The kind of the records that are push subscriptions. Their id is the key of the mailbox in hexadecimal.
 pub const SUBSCRIPTION: &str = "web-push";
 
+/// The kind of the records that list the senders whom a mailbox refuses. They have the same ids.
+pub const REFUSED_SENDERS: &str = "refused";
+
 /// The gossip key by which a node announces that it sends pushes.
 pub const PUSHES: &str = "web_push";
 
-/// The number of slots. A bit set of this size takes 2 MiB, and a million subscriptions set one bit in seventeen.
+/// The number of slots for subscriptions, and of those for refusals, which follow them. A bit set of this size takes
+/// 2 MiB. A million subscriptions match one mailbox in seventeen, and a million refusals one sender in eighty.
 const SLOTS: usize = 1 << 24;
 
 /// Most slots in one frame.
@@ -43,7 +53,7 @@ const MAX_REMEMBERED: usize = 4096;
 
 /// A node's filter.
 #[derive(Default)]
-pub(super) struct Subscribers {
+pub(super) struct Filter {
     state: Mutex<State>,
     has_grown: Notify,
 }
@@ -57,6 +67,7 @@ struct State {
     /// The nodes whose whole list is in `all`. This node is included once it has read its own store.
     heard: HashSet<NodeRun>,
     is_complete: bool,
+    has_own_refusals: bool,
 }
 
 /// A bit set of slots, which allocates its memory at the first insertion.
@@ -69,7 +80,8 @@ impl SlotSet {
     }
 
     fn insert(&mut self, slot: u32) {
-        self.0.resize(SLOTS / 64, 0);
+        let slots = if slot as usize >= SLOTS { 2 * SLOTS } else { SLOTS };
+        self.0.resize(self.0.len().max(slots / 64), 0);
         if let Some(word) = self.0.get_mut(slot as usize / 64) {
             *word |= 1 << (slot % 64);
         }
@@ -80,17 +92,27 @@ fn slot_of(MailboxKey([first, second, third, ..]): MailboxKey) -> u32 {
     u32::from_be_bytes([0, first, second, third])
 }
 
+fn slots_of(mailbox: MailboxKey, sender: &[u8]) -> [u32; 2] {
+    let [a, b, c, d, e, f, ..] = digest(&[b"refused", &mailbox.0, sender]);
+    [[1, a, b, c], [1, d, e, f]].map(u32::from_be_bytes)
+}
+
 fn pushes(node: &&Member) -> bool {
     node.info.extras.contains_key(PUSHES)
 }
 
-impl Subscribers {
-    /// Adds the slot of a record in this node's store to the filter, if the record is a subscription.
+impl Filter {
+    /// Adds the slots of a record in this node's store to the filter, if it is of one of the two kinds.
     pub(super) fn note(&self, record: &SharedRecord) {
         let mut key = [0; 32];
-        if record.kind == SUBSCRIPTION && !record.value.is_empty() && hex::decode_to_slice(&record.id, &mut key).is_ok()
-        {
+        if record.value.is_empty() || hex::decode_to_slice(&record.id, &mut key).is_err() {
+            return;
+        }
+        if record.kind == SUBSCRIPTION {
             self.list(slot_of(MailboxKey(key)));
+        } else if record.kind == REFUSED_SENDERS {
+            let refused = RefusedSenders::decode(record.value.clone()).unwrap_or_default().senders;
+            refused.iter().flat_map(|each| slots_of(MailboxKey(key), &each.sender)).for_each(|slot| self.list(slot));
         }
     }
 
@@ -110,14 +132,14 @@ impl ReplicatedRecords {
     /// Returns false if the mailbox certainly has no push subscription in this cluster.
     #[must_use]
     pub fn may_be_subscribed(&self, mailbox: MailboxKey) -> bool {
-        let state = self.subscribers.state.lock();
+        let state = self.filter.state.lock();
         !state.is_complete || state.all.contains(slot_of(mailbox))
     }
 
     /// Adds a mailbox to the filter when a device renews its subscription. The node that first stored the subscription
     /// may have died before it told any other node.
     pub fn confirm_subscriber(&self, mailbox: MailboxKey) {
-        self.subscribers.list(slot_of(mailbox));
+        self.filter.list(slot_of(mailbox));
     }
 
     /// Sends the slot of a new subscription to the pushing nodes at once, so that even the very next blob triggers a
@@ -128,10 +150,28 @@ impl ReplicatedRecords {
         self.links.ask_each(view.others().filter(pushes), &body, NODE_TIMEOUT).count().await;
     }
 
+    /// Returns false if no live node has told this one that the mailbox refuses or mutes the sender with this digest.
+    #[must_use]
+    pub fn may_refuse(&self, mailbox: MailboxKey, sender: &[u8]) -> bool {
+        let (has_own_refusals, has_any) = {
+            let state = self.filter.state.lock();
+            (state.has_own_refusals, state.all.0.len() > SLOTS / 64)
+        };
+        let is_set = |slot| self.filter.state.lock().all.contains(slot);
+        !has_own_refusals || (has_any && slots_of(mailbox, sender).into_iter().all(is_set))
+    }
+
+    /// Sends the slots of a new refusal to all nodes at once, so that even the very next blob is refused.
+    pub async fn announce_refusal(&self, mailbox: MailboxKey, sender: &[u8]) {
+        let view = self.view.borrow().clone();
+        let body = Body::PushSlots(PushSlots { slots: slots_of(mailbox, sender).into(), ends_list: false });
+        self.links.ask_each(view.others().filter(|node| node.info.refuses_senders), &body, NODE_TIMEOUT).count().await;
+    }
+
     /// Adds slots that another node has sent.
     pub(crate) fn add_slots(&self, from: &NodeRun, PushSlots { slots, ends_list }: PushSlots) {
         {
-            let mut state = self.subscribers.state.lock();
+            let mut state = self.filter.state.lock();
             slots.into_iter().for_each(|slot| state.all.insert(slot));
             state.heard.extend(ends_list.then(|| from.clone()));
         }
@@ -140,7 +180,7 @@ impl ReplicatedRecords {
 
     /// Recomputes whether the filter is complete, which means that it includes the lists of all live nodes.
     fn update_completeness(&self) {
-        let mut state = self.subscribers.state.lock();
+        let mut state = self.filter.state.lock();
         let view = self.view.borrow().clone();
         if state.heard.len() > MAX_REMEMBERED {
             state.heard.retain(|run| view.is_live(run));
@@ -148,12 +188,9 @@ impl ReplicatedRecords {
         state.is_complete = state.heard.contains(&self.me) && view.others().all(|node| state.heard.contains(&node.run));
     }
 
-    /// Keeps the filters of all pushing nodes up to date. It does no work until the cluster has such a node.
-    pub(crate) async fn spread_subscribers(&self) {
+    /// Reads this node's list from its store, and keeps the filters of the other nodes up to date.
+    pub(crate) async fn spread_filter(&self) {
         let mut views = self.view.clone();
-        if views.wait_for(|view| view.members.values().any(|node| pushes(&node))).await.is_err() {
-            return;
-        }
         let assess = async {
             while views.changed().await.is_ok() {
                 self.update_completeness();
@@ -170,34 +207,40 @@ impl ReplicatedRecords {
         let mut is_store_read = false;
         loop {
             let before = std::mem::replace(&mut view, views.borrow_and_update().clone());
-            // Read the store again if a node that shares it has died, which may have written unannounced subscriptions.
+            // Read the store again if a node that shares it has died, which may have written unannounced records.
             is_store_read &= before.siblings().all(|node| view.is_live(&node.run));
-            is_store_read = is_store_read || self.read_subscribers().await.inspect_err(log_failure).is_ok();
+            is_store_read = is_store_read || self.read_list().await.inspect_err(log_failure).is_ok();
             let is_done = is_store_read && self.send_round(&view, &mut confirmed).await;
             tokio::time::sleep(ROUND).await;
             if is_done {
                 tokio::select! {
-                    () = self.subscribers.has_grown.notified() => {}
+                    () = self.filter.has_grown.notified() => {}
                     _ = views.changed() => {}
                 }
             }
         }
     }
 
-    async fn read_subscribers(&self) -> Result<(), StoreError> {
-        let mut after = None;
-        while let Some(page) = self.records.next_page(&row(SUBSCRIPTION, ""), &mut after, PAGE).await? {
-            page.iter().filter_map(|(_, row)| decode(row)).for_each(|record| self.subscribers.note(&record));
+    async fn read_list(&self) -> Result<(), StoreError> {
+        for kind in [REFUSED_SENDERS, SUBSCRIPTION] {
+            let mut after = None;
+            while let Some(page) = self.records.next_page(&row(kind, ""), &mut after, PAGE).await? {
+                page.iter().filter_map(|(_, row)| decode(row)).for_each(|record| self.filter.note(&record));
+            }
+            self.filter.state.lock().has_own_refusals = true;
         }
-        self.subscribers.state.lock().heard.insert(self.me.clone());
+        self.filter.state.lock().heard.insert(self.me.clone());
         self.update_completeness();
         Ok(())
     }
 
-    /// Sends each pushing node the part of this node's list that it lacks. `confirmed` holds the number of slots that
+    /// Sends each node the part of this node's list that it lacks. `confirmed` holds the number of slots that
     /// each node has confirmed, or `None` before its first reply. Returns whether all nodes have answered.
     async fn send_round(&self, view: &View, confirmed: &mut HashMap<NodeRun, Option<usize>>) -> bool {
-        let counts = view.others().filter(pushes).map(|node| (node.run.clone(), confirmed.remove(&node.run).flatten()));
+        // Only a node that pushes needs to know that a list is empty.
+        let is_empty = self.filter.state.lock().own_list.is_empty();
+        let receivers = view.others().filter(|node| pushes(node) || (node.info.refuses_senders && !is_empty));
+        let counts = receivers.map(|node| (node.run.clone(), confirmed.remove(&node.run).flatten()));
         *confirmed = counts.collect();
         let sent = join_all(confirmed.iter_mut().map(|(node, count)| self.send_list(node, count))).await;
         !sent.contains(&false)
@@ -207,7 +250,7 @@ impl ReplicatedRecords {
         loop {
             let start = confirmed.unwrap_or(0);
             let (frame, end) = {
-                let list = &self.subscribers.state.lock().own_list;
+                let list = &self.filter.state.lock().own_list;
                 let end = list.len().min(start + FRAME_SLOTS);
                 (PushSlots { slots: list[start..end].to_vec(), ends_list: end == list.len() }, end)
             };
@@ -224,6 +267,6 @@ impl ReplicatedRecords {
 
 fn log_failure(error: &StoreError) {
     if let Some(left_out) = log_limiter::once_a_minute("read push subscriptions") {
-        tracing::error!(%error, left_out, "cannot read the push subscriptions from the store; will retry");
+        tracing::error!(%error, left_out, "cannot read the push subscriptions and refused senders; will retry");
     }
 }

@@ -1,0 +1,249 @@
+//! Lets the owner of a mailbox *refuse* a sender, whose blobs are then dropped, or *mute* a key, whose blobs are stored
+//! but cause no push.
+//!
+//! A mailbox's list is one replicated record, which is copied to federated clusters too. Each node has a filter of all
+//! entries in memory, so only the blobs of listed senders wait for a look-up of that record. The owner names a sender by
+//! one of its blobs, so a refusal covers whatever the store counts as one sender: a token's subject, a key or an address.
+//!
+//! | file | content |
+//! |---|---|
+//! | `stores` | finds the sender of a blob, and deletes its blobs, in all stores of all regions |
+
+mod stores;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use prost::Message;
+use tokio::sync::Mutex;
+
+use super::author;
+use super::context::Context;
+use super::local_store::LocalStore;
+use super::nodes::{Nodes, convert};
+use super::refusal::BlobRefusal;
+use super::senders::Senders;
+use super::session::{MailboxKind, Origin, Session};
+use waystation_cluster::proto::{self, MailSender, RefusedSender, SharedRecord};
+use waystation_cluster::replicated_records::REFUSED_SENDERS;
+use waystation_domain::clock::Epoch;
+use waystation_domain::mailbox::{BlobId, MailboxKey, SenderKey};
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_security::limiter::DigestKey;
+use waystation_store::StoreError;
+
+/// Most entries in the list of one mailbox. So many fit into a record that federated clusters accept.
+const MAX_ENTRIES: usize = 200;
+
+/// A list lasts until its owner changes it.
+const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
+
+/// What a mailbox does with the blobs of a sender.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    Allowed,
+    Muted,
+    Refused,
+}
+
+/// The lists of all mailboxes.
+pub struct RefusedSenders {
+    context: Arc<Context>,
+    store: Arc<LocalStore>,
+    senders: Arc<Senders>,
+    nodes: Arc<Nodes>,
+    /// Keeps two sessions of a mailbox from overwriting each other's change. The locks are striped by the first byte of
+    /// the mailbox's key.
+    changing: [Mutex<()>; 256],
+}
+
+/// A mailbox's list, as a look-up has found it.
+struct List {
+    entries: Vec<RefusedSender>,
+    version: u64,
+    /// Whether all nodes that were asked have answered.
+    is_certain: bool,
+}
+
+impl RefusedSenders {
+    pub fn new(
+        context: &Arc<Context>,
+        store: &Arc<LocalStore>,
+        senders: &Arc<Senders>,
+        nodes: &Arc<Nodes>,
+    ) -> Arc<Self> {
+        let (context, store, senders, nodes) = (context.clone(), store.clone(), senders.clone(), nodes.clone());
+        Arc::new(Self { context, store, senders, nodes, changing: std::array::from_fn(|_| Mutex::new(())) })
+    }
+
+    /// Whether a blob needs a [verdict](Self::verdict). This reads only memory.
+    pub fn may_refuse(&self, mailbox: MailboxKey, sender: SenderKey, origin: &Origin) -> bool {
+        let records = &self.context.cluster.records;
+        // Without a subject, the sender is the key.
+        let key = origin.subject.as_ref().and_then(|_| origin.key_digest());
+        records.may_refuse(mailbox, &sender.0) || key.is_some_and(|key| records.may_refuse(mailbox, &key.0))
+    }
+
+    /// Looks a sender up. If the list cannot be read, the sender is allowed, because a dropped blob is lost for good.
+    pub async fn verdict(&self, mailbox: MailboxKey, sender: SenderKey, origin: &Origin) -> Verdict {
+        let Ok(Ok(list)) = self.context.cluster.unless_stalled(self.read(mailbox)).await else {
+            return Verdict::Allowed;
+        };
+        let key = origin.key_digest();
+        let verdict = |entry: &RefusedSender| match entry.is_muted {
+            true if key.is_some_and(|key| entry.sender == key.0[..]) => Verdict::Muted,
+            false if entry.sender == sender.0[..] => Verdict::Refused,
+            _ => Verdict::Allowed,
+        };
+        list.entries.iter().map(verdict).max().unwrap_or(Verdict::Allowed)
+    }
+
+    /// Refuses the sender of a waiting blob, and deletes its blobs in all stores that answer.
+    pub async fn refuse(
+        &self,
+        session: &Session,
+        blob: BlobId,
+        sender_id: Option<[u8; 32]>,
+    ) -> Result<(), BlobRefusal> {
+        let (mailbox, message) = (convert::mailbox(&session.blobs), convert::message(blob.message()));
+        let author = author::of(session, MailboxKind::Blobs);
+        let request = MailSender { mailbox, message, sender: Bytes::new(), author };
+        let found = self.ask_everywhere(&request).await;
+        if found.sender.is_empty() {
+            return Err(if found.is_uncertain { BlobRefusal::NoAnswer } else { BlobRefusal::NotFound });
+        }
+        self.add(session, found.sender.clone(), sender_id, false).await?;
+        self.ask_everywhere(&MailSender { sender: found.sender, ..request }).await;
+        Ok(())
+    }
+
+    pub async fn mute(&self, session: &Session, key: [u8; 32]) -> Result<(), BlobRefusal> {
+        self.add(session, Bytes::copy_from_slice(&DigestKey::of_key(&key).0), Some(key), true).await
+    }
+
+    /// Removes the entries that have this id of their own, or this id of a sender.
+    pub async fn allow(&self, session: &Session, id: &[u8]) -> Result<(), BlobRefusal> {
+        self.change(session, |entries| {
+            let is_named = |entry: &mut RefusedSender| entry.id.to_be_bytes() == id || entry.sender_id == id;
+            if entries.extract_if(.., is_named).count() > 0 { Ok(()) } else { Err(BlobRefusal::NotFound) }
+        })
+        .await
+    }
+
+    pub async fn list(&self, session: &Session) -> Result<Vec<RefusedSender>, BlobRefusal> {
+        Ok(self.read_for_certain(session.blobs).await?.entries)
+    }
+
+    async fn add(
+        &self,
+        session: &Session,
+        sender: Bytes,
+        sender_id: Option<[u8; 32]>,
+        is_muted: bool,
+    ) -> Result<(), BlobRefusal> {
+        let sender_id = sender_id.map(|id| Bytes::copy_from_slice(&id)).unwrap_or_default();
+        let entry =
+            RefusedSender { sender: sender.clone(), id: rand::random(), sender_id, since_ms: time::now().0, is_muted };
+        self.change(session, |entries| insert(entries, entry)).await?;
+        self.context.cluster.records.announce_refusal(session.blobs, &sender).await;
+        Ok(())
+    }
+
+    /// Changes a list. That is durable on return.
+    async fn change(
+        &self,
+        session: &Session,
+        change: impl FnOnce(&mut Vec<RefusedSender>) -> Result<(), BlobRefusal>,
+    ) -> Result<(), BlobRefusal> {
+        let (cluster, mailbox) = (&self.context.cluster, session.blobs);
+        let _changing = self.changing[usize::from(mailbox.0[0])].lock().await;
+        let List { entries, version, .. } = self.read_for_certain(mailbox).await?;
+        let mut senders = entries.clone();
+        change(&mut senders)?;
+        if senders == entries {
+            return Ok(());
+        }
+        let record = SharedRecord {
+            kind: REFUSED_SENDERS.to_owned(),
+            id: hex::encode(mailbox.0),
+            tag: String::new(),
+            value: proto::RefusedSenders { senders, author: author::of(session, MailboxKind::Blobs) }
+                .encode_to_vec()
+                .into(),
+            version: cluster.claims.next_epoch(Epoch(version)).0.max(version.saturating_add(1)),
+            expires_ms: time::now().plus(FOR_EVER).0,
+        };
+        // With its own copy, a node enforces the list from the moment of a restart, before it has heard from others.
+        let stored = async {
+            cluster.records.store(record.clone()).await?;
+            cluster.records.store_at_all(record).await
+        };
+        let stored = stored.await;
+        self.context.metrics.work.record(Work::Records, &stored);
+        stored.map_err(|error| self.context.record_refused("refused senders", &error))
+    }
+
+    /// Like [`Self::read`], but fails if a newer list may exist, which the caller would overwrite or misreport.
+    async fn read_for_certain(&self, mailbox: MailboxKey) -> Result<List, BlobRefusal> {
+        let list = self.read(mailbox).await.map_err(|error| self.context.record_refused("refused senders", &error))?;
+        if list.is_certain { Ok(list) } else { Err(BlobRefusal::NoAnswer) }
+    }
+
+    async fn read(&self, mailbox: MailboxKey) -> Result<List, StoreError> {
+        let (record, is_certain) =
+            self.context.cluster.records.look_up(REFUSED_SENDERS, &hex::encode(mailbox.0)).await?;
+        let SharedRecord { value, version, .. } = record.unwrap_or_default();
+        let list = proto::RefusedSenders::decode(value).unwrap_or_default();
+        // A client that has lost the mailbox to another key has no say in who writes to the new owner.
+        let is_void = author::is_void(&self.context, list.author.as_ref()).await?;
+        Ok(List { entries: if is_void { Vec::new() } else { list.senders }, version, is_certain })
+    }
+}
+
+/// Adds an entry, unless the list has one that does as much. A full list gives up its oldest mute, which costs at most a
+/// push, but never a refusal.
+fn insert(entries: &mut Vec<RefusedSender>, new: RefusedSender) -> Result<(), BlobRefusal> {
+    if entries.iter().any(|entry| entry.sender == new.sender && (new.is_muted || !entry.is_muted)) {
+        return Ok(());
+    }
+    entries.retain(|entry| entry.sender != new.sender);
+    if entries.len() >= MAX_ENTRIES {
+        entries.remove(entries.iter().position(|entry| entry.is_muted).ok_or(BlobRefusal::TooManyRefused)?);
+    }
+    entries.push(new);
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(number: usize, is_muted: bool) -> RefusedSender {
+        let sender = Bytes::copy_from_slice(&(number as u128).to_be_bytes());
+        RefusedSender { sender, id: u64::MAX, sender_id: vec![1; 32].into(), since_ms: 1 << 48, is_muted }
+    }
+
+    #[test]
+    fn a_refusal_replaces_a_mute_and_not_the_other_way_round() {
+        let mut entries = Vec::new();
+        for (is_muted, stays_muted) in [(true, true), (true, true), (false, false), (true, false), (false, false)] {
+            insert(&mut entries, entry(1, is_muted)).unwrap();
+            assert_eq!(entries, [entry(1, stays_muted)]);
+        }
+    }
+
+    #[test]
+    fn a_full_list_drops_mutes_and_then_takes_no_more() {
+        let mut entries = Vec::new();
+        (0..MAX_ENTRIES).for_each(|number| insert(&mut entries, entry(number, true)).unwrap());
+        let list = proto::RefusedSenders { senders: entries.clone(), author: None };
+        assert!(list.encoded_len() < 15 << 10, "federated clusters take 16 KiB, with the author and the record's id");
+        (MAX_ENTRIES..2 * MAX_ENTRIES).for_each(|number| insert(&mut entries, entry(number, false)).unwrap());
+        for is_muted in [true, false] {
+            assert_eq!(insert(&mut entries, entry(0, is_muted)), Err(BlobRefusal::TooManyRefused));
+        }
+        assert!(entries.len() == MAX_ENTRIES && entries.iter().all(|entry| !entry.is_muted));
+    }
+}
