@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use bytes::Bytes;
 
 use waystation_crypto::identity::ClientId;
+use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::BlobId;
 use waystation_wire::blob::{Chunk, MessageId};
 
@@ -30,7 +31,15 @@ pub struct Message {
     /// The contents.
     pub data: Bytes,
     /// The blobs that the message came in, including duplicates.
-    pub(super) blobs: BTreeSet<BlobId>,
+    pub blobs: BTreeSet<BlobId>,
+}
+
+impl Message {
+    /// Returns the time at which the relay stored the last chunk, by the relay's clock.
+    #[must_use]
+    pub fn stored_at(&self) -> Millis {
+        self.blobs.last().map_or(Millis(0), |blob| blob.time())
+    }
 }
 
 /// A message of which some chunks are missing.

@@ -42,6 +42,8 @@ pub struct Relay {
     pub outbound: Outbound,
     /// The client's token.
     pub token: TokenSource,
+    /// Whether something else may replace the token, so that an expired one is worth waiting for.
+    pub is_token_renewed: bool,
     /// How long the client keeps trying without making progress.
     pub retry_for: Duration,
     /// Whether the client also keeps trying if no node can be reached at the start.
@@ -106,7 +108,7 @@ impl Dialer {
                 match self.open(wishes).await {
                     Ok(opened) => session = Some(opened),
                     Err(error) => {
-                        outlook = outlook.max(outlook_of(&error));
+                        outlook = outlook.max(outlook_of(&error, self.relay.is_token_renewed));
                         failures.push(self.move_on(&error));
                     }
                 }
@@ -180,9 +182,10 @@ impl fmt::Debug for Dialer {
     }
 }
 
-fn outlook_of(error: &ClientError) -> Outlook {
+fn outlook_of(error: &ClientError, is_token_renewed: bool) -> Outlook {
     let is_busy = |status: StatusCode| status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS;
     match error {
+        ClientError::Denied(reason) if is_token_renewed && reason == "token_expired" => Outlook::Unreachable,
         ClientError::Denied(reason) if reasons::is_final(reason) => Outlook::Hopeless,
         ClientError::Denied(reason) if reason.starts_with("token_") => Outlook::Unreachable,
         ClientError::ClosedWith { code: POLICY_VIOLATION, .. } => Outlook::Unreachable,
@@ -215,6 +218,7 @@ pub(crate) mod tests {
             urls: vec!["ws://localhost".parse().unwrap()],
             outbound: Outbound::direct(waystation_outbound::public_roots()),
             token: Box::new(|| Err("no token".to_owned())),
+            is_token_renewed: false,
             retry_for: RETRY_FOR,
             retries_at_start: true,
         };

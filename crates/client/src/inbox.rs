@@ -6,13 +6,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::acknowledgments::Acknowledgments;
 use super::assembly::{Added, Assembler, Incomplete, Message};
 use super::dialer::{Dialer, GaveUp};
 use super::error::ClientError;
 use super::parts::Parts;
+use super::requests::{Answer, Request, Requests};
 use super::session::Session;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::BlobId;
@@ -30,6 +31,10 @@ pub enum Event {
     Message(Message),
     /// A blob cannot be decrypted. It stays at the relay unless it is passed to [`Inbox::delete`].
     Unreadable(BlobId, Unreadable),
+    /// A blob is from a sender who is not wanted. It stays at the relay unless it is passed to [`Inbox::delete`].
+    Unwanted(BlobId, ClientId),
+    /// A request that was passed to [`Inbox::ask`] has ended.
+    Answer(Answer),
     /// A chunk stays at the relay for now, because incomplete messages have used up their memory.
     NoRoom,
     /// Everything that was waiting when the connection opened has been delivered.
@@ -39,13 +44,25 @@ pub enum Event {
     },
 }
 
+/// The senders whose messages an inbox takes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Wanted {
+    /// All but these.
+    AllBut(Vec<ClientId>),
+    /// Only these.
+    Only(Vec<ClientId>),
+    /// None. The relay then delivers nothing, and only answers requests.
+    Nobody,
+}
+
 /// The receiving side of one mailbox.
 #[derive(Debug)]
 pub struct Inbox {
     dialer: Dialer,
     session: Option<Session>,
-    /// The senders whose messages are wanted. If the list is empty, all are.
-    senders: Vec<ClientId>,
+    wanted: Wanted,
+    requests: Requests,
     parts: Parts,
     assembler: Assembler,
     acknowledgments: Acknowledgments,
@@ -55,14 +72,14 @@ pub struct Inbox {
 }
 
 impl Inbox {
-    /// Returns an inbox that connects at the first call of [`Inbox::next`]. Unless `senders` is empty, the messages of
-    /// all others are left at the relay.
+    /// Returns an inbox that connects at the first call of [`Inbox::next`].
     #[must_use]
-    pub fn new(dialer: Dialer, senders: Vec<ClientId>) -> Self {
+    pub fn new(dialer: Dialer, wanted: Wanted) -> Self {
         Self {
             dialer,
             session: None,
-            senders,
+            wanted,
+            requests: Requests::default(),
             parts: Parts::default(),
             assembler: Assembler::default(),
             acknowledgments: Acknowledgments::default(),
@@ -77,6 +94,9 @@ impl Inbox {
     /// [`GaveUp`] if the relay refuses the client, or stays unreachable for too long.
     pub async fn next(&mut self) -> Result<Event, GaveUp> {
         loop {
+            if let Some(answer) = self.requests.answer.take() {
+                return Ok(Event::Answer(answer));
+            }
             self.start_afresh_if_due();
             match self.next_reply().await? {
                 Reply::Delivery(delivery) => {
@@ -106,7 +126,17 @@ impl Inbox {
         self.acknowledgments.add(message.blobs);
     }
 
-    /// Has the relay delete an unreadable blob.
+    /// Queues a request, whose end [`Inbox::next`] reports. Requests end in their order.
+    pub fn ask(&mut self, request: Request) {
+        self.requests.add(request);
+    }
+
+    /// Reconnects, so that the relay delivers again all that is not acknowledged.
+    pub fn refetch(&mut self) {
+        self.session = None;
+    }
+
+    /// Has the relay delete an unreadable or unwanted blob.
     pub fn delete(&mut self, blob: BlobId) {
         self.acknowledgments.add([blob]);
     }
@@ -122,11 +152,12 @@ impl Inbox {
     }
 
     /// Waits until the relay has confirmed all acknowledgments, and closes the connection. Blobs that arrive meanwhile
-    /// stay at the relay.
+    /// stay at the relay, and requests that have not ended are given up.
     ///
     /// # Errors
     /// Like [`Inbox::next`]. Handled messages may then be delivered again.
     pub async fn close(mut self) -> Result<(), GaveUp> {
+        self.requests = Requests::default();
         while self.acknowledgments.unconfirmed().next().is_some() {
             self.next_reply().await?;
         }
@@ -136,22 +167,29 @@ impl Inbox {
         Ok(())
     }
 
-    /// Waits for the next message of any node, and keeps the acknowledgments moving meanwhile.
+    /// Waits for the next message of any node, and keeps the acknowledgments and requests moving meanwhile.
     async fn next_reply(&mut self) -> Result<Reply, GaveUp> {
         loop {
             let session = match &mut self.session {
                 Some(session) => session,
                 None => {
                     self.acknowledgments.repeat_unconfirmed();
+                    self.requests.repeat_unanswered();
                     let wishes = self.wishes();
                     self.session.insert(self.dialer.connect(&wishes).await?)
                 }
             };
-            let reply = match self.acknowledgments.send(session) {
-                Ok(()) => session.next().await,
+            let sent = self.acknowledgments.send(session).and(self.requests.send(session, &self.dialer.identity));
+            let paused_until = self.requests.paused_until;
+            let reply = match sent {
+                Ok(()) if self.requests.answer.is_some() => Ok(Reply::Other),
+                Ok(()) => tokio::select! {
+                    reply = session.next() => reply,
+                    () = sleep_until(paused_until.unwrap_or_else(Instant::now)), if paused_until.is_some() => continue,
+                },
                 Err(error) => Err(error),
             };
-            match reply {
+            match reply.map(|reply| self.requests.take(reply)) {
                 Ok(Reply::Answer { refusal: Some(refusal), .. }) => {
                     self.disconnect(&ClientError::Denied(refusal.reason))?
                 }
@@ -171,7 +209,8 @@ impl Inbox {
         let held = self.assembler.held_blobs().chain(self.acknowledgments.unconfirmed()).take(MAX_HELD).collect();
         let (resume_id, resume_offset) =
             self.parts.resume().map(|(blob, offset)| (blob.to_string().into(), offset as u64)).unzip();
-        Handshake { held, parts: true, resume_id, resume_offset, ..Handshake::default() }
+        let send_only = self.wanted == Wanted::Nobody;
+        Handshake { held, send_only, parts: true, resume_id, resume_offset, ..Handshake::default() }
     }
 
     fn disconnect(&mut self, error: &ClientError) -> Result<(), GaveUp> {
@@ -194,8 +233,13 @@ impl Inbox {
             Ok(opened) => opened,
             Err(cause) => return Some(Event::Unreadable(blob, cause)),
         };
-        if !self.senders.is_empty() && !self.senders.contains(&from) {
-            return None;
+        let is_wanted = match &self.wanted {
+            Wanted::AllBut(senders) => !senders.contains(&from),
+            Wanted::Only(senders) => senders.contains(&from),
+            Wanted::Nobody => false,
+        };
+        if !is_wanted {
+            return Some(Event::Unwanted(blob, from));
         }
         match self.assembler.add(blob, from, chunk) {
             Added::Complete(message) => return Some(Event::Message(message)),

@@ -10,6 +10,7 @@
 //! | [`dialer`] | picks a node, and decides when to try again and when to give up |
 //! | [`outbox`], `upload` | send messages, and choose the next chunk |
 //! | [`inbox`], [`assembly`], `parts` | receive messages, which consist of blobs, which may arrive in parts |
+//! | [`requests`] | replies, and refusals of senders, over the connection on which a client receives |
 //! | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
 //! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
 
@@ -23,6 +24,7 @@ pub mod mailbox_url;
 pub mod outbox;
 mod parts;
 pub mod reasons;
+pub mod requests;
 mod session;
 pub mod socket;
 mod upload;

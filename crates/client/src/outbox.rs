@@ -78,7 +78,7 @@ impl Outbox {
     /// [`KeyError`] if a recipient's id is no public key.
     pub fn new(dialer: Dialer, recipients: &[ClientId]) -> Result<Self, KeyError> {
         let recipient = |to: &ClientId| {
-            let id = MessageId { stream: rand::random(), sequence: time::now().0.saturating_mul(1000) };
+            let id = MessageId::first(time::now());
             Ok(Recipient { sealer: Sealer::new(&dialer.identity, *to)?, id, has_failed: false, has_warned: false })
         };
         let recipients = recipients.iter().map(recipient).collect::<Result<_, KeyError>>()?;

@@ -1,6 +1,6 @@
 //! Explains the reasons that a relay gives for a refusal. `docs/mailbox-protocol.md` and `docs/admission.md` list them.
 
-/// The client's own reason for a node that lacks the extensions `answers` and `raw`.
+/// The client's own reason for a node that lacks a feature, such as the extensions `answers` and `raw`.
 pub(super) const OUTDATED_NODE: &str = "outdated_node";
 
 /// Returns the meaning of a reason, followed by the reason itself, for which the manual can be searched.
@@ -19,6 +19,8 @@ pub fn explain(reason: &str) -> String {
         "node_full" => "the node has no room left",
         "unavailable" => "a node or a store of the relay is not responding",
         "too_large" => "a blob exceeds the size limit of this connection",
+        "not_found" => "no refused sender has this id",
+        "too_many_refused" => "the list of refused senders is full",
         "not_owner" => "the mailbox belongs to another key",
         "clock_skew" => "this machine's clock is over a minute off the relay's",
         "noise_required" => "the relay requires Noise: append # and the key from its /pubkey to the URL",

@@ -37,7 +37,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_secs(15);
 /// How a message is cut into frames for one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Cut {
-    chunk_bytes: usize,
+    pub(super) chunk_bytes: usize,
     copies_per_frame: usize,
 }
 

@@ -36,6 +36,13 @@ impl Proxy {
         variable(environment, "HTTPS_PROXY").is_some() && Self::from_environment(environment).is_none()
     }
 
+    /// Whether a call of this URL would have to go through a proxy that cannot be used.
+    #[must_use]
+    pub fn is_unusable_for(environment: &BTreeMap<String, OsString>, url: &Uri) -> bool {
+        let usable = Self::parse("proxy", variable(environment, "NO_PROXY").unwrap_or_default());
+        Self::is_unusable(environment) && usable.is_some_and(|proxy| proxy.carries(url))
+    }
+
     /// Parses the values of the two variables. Returns `None` for a proxy of another kind, such as SOCKS.
     #[must_use]
     pub fn parse(url: &str, exceptions: &str) -> Option<Self> {

@@ -2,6 +2,7 @@
 //! same items.
 
 use std::ffi::c_int;
+use std::fs::File;
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsFd, RawFd};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 pub use nix::sys::epoll::EpollEvent as PollEvent;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollFlags, EpollTimeout};
 use nix::sys::socket::{ControlMessage, MsgFlags, MultiHeaders, MultiResults, SockaddrStorage, recvmmsg};
+use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::net::sockopt::{Ipv4PathMtuDiscovery, set_ip_mtu_discover};
 use socket2::SockRef;
 
@@ -26,6 +28,14 @@ pub const CA_BUNDLES: &[&str] =
 
 /// The command that shows which program uses a port.
 pub const LIST_PORTS_COMMAND: &str = "ss -lntup";
+
+/// Creates a file that has no name, and goes with its last descriptor. Its contents stay in memory.
+///
+/// # Errors
+/// If the process has no descriptor or no memory left.
+pub fn unnamed_file() -> io::Result<File> {
+    Ok(memfd_create("waystation", MemfdFlags::CLOEXEC)?.into())
+}
 
 /// No cap is needed on Linux: the soft limit of open files can be raised up to the hard limit.
 pub(super) const MAX_OPEN_FILES: Option<u64> = None;

@@ -1,9 +1,11 @@
 //! The system calls and constants of macOS. `linux.rs` describes each item, and the comments here say what differs.
 
 use std::ffi::c_int;
+use std::fs::{self, File};
 use std::io::{self, IoSliceMut};
 use std::iter::{self, Empty};
 use std::os::fd::{AsFd, RawFd};
+use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -18,6 +20,13 @@ pub const POWER_SIGNAL: Option<c_int> = None;
 pub const CA_BUNDLES: &[&str] = &["/etc/ssl/cert.pem"];
 
 pub const LIST_PORTS_COMMAND: &str = "lsof -nP -i";
+
+/// macOS has no files in memory, so this is a private one in the folder for temporary files.
+pub fn unnamed_file() -> io::Result<File> {
+    let path = std::env::temp_dir().join(format!("waystation-{:032x}", rand::random::<u128>()));
+    let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+    fs::remove_file(path).map(|()| file)
+}
 
 /// The hard limit is usually unlimited, but `setrlimit` may refuse a soft limit above `OPEN_MAX`, which is this number.
 pub(super) const MAX_OPEN_FILES: Option<u64> = Some(10_240);

@@ -1,5 +1,6 @@
 //! The command lines of `waystation id`, `send` and `receive`. `--help` prints the doc comments here.
 
+use std::ffi::OsString;
 use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -16,7 +17,7 @@ use waystation_client::mailbox_url::MailboxUrl;
 use waystation_crypto::identity::{ClientId, KeyError};
 use waystation_domain::spelling::{seconds, unquoted};
 use waystation_domain::text::shown_url;
-use waystation_outbound::{Outbound, add_roots, public_roots};
+use waystation_outbound::{Outbound, Proxy, add_roots, public_roots};
 use waystation_platform::file;
 use waystation_platform::file::shown_path;
 
@@ -25,6 +26,9 @@ const TOKEN_VARIABLE: &str = "WAYSTATION_TOKEN";
 
 /// How long a command keeps trying without progress, unless `--retry-for` is given.
 const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(60);
+
+/// The arguments of `receive` that only make sense if it fetches messages.
+const RECEIVING: [&str; 7] = ["follow", "count", "senders", "output", "exec", "discard", "refuse"];
 
 /// The argument that all three commands have.
 #[derive(Debug, Args)]
@@ -94,9 +98,26 @@ pub struct ReceiveArgs {
     /// Print one line of JSON for each message
     #[arg(long)]
     pub(super) json: bool,
-    /// Delete what cannot be written, instead of leaving it at the relay
+    /// Run this shell command for each message, which it gets as standard input, with WAYSTATION_FROM,
+    /// WAYSTATION_MESSAGE_ID and WAYSTATION_TIME set. The relay deletes the message only if the command exits with 0
+    #[arg(long, value_name = "COMMAND", value_parser = command, conflicts_with_all = ["output", "json"])]
+    pub(super) exec: Option<OsString>,
+    /// Send the output of each run of the command back to the sender
+    #[arg(long, requires = "exec")]
+    pub(super) reply: bool,
+    /// Delete what is not written, instead of leaving it at the relay
     #[arg(long, value_name = "KIND", value_delimiter = ',')]
     pub(super) discard: Vec<Discard>,
+    /// Delete the waiting messages of a sender, and have the relay drop its later ones. Give an id, "others" for the
+    /// senders that --from leaves out, or "unreadable" for those of blobs that cannot be decrypted
+    #[arg(long, value_name = "WHOM", value_delimiter = ',', value_parser = refuse)]
+    pub(super) refuse: Vec<Refuse>,
+    /// List the refused senders instead of receiving
+    #[arg(long, conflicts_with_all = RECEIVING)]
+    pub(super) list_refused: bool,
+    /// Undo a refusal instead of receiving. Give the sender's id, or the first column of --list-refused
+    #[arg(long, value_name = "ID", value_parser = listed_id, conflicts_with_all = RECEIVING)]
+    pub(super) allow: Vec<String>,
     #[command(flatten)]
     pub(super) relay: RelayArgs,
 }
@@ -108,6 +129,16 @@ pub(super) enum Discard {
     Unreadable,
     /// Files of which chunks are missing when the backlog ends, even if they are still being sent
     Incomplete,
+    /// The messages of the senders that --from leaves out
+    Others,
+}
+
+/// The senders that `receive` has the relay refuse.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refuse {
+    Sender(ClientId),
+    Others,
+    Unreadable,
 }
 
 impl RelayArgs {
@@ -119,6 +150,15 @@ impl RelayArgs {
             let address = (environment.local_node)(&environment.variables).map_err(Failure::Usage)?;
             urls.push(url(&format!("ws://{address}"))?);
         }
+        let needs_other_proxy = |url: &MailboxUrl| {
+            let uri = format!("https://{}", url.relay.authority()).parse();
+            url.relay.is_tls() && uri.is_ok_and(|uri| Proxy::is_unusable_for(&environment.variables, &uri))
+        };
+        if urls.iter().any(needs_other_proxy) {
+            return Err(Failure::Usage(anyhow!(
+                "HTTPS_PROXY is no http:// or https:// URL; to connect directly, unset it or list the relay in NO_PROXY"
+            )));
+        }
         let mut roots = public_roots();
         if let Some(ca) = self.ca.filter(|path| !path.as_os_str().is_empty()) {
             add_roots(&mut roots, &ca).map_err(|reason| {
@@ -127,11 +167,13 @@ impl RelayArgs {
         }
         let outbound = Outbound::new(roots.into(), &environment.variables);
         let variable = environment.variables.get(TOKEN_VARIABLE).map(|token| token.as_encoded_bytes().to_vec());
-        let token = token_source(self.token_file.filter(|path| !path.as_os_str().is_empty()), variable);
+        let token_file = self.token_file.filter(|path| !path.as_os_str().is_empty());
+        let (is_token_renewed, token) = (token_file.is_some(), token_source(token_file, variable));
         // A wrong file is reported once here, instead of once for each node.
         token().map_err(anyhow::Error::msg)?;
         let retry_for = self.retry_for.unwrap_or(if follows { Duration::MAX } else { DEFAULT_RETRY_FOR });
-        Ok(Relay { urls, outbound, token, retry_for, retries_at_start: follows || self.retry_for.is_some() })
+        let retries_at_start = follows || self.retry_for.is_some();
+        Ok(Relay { urls, outbound, token, is_token_renewed, retry_for, retries_at_start })
     }
 }
 
@@ -165,6 +207,24 @@ fn recipient(text: &str) -> Result<ClientId, String> {
         KeyError::IdForm => format!("{error}. The message itself comes from standard input or from --file"),
         other => other.to_string(),
     })
+}
+
+/// An empty command, as from a variable that is not set, would succeed and so delete every message unseen.
+fn command(text: &str) -> Result<OsString, &'static str> {
+    if text.trim().is_empty() { Err("give a command") } else { Ok(text.into()) }
+}
+
+fn refuse(text: &str) -> Result<Refuse, String> {
+    match unquoted(text) {
+        word if word.eq_ignore_ascii_case("others") => Ok(Refuse::Others),
+        word if word.eq_ignore_ascii_case("unreadable") => Ok(Refuse::Unreadable),
+        id => id.parse().map(Refuse::Sender).map_err(|error| format!("{error}. Or give \"others\" or \"unreadable\"")),
+    }
+}
+
+fn listed_id(text: &str) -> Result<String, &'static str> {
+    let id = hex::decode(unquoted(text)).ok().filter(|id| matches!(id.len(), 8 | 32));
+    id.map(hex::encode).ok_or("give the 64 hex digits of a sender, or the 16 of an entry in --list-refused")
 }
 
 fn retry_for(text: &str) -> Result<Duration, &'static str> {

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use super::status::note;
 use waystation_crypto::identity::{Identity, SECRET_PREFIX};
 use waystation_platform::file;
 
@@ -29,12 +28,13 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Identity> {
     identity.with_context(|| format!("cannot read the key {}", path.display()))
 }
 
-/// Reads a key, after creating it if its file does not exist. An existing file is never replaced.
-pub(super) fn read_or_create(path: &Path) -> anyhow::Result<Identity> {
+/// Reads a key, after creating it if its file does not exist, which it passes to `tell`. An existing file is never
+/// replaced.
+pub(super) fn read_or_create(path: &Path, tell: fn(&str)) -> anyhow::Result<Identity> {
     if !exists(path)? {
         let secret = Identity::from_seed(rand::random())?.export_secret() + "\n";
         match create(path, secret.as_bytes()) {
-            Ok(()) => note(&format!(
+            Ok(()) => tell(&format!(
                 "Created the key {}. Keep it secret: whoever has it reads your messages.",
                 path.display()
             )),

@@ -7,6 +7,8 @@
 //! | `args` | the arguments, and the relay that they describe |
 //! | `key` | the key file |
 //! | `send`, `receive` | the two commands |
+//! | `exec`, `queue` | runs a command for each received message; the messages that wait for it |
+//! | `refusing` | refuses senders at the relay |
 //! | `output` | the forms in which a received message is written |
 //! | `stdout` | writes to standard output, and returns only when the bytes cannot be lost any more |
 //! | `status` | progress and warnings on standard error |
@@ -14,10 +16,13 @@
 //! | [`process`], [`values`] | exit codes, signals and parsers, which the relay's other commands use too |
 
 mod args;
+mod exec;
 mod key;
 mod output;
 pub mod process;
+mod queue;
 mod receive;
+mod refusing;
 mod send;
 pub mod small_client;
 mod status;
@@ -48,8 +53,9 @@ pub enum Command {
     /// Print the messages that are waiting for a key.
     ///
     /// The relay deletes a message only after it has been written. A terminal shows each text with its sender, and a
-    /// file or pipe gets the exact bytes of one message after another. Exits with code 75 if more messages may be
-    /// waiting, for example on a node that is down.
+    /// file or pipe gets the exact bytes of one message after another. A reader that crashes loses what it has read
+    /// ahead, so give a bot its messages with --exec. Exits with code 75 if more messages may be waiting, for example
+    /// on a node that is down.
     Receive(ReceiveArgs),
 }
 
@@ -68,7 +74,9 @@ impl Command {
     /// The message for the user, and its exit code.
     pub fn run(self, environment: &Environment) -> Result<(), Failure> {
         match self {
-            Self::Id(arguments) => print_line(format_args!("{}", key::read_or_create(&arguments.key)?.id())),
+            Self::Id(arguments) => {
+                print_line(format_args!("{}", key::read_or_create(&arguments.key, status::note)?.id()))
+            }
             Self::Send(arguments) => send::send(arguments, environment)?,
             Self::Receive(arguments) => receive::receive(arguments, environment)?,
         }

@@ -1,5 +1,7 @@
-//! `waystation receive`: writes the messages in a mailbox, and has the relay delete each one after it is written.
+//! `waystation receive`: writes the messages in a mailbox or gives them to a command, and has the relay delete each one
+//! after that.
 
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,8 +11,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::args::Discard;
+use super::args::{Discard, Refuse};
+use super::exec::{Exec, Step};
 use super::output::{Output, Written};
+use super::refusing::{self, Refusing};
 use super::status::Status;
 use super::{ReceiveArgs, cancelled_by_signal, key};
 use crate::Environment;
@@ -18,8 +22,10 @@ use crate::process::{Failure, block_on};
 use waystation_client::Observer;
 use waystation_client::assembly::{Incomplete, Message};
 use waystation_client::dialer::{Dialer, GaveUp};
-use waystation_client::inbox::{Event, Inbox};
+use waystation_client::inbox::{Event, Inbox, Wanted};
 use waystation_client::reasons::explain;
+use waystation_client::requests::Request;
+use waystation_crypto::identity::ClientId;
 
 /// The time that the relay gets to confirm the last acknowledgments before the command exits.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -31,9 +37,14 @@ const SIGNAL_GRACE: Duration = Duration::from_secs(2);
 struct Receiver {
     inbox: Inbox,
     output: Arc<Output>,
+    /// The command that gets the messages in place of `output`.
+    exec: Option<Exec>,
+    refusing: Refusing,
     status: Arc<Status>,
     stop: CancellationToken,
     follows: bool,
+    /// Whether the backlog has ended, and the command does not follow the mailbox. It then only finishes its work.
+    is_ending: bool,
     /// The number of messages after which the command exits.
     remaining: u64,
     discard: Vec<Discard>,
@@ -45,24 +56,48 @@ struct Receiver {
 
 /// Runs the command.
 pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), Failure> {
-    let ReceiveArgs { key, follow, count, senders, output, json, discard, relay } = arguments;
+    let ReceiveArgs {
+        key,
+        follow,
+        count,
+        senders,
+        output,
+        json,
+        exec,
+        reply,
+        discard,
+        refuse,
+        list_refused,
+        allow,
+        relay,
+    } = arguments;
     if follow && discard.contains(&Discard::Incomplete) {
         return Err(Failure::Usage(anyhow!(
             "--discard incomplete cannot be used with --follow, which waits for files"
         )));
     }
+    if senders.is_empty() && (discard.contains(&Discard::Others) || refuse.contains(&Refuse::Others)) {
+        return Err(Failure::Usage(anyhow!("\"others\" are the senders that --from leaves out, so give --from too")));
+    }
     let relay = relay.relay(environment, follow)?;
     let status = Arc::new(Status::default());
-    let inbox = Inbox::new(Dialer::new(relay, key::read(&key.key)?, status.clone()), senders);
+    let dialer = Dialer::new(relay, key::read(&key.key)?, status.clone());
+    if list_refused || !allow.is_empty() {
+        return Ok(block_on(refusing::manage(Inbox::new(dialer, Wanted::Nobody), allow, list_refused, json))?);
+    }
+    let inbox = Inbox::new(dialer, wanted(senders, &refuse));
     let output = Arc::new(Output::new(output, json)?);
 
     let left_behind = block_on(async {
         let mut receiver = Receiver {
             inbox,
             output,
+            exec: exec.map(|command| Exec::new(command, reply, follow)),
+            refusing: Refusing::new(refuse),
             status,
             stop: cancelled_by_signal()?,
             follows: follow,
+            is_ending: false,
             remaining: count.map_or(u64::MAX, u64::from),
             discard,
             has_warned_of_unreadable: false,
@@ -78,36 +113,128 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
     left_behind.map_or(Ok(()), |reason| Err(Failure::Partial(reason)))
 }
 
+/// Combines `--from` and `--refuse`.
+fn wanted(mut senders: Vec<ClientId>, refuse: &[Refuse]) -> Wanted {
+    let refused = refuse.iter().filter_map(|whom| if let Refuse::Sender(id) = whom { Some(*id) } else { None });
+    let refused: Vec<_> = refused.collect();
+    if senders.is_empty() {
+        return Wanted::AllBut(refused);
+    }
+    senders.retain(|sender| !refused.contains(sender));
+    Wanted::Only(senders)
+}
+
 impl Receiver {
-    /// Handles events until the backlog ends, enough messages are written, or a signal arrives.
+    /// Handles events until the backlog is dealt with, enough messages are, or a signal arrives.
     async fn run(&mut self) -> anyhow::Result<()> {
-        while self.remaining > 0 {
-            let Some(event) = self.stop.run_until_cancelled(self.inbox.next()).await else {
-                self.left_behind = Some("the command was interrupted, so messages may still be waiting".to_owned());
-                break;
-            };
-            match event.context("cannot receive")? {
-                Event::Message(message) => self.write(message).await?,
-                Event::Unreadable(blob, _) if self.discard.contains(&Discard::Unreadable) => self.inbox.delete(blob),
-                Event::Unreadable(_, cause) => {
-                    if !std::mem::replace(&mut self.has_warned_of_unreadable, true) {
-                        let advice = "Such blobs stay at the relay until you pass --discard unreadable";
-                        self.status.warn(&format!("a blob cannot be read: {cause}. {advice}"));
-                    }
+        let stop = self.stop.clone();
+        while self.has_work() {
+            // After a signal, only a command that is running gets a moment to finish.
+            let is_running = self.exec.as_ref().is_some_and(Exec::is_busy);
+            let exec = self.exec.as_mut().filter(|_| self.remaining > 0);
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {
+                    self.left_behind = Some("the command was interrupted, so messages may still be waiting".to_owned());
+                    return if is_running { self.finish_running().await } else { Ok(()) };
                 }
-                Event::NoRoom => self.leave_behind("incomplete files fill the memory, so further ones wait".to_owned()),
-                Event::CaughtUp { gap } => {
-                    if let Some(reason) = &gap {
-                        self.leave_behind(format!("more messages may be waiting: {}", explain(reason)));
-                    }
-                    if !self.follows {
-                        self.settle_incomplete(gap.is_none());
-                        break;
-                    }
+                step = next_step(exec) => self.take_step(step),
+                event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
+            }
+        }
+        if self.exec.as_ref().is_some_and(|exec| exec.queue.has_overflowed) && self.remaining > 0 {
+            self.leave_behind("messages that have failed fill the memory, so further ones wait".to_owned());
+        }
+        Ok(())
+    }
+
+    fn has_work(&mut self) -> bool {
+        if self.exec.as_mut().is_some_and(|exec| exec.queue.may_refetch()) {
+            self.inbox.refetch();
+            self.is_ending = false;
+        }
+        let has_messages = self.exec.as_ref().is_some_and(|exec| exec.is_busy() || !exec.queue.is_empty());
+        !self.refusing.is_settled() || (self.remaining > 0 && (!self.is_ending || has_messages))
+    }
+
+    /// Gives a running command, and its reply, the grace after a signal.
+    async fn finish_running(&mut self) -> anyhow::Result<()> {
+        let finish = async {
+            while self.exec.as_ref().is_some_and(Exec::is_busy) {
+                tokio::select! {
+                    step = next_step(self.exec.as_mut()) => self.take_step(step),
+                    event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
+                }
+            }
+            Ok(())
+        };
+        timeout(SIGNAL_GRACE, finish).await.unwrap_or(Ok(()))
+    }
+
+    async fn handle(&mut self, event: Event) -> anyhow::Result<()> {
+        match event {
+            Event::Answer((Request::Refuse(blob, from), result)) => {
+                self.refusing.answered(&mut self.inbox, blob, from, result.is_err());
+                if let Err(cause) = result {
+                    self.leave_behind(format!("a sender cannot be refused, so only its messages are deleted: {cause}"));
+                }
+            }
+            Event::Answer((_, result)) => {
+                let step = self.exec.as_mut().and_then(|exec| exec.replied(result.map(drop)));
+                self.take_step(step);
+            }
+            _ if self.is_ending || self.remaining == 0 => {}
+            Event::Message(message) => match &mut self.exec {
+                Some(exec) => exec.queue.add(message),
+                None => self.write(message).await?,
+            },
+            Event::Unwanted(blob, from) => {
+                if !self.refusing.deal_with(&mut self.inbox, blob, Some(from))
+                    && self.discard.contains(&Discard::Others)
+                {
+                    self.inbox.delete(blob);
+                }
+            }
+            Event::Unreadable(blob, cause) => {
+                if self.refusing.deal_with(&mut self.inbox, blob, None) {
+                    return Ok(());
+                }
+                if self.discard.contains(&Discard::Unreadable) {
+                    self.inbox.delete(blob);
+                } else if !std::mem::replace(&mut self.has_warned_of_unreadable, true) {
+                    let advice = "Such blobs stay at the relay until you pass --discard unreadable";
+                    self.status.warn(&format!("a blob cannot be read: {cause}. {advice}"));
+                }
+            }
+            Event::NoRoom => self.leave_behind("incomplete files fill the memory, so further ones wait".to_owned()),
+            Event::CaughtUp { gap } => {
+                if let Some(reason) = &gap {
+                    self.leave_behind(format!("more messages may be waiting: {}", explain(reason)));
+                }
+                self.is_ending = !self.follows;
+                if self.is_ending {
+                    self.settle_incomplete(gap.is_none());
                 }
             }
         }
         Ok(())
+    }
+
+    fn take_step(&mut self, step: Option<Step>) {
+        match step {
+            Some(Step::Handled(message)) => self.acknowledge(message),
+            Some(Step::Reply(reply)) => self.inbox.ask(reply),
+            Some(Step::Failed(failure)) => {
+                self.status.warn(&failure);
+                self.left_behind = Some("some messages were not handled, and are still waiting".to_owned());
+            }
+            None => {}
+        }
+    }
+
+    fn acknowledge(&mut self, message: Message) {
+        self.inbox.acknowledge(message);
+        self.remaining -= 1;
     }
 
     /// Writes a message, and acknowledges it only if that has succeeded.
@@ -119,10 +246,7 @@ impl Receiver {
             () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
         };
         match written.context("a message stays at the relay, because it cannot be written")? {
-            Written::Done => {
-                self.inbox.acknowledge(message);
-                self.remaining -= 1;
-            }
+            Written::Done => self.acknowledge(message),
             Written::NotText => self.leave_behind(format!(
                 "a file of {} from {} is not text, and stays at the relay: fetch it with --output DIRECTORY",
                 DecimalBytes(message.data.len() as u64),
@@ -151,10 +275,17 @@ impl Receiver {
         }
         let [received, total] = [received, total].map(|bytes| DecimalBytes(bytes as u64));
         let others = if count > 1 { format!(", and so are {} more", count - 1) } else { String::new() };
-        self.status.warn(&format!(
+        self.leave_behind(format!(
             "a file from {from} is incomplete ({received} of {total}){others}. Wait for the rest with --follow, or \
              delete it with --discard incomplete"
         ));
+    }
+}
+
+async fn next_step(exec: Option<&mut Exec>) -> Option<Step> {
+    match exec {
+        Some(exec) => exec.next().await,
+        None => pending().await,
     }
 }
 
@@ -178,8 +309,6 @@ async fn after_grace(stop: &CancellationToken) {
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
     use tokio::time::Instant;
 
     use super::*;

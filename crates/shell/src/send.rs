@@ -12,7 +12,7 @@ use bytes::Bytes;
 use indicatif::DecimalBytes;
 use serde_json::json;
 
-use super::status::{Status, note};
+use super::status::{Status, note, print};
 use super::{SendArgs, cancelled_by_signal, key};
 use crate::Environment;
 use crate::process::{Failure, block_on};
@@ -43,7 +43,8 @@ pub fn send(arguments: SendArgs, environment: &Environment) -> Result<(), Failur
     let relay = relay.relay(environment, false)?;
     let inputs = inputs(files)?;
     let status = Arc::new(Status::default());
-    let dialer = Dialer::new(relay, key::read_or_create(&key.key)?, status.clone());
+    // A script that runs in the wrong folder becomes a new sender, whom its recipient does not know, so it is told too.
+    let dialer = Dialer::new(relay, key::read_or_create(&key.key, print)?, status.clone());
 
     Ok(block_on(async {
         let stop = cancelled_by_signal()?;

@@ -18,7 +18,7 @@ pub(super) fn note(text: &str) {
 }
 
 /// Prints a line to standard error. If nobody reads that any more, the command still has to finish its work.
-fn print(text: &str) {
+pub(super) fn print(text: &str) {
     drop(writeln!(stderr(), "{text}"));
 }
 

@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use waystation_crypto::ed25519::PUBLIC_KEY_BYTES;
 use waystation_crypto::identity::{BoxKey, ClientId, Identity, KEY_BYTES, KeyError, NONCE_BYTES, TAG_BYTES};
+use waystation_domain::clock::Millis;
 
 /// The largest message, in bytes.
 pub const MAX_MESSAGE_BYTES: usize = 100_000_000;
@@ -54,6 +55,17 @@ pub struct MessageId {
 }
 
 /// Writes the id as the JavaScript library does.
+impl MessageId {
+    /// Returns the first id of a new stream. The zeros at the stream's end tell a recipient that its sequence begins at
+    /// a multiple of 1,000, so that the recipient notices if the first messages are missing.
+    #[must_use]
+    pub fn first(now: Millis) -> Self {
+        let mut stream: [u8; 16] = rand::random();
+        stream[12..].fill(0);
+        Self { stream, sequence: now.0.saturating_mul(1000) }
+    }
+}
+
 impl fmt::Display for MessageId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", hex::encode(self.stream), self.sequence)

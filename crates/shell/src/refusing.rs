@@ -1,0 +1,91 @@
+//! The options of `receive` with which the owner of a mailbox refuses senders at the relay, lists them, and undoes that.
+
+use std::collections::HashSet;
+
+use anyhow::{Context, anyhow};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::args::Refuse;
+use super::process::print_line;
+use waystation_client::inbox::{Event, Inbox};
+use waystation_client::requests::Request;
+use waystation_crypto::identity::ClientId;
+use waystation_domain::mailbox::BlobId;
+use waystation_wire::vauchi::extensions::RefusedSender;
+
+/// Most refusals that wait for the relay's answer. They count against the rate limit, which a flood of new keys would
+/// otherwise use up. A sender who is passed over is refused at its next blob.
+const MAX_PENDING: usize = 16;
+
+/// The refusals of one run of `receive --refuse`.
+pub(super) struct Refusing {
+    wanted: Vec<Refuse>,
+    /// The senders whose refusal is unanswered. `None` stands for the sender of an unreadable blob.
+    pending: HashSet<Option<ClientId>>,
+    has_failed: bool,
+}
+
+impl Refusing {
+    pub(super) fn new(wanted: Vec<Refuse>) -> Self {
+        Self { wanted, pending: HashSet::new(), has_failed: false }
+    }
+
+    /// Deletes a blob that is not taken, and has the relay refuse its sender, if the user has asked for that. `from` is
+    /// `None` if the blob is unreadable. Returns whether the blob is dealt with.
+    pub(super) fn deal_with(&mut self, inbox: &mut Inbox, blob: BlobId, from: Option<ClientId>) -> bool {
+        let is_named = self.wanted.iter().any(|refuse| match refuse {
+            Refuse::Sender(sender) => from == Some(*sender),
+            Refuse::Others => from.is_some(),
+            Refuse::Unreadable => from.is_none(),
+        });
+        if is_named && !self.has_failed && self.pending.len() < MAX_PENDING && self.pending.insert(from) {
+            inbox.ask(Request::Refuse(blob, from));
+        } else if is_named {
+            inbox.delete(blob);
+        }
+        is_named
+    }
+
+    /// Deletes the blob of an answered refusal. After a failure, such as a full list, no further sender is refused.
+    pub(super) fn answered(&mut self, inbox: &mut Inbox, blob: BlobId, from: Option<ClientId>, has_failed: bool) {
+        self.pending.remove(&from);
+        self.has_failed |= has_failed;
+        inbox.delete(blob);
+    }
+
+    pub(super) fn is_settled(&self) -> bool {
+        self.pending.is_empty()
+    }
+}
+
+/// Undoes the refusals with these ids, and then prints the list if `lists` is set.
+pub(super) async fn manage(mut inbox: Inbox, allow: Vec<String>, lists: bool, json: bool) -> anyhow::Result<()> {
+    for id in allow {
+        answer(&mut inbox, Request::Allow(id.clone())).await.with_context(|| format!("cannot allow {id}"))?;
+    }
+    if lists {
+        let senders = answer(&mut inbox, Request::List).await.context("cannot list the refused senders")?;
+        senders.iter().for_each(|sender| print(sender, json));
+    }
+    Ok(inbox.close().await?)
+}
+
+async fn answer(inbox: &mut Inbox, request: Request) -> anyhow::Result<Vec<RefusedSender>> {
+    inbox.ask(request);
+    loop {
+        if let Event::Answer((_, result)) = inbox.next().await? {
+            return result.map_err(|cause| anyhow!(cause));
+        }
+    }
+}
+
+fn print(RefusedSender { id, sender_id, since_ms, muted }: &RefusedSender, json: bool) {
+    let since = Timestamp::from_second((since_ms / 1000).cast_signed()).unwrap_or_default().to_string();
+    if json {
+        print_line(format_args!("{}", json!({ "id": id, "from": sender_id, "since": since, "muted": muted })));
+    } else {
+        let (state, from) = (if *muted { "muted" } else { "refused" }, sender_id.as_deref().unwrap_or("unreadable"));
+        print_line(format_args!("{id}  {state} since {since}  {from}"));
+    }
+}
