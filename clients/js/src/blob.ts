@@ -20,8 +20,6 @@ const KIND = { message: 0, receipt: 1 };
 const KEY_BYTES = 32;
 /** Each key encrypts a single body. */
 const BODY_NONCE = new Uint8Array(24);
-/** Text begins with no byte up to this one. */
-const LAST_RESERVED_VERSION = 8;
 
 export const BLOB_OVERHEAD = BOX_AT + BOX_OVERHEAD + AT.data;
 export const PREFIX_BYTES = BLOB_OVERHEAD + 1 + 2 * KEY_BYTES;
@@ -46,10 +44,9 @@ export interface Body {
   keyAndHash: Uint8Array;
 }
 
-/** The error for a blob that may be readable after an upgrade. */
+/** The error for a blob that may be readable after an upgrade. Its box has opened, which proves the sender. */
 export class LaterFormat extends Error {
-  /** `isProven` says that the sender's box has opened, so the blob is not just foreign data with such a first byte. */
-  constructor(readonly from: string, readonly isProven: boolean) {
+  constructor(readonly from: string) {
     super("it is not in a format that this version of the library knows");
   }
 }
@@ -93,8 +90,7 @@ export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
     if (version === 2 && prefix && prefix[0]! <= KIND.receipt) {
       return openShared(identity, from, prefix, blob.subarray(PREFIX_BYTES));
     }
-    const isProven = Boolean(prefix ?? tryUnbox(identity, from, blob.subarray(BOX_AT)));
-    if (isProven || (version > 2 && version <= LAST_RESERVED_VERSION)) throw new LaterFormat(from, isProven);
+    if (prefix ?? tryUnbox(identity, from, blob.subarray(BOX_AT))) throw new LaterFormat(from);
   }
   throw new Error("it is not in this library's format");
 }

@@ -10,6 +10,7 @@ import { Adoption, handedOver, handOver } from "./outbox/adoption.js";
 import { Outbox } from "./outbox/outbox.js";
 import { Scheduler } from "./outbox/scheduler.js";
 import { Push } from "./push/push.js";
+import { RefusedSenders } from "./refused-senders.js";
 import { RelayClock } from "./relay/clock.js";
 import type { Connection } from "./relay/connection.js";
 import { Dialer } from "./relay/dialer.js";
@@ -25,6 +26,7 @@ import type {
   PendingSend,
   PushRegistration,
   PushSubscriptionData,
+  RefusedSender,
   SendOptions,
   Sent,
   State,
@@ -32,6 +34,7 @@ import type {
 } from "./types.js";
 
 const ANSWER_TIMEOUT_MS = 15_000;
+const STALL_TIMEOUT_MS = 2000;
 const MAX_BYTES = 256_000_000;
 /** `close` waits this long for handlers and the store, and as long again for the node. */
 const CLOSE_STEP_MS = 3000;
@@ -49,6 +52,7 @@ export class Client {
   readonly #adoption: Adoption;
   readonly #inbox?: Inbox;
   readonly #push: Push;
+  readonly #refused: RefusedSenders;
   readonly #turn: Turn;
   readonly #closed = new AbortController();
   /** The calls of `caughtUp` that have no result yet. */
@@ -69,6 +73,7 @@ export class Client {
     const timeoutMs = Math.min(DAY_MS, parsePositive(options.answerTimeoutMs ?? ANSWER_TIMEOUT_MS, "answerTimeoutMs"));
     const maxOutboxBytes = parsePositive(options.maxOutboxBytes ?? MAX_BYTES, "maxOutboxBytes");
     const maxInboxBytes = parsePositive(options.maxInboxBytes ?? MAX_BYTES, "maxInboxBytes");
+    const stallMs = Math.min(DAY_MS, parsePositive(options.stallTimeoutMs ?? STALL_TIMEOUT_MS, "stallTimeoutMs"));
     const records = new Records(options.store, identity, this.#report);
     const clock = new RelayClock();
     const tokens = new Tokens(options.token, clock, timeoutMs, this.#closed.signal);
@@ -81,7 +86,9 @@ export class Client {
       areBlocked: () => this.#scheduler.isBlocked,
       sendReceipt: (to, data) => this.#outbox.sendReceipt(to, data),
     };
-    if (options.onMessage) this.#inbox = new Inbox({ ...options, maxInboxBytes }, records, replies, this.#report);
+    this.#refused = new RefusedSenders(this.#closed.signal, this.#report);
+    const limited = { ...options, maxInboxBytes, stallTimeoutMs: stallMs };
+    if (options.onMessage) this.#inbox = new Inbox(limited, records, replies, this.#refused, this.#report);
     this.#push = new Push(records, this.#closed.signal, this.#report);
     this.#turn = new Turn(tokens, timeoutMs, this.#closed.signal);
     this.#dialer = new Dialer(urls, identity, tokens, clock, timeoutMs, {
@@ -140,6 +147,18 @@ export class Client {
     this.#waiters.add(waiter);
     if (this.#backlog) void this.#answer(waiter, this.#backlog);
     return waiter.promise;
+  }
+
+  /** Resolves with the senders that the relay refuses or mutes for this mailbox, oldest first. */
+  async refusedSenders(): Promise<RefusedSender[]> {
+    this.#checkOpen();
+    return this.#refused.list();
+  }
+
+  /** Ends a refusal or a mute, by the id of its sender or of its entry. Resolves with whether there was one. */
+  async allowSender(id: string): Promise<boolean> {
+    this.#checkOpen();
+    return this.#refused.allow(id);
   }
 
   /**
@@ -205,6 +224,7 @@ export class Client {
     this.#connection = connection;
     this.#failures.clear();
     this.#setState({ status: "connected", url: connection.url });
+    this.#refused.resume(connection);
     this.#inbox?.resume(connection, limits);
     if (this.#closing) return;
     this.#scheduler.resume(connection, limits);
@@ -216,6 +236,7 @@ export class Client {
     this.#inbox?.pause();
     this.#scheduler.pause();
     this.#push.pause(error);
+    this.#refused.pause(error);
     const isNews = ![this.#failures.get(this.#state.url), this.#state.error?.message].includes(error.message);
     this.#failures.set(this.#state.url, error.message);
     if (isNews && !this.#options.onState && !this.#closing) this.#report(error);

@@ -27,6 +27,7 @@ const EXPLANATIONS = {
   node_full: "The node's store is full",
   mailbox_full: "The recipient's mailbox is full",
   sender_share: "This sender's share of the recipient's mailbox is full",
+  too_many_refused: "The mailbox's list of refused senders is full; allow some of them again",
   blocked: "The relay's operator has blocked this client",
   clock_skew: "This device's clock differs from the relay's; if this persists, set the clock or upgrade the node",
   invalid_proof: "The relay does not accept the proof of the key",

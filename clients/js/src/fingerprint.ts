@@ -5,8 +5,8 @@ import { invalid, parseKey } from "./arguments.js";
 const DIGITS_PER_USER = 30;
 
 /**
- * Returns twelve groups of five digits, which two users compare to be sure of each other's ids. A user with several
- * devices passes all their ids. The order of the users and of their ids does not matter.
+ * Returns twelve groups of five digits, which two users compare to be sure that they have the same ids. A user with
+ * several devices passes all of them. The order of the users and of their ids does not matter.
  */
 export function fingerprint(one: string | readonly string[], other: string | readonly string[]): string {
   // Each user has a half, so that somebody in the middle needs a second preimage, and not just a collision.

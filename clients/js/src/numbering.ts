@@ -9,6 +9,8 @@ import { Lru } from "./lru.js";
 const MAX_STREAMS = 10_000;
 /** "rcpt" and four zeros. A request that is part of the stream's id needs no new format, so older readers ignore it. */
 const RECEIPT_MARK = "7263707400000000";
+/** A stream that ends with these zeros begins at a multiple of 1,000, so its first messages can be missed too. */
+const ROUND_MARK = "00000000";
 
 export interface Position {
   stream: string;
@@ -21,6 +23,11 @@ export function messageId({ stream, sequence }: Position): string {
 
 export function wantsReceipt({ stream }: Position): boolean {
   return stream.startsWith(RECEIPT_MARK);
+}
+
+/** Returns a lower bound for the number of earlier messages in a stream. */
+export function countEarlier({ stream, sequence }: Position): number {
+  return stream.endsWith(ROUND_MARK) ? sequence % 1000 : 0;
 }
 
 export class Numbering {
@@ -36,6 +43,7 @@ export class Numbering {
   }
 
   #newStream(): string {
-    return this.asksForReceipts ? RECEIPT_MARK + bytesToHex(randomBytes(8)) : bytesToHex(randomBytes(16));
+    const start = this.asksForReceipts ? RECEIPT_MARK + bytesToHex(randomBytes(4)) : bytesToHex(randomBytes(12));
+    return start + ROUND_MARK;
   }
 }

@@ -13,8 +13,8 @@ export interface Options {
   store?: Store;
   cipher?: Cipher;
   /**
-   * Handles messages, one at a time for each sender. A message is acknowledged when the handler has resolved, and is
-   * retried if it throws. Without this handler the client only sends, and acknowledges nothing.
+   * Handles messages, one at a time and in the relay's order. A message is acknowledged when the handler has resolved,
+   * and is retried if it throws. Without this handler the client only sends, and acknowledges nothing.
    */
   onMessage?: (message: Message) => unknown;
   /** Handles blobs that cannot be opened, by the same rules. By default they are reported and dropped. */
@@ -23,8 +23,10 @@ export interface Options {
   onReceipt?: (receipt: Receipt) => unknown;
   /** Decides whether a sender who asks for it learns that its message was handled. By default nobody does. */
   allowsReceipt?: (message: Message) => boolean | Promise<boolean>;
-  /** Has all blobs of a sender deleted as they arrive, including partial files and later formats. */
-  isBlocked?: (sender: string) => boolean;
+  /** Is asked at the turn of each message, partial file and blob of a later format. */
+  isBlocked?: (sender: string) => Verdict;
+  /** A handler that runs for longer holds back only its own sender from then on. The default is 2 seconds. */
+  stallTimeoutMs?: number;
   /** Gets each send that an earlier client left in the store. By default only failures are reported. */
   onRestored?: (send: PendingSend) => unknown;
   /** Gets each new state. By default the causes of reconnects are reported as errors. */
@@ -41,6 +43,24 @@ export interface Options {
   suppressPresence?: boolean;
   /** Replaces the platform's WebSocket. The token then travels in the URL. */
   WebSocket?: SocketClass;
+}
+
+/**
+ * With `true`, a sender's blobs are deleted and no longer wake the device. With `"refuse"`, the relay drops them as
+ * they come, until `allowSender` is called.
+ */
+export type Verdict = boolean | "refuse";
+
+/** An entry of the mailbox's list at the relay. */
+export interface RefusedSender {
+  /** The relay's name for the entry, which `allowSender` takes. */
+  readonly id: string;
+  /** The sender's id, unless it was refused for an unreadable blob. */
+  readonly sender?: string;
+  /** The time of the entry, in milliseconds since 1970. */
+  readonly since: number;
+  /** Whether the sender's blobs are stored all the same, and only cause no push. */
+  readonly isMuted: boolean;
 }
 
 /** A class that behaves like the standard `WebSocket`. */
@@ -62,6 +82,8 @@ export interface Message {
   readonly from: string;
   /** Rises by one with each send to this recipient. A client begins at its clock's microseconds since 1970. */
   readonly sequence: number;
+  /** The number of messages right before this one that have not arrived, such as those that expired at the relay. */
+  readonly missing: number;
   readonly data: Uint8Array<ArrayBuffer>;
   /** Decodes `data` as UTF-8. */
   text(): string;
@@ -79,6 +101,8 @@ export interface Unreadable {
   readonly claimedSender: string;
   readonly data: Uint8Array;
   readonly cause: unknown;
+  /** Has the relay drop all blobs of whoever has sent this one. Await it in the handler, while the blob still waits. */
+  refuse(): Promise<void>;
 }
 
 /** The contents of a message. Strings are sent as UTF-8. */

@@ -7,7 +7,7 @@ import { fetchWaiting, Identity, memoryStore } from "waystation-client";
 import { newDirectory, startNode } from "./support/node.js";
 import { startPushService } from "./support/push-service.js";
 import { until } from "./support/until.js";
-import { startUser } from "./support/user.js";
+import { startUser, untilEmpty } from "./support/user.js";
 
 test("a subscription wakes its device, and of calls that overlap the last one decides", async (t) => {
   const service = await startService(t);
@@ -58,6 +58,22 @@ test("a subscription for a generated key outlives a change of the key, which is 
   await until(() => alice.errors.includes("push_key_changed"));
   await assert.rejects(alice.subscribeToPush(subscription, oldKey), { reason: "push_key_changed" });
   await service.wakes(node, alice, subscription);
+});
+
+test("a blocked sender is muted until the application no longer blocks it, and its messages still come", async (t) => {
+  const service = await startService(t);
+  const [node, identity] = [await startNode(t, service.settings), Identity.generate()];
+  const [stranger, blocking] = [startUser(t, node), startUser(t, node, { identity, isBlocked: () => true })];
+  await stranger.send(identity.id, "deleted");
+  await untilEmpty(node, identity);
+  const entries = await blocking.refusedSenders();
+  assert.deepEqual(entries.map(({ sender, isMuted }) => [sender, isMuted]), [[stranger.id, true]]);
+  await blocking.close();
+
+  await stranger.send(identity.id, "quiet");
+  const forgiving = startUser(t, node, { identity, isBlocked: () => false });
+  assert.deepEqual(await forgiving.texts(1), ["quiet"]);
+  await until(async () => (await forgiving.refusedSenders()).length === 0);
 });
 
 test("a subscription that cannot work is refused with a reason", async (t) => {

@@ -133,7 +133,7 @@ test("a cipher that throws rejects the send, or makes the message unreadable", a
   assert.deepEqual([bob.messages, bob.errors], [[], ["unreadable"]]);
 });
 
-test("a blob of a later format stays at the relay and holds up nothing, unless its sender is blocked", async (t) => {
+test("a blob of a later format stays at the relay if its sender is proven and not blocked", async (t) => {
   const [node, identity, sender] = [await startNode(t), Identity.generate(), Identity.generate()];
   for (const version of [3, 200, 1]) await node.post(identity.id, seal(sender, identity.id, "a").body.with(0, version));
   await node.post(identity.id, new Uint8Array(200).fill(3));
@@ -144,7 +144,7 @@ test("a blob of a later format stays at the relay and holds up nothing, unless i
     await bob.close();
     return [bob.messages.length, bob.errors, await countBlobs(node, identity)];
   };
-  assert.deepEqual(await visit(), [1, ["later_format", "unreadable"], 3]);
+  assert.deepEqual(await visit(), [1, ["later_format", "unreadable", "unreadable"], 2]);
   assert.deepEqual(await visit({ onUnreadable() {} }), [0, ["later_format"], 2]);
   await node.post(identity.id, seal(sender, identity.id, "b").body);
   assert.deepEqual(await visit({ isBlocked: (id) => id === sender.id }), [0, [], 0]);

@@ -25,6 +25,12 @@ export class Assembly {
 
   constructor(readonly first: ReceivedChunk) {}
 
+  /** The id of one of its blobs that the relay still has. */
+  get waitingBlob(): string | undefined {
+    for (const { blobId, isSpooled } of this.pieces.values()) if (!isSpooled) return blobId;
+    return undefined;
+  }
+
   add(piece: Piece): void {
     const { chunk } = piece;
     this.pieces.set(piece.blobId, piece);

@@ -1,72 +1,135 @@
-/** Runs the application's handlers: in order for each sender, side by side for different ones, and until they pass. */
+/**
+ * Runs the application's handlers one at a time, in the order of arrival, and until they pass.
+ *
+ * A sender whose job throws or stalls is *set aside*: its later jobs wait for that one, and the other senders go on.
+ */
 
 import { type Report, WaystationError } from "../errors.js";
-import { backoff, deferred, type Deferred, type Timer } from "../time.js";
+import { backoff, deferred, type Timer } from "../time.js";
 
 const LONGEST_BACKOFF_MS = 60_000;
 
-interface Job {
-  run: () => Promise<void>;
-  /** Resolves with `true` when the job has passed, or with `false` when it or one before it has failed. */
-  outcome: Deferred<boolean>;
-}
+/**
+ * `overtakes` tells whether an earlier job is unfinished, because its sender was set aside. A job may then resolve with
+ * "later", and is run again when such a sender goes on.
+ */
+export type Work = (overtakes: () => boolean) => Promise<"later" | void>;
 
-interface Queue {
-  jobs: Job[];
+/** The unfinished jobs of one sender, of which there is at least one. */
+interface Lane {
+  sender: string;
+  jobs: { number: number; work: Work }[];
   failures: number;
   running?: Promise<void>;
-  timer?: Timer;
+  retry?: Timer;
 }
 
 export class Dispatcher {
-  readonly #queues = new Map<string, Queue>();
+  readonly #lanes = new Map<string, Lane>();
+  /** The lanes whose first job may run, in the order of those jobs. */
+  readonly #ready: Lane[] = [];
+  readonly #aside = new Set<Lane>();
+  readonly #postponed = new Set<Lane>();
+  /** The lane whose job keeps all others waiting. */
+  #turn?: Lane;
+  #stall?: Timer;
+  #progress = deferred<void>();
+  #count = 0;
   #isStopped = false;
 
-  constructor(private readonly report: Report) {}
+  constructor(private readonly stallMs: number, private readonly report: Report) {}
 
-  add(sender: string, run: () => Promise<void>): void {
-    const queue = this.#queues.get(sender) ?? { jobs: [], failures: 0 };
-    this.#queues.set(sender, queue);
-    queue.jobs.push({ run, outcome: deferred() });
-    if (queue.jobs.length === 1) this.#start(sender, queue);
+  add(sender: string, work: Work): void {
+    const lane = this.#lanes.get(sender) ?? { sender, jobs: [], failures: 0 };
+    this.#lanes.set(sender, lane);
+    if (lane.jobs.push({ number: this.#count++, work }) === 1) this.#schedule(lane);
+    this.#next();
   }
 
   /** Waits for the jobs that are queued now, but not for retries. Returns whether all have passed. */
   async drained(): Promise<boolean> {
-    const outcomes = [...this.#queues.values()].map(async (queue) => {
-      return queue.failures === 0 && queue.jobs.at(-1)?.outcome.promise;
-    });
-    return !(await Promise.all(outcomes)).includes(false);
+    const count = this.#count;
+    const isLeft = (lane: Lane): boolean => firstOf(lane) < count;
+    const isMoving = (lane: Lane): boolean => isLeft(lane) && lane.failures === 0 && !this.#postponed.has(lane);
+    while (some(this.#lanes.values(), isMoving)) await this.#progress.promise;
+    return !some(this.#lanes.values(), isLeft);
   }
 
   /** Starts no more jobs, and waits for those that run. */
   async stop(): Promise<void> {
     this.#isStopped = true;
-    const queues = [...this.#queues.values()];
-    for (const queue of queues) clearTimeout(queue.timer);
-    for (const queue of queues) await queue.running;
+    clearTimeout(this.#stall);
+    const lanes = [...this.#lanes.values()];
+    for (const lane of lanes) clearTimeout(lane.retry);
+    for (const lane of lanes) await lane.running;
   }
 
-  #start(sender: string, queue: Queue): void {
-    const [job] = queue.jobs;
-    if (!job) this.#queues.delete(sender);
-    if (!job || this.#isStopped) return;
-    const passed = (): void => {
-      queue.failures = 0;
-      queue.jobs.shift();
-      job.outcome.resolve(true);
-      this.#start(sender, queue);
-    };
-    queue.running = Promise.resolve().then(job.run).then(passed, (cause) => this.#retry(sender, queue, cause));
-  }
-
-  #retry(sender: string, queue: Queue, cause: unknown): void {
-    if (this.#isStopped) return;
-    this.report(new WaystationError("handler_failed", undefined, cause));
-    for (const job of queue.jobs) {
-      job.outcome.resolve(false);
-      job.outcome = deferred();
+  #schedule(lane: Lane): void {
+    let [low, high] = [0, this.#ready.length];
+    while (low < high) {
+      const middle = (low + high) >> 1;
+      if (firstOf(this.#ready[middle]!) < firstOf(lane)) low = middle + 1;
+      else high = middle;
     }
-    queue.timer = setTimeout(() => this.#start(sender, queue), backoff(queue.failures++, LONGEST_BACKOFF_MS));
+    this.#ready.splice(low, 0, lane);
   }
+
+  #next(): void {
+    const lane = this.#turn || this.#isStopped ? undefined : this.#ready.shift();
+    if (!lane) return;
+    this.#turn = lane;
+    this.#stall = setTimeout(() => {
+      this.#aside.add(lane);
+      this.#endTurn(lane);
+    }, this.stallMs);
+    lane.running = this.#run(lane);
+  }
+
+  async #run(lane: Lane): Promise<void> {
+    const { number, work } = lane.jobs[0]!;
+    const overtakes = (): boolean => some(this.#aside, (other) => firstOf(other) < number);
+    try {
+      // The job begins outside the caller's stack, as it would if it had to wait for its turn.
+      const outcome = await Promise.resolve(overtakes).then(work);
+      lane.failures = 0;
+      if (outcome !== "later") lane.jobs.shift();
+      if (this.#aside.delete(lane)) this.#resumePostponed();
+      if (lane.jobs.length === 0) this.#lanes.delete(lane.sender);
+      else if (outcome === "later" && overtakes()) this.#postponed.add(lane);
+      else this.#schedule(lane);
+    } catch (cause) {
+      if (this.#isStopped) return;
+      this.report(new WaystationError("handler_failed", undefined, cause));
+      this.#aside.add(lane);
+      lane.retry = setTimeout(() => {
+        this.#schedule(lane);
+        this.#next();
+      }, backoff(lane.failures++, LONGEST_BACKOFF_MS));
+    }
+    this.#endTurn(lane);
+    this.#progress.resolve();
+    this.#progress = deferred();
+  }
+
+  #resumePostponed(): void {
+    for (const lane of this.#postponed) this.#schedule(lane);
+    this.#postponed.clear();
+  }
+
+  #endTurn(lane: Lane): void {
+    if (this.#turn === lane) {
+      clearTimeout(this.#stall);
+      this.#turn = undefined;
+    }
+    this.#next();
+  }
+}
+
+function firstOf(lane: Lane): number {
+  return lane.jobs[0]!.number;
+}
+
+function some(lanes: Iterable<Lane>, holds: (lane: Lane) => boolean): boolean {
+  for (const lane of lanes) if (holds(lane)) return true;
+  return false;
 }

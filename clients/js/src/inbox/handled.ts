@@ -2,7 +2,7 @@
 
 import type { Report } from "../errors.js";
 import { Lru } from "../lru.js";
-import type { Position } from "../numbering.js";
+import { countEarlier, type Position } from "../numbering.js";
 import type { Records } from "../stores/records.js";
 import { covers, type Ranges, withRange } from "./ranges.js";
 
@@ -37,17 +37,24 @@ export class Handled {
     return covers(this.#streams.get(keyOf(message)) ?? [], message.sequence, message.sequence + 1);
   }
 
-  /** Runs `handle` unless the message is handled already, here or in another tab. */
-  once(message: Origin, handle: () => Promise<void>): Promise<void> {
+  /** Runs `handle` unless the message is handled already, here or in another tab. It gets `Message.missing`. */
+  once(message: Origin, handle: (missing: number) => Promise<void>): Promise<void> {
     return this.records.lock(message.from, async () => {
       await this.refresh(message);
       if (this.has(message)) return;
-      await handle();
+      await handle(this.#missingBefore(message));
       const ranges = this.#merge(keyOf(message), [[message.sequence, message.sequence + 1]]);
       const header: Header = { ranges, updatedAt: Date.now() };
       // If the store fails, the acknowledgment is the best protection against a duplicate, so it still follows.
       await this.records.put(keyOf(message), header).catch(this.report);
     });
+  }
+
+  #missingBefore(message: Origin): number {
+    const next = this.#streams.get(keyOf(message))?.at(-1)?.[1];
+    if (next !== undefined) return Math.max(0, message.sequence - next);
+    // Without a store, an earlier client may have handled the beginning of the stream.
+    return this.records.isPersistent ? countEarlier(message) : 0;
   }
 
   #merge(key: string, added: Ranges): Ranges {

@@ -3,7 +3,8 @@
 import { parseContents } from "../arguments.js";
 import { type Report, WaystationError } from "../errors.js";
 import { messageId, wantsReceipt } from "../numbering.js";
-import type { Message, Options, Unreadable } from "../types.js";
+import type { RefusedSenders } from "../refused-senders.js";
+import type { Message, Options, Unreadable, Verdict } from "../types.js";
 import type { Assembly } from "./assembly.js";
 import { parseReceipt, type Receipts } from "./receipts.js";
 
@@ -11,11 +12,12 @@ export class Handlers {
   constructor(
     private readonly options: Options,
     private readonly receipts: Receipts,
+    private readonly refused: RefusedSenders,
     private readonly report: Report,
   ) {}
 
   /** Returns the job that handles a complete assembly, and that is run again if it throws. */
-  jobFor(assembly: Assembly): () => Promise<void> {
+  jobFor(assembly: Assembly): (missing: number) => Promise<void> {
     const { from, isReceipt } = assembly.first;
     if (isReceipt) {
       const ids = parseReceipt(assembly.join());
@@ -25,8 +27,8 @@ export class Handlers {
     }
     // Retries get the same message, because a cipher with state can decrypt it only once.
     let message: Message | undefined;
-    return async () => {
-      message ??= await this.#decrypt(assembly);
+    return async (missing) => {
+      message ??= await this.#decrypt(assembly, missing);
       if (!message) return;
       // This comes first, so that its failure does not repeat a handler that has passed.
       const confirms = wantsReceipt(assembly.first) && (await this.options.allowsReceipt?.(message));
@@ -35,31 +37,34 @@ export class Handlers {
     };
   }
 
-  async unreadable(blob: Unreadable): Promise<void> {
-    if (this.options.onUnreadable) await this.options.onUnreadable(blob);
+  /** `sender` is given if the library's own encryption has proven it. */
+  async unreadable(blob: Omit<Unreadable, "refuse">, blobId?: string, sender?: string): Promise<void> {
+    const refuse = async (): Promise<void> => (blobId ? this.refused.refuse(blobId, sender) : undefined);
+    if (this.options.onUnreadable) await this.options.onUnreadable({ ...blob, refuse });
     else this.report(new WaystationError("unreadable", undefined, blob.cause));
   }
 
-  /** A blocked sender's blobs are deleted, so only a plain `true` counts. */
-  isBlocked(sender: string): boolean {
+  /** A blocked sender's blobs are deleted, so no other value counts than the two that say so. */
+  verdictOn(sender: string): Verdict {
     try {
-      return this.options.isBlocked?.(sender) === true;
+      const verdict = this.options.isBlocked?.(sender);
+      return verdict === "refuse" ? verdict : verdict === true;
     } catch (cause) {
       this.report(new WaystationError("handler_failed", undefined, cause));
       return false;
     }
   }
 
-  async #decrypt(assembly: Assembly): Promise<Message | undefined> {
+  async #decrypt(assembly: Assembly, missing: number): Promise<Message | undefined> {
     const { from, sequence } = assembly.first;
     let data = assembly.join();
     try {
       if (this.options.cipher) data = parseContents(await this.options.cipher.decrypt(from, data));
     } catch (cause) {
-      await this.unreadable({ claimedSender: from, data, cause });
+      await this.unreadable({ claimedSender: from, data, cause }, assembly.waitingBlob, from);
       return undefined;
     }
     const text = (): string => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
-    return { id: messageId(assembly.first), from, sequence, data, text };
+    return { id: messageId(assembly.first), from, sequence, missing, data, text };
   }
 }

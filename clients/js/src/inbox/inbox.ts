@@ -3,6 +3,7 @@
 import { LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
 import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
+import type { RefusedSenders } from "../refused-senders.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Delivery, Limits } from "../relay/protocol.js";
 import type { Records } from "../stores/records.js";
@@ -49,6 +50,8 @@ export class Inbox {
   readonly #unreadable = new Set<string>();
   /** Blobs of a later format. */
   readonly #kept = new Set<string>();
+  /** Blobs that stay at the relay unless their sender is blocked, and whose turn has not come. */
+  readonly #undecided = new Set<string>();
   readonly #acks = new Acknowledgments();
   readonly #handlers: Handlers;
   readonly #receipts: Receipts;
@@ -62,16 +65,17 @@ export class Inbox {
   #isStopped = false;
 
   constructor(
-    private readonly options: Options & { maxInboxBytes: number },
+    private readonly options: Options & { maxInboxBytes: number; stallTimeoutMs: number },
     private readonly records: Records,
     private readonly replies: Replies,
+    private readonly refused: RefusedSenders,
     private readonly report: Report,
   ) {
     this.#receipts = new Receipts(replies.sendReceipt);
-    this.#handlers = new Handlers(options, this.#receipts, report);
+    this.#handlers = new Handlers(options, this.#receipts, refused, report);
     this.#handled = new Handled(records, report);
     this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, this.#acks);
-    this.#dispatcher = new Dispatcher(report);
+    this.#dispatcher = new Dispatcher(options.stallTimeoutMs, report);
   }
 
   async restore(): Promise<void> {
@@ -116,18 +120,18 @@ export class Inbox {
     try {
       chunk = openChunk(this.options.identity, delivery.data);
     } catch (cause) {
-      // An application with `onUnreadable` expects foreign data, which can begin with any byte.
-      const isLater = cause instanceof LaterFormat && (cause.isProven || !this.options.onUnreadable);
-      return isLater ? this.#keep(session, delivery, cause.from) : this.#receiveUnreadable(session, delivery, cause);
+      if (!(cause instanceof LaterFormat)) return this.#receiveUnreadable(session, delivery, cause);
+      return this.#leave(cause.from, delivery, this.#keep.bind(this, session, delivery.id, cause.from));
     }
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
-    if (known?.isSpooled || this.#handled.has(chunk) || this.#handlers.isBlocked(chunk.from)) {
+    if (known?.isSpooled || this.#handled.has(chunk)) {
       this.#acks.send(delivery.id, chunk.data.length);
-    } else if (!known && this.#admits(session, chunk.data.length, chunk.total)) {
+    } else if (!known && this.#isTooLarge(session, chunk.total)) {
+      this.#leave(chunk.from, delivery, this.#skip.bind(this, session, chunk.total));
+    } else if (!known && this.#admits(session, chunk.data.length)) {
       const piece = { blobId: delivery.id, chunk, receivedAt: Date.now(), arrival: this.#arrivals++, isSpooled: false };
       const file = this.#add(piece);
-      // If this fails, the sweep tries again and reports why.
-      if (this.records.isPersistent && file.status === "partial") this.#spool.save(file, [piece]).catch(() => {});
+      if (file.status === "partial") this.#receivePart(file, piece);
     }
   }
 
@@ -138,6 +142,7 @@ export class Inbox {
     session.backlog = backlog;
     this.#sweepLater(session, 0);
     await this.refresh();
+    if (this.options.isBlocked) void this.#reviewMutes();
   }
 
   /** Waits for the messages that have arrived, and returns the reason if some of them remain. */
@@ -158,13 +163,22 @@ export class Inbox {
     }
   }
 
-  #admits(session: Session, bytes: number, total: number): boolean {
+  async #reviewMutes(): Promise<void> {
+    await this.#dispatcher.drained();
+    await this.refused.review((sender) => this.#handlers.verdictOn(sender));
+  }
+
+  #isTooLarge(session: Session, total: number): boolean {
     const chunks = Math.max(1, Math.ceil(total / session.limits.chunkBytes));
-    if (total + chunks * ENTRY_BYTES > this.options.maxInboxBytes) {
-      if (!session.hasSkipped) this.report(new WaystationError("inbox_full", `a message has ${total} bytes`));
-      session.hasSkipped = true;
-      return false;
-    }
+    return total + chunks * ENTRY_BYTES > this.options.maxInboxBytes;
+  }
+
+  #skip(session: Session, total: number): void {
+    if (!session.hasSkipped) this.report(new WaystationError("inbox_full", `a message has ${total} bytes`));
+    session.hasSkipped = true;
+  }
+
+  #admits(session: Session, bytes: number): boolean {
     if (this.#hasRoom(bytes)) return true;
     session.missedBytes = bytes;
     this.report(new WaystationError("inbox_full"));
@@ -185,15 +199,41 @@ export class Inbox {
     return assembly;
   }
 
+  /**
+   * Asks `isBlocked` at a sender's turn, and passes the answer to `work`. An earlier message that is not handled yet
+   * may be the one that lets the sender in, so nothing is deleted before that has had its effect.
+   */
+  #inTurn(sender: string, blobId: () => string | undefined, work: (isBlocked: boolean) => Promise<void> | void): void {
+    this.#dispatcher.add(sender, async (overtakes) => {
+      const verdict = this.#handlers.verdictOn(sender);
+      if (verdict && overtakes()) return "later";
+      this.refused.follow(sender, verdict, blobId());
+      return work(verdict !== false);
+    });
+  }
+
   #dispatch(assembly: Assembly): void {
     const job = assembly.status === "complete" ? this.#handlers.jobFor(assembly) : undefined;
-    this.#dispatcher.add(assembly.first.from, async () => {
-      await this.#handled.once(assembly.first, async () => {
-        // The client may have been closed while another tab held the lock.
-        if (this.#isStopped) throw new WaystationError("closed");
-        await job?.();
-      });
+    const handle = async (missing: number): Promise<void> => {
+      // The client may have been closed while another tab held the lock.
+      if (this.#isStopped) throw new WaystationError("closed");
+      await job?.(missing);
+    };
+    this.#inTurn(assembly.first.from, () => assembly.waitingBlob, async (isBlocked) => {
+      if (!isBlocked) await this.#handled.once(assembly.first, handle);
       await this.#release(assembly);
+    });
+  }
+
+  #receivePart(file: Assembly, piece: Piece): void {
+    const { from } = file.first;
+    // If this fails, or the sender turns out not to be blocked, the sweep saves the piece.
+    if (this.records.isPersistent && !this.#handlers.verdictOn(from)) this.#spool.save(file, [piece]).catch(() => {});
+    if (!this.options.isBlocked) return;
+    this.#inTurn(from, () => file.waitingBlob, async (isBlocked) => {
+      if (!isBlocked || file.status !== "partial") return;
+      file.status = "dropped";
+      await this.#release(file);
     });
   }
 
@@ -210,20 +250,30 @@ export class Inbox {
 
   #receiveUnreadable(session: Session, { id, claimedSender, data }: Delivery, cause: unknown): void {
     const size = data.length;
-    if (this.#unreadable.has(id) || !this.#admits(session, size, size)) return;
+    if (this.#isTooLarge(session, size)) return this.#skip(session, size);
+    if (this.#unreadable.has(id) || !this.#admits(session, size)) return;
     this.#unreadable.add(id);
     this.#bytes += size + ENTRY_BYTES;
     this.#dispatcher.add(UNREADABLE_QUEUE, async () => {
-      await this.#handlers.unreadable({ claimedSender, data, cause });
+      await this.#handlers.unreadable({ claimedSender, data, cause }, id);
       this.#unreadable.delete(id);
       this.#bytes -= size + ENTRY_BYTES;
       this.#acks.send(id, size);
     });
   }
 
-  /** Leaves a blob at the relay, for a later version of the application. */
-  #keep(session: Session, { id }: Delivery, from: string): void {
-    if (this.#handlers.isBlocked(from)) return this.#acks.send(id);
+  /** Leaves a blob at the relay and calls `left`, or deletes the blob if its sender is blocked. */
+  #leave(sender: string, { id, data: { length } }: Delivery, left: () => void): void {
+    if (this.#undecided.has(id)) return;
+    this.#undecided.add(id);
+    this.#inTurn(sender, () => id, (isBlocked) => {
+      this.#undecided.delete(id);
+      return isBlocked ? this.#acks.send(id, length) : left();
+    });
+  }
+
+  /** Notes a blob that waits for a later version of the application. */
+  #keep(session: Session, id: string, from: string): void {
     if (!session.hasKept) this.report(new WaystationError("later_format", `one is from ${from}`));
     session.hasKept = true;
     if (this.#kept.size < MAX_HELD) this.#kept.add(id);

@@ -3,6 +3,7 @@
 import { BLOB_OVERHEAD, MAX_CHUNK_BYTES } from "../blob.js";
 import { decodeFrame, encodeFrame } from "../frame.js";
 import { count, members, text } from "../json.js";
+import type { RefusedSender } from "../types.js";
 
 export const FEATURES = ["answers", "raw"];
 const LONGEST_RETRY_AFTER_MS = 300_000;
@@ -32,6 +33,7 @@ export interface Offer {
   hasLifetimes?: boolean;
   /** Whether a blob can be stored without causing a push. */
   canBeQuiet?: boolean;
+  canRefuse?: boolean;
   hasPush?: boolean;
   /** The public VAPID key, in Base64 for URLs. */
   pushKey?: string;
@@ -58,7 +60,7 @@ export interface Refusal {
   serverTimeMs?: number;
 }
 
-export type Answer = Refusal | { type: "success"; id: string };
+export type Answer = Refusal | { type: "success"; id: string; senders?: RefusedSender[] };
 
 export type Incoming =
   | Answer
@@ -95,6 +97,8 @@ export function parseIncoming(frame: Uint8Array): Incoming {
       return parseAcknowledgment(payload);
     case "Pong":
       return { type: "success", id };
+    case "RefusedSenders":
+      return { type: "success", id, senders: Array.isArray(payload.senders) ? payload.senders.map(parseRefused) : [] };
     case "CaughtUp":
       return { type: "caughtUp", complete: payload.complete === true, reason: text(payload.reason) };
     default:
@@ -115,6 +119,7 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
       hasMulticast: offered.includes("multicast"),
       hasLifetimes: offered.includes("ttl"),
       canBeQuiet: offered.includes("wake") || !offered.includes("push"),
+      canRefuse: offered.includes("refuse"),
       hasPush: offered.includes("push"),
       pushKey: text(payload.push_key) || undefined,
     },
@@ -133,6 +138,11 @@ function parseAcknowledgment(payload: Record<string, unknown>): Incoming {
     retryAfterMs: retryAfterMs && Math.min(retryAfterMs, LONGEST_RETRY_AFTER_MS),
     serverTimeMs: count(payload.server_time_ms),
   };
+}
+
+function parseRefused(entry: unknown): RefusedSender {
+  const { id, sender_id: sender, since_ms: since, muted } = members(entry);
+  return { id: text(id), sender: text(sender) || undefined, since: count(since) ?? 0, isMuted: muted === true };
 }
 
 function parseLimits(limits: Record<string, unknown>): Limits {

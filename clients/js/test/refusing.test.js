@@ -1,0 +1,52 @@
+/** What the recipient decides about a sender reaches the relay. Muting needs push, so it is tested with that. */
+
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { test } from "node:test";
+import { Identity } from "waystation-client";
+import { startNode } from "./support/node.js";
+import { startWithFeatures } from "./support/scripted.js";
+import { ADMISSION, sign } from "./support/tokens.js";
+import { until } from "./support/until.js";
+import { countBlobs, numbers, startUser, untilEmpty } from "./support/user.js";
+
+test("a refused subject is answered as usual, and reaches the mailbox with no key until it is allowed", async (t) => {
+  const [node, identity] = [await startNode(t, ADMISSION), Identity.generate()];
+  const start = async (sub, options) => startUser(t, node, { token: await sign({ sub }), ...options });
+  const [alice, stranger, otherKey] = [await start("alice"), await start("stranger"), await start("stranger")];
+  await stranger.send(identity.id, "spam");
+  const bob = await start("bob", { identity, isBlocked: (sender) => sender === stranger.id && "refuse" });
+  const [entry] = await until(async () => (await bob.refusedSenders()).length > 0 && bob.refusedSenders());
+  assert.deepEqual([entry.sender, entry.isMuted], [stranger.id, false]);
+
+  await otherKey.send(bob.id, "dropped");
+  await alice.send(bob.id, "kept");
+  assert.deepEqual([await bob.allowSender(entry.id), await bob.allowSender(stranger.id)], [true, false]);
+  await otherKey.send(bob.id, "allowed");
+  assert.deepEqual([await bob.texts(2), await bob.refusedSenders(), bob.errors], [["kept", "allowed"], [], []]);
+});
+
+test("junk that claims a contact's id and a later format is refused, and the contact is not", async (t) => {
+  const [node, identity] = [await startNode(t), Identity.generate()];
+  const alice = startUser(t, node);
+  const junk = () => Buffer.concat([Buffer.from([3]), Buffer.from(alice.id, "hex"), randomBytes(300)]);
+  const post = () => node.post(identity.id, junk(), { query: `?sender_id=${alice.id}` });
+  await Promise.all(numbers(3).map(post));
+  const bob = startUser(t, node, { identity, onUnreadable: (blob) => blob.refuse() });
+  await untilEmpty(node, identity);
+  assert.deepEqual((await bob.refusedSenders()).map(({ sender }) => sender), [undefined]);
+  await bob.close();
+  await post();
+  await alice.send(identity.id, "hi");
+  assert.deepEqual([await countBlobs(node, identity), bob.errors], [1, []]);
+});
+
+test("at a node that cannot refuse, the sender's blobs are still deleted", async (t) => {
+  const node = await startNode(t);
+  const bob = startUser(t, await startWithFeatures(t, node, ["answers", "raw"]), { isBlocked: () => "refuse" });
+  await startUser(t, node).send(bob.id, "spam");
+  await untilEmpty(node, bob.identity);
+  await assert.rejects(bob.refusedSenders(), { reason: "unsupported" });
+  await assert.rejects(bob.allowSender("alice"), { reason: "invalid_argument" });
+  assert.deepEqual([bob.messages, bob.errors], [[], []]);
+});
