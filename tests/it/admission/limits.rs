@@ -127,3 +127,13 @@ fn only_admitted_users_get_the_higher_rates_and_only_where_the_operator_has_set_
         assert_eq!(rates, expected, "{settings:?}");
     }
 }
+
+#[test]
+fn only_bytes_limit_the_backlog_of_admitted_users_by_default() {
+    let (vaults_only, set) = (("RELAY_AUTH_SERVICES", "vault"), ("RELAY_MAX_BLOBS_PER_USER", "1000"));
+    for (settings, blobs) in [(&[SECRET][..], None), (&[SECRET, vaults_only], Some(1000)), (&[SECRET, set], Some(1000))]
+    {
+        let config = waystation::config::Config::from_pairs(settings.iter().copied()).unwrap();
+        assert_eq!(config.mailbox.max_blobs, blobs, "{settings:?}");
+    }
+}

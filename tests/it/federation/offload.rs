@@ -3,19 +3,23 @@
 use std::collections::BTreeSet;
 
 use serde_json::json;
+use waystation::cluster::proto::frame::Body;
+use waystation::domain::mailbox::MailboxKey;
 use waystation::mailbox::Goal;
 
 use crate::support::backends::{apply, on_both_backends};
+use crate::support::cluster::all_settle;
 use crate::support::fake_federation::FakeFederation;
 use crate::support::federation::{
     FEDERATION_SECRET, NO_PEERS, federated_clusters, federated_clusters_with, two_clusters,
 };
+use crate::support::gate::Gate;
 use crate::support::metrics::{count, counter_is};
 use crate::support::offload::{
     BLOBS_KEPT, BODY, HUGE_STORAGE, STORAGE, THRESHOLD, ZERO_THRESHOLD, acknowledge, blobs, fill, knows_of, numbers,
     read,
 };
-use crate::support::{TestMailbox, TestNode, id, until};
+use crate::support::{TestMailbox, TestNode, id, until, until_async};
 
 #[apply(on_both_backends)]
 #[tokio::test]
@@ -36,15 +40,50 @@ async fn the_oldest_blobs_above_the_threshold_move_and_clients_still_get_all() {
         let mut recipient = TestMailbox::plain(node.public, &id('b')).await;
         let seen = read(&mut recipient, 20).await;
         assert_eq!(numbers(&seen), (0..20).collect::<Vec<_>>());
-        let here = if std::ptr::eq(node, us) { 11..20 } else { 0..11 };
-        let own: Vec<_> = seen.iter().map(|(number, _)| *number).filter(|number| here.contains(number)).collect();
-        assert!(own.is_sorted(), "{own:?}");
+        assert!(seen.is_sorted_by_key(|(number, _)| *number), "{seen:?}");
         recipient.settle().await;
     }
     let mut recipient = TestMailbox::plain(us.public, &id('b')).await;
     let seen = read(&mut recipient, 20).await;
     acknowledge(&mut recipient, &seen).await;
     until("nothing is left", || blobs(us) + blobs(eu) == 0).await;
+}
+
+#[apply(on_both_backends)]
+#[tokio::test]
+async fn only_a_mailbox_with_offloaded_blobs_waits_for_their_region_and_not_if_that_is_down() {
+    let mut regions = federated_clusters_with(&[2, 1], &[STORAGE], &[vec![], vec![HUGE_STORAGE]]).await;
+    let (us, eu) = (&regions[0], &regions[1][0]);
+    all_settle(us).await;
+    fill(&us[0], 0, 3).await;
+    until_async("the blobs have moved", async || {
+        us[0].node().mailbox.offload(Goal::Fast(0.0), |_| {}).await.unwrap();
+        us[0].node().mailbox.blobs().await == Ok(0)
+    })
+    .await;
+    fill(&us[1], 3, 3).await;
+    TestMailbox::plain(us[1].public, &id('a')).await.store("m", &id('c'), b"local").await;
+
+    let federation = FakeFederation::transparent(&us[1]);
+    federation.be_patient();
+    // The searches of the senders' sessions may still be on their way.
+    let searches = Gate::install(eu, |body| {
+        let is_recipient =
+            |mailboxes: &[u8]| ['b', 'c'].iter().any(|name| mailboxes == MailboxKey::blobs(&id(*name)).0);
+        matches!(body, Body::MailHolds(search) if is_recipient(&search.mailboxes))
+    });
+    let mut recipient = TestMailbox::plain(us[1].public, &id('b')).await;
+    TestMailbox::plain(us[1].public, &id('c')).await.expect_blob(b"local").await;
+    until("both searches have arrived", || searches.count() >= 2).await;
+    searches.open();
+    let order = async |recipient: &mut TestMailbox, count| {
+        Vec::from_iter(read(recipient, count).await.into_iter().map(|(number, _)| number))
+    };
+    assert_eq!(order(&mut recipient, 6).await, [0, 1, 2, 3, 4, 5]);
+
+    drop(recipient);
+    regions.remove(1).remove(0).kill();
+    assert_eq!(order(&mut TestMailbox::plain(regions[0][1].public, &id('b')).await, 3).await, [3, 4, 5]);
 }
 
 #[apply(on_both_backends)]

@@ -18,9 +18,11 @@ mod noise; // encrypted connections
 mod out_of_order; // messages behind the cursor
 mod posts; // blobs by HTTP
 mod raw; // contents as plain bytes
+mod refused_senders; // senders whom a recipient does not want
 mod resuming; // clients that want only a part of their backlog, or none
 mod returning_nodes; // blobs of nodes that were away
 mod sessions; // how connections begin, deliver and end
+mod shares; // the room that senders leave to each other
 mod strangers; // purges and acknowledgments under a name that another key has bound elsewhere
 pub mod torture; // kills at random moments, and full disks
 mod wrong_clocks; // nodes whose clock is or was ahead

@@ -11,7 +11,7 @@ use crate::support::mailbox::{proof, proven_id};
 use crate::support::metrics::counter_is;
 use crate::support::peer::TestPeer;
 use crate::support::turn::{TURN_SECRET, TurnClient, TurnPorts};
-use crate::support::{Socket, TestNode, TestVault, VAULT, get, id, on_disk, p2p, until_async};
+use crate::support::{Socket, TestMailbox, TestNode, TestVault, VAULT, get, id, on_disk, p2p, until_async};
 
 #[apply(on_both_backends)]
 #[tokio::test(flavor = "multi_thread")]
@@ -29,6 +29,28 @@ async fn the_heaviest_sender_is_found_and_only_its_blobs_are_purged() {
     assert!(printed(admin, &["purge", "--sender", &proven_id(1), "--dry-run"]).await.starts_with("would delete 301 "));
     assert!(printed(admin, &["purge", "--sender", first["hash"].as_str().unwrap()]).await.starts_with("deleted 301 "));
     assert_eq!(Application::open(nodes[0].public, handshake(&id('a'))).await.backlog().await.0, [b"innocent"]);
+}
+
+#[apply(on_both_backends)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_keeps_changing_its_key_is_found_and_purged_by_its_address() {
+    let nodes = TestNode::cluster(2, &[]).await;
+    let admin = nodes[0].node().admin;
+    TestMailbox::proven_from(nodes[0].public, 1, home(2)).await.store("m", &id('a'), &[0; 3000]).await;
+    for run in 10..20 {
+        let node = &nodes[usize::from(run % 2)];
+        TestMailbox::proven_from(node.public, run, home(9)).await.store("m", &id('a'), &[0; 1000]).await;
+    }
+    let listed = printed(admin, &["senders", "--limit", "2", "--reveal-ids"]).await;
+    let last = listed.lines().last().unwrap();
+    assert!(last.contains("address of 10 senders") && last.contains("127.0.0.9"), "{listed}");
+
+    assert!(printed(admin, &["purge", "--sender", "127.0.0.9", "--dry-run"]).await.starts_with("would delete 10 "));
+    let hash = last.split_whitespace().next().unwrap();
+    assert!(printed(admin, &["purge", "--sender", hash]).await.starts_with("deleted 10 "));
+    assert_eq!(Application::open(nodes[1].public, handshake(&id('a'))).await.backlog().await.0, [[0; 3000]]);
+    let again = admin::run(admin, &["purge", "--sender", hash]).await;
+    assert!(again.status.success() && again.stderr.starts_with(b"no waiting blob matches"), "{again:?}");
 }
 
 #[apply(on_both_backends)]

@@ -169,3 +169,24 @@ async fn a_quiet_blob_between_two_acknowledged_ones_causes_no_push() {
     node.drain().await;
     assert!(setup.service.is_idle());
 }
+
+#[tokio::test]
+async fn a_muted_key_is_stored_without_a_push_and_a_refused_one_causes_neither() {
+    let mut setup = Setup::new().await;
+    let node = TestNode::start(&setup.with(&[])).await;
+    setup.subscribe(&node, 1).await;
+    let (mut device, _) = connect(&node, with(proof(1), json!({"suppress_presence": true}))).await;
+    let mut pest = Application::idle(node.public, proof(2)).await;
+    request(&mut device, &json!({"type": "MuteSender", "sender_id": proven_id(2)})).await;
+    pest.store("muted", &proven_id(1), b"x").await;
+    let blob = device.expect_blob(b"x").await.id;
+    pest.ping().await;
+    setup.expect_no_push(&node).await;
+
+    request(&mut device, &json!({"type": "RefuseSender", "blob_id": blob})).await;
+    pest.store("refused", &proven_id(1), b"x").await;
+    pest.ping().await;
+    setup.expect_no_push(&node).await;
+    assert_eq!(node.count_blobs(), 0);
+    setup.wake(&node, 1).await;
+}

@@ -6,7 +6,7 @@ use super::{Shell, ended};
 use crate::support::node::TestNode;
 use crate::support::tcp_proxy::TcpProxy;
 use crate::support::tls::{Authority, TlsFiles};
-use crate::support::{free_address, get, http_proxy, in_time};
+use crate::support::{free_address, get, http_proxy, in_time, until};
 
 const SECRET: (&str, &str) = ("RELAY_AUTH_SECRET", "the secret of the application, long enough");
 const SEND: &str = "echo hi | waystation send --key alice.key $BOB";
@@ -24,6 +24,10 @@ async fn tls_needs_a_trusted_certificate_and_passes_a_proxy() {
     shell.fails(&format!("{SEND} --url wss://{}", node.public), 1, "for a port without TLS").await;
     shell.fails(&format!("{SEND} --ca bob.key"), 1, "holds no certificate").await;
     shell.succeeds(&format!("{SEND} --ca {}", files.path("ca.pem"))).await;
+
+    let socks = format!("export HTTPS_PROXY=socks5h://127.0.0.1:1 WAYSTATION_CA_FILE={};", files.path("ca.pem"));
+    shell.fails(&format!("{socks} {SEND}"), 64, "HTTPS_PROXY is no http://").await;
+    shell.succeeds(&format!("{socks} NO_PROXY=localhost waystation receive --key bob.key --from $BOB")).await;
 
     let (proxy, mut requests) = http_proxy::start(tls).await;
     shell.set("HTTPS_PROXY", &proxy);
@@ -54,8 +58,8 @@ async fn a_token_comes_from_a_file_or_the_environment_and_is_never_shown() {
 }
 
 #[tokio::test]
-async fn a_follower_reads_its_token_file_again_when_the_token_expires() {
-    let (_node, mut shell) = Shell::at_new_node(&[SECRET]).await;
+async fn a_follower_waits_for_its_token_file_to_be_renewed() {
+    let (node, mut shell) = Shell::at_new_node(&[SECRET]).await;
     shell.set(SECRET.0, SECRET.1);
     shell.succeeds("waystation token --subject alice >long").await;
     shell.set("WAYSTATION_TOKEN_FILE", "long");
@@ -66,8 +70,11 @@ async fn a_follower_reads_its_token_file_again_when_the_token_expires() {
     let mut warnings = BufReader::new(follower.stderr.take().unwrap()).lines();
     assert_eq!(in_time("the first message is printed", lines.next_line()).await.unwrap().unwrap(), "before");
 
-    std::fs::copy(shell.path("long"), shell.path("short")).unwrap();
     assert!(in_time("the token expires", warnings.next_line()).await.unwrap().unwrap().contains("token_expired"));
+    let refusals = || crate::support::metrics::count(&node.node().metrics.edge.not_admitted, "token_expired");
+    let before = refusals();
+    until("the old token is refused twice", || refusals() >= before + 2).await;
+    std::fs::copy(shell.path("long"), shell.path("short")).unwrap();
     shell.send_to_bob("after").await;
     assert_eq!(in_time("the second message is printed", lines.next_line()).await.unwrap().unwrap(), "after");
     assert_eq!(ended(follower).await.code, Some(0));
@@ -87,6 +94,7 @@ async fn a_relay_that_requires_noise_is_reached_with_its_key_in_the_url() {
 #[tokio::test]
 async fn a_wrong_url_fails_at_once_with_the_cause_for_each_node() {
     let (_node, shell) = Shell::at_new_node(&[("RELAY_SERVICES", "vault")]).await;
+    shell.id("alice").await;
     let both = shell.fails(&format!("{SEND} --url ws://{} --url $WAYSTATION_URL", free_address()), 1, "running?").await;
     assert!(both.stderr.contains("mailbox") && both.stderr.lines().count() == 2, "{}", both.stderr);
     shell.fails(&format!("{SEND} --url relay.example"), 64, "must begin with ws://").await;
@@ -98,6 +106,7 @@ async fn a_wrong_url_fails_at_once_with_the_cause_for_each_node() {
 async fn a_relay_that_is_down_at_the_start_is_waited_for_on_request() {
     let (node, address) = (TestNode::start(&[]).await, free_address());
     let shell = Shell::new(address).await;
+    shell.id("alice").await;
     let mut sender = shell.start(&format!("{SEND} --retry-for 1m"));
     let mut warnings = BufReader::new(sender.stderr.take().unwrap()).lines();
     assert!(in_time("the sender warns", warnings.next_line()).await.unwrap().unwrap().contains("cannot connect"));

@@ -27,6 +27,7 @@ async fn a_full_mailbox_fails_only_its_own_copies() {
 #[tokio::test]
 async fn a_sender_waits_until_the_recipient_makes_room() {
     let (_node, shell) = Shell::at_new_node(&[TWO_BLOBS]).await;
+    shell.id("alice").await;
     let mut sender =
         shell.start("waystation send --key alice.key --file <(echo 1) --file <(echo 2) --file <(echo 3) $BOB");
     let mut warnings = BufReader::new(sender.stderr.take().unwrap()).lines();

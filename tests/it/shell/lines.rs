@@ -84,7 +84,7 @@ async fn the_chunks_of_a_killed_sender_stay_until_they_are_discarded() {
     let receive = format!("waystation receive --key bob.key --url ws://{}", node.public);
     let received = shell.run(&receive).await;
     assert!(received.stderr.contains("is incomplete (1.05 MB of 3.00 MB)"), "{}", received.stderr);
-    assert_eq!((received.code, received.stdout.len(), node.count_blobs()), (Some(0), 0, 2));
+    assert_eq!((received.code, received.stdout.len(), node.count_blobs()), (Some(75), 0, 2));
     shell.succeeds(&format!("{receive} --discard incomplete")).await;
     assert_eq!(node.count_blobs(), 0);
 }

@@ -23,9 +23,11 @@ async fn a_message_waits_at_the_local_node_and_is_printed_once() {
     shell.set("WAYSTATION_URL", "");
     shell.set("PORT", &node.public.port().to_string());
     let sent = shell.run("echo 'Hello, Bob' | waystation send --key alice.key $BOB").await;
+    assert!(sent.code == Some(0) && sent.stderr.starts_with("Created the key alice.key."), "{sent:?}");
+    let sent = shell.run("echo Again | waystation send --key alice.key $BOB").await;
     assert_eq!((sent.code, &sent.stdout[..], &sent.stderr[..]), (Some(0), &b""[..], ""));
-    assert_eq!(node.count_blobs(), 1);
-    assert_eq!(shell.bobs_mail().await, "Hello, Bob\n");
+    assert_eq!(node.count_blobs(), 2);
+    assert_eq!(shell.bobs_mail().await, "Hello, Bob\nAgain\n");
     assert_eq!((node.count_blobs(), shell.bobs_mail().await), (0, String::new()));
 }
 

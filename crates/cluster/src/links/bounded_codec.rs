@@ -161,7 +161,9 @@ mod tests {
         assert_eq!(reads(&of(100)), 200, "a key and a length each");
         let replied = |body| batch(Body::Reply(Reply { ask: 0, body: Some(body) }));
         let owners = |count| replied(reply::Body::Owners(OwnersFound { keys: vec![Bytes::new(); count] }));
-        let hints = |count| replied(reply::Body::MailHinted(MailHinted { hints: vec![Default::default(); count] }));
+        let hints = |count| {
+            replied(reply::Body::MailHinted(MailHinted { hints: vec![Default::default(); count], clusters: vec![] }))
+        };
         let known = |count| batch(Body::MailKnown(MailKnown { mailbox: Bytes::new(), messages: vec![7; count] }));
         for (name, few, many) in [
             ("names", reads(&owners(1)), reads(&owners(101))),

@@ -71,7 +71,10 @@ impl Service {
             answer.senders.into_iter().for_each(|sender| senders.add(&node.store, sender));
             answer.addresses.into_iter().for_each(|address| addresses.add(&node.store, address));
         }
-        let [senders, addresses] = [senders, addresses].map(|all| heaviest(all.sums.into_values().collect(), request));
+        let [senders, mut addresses] =
+            [senders, addresses].map(|all| heaviest(all.sums.into_values().collect(), request));
+        // Whoever asks for the one heaviest sender, to block it, must not get a second line with a shared address.
+        addresses.truncate(limit(request) / 2);
         ListSendersResponse { senders, addresses, failures }
     }
 

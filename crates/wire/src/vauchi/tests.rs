@@ -178,6 +178,13 @@ fn payload() -> impl Strategy<Value = ClientPayload<'static>> {
             let [endpoint, p256dh, auth] = members.map(Into::into);
             ClientPayload::PushSubscribe(super::payload::PushSubscribe { endpoint, p256dh, auth })
         }),
+        (text(), proptest::option::of(text())).prop_map(|(blob_id, sender_id)| {
+            let (blob_id, sender_id) = (blob_id.into(), sender_id.map(Into::into));
+            ClientPayload::RefuseSender(super::payload::RefuseSender { blob_id, sender_id })
+        }),
+        text().prop_map(|id| ClientPayload::MuteSender(super::payload::MuteSender { sender_id: id.into() })),
+        text().prop_map(|id| ClientPayload::AllowSender(super::payload::AllowSender { id: id.into() })),
+        Just(ClientPayload::ListRefusedSenders(super::payload::ListRefusedSenders {})),
         Just(ClientPayload::Ignored),
     ]
 }

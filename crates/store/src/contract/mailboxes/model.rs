@@ -11,7 +11,7 @@ use crate::{
 };
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::{
-    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, Stamp, Usage,
+    BLOB_OVERHEAD_BYTES, BlobId, BlobPosition, MailboxKey, MessageKey, Quota, QuotaExceeded, SenderKey, Stamp, Usage,
 };
 use waystation_domain::offload::expiry_tolerance;
 
@@ -352,6 +352,15 @@ impl Model {
 
     pub(super) fn mailbox_usage(&self, mailbox: MailboxKey) -> Usage {
         self.usage_of(|blob| blob.mailbox == mailbox)
+    }
+
+    /// The sender of every blob, in any mailbox.
+    pub(super) fn senders(&self) -> Vec<SenderKey> {
+        self.blobs.values().map(|blob| blob.new.from).collect()
+    }
+
+    pub(super) fn sender_usage(&self, mailbox: MailboxKey, sender: SenderKey) -> Usage {
+        self.usage_of(|blob| blob.mailbox == mailbox && blob.from == sender)
     }
 
     pub(super) fn usage(&self) -> Usage {

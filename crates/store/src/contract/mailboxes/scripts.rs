@@ -264,6 +264,9 @@ async fn assert_counts(store: &dyn Mailboxes, model: &Model, step: &Step) {
     assert_eq!(store.usage().await.unwrap(), model.usage(), "after {step:?}");
     for mailbox in [mailbox("a"), mailbox("b")] {
         assert_eq!(store.mailbox_usage(mailbox).await.unwrap(), model.mailbox_usage(mailbox), "after {step:?}");
+        let senders = model.senders();
+        let expected: Vec<_> = senders.iter().map(|sender| model.sender_usage(mailbox, *sender)).collect();
+        assert_eq!(store.sender_usage(mailbox, senders).await.unwrap(), expected, "after {step:?}");
     }
     let asked = ["b", "never used", "a"].map(mailbox);
     let with_blobs: Vec<_> = asked.into_iter().filter(|mailbox| model.mailbox_usage(*mailbox).blobs > 0).collect();

@@ -1,0 +1,197 @@
+//! The owner of a mailbox refuses a sender, who goes on being told `Stored`.
+
+use serde_json::{Value, json};
+use waystation::domain::mailbox::MailboxKey;
+
+use crate::admission::{SECRET, token};
+use crate::support::admin::printed;
+use crate::support::application::{Application, handshake};
+use crate::support::backends::{apply, on_both_backends};
+use crate::support::cluster::{all_meet, all_settle};
+use crate::support::mailbox::{proof, proven_id, with};
+use crate::support::regions::Regions;
+use crate::support::{Socket, TestNode, id, on_disk, until, until_async};
+
+const OWNER: u8 = 1;
+const PEST: u8 = 2;
+const FRIEND: u8 = 3;
+
+/// Connects without deliveries, so that every frame is an answer.
+async fn user(node: &TestNode, seed: u8) -> Application {
+    Application::idle(node.public, with(proof(seed), json!({"send_only": true}))).await
+}
+
+/// Sends the owner a new message, whose contents are the sender's seed.
+async fn write(node: &TestNode, seed: u8) {
+    user(node, seed).await.store(&rand::random::<u64>().to_string(), &proven_id(OWNER), &[seed]).await;
+}
+
+/// Returns the ids of the waiting blobs, and the seeds of their senders.
+async fn waiting(node: &TestNode) -> (Vec<String>, Vec<u8>) {
+    let mut owner = Application::open(node.public, with(proof(OWNER), json!({"suppress_presence": true}))).await;
+    let mut blobs = (Vec::new(), Vec::new());
+    loop {
+        let frame = owner.next().await;
+        if frame.payload["type"] == "CaughtUp" {
+            return blobs;
+        }
+        blobs.extend([(frame.id, frame.contents[0])]);
+    }
+}
+
+fn refusal_of(blob: &str) -> Value {
+    json!({"type": "RefuseSender", "blob_id": blob, "sender_id": proven_id(PEST)})
+}
+
+async fn ask(owner: &mut Application, request: &Value) {
+    owner.send("r", request, b"").await;
+    owner.expect_stored("r").await;
+}
+
+async fn listed(owner: &mut Application) -> Vec<Value> {
+    owner.send("list", &json!({"type": "ListRefusedSenders"}), b"").await;
+    let list = owner.expect("RefusedSenders").await;
+    assert_eq!(list.id, "list");
+    list.payload["senders"].as_array().unwrap().clone()
+}
+
+/// Refuses the sender of the first waiting blob.
+async fn refuse_first(node: &TestNode) {
+    let blob = waiting(node).await.0.remove(0);
+    ask(&mut user(node, OWNER).await, &refusal_of(&blob)).await;
+}
+
+/// Whether the node drops the pest's next blob.
+async fn drops(node: &TestNode) -> bool {
+    let before = node.node().metrics.mailbox.unwanted.get();
+    write(node, PEST).await;
+    node.node().metrics.mailbox.unwanted.get() > before
+}
+
+#[apply(on_both_backends)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_deletes_and_drops_the_senders_blobs_at_every_node_until_it_is_undone() {
+    let nodes = TestNode::cluster(3, &[]).await;
+    all_settle(&nodes).await;
+    for (node, seed) in [(0, PEST), (1, PEST), (1, FRIEND)] {
+        write(&nodes[node], seed).await;
+    }
+    user(&nodes[0], PEST).await.store("m", &id('c'), b"for somebody else").await;
+    refuse_first(&nodes[2]).await;
+    for node in &nodes {
+        assert!(drops(node).await);
+    }
+    write(&nodes[0], FRIEND).await;
+    assert_eq!(waiting(&nodes[0]).await.1, [FRIEND, FRIEND]);
+    assert_eq!(Application::open(nodes[1].public, handshake(&id('c'))).await.backlog().await.0.len(), 1);
+
+    let mut owner = user(&nodes[1], OWNER).await;
+    let [entry] = &listed(&mut owner).await[..] else { panic!("the list must have one entry") };
+    assert!(entry["sender_id"] == proven_id(PEST) && entry["muted"] == false && entry["since_ms"].is_u64(), "{entry}");
+    let allow = json!({"type": "AllowSender", "id": entry["id"]});
+    ask(&mut owner, &allow).await;
+    owner.is_refused(&allow, b"", "not_found").await;
+    for node in &nodes {
+        assert!(!drops(node).await);
+    }
+}
+
+#[tokio::test]
+async fn only_the_owner_refuses_and_only_for_a_blob_in_its_mailbox() {
+    let node = TestNode::start(&[]).await;
+    write(&node, PEST).await;
+    let refusal = refusal_of(&waiting(&node).await.0[0]);
+    let mut stranger = Application::idle(node.public, handshake(&id('a'))).await;
+    for request in [&refusal, &json!({"type": "ListRefusedSenders"})] {
+        stranger.is_refused(request, b"", "not_owner").await;
+    }
+    let mut neighbour = user(&node, FRIEND).await;
+    neighbour.is_refused(&refusal, b"", "not_found").await;
+    for wrong in
+        [refusal_of("no blob"), with(refusal, json!({"sender_id": "me"})), json!({"type": "AllowSender", "id": ""})]
+    {
+        neighbour.is_refused(&wrong, b"", "malformed").await;
+    }
+    assert_eq!(waiting(&node).await.1, [PEST]);
+}
+
+#[tokio::test]
+async fn with_admission_a_new_key_does_not_get_around_a_refusal() {
+    let node = TestNode::start(&[SECRET]).await;
+    let connect = async |subject, seed| {
+        let socket = Socket::open(node.public, &format!("/?access_token={}", token(subject)), None).await.unwrap();
+        let mut client = Application::attempt_on(socket, proof(seed)).await;
+        client.expect("HandshakeAck").await;
+        client
+    };
+    let write = async |subject, seed| {
+        let mut sender = connect(subject, seed).await;
+        sender.backlog().await;
+        sender.store("m", &proven_id(OWNER), &[seed]).await;
+    };
+    write("pest", PEST).await;
+    let mut owner = connect("owner", OWNER).await;
+    let blob = owner.expect_blob(&[PEST]).await.id;
+    owner.backlog().await;
+    ask(&mut owner, &refusal_of(&blob)).await;
+    write("pest", 9).await;
+    write("friend", FRIEND).await;
+    owner.expect_blob(&[FRIEND]).await;
+    assert_eq!(node.count_blobs(), 1);
+}
+
+#[apply(on_both_backends)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_survives_a_restart_reaches_a_new_node_and_goes_with_an_erasure() {
+    let folder = tempfile::tempdir().unwrap();
+    let start = async || TestNode::named("first", "refusing", "", &on_disk(folder.path())).await;
+    let node = start().await;
+    write(&node, PEST).await;
+    refuse_first(&node).await;
+    node.stop().await;
+    let node = start().await;
+    assert!(drops(&node).await);
+
+    let new = TestNode::named("second", "refusing", &node.gossip().to_string(), &[]).await;
+    let nodes = [node, new];
+    all_meet(&nodes).await;
+    until_async("the new node knows the refusal", async || drops(&nodes[1]).await).await;
+    printed(nodes[1].node().admin, &["erase", &proven_id(OWNER)]).await;
+    assert!(listed(&mut user(&nodes[0], OWNER).await).await.is_empty());
+}
+
+#[apply(on_both_backends)]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_holds_in_every_region_also_in_one_that_was_cut_off() {
+    let regions = Regions::start(&[1, 2], &[("RELAY_RATE_LIMIT", "100000")]).await;
+    let (home, far) = (&regions[0][0], &regions[1]);
+    all_settle(far).await;
+    for (node, seed) in [(&far[1], PEST), (&far[0], PEST), (&far[1], FRIEND)] {
+        write(node, seed).await;
+    }
+    until_async("all blobs are found", async || waiting(home).await.1.len() == 3).await;
+    refuse_first(home).await;
+    assert_eq!(waiting(home).await.1, [FRIEND]);
+    for node in far {
+        until_async("the region has the refusal", async || drops(node).await).await;
+    }
+
+    let mut owner = user(home, OWNER).await;
+    regions.split().await;
+    ask(&mut owner, &json!({"type": "AllowSender", "id": proven_id(PEST)})).await;
+    assert!(drops(&far[0]).await);
+    regions.heal().await;
+    until_async("the region has the change", async || !drops(&far[0]).await).await;
+}
+
+#[tokio::test]
+async fn other_senders_need_no_look_up() {
+    let node = TestNode::start(&[]).await;
+    write(&node, PEST).await;
+    refuse_first(&node).await;
+    let may_refuse = |number: u128| {
+        node.node().cluster.records.may_refuse(MailboxKey::blobs(&proven_id(OWNER)), &number.to_be_bytes())
+    };
+    until("the node has read its store", || !may_refuse(0)).await;
+    assert!(!(0..1000).any(may_refuse));
+}
