@@ -14,9 +14,15 @@ export function share (doc, devices, options, save) {
   const others = devices.filter((id) => id !== options.identity.id)
   /** Devices whose mailbox is full. Each gets one update for all that it misses, so nothing piles up here. */
   const behind = new Set()
+  /** Each message reaches only one tab of a device, and no tab writes to its own mailbox, so tabs tell each other. */
+  const tabs = new BroadcastChannel(`document of ${options.identity.id}`)
 
   const client = connect({
     ...options,
+    onState (state) {
+      if (state.status === 'closed') tabs.close()
+      return options.onState?.(state)
+    },
     isBlocked: (sender) => !others.includes(sender),
     async onMessage ({ data }) {
       try {
@@ -46,9 +52,16 @@ export function share (doc, devices, options, save) {
   }
 
   doc.on('update', (update, origin) => {
+    if (origin === tabs) return
+    if (client.state.status !== 'closed') tabs.postMessage({ update })
     if (origin === client) return
     Promise.all([save(update), publish(others.filter((id) => !behind.has(id)), update)]).catch(report)
   })
+  tabs.onmessage = ({ data: { update, isNew } }) => {
+    Y.applyUpdate(doc, update, tabs)
+    if (isNew) tabs.postMessage({ update: Y.encodeStateAsUpdate(doc) })
+  }
+  tabs.postMessage({ update: Y.encodeStateAsUpdate(doc), isNew: true })
   // This covers whatever the last run has not sent, and gives a new device the document. Yjs ignores what it has.
   publish(others, Y.encodeStateAsUpdate(doc)).catch(report)
   return client

@@ -11,28 +11,24 @@ import sys
 from pathlib import Path
 
 from nacl.exceptions import CryptoError
-from nacl.signing import SigningKey
 from websockets.sync.client import ClientConnection, connect
 
-from blobs import seal, unseal
+from blobs import load_key, seal, unseal
 from protocol import Refused, read, shake_hands, store, write
 
 key_file = Path(sys.argv[1] if len(sys.argv) in (2, 3, 5) else sys.exit(__doc__))
 if not key_file.exists():
     key_file.touch(mode=0o600)
     key_file.write_bytes(os.urandom(32))
-key = SigningKey(key_file.read_bytes())
+key = load_key(key_file.read_bytes())
 
 
 def handle(blob: bytes) -> bool:
-    """Returns whether the relay may delete the blob."""
+    """Returns whether the relay may delete the blob. A fuller client may be able to read what this one cannot."""
     try:
         sender, data = unseal(key, blob)
-    except (CryptoError, ValueError):
-        print("Dropped a message that does not decrypt.", file=sys.stderr)
-        return True
-    if data is None:
-        print("Left a chunk of a file in the mailbox, because only the library joins them.", file=sys.stderr)
+    except (CryptoError, ValueError) as cause:
+        print(f"Left a blob in the mailbox that this client cannot read: {cause}", file=sys.stderr)
         return False
     print(f"{sender[:8]}: {json.dumps(data.decode(errors='replace'), ensure_ascii=False)}", flush=True)
     return True

@@ -16,7 +16,7 @@ export async function join (options, invited, onLine) {
   if (me === committer) await group.join()
 
   let last = /** @type {Promise<unknown>} */ (Promise.resolve())
-  /** Handlers run side by side, so all use of keys takes turns. @template T @param {() => Promise<T>} work */
+  /** A line may be said during a handler, so all use of keys takes turns. @template T @param {() => Promise<T>} work */
   function inTurn (work) {
     const result = last.then(work)
     last = Promise.allSettled([result])

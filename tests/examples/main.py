@@ -69,8 +69,10 @@ def _use_nodes(report: Report, shell: Shell, work: Path) -> None:
     for heading in (*on_mailboxes, "A vault and its agent", "Two libp2p peers", "A call", "An admin call"):
         with report.check(f"the commands of '{heading}' print what is shown"):
             shell.follow(heading)
-    with report.check("both mailbox clients have proven their keys, and drop forged messages"):
+    with report.check("both mailbox clients have proven their keys, and show no forged message"):
         _forge(shell)
+    with report.check("Python takes the key of `waystation id`, reads a group's message, and leaves a file"):
+        _leave_a_file(shell)
     with report.check("the page on mailboxes has every frame, as the nodes send it"):
         assert not frames.missing_types(), frames.missing_types()
         frames.play(NODES)
@@ -100,7 +102,19 @@ def _forge(shell: Shell) -> None:
     _, alice, bob = shell.expect("ids …")[0].split()
     frames.forge(NODES[0], sender=alice, recipient=bob)
     frames.forge(NODES[1], sender=bob, recipient=alice)
-    shell.expect("…Dropped a message that does not decrypt.…", times=2)
+    shell.expect("…Dropped a message that does not decrypt.…")
+    shell.expect("…Left a blob in the mailbox that this client cannot read…")
+
+
+def _leave_a_file(shell: Shell) -> None:
+    shell.type('carol=$(waystation id --key $tmp/carol.key) send="waystation send --url $one --key $tmp/dave.key"')
+    shell.type("head -c 600000 /dev/zero | $send $carol; printf 'To both' | $send $carol $bob")
+    shell.expect('…: "To both"')
+    shell.type("python mailbox/client.py $tmp/carol.key $one &")
+    shell.expect("Left a blob…it is a chunk of a file", times=2)
+    shell.expect('…: "To both"')
+    shell.type("kill $!; echo size $(waystation receive --url $one --key $tmp/carol.key | head -c 600000 | wc -c)")
+    shell.expect("size 600000")
 
 
 def _write(browser: Browser, shell: Shell, url: str) -> None:
