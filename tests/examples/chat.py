@@ -112,9 +112,9 @@ def _check_refusals() -> None:
 
 
 def _check_devices() -> None:
-    """Carol has one device already."""
+    """Carol has three devices already."""
     statuses = [_status(PORT, "PUT", f"/carol/session?device={number:064x}") for number in range(20)]
-    assert statuses == [200] * 19 + [409], statuses
+    assert statuses == [200] * 17 + [409] * 3, statuses
     assert _status(PORT, "PUT", f"/bob/session?device={0:064x}") == 409
 
 

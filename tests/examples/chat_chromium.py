@@ -1,5 +1,6 @@
 """One person plays all users of the chat in Chromium. Each step goes on with the conversation of those before it."""
 
+import re
 import shutil
 import subprocess
 from collections.abc import Callable
@@ -14,7 +15,9 @@ from until import until
 
 TIMEOUT_SECONDS = 60
 OPTIONS = ["--disable-gpu", "--no-proxy-server", "--use-fake-device-for-media-stream=fps=5"]
-MAX_ENTRIES = 500
+MAX_ENTRIES = 5000
+BACKLOG_LINES = 2000
+BACKLOG_SECONDS = 300
 RING_MS = 60_000
 KEEP_LAST_PEER = """window.RTCPeerConnection = class extends RTCPeerConnection {
     constructor(...options) { super(...options); window.peer = this; }
@@ -27,7 +30,7 @@ MEDIA_ROUTE = """async () => {
     const candidate = stats.get(stats.get(find("transport").selectedCandidatePairId).localCandidateId);
     return candidate.candidateType === "relay" && candidate.url.split("?")[0];
 }"""
-IS_CAMERA_OFF = "local.srcObject.getTracks().every((track) => track.readyState === 'ended')"
+IS_CAMERA_OFF = "(local.srcObject?.getTracks() ?? []).every((track) => track.readyState === 'ended')"
 PICK_PHOTO = """async (picker) => {
     const canvas = new OffscreenCanvas(3200, 1000);
     canvas.getContext("2d").fillRect(0, 0, 1600, 1000);
@@ -36,10 +39,11 @@ PICK_PHOTO = """async (picker) => {
     picker.files = transfer.files;
     picker.dispatchEvent(new Event("change"));
 }"""
-USE_DATABASE = """async ([name, method, ...values]) => {
+USE_DATABASE = """async ([name, method, ...calls]) => {
     const done = (request) => new Promise((resolve) => (request.onsuccess = () => resolve(request.result)));
     const database = await done(indexedDB.open(location.pathname + name));
-    return done(database.transaction(name, "readwrite").objectStore(name)[method](...values));
+    const store = database.transaction(name, "readwrite").objectStore(name);
+    return (await Promise.all(calls.map((values) => done(store[method](...values)))))[0];
 }"""
 SEND_ODD_MESSAGES = """
 import { connect, Identity } from "waystation-client";
@@ -54,6 +58,26 @@ for (const [identity, messages] of [[Identity.generate(), [text("Odd")]], [alice
     for (const message of messages) await client.send(device, message);
     await client.close();
 }
+"""
+# Five new devices take turns, in runs of different lengths. Each line is stored before another writer's next one.
+WRITE_BACKLOG = """
+import { connect, Identity } from "waystation-client";
+const [page, count] = process.argv.slice(1);
+const [, { devices: [device] }] = await (await fetch(`${page}users`)).json();
+const writers = [];
+for (const user of ["alice", "alice", "alice", "carol", "carol"]) {
+    const identity = Identity.generate();
+    const session = await fetch(new URL(`/${user}/session?device=${identity.id}`, page), { method: "PUT" });
+    const { urls, token } = await session.json();
+    writers.push(connect({ urls, token, identity }));
+}
+const line = (text) => JSON.stringify({ kind: "text", chat: "Everyone", time: 0, text }) + "\\n";
+for (let turn = 0, next = 0; next < count; turn++) {
+    const run = Array.from({ length: Math.min(1 + turn % 7, count - next) }, () => line(`[${next++}]`));
+    await Promise.all(run.map((data) => writers[turn % 5].send(device, data, { wake: false })));
+    for (const storedAt = Date.now(); Date.now() === storedAt;);
+}
+await Promise.all(writers.map((client) => client.close()));
 """
 
 
@@ -85,9 +109,8 @@ class Conversation:
 
     def messages_of_strangers_and_malformed_ones_are_dropped(self) -> None:
         before = self.bob.locator(".bubble").count()
-        secret = self.alice.evaluate(USE_DATABASE, ["keys", "get", "secret"])
-        command = ["node", "--input-type=module", "--eval", SEND_ODD_MESSAGES, self.alice.url, secret]
-        subprocess.run(command, cwd=self._work / "examples/chat", check=True, timeout=TIMEOUT_SECONDS)
+        secret = self.alice.evaluate(USE_DATABASE, ["keys", "get", ["secret"]])
+        self._run(SEND_ODD_MESSAGES, self.alice.url, secret)
         expect(self.bob.locator(".bubble").last).to_contain_text("Last")
         expect(self.bob.locator(".bubble")).to_have_count(before + 1)
         expect(self.bob.locator(".bubble").last).to_have_attribute("data-chat", "Alice")
@@ -107,6 +130,10 @@ class Conversation:
             _write(self.bob, "To both")
             for page in (self.alice, laptop):
                 expect(page.locator(".received").last).to_contain_text("To both")
+
+    def both_users_are_warned_of_the_added_device(self) -> None:
+        for page, account in ((self.alice, "your account"), (self.bob, "Alice's account")):
+            expect(page.locator(".warning:visible")).to_contain_text([f"was added to {account}"])
 
     def the_group_sees_who_types_and_who_has_written(self) -> None:
         with self.open(self.alice.url.replace("alice", "carol")) as carol:
@@ -152,13 +179,26 @@ class Conversation:
         self.alice.click(".ringing #hangup")
         self._expect_no_call()
 
+    def a_backlog_of_five_writers_is_shown_in_its_order(self) -> None:
+        self._close_bob()
+        self._run(WRITE_BACKLOG, self.alice.url, str(BACKLOG_LINES))
+        self.bob = self.open(self.bob.url)
+        lines = self.bob.locator(".bubble[data-chat=Everyone]")
+        # The group had one line before.
+        expect(lines).to_have_count(1 + BACKLOG_LINES, timeout=BACKLOG_SECONDS * 1000)
+        shown = re.findall(r"\[(\d+)\]", "".join(lines.all_text_contents()))
+        assert shown == [str(number) for number in range(BACKLOG_LINES)], shown
+
     def the_history_keeps_only_the_latest_entries(self) -> None:
-        entry = {"kind": "text", "chat": "Bob", "time": 0, "status": "received"}
-        entries = [{**entry, "id": f"{number}", "text": f"({number})"} for number in range(MAX_ENTRIES)]
-        self.alice.evaluate(USE_DATABASE, ["history", "put", entries, "entries"])
+        entry = {"kind": "text", "chat": "Carol", "time": 0, "status": "received"}
+        entries = [{**entry, "id": f"{n}", "text": f"({n})", "position": n} for n in range(MAX_ENTRIES)]
+        self.alice.evaluate(USE_DATABASE, ["entries", "clear", []])
+        self.alice.evaluate(USE_DATABASE, ["entries", "put", *([entry, entry["id"]] for entry in entries)])
+        self.alice.reload()
         _write(self.alice, "One more")
-        expect(self.alice.locator(".bubble")).to_have_count(MAX_ENTRIES)
-        expect(self.alice.locator(".bubble").first).to_contain_text("(1)")
+        expect(self.alice.locator("#messages > p[data-chat]")).to_have_count(MAX_ENTRIES)
+        expect(self.alice.get_by_text("(0)")).to_have_count(0)
+        expect(self.alice.get_by_text(f"({MAX_ENTRIES - 1})")).to_have_count(1)
 
     def an_unanswered_call_ends(self) -> None:
         self._context.clock.install()
@@ -166,6 +206,10 @@ class Conversation:
         expect(self.bob.locator("#accept")).to_be_visible()
         self._context.clock.fast_forward(RING_MS)
         self._expect_no_call()
+
+    def _run(self, script: str, *arguments: str) -> None:
+        command = ["node", "--input-type=module", "--eval", script, *arguments]
+        subprocess.run(command, cwd=self._work / "examples/chat", check=True, timeout=BACKLOG_SECONDS)
 
     def _other_browser(self) -> BrowserContext:
         assert self._context.browser
@@ -233,10 +277,12 @@ def check(report: Report, work: Path, alice: str, bob: str) -> None:
             chat.a_photo_arrives_scaled_down_and_another_file_is_refused,
             chat.messages_of_strangers_and_malformed_ones_are_dropped,
             chat.a_second_browser_loses_nothing_and_both_get_the_whole_chat,
+            chat.both_users_are_warned_of_the_added_device,
             chat.the_group_sees_who_types_and_who_has_written,
             chat.a_push_notifies_while_the_page_is_closed,
             chat.a_call_reaches_a_closed_page_and_its_media_passes_the_turn_servers_of_both_nodes,
             chat.a_call_can_be_declined,
+            chat.a_backlog_of_five_writers_is_shown_in_its_order,
             chat.the_history_keeps_only_the_latest_entries,
             chat.an_unanswered_call_ends,
         ):

@@ -1,8 +1,15 @@
 // Who is in which chat, and which devices they have. A chat has the name of the other user, or that of the group.
+//
+// Whoever gets a device onto a user's list reads that user's messages, so each change of a list leaves a warning.
 
-import { fetchUsers, type User } from "./account";
+import { createStore, get, set } from "idb-keyval";
+
+import { fetchUsers, HOME, type User } from "./account";
+import * as history from "./history";
 
 export const GROUP = "Everyone";
+
+const store = createStore(`${HOME}directory`, "directory");
 
 export class Directory {
   #users: User[] = [];
@@ -21,13 +28,34 @@ export class Directory {
     return this.#users.filter(({ name }) => name !== this.me && (chat === GROUP || chat === name));
   }
 
+  /** The warnings are saved before the new lists are used. The lock keeps tabs from warning of one change twice. */
   async refresh(): Promise<void> {
-    this.#users = await fetchUsers();
+    await navigator.locks.request(`${HOME}directory`, async () => {
+      const users = await fetchUsers();
+      for (const user of users) await this.#compare(user);
+      this.#users = users;
+    });
   }
 
   /** An unknown device may be new, so the server is asked. This throws if it does not answer, which is not a "no". */
   async ownerOf(device: string): Promise<string | undefined> {
-    const find = (users: User[]) => users.find(({ devices }) => devices.includes(device))?.name;
-    return find(this.#users) ?? find(await fetchUsers());
+    const find = () => this.#users.find(({ devices }) => devices.includes(device))?.name;
+    if (!find()) await this.refresh();
+    return find();
+  }
+
+  /** The first devices that this browser sees of a user are taken on trust. */
+  async #compare({ name, devices }: User): Promise<void> {
+    const known = await get<string[]>(name, store);
+    const added = devices.filter((id) => !known?.includes(id));
+    const removed = known?.filter((id) => !devices.includes(id)) ?? [];
+    if (added.length + removed.length === 0) return;
+    const [chat, account] = name === this.me ? ["", "your account"] : [name, `${name}'s account`];
+    const warn = (id: string, news: string) => {
+      return history.warn(crypto.randomUUID(), chat, `The device ${id.slice(0, 8)} ${news} ${account}.`);
+    };
+    if (known) for (const id of added) await warn(id, "was added to");
+    for (const id of removed) await warn(id, "was removed from");
+    await set(name, devices, store);
   }
 }

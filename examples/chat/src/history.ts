@@ -1,12 +1,13 @@
 // All chats, in IndexedDB. Any tab or the service worker may get a message, so pages show what they find here.
 
-import { createStore, get, update } from "idb-keyval";
+import { createStore, delMany, update, values } from "idb-keyval";
 
 import { HOME } from "./account";
 
-const MAX_ENTRIES = 500;
-const store = createStore(`${HOME}history`, "history");
+const MAX_ENTRIES = 5000;
+const store = createStore(`${HOME}entries`, "entries");
 const changes = new BroadcastChannel(HOME);
+let lastPosition = 0;
 
 export const KINDS = ["text", "photo", "offer", "answer", "hangup"] as const;
 
@@ -22,36 +23,67 @@ export interface Content {
 
 export interface Entry extends Content {
   id: string;
+  /** Orders the entries as this device has handled them, which is the relay's order. Senders' clocks play no part. */
+  position: number;
   time: number;
   author: string;
-  /** A `synced` entry was written on another device of this user, which alone knows whether it was sent. */
-  status: "sending" | "sent" | "failed" | "received" | "synced";
+  /**
+   * A `synced` entry was written on another device of this user, which alone knows whether it was sent. A `warning` is
+   * from the application itself, and shows in every chat if its `chat` is empty.
+   */
+  status: "sending" | "sent" | "failed" | "received" | "synced" | "warning";
   /** The ids of the copies that the relay does not have yet. */
   copies?: string[];
 }
 
 /** Ignores an id that it has already, because a message comes again if a tab closes while handling it. */
-export function add(entry: Entry): Promise<void> {
-  return change((entries) => (entries.some(({ id }) => id === entry.id) ? entries : [...entries, entry]));
+export function add(entry: Omit<Entry, "position">): Promise<void> {
+  const position = (lastPosition = Math.max(lastPosition + 1, Date.now() * 1000));
+  return change(entry.id, (known) => known ?? { ...entry, position });
+}
+
+export function warn(id: string, chat: string, text: string): Promise<void> {
+  return add({ id, chat, kind: "text", text, time: Date.now(), author: "", status: "warning" });
 }
 
 /** A message counts as sent only when the relay has its copy for every device. */
-export function settle(copy: string, isStored: boolean): Promise<void> {
-  return change((entries) => entries.map((entry) => {
-    if (entry.status !== "sending" || !entry.copies?.includes(copy)) return entry;
-    const copies = entry.copies.filter((id) => id !== copy);
+export async function settle(copy: string, isStored: boolean): Promise<void> {
+  const found = (await values<Entry>(store)).find(({ copies }) => copies?.includes(copy));
+  if (!found) return;
+  await change(found.id, (entry = found) => {
+    if (entry.status !== "sending") return entry;
+    const copies = entry.copies!.filter((id) => id !== copy);
     return { ...entry, copies, status: !isStored ? "failed" : copies.length > 0 ? "sending" : "sent" };
-  }));
+  });
 }
 
-/** Calls `listener` with all entries, now and after each change. */
+/** Calls `listener` with all entries, now and after changes. It also deletes the oldest beyond the limit. */
 export async function watch(listener: (entries: Entry[]) => void): Promise<void> {
-  const load = async () => listener((await get<Entry[]>("entries", store)) ?? []);
-  new BroadcastChannel(HOME).onmessage = load;
-  await load();
+  const entries = new Map<string, Entry>();
+  let timer: ReturnType<typeof setTimeout> | undefined;
+
+  function show(): void {
+    timer = undefined;
+    const sorted = [...entries.values()].sort((a, b) => a.position - b.position);
+    const oldest = sorted.splice(0, sorted.length - MAX_ENTRIES).map(({ id }) => id);
+    for (const id of oldest) entries.delete(id);
+    if (oldest.length > 0) void delMany(oldest, store);
+    listener(sorted);
+  }
+
+  // A backlog brings hundreds of changes a second, which are drawn together.
+  let isLoaded = false;
+  new BroadcastChannel(HOME).onmessage = ({ data }: MessageEvent<Entry>) => {
+    entries.set(data.id, data);
+    if (isLoaded) timer ??= setTimeout(show, 50);
+  };
+  for (const entry of await values<Entry>(store)) entries.set(entry.id, entries.get(entry.id) ?? entry);
+  isLoaded = true;
+  show();
 }
 
-async function change(edit: (entries: Entry[]) => Entry[]): Promise<void> {
-  await update<Entry[]>("entries", (entries = []) => edit(entries).slice(-MAX_ENTRIES), store);
-  changes.postMessage("changed");
+async function change(id: string, edit: (entry?: Entry) => Entry): Promise<void> {
+  let changed: Entry | undefined;
+  await update<Entry>(id, (entry) => (changed = edit(entry)), store);
+  changes.postMessage(changed);
 }

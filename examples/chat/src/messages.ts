@@ -43,6 +43,10 @@ export async function receive(directory: Directory, message: Message): Promise<{
   const isMine = author === directory.me;
   // Nobody may write into this user's chat with somebody else.
   const chat = isMine || content.chat === GROUP ? content.chat : author;
+  // Typing notices expire by design, and are numbered apart from the other messages.
+  if (message.missing > 0 && content.kind !== "typing") {
+    await history.warn(`${message.from} ${message.id} missing`, chat, `Some messages of ${author} have not arrived.`);
+  }
   typing.heard({ chat, author, isTyping: content.kind === "typing" });
 
   const kind = history.KINDS.find((known) => known === content.kind);

@@ -6,9 +6,12 @@ import { type Directory, GROUP } from "./directory";
 import type { Entry } from "./history";
 import type { Notice } from "./typing";
 
-const STATUS = { sending: " · Sending…", sent: " ✓", failed: " · Not sent", received: "", synced: "" };
+const STATUS = { sending: " · Sending…", sent: " ✓", failed: " · Not sent", received: "", synced: "", warning: "" };
 const CALL_STATUS = { ringing: "Incoming video call", connecting: "Calling…", connected: "Connected", over: "" };
 const bubbles = new Map<string, HTMLElement>();
+/** The entry that each bubble shows now, so that only changes are drawn. */
+const shown = new WeakMap<HTMLElement, Entry>();
+const clock = new Intl.DateTimeFormat([], { timeStyle: "short" });
 const tabs = new Map<string, HTMLElement>();
 let lastTypists: Notice[] = [];
 let hasShownHistory = false;
@@ -27,7 +30,7 @@ export function showChats(directory: Directory): void {
   showName(document.querySelector("header")!, openChat);
   for (const [chat, tab] of tabs) tab.ariaCurrent = String(chat === openChat);
   tabs.get(openChat)?.classList.remove("unread");
-  for (const bubble of bubbles.values()) bubble.hidden = bubble.dataset.chat !== openChat;
+  for (const bubble of bubbles.values()) bubble.hidden = !isInOpenChat(shown.get(bubble)!);
 
   const members = directory.othersIn(openChat);
   const devices = members.flatMap((user) => user.devices).length;
@@ -39,6 +42,11 @@ export function showChats(directory: Directory): void {
   element<HTMLInputElement>("text").placeholder = absent ? `Waiting for ${absent} to join…` : `Message ${openChat}`;
   for (const id of ["dial", "attach", "text", "send"]) element(id).toggleAttribute("disabled", Boolean(absent));
   element("dial").hidden = openChat === GROUP;
+}
+
+/** A warning about a user also concerns the group, and one about this user concerns every chat. */
+function isInOpenChat({ chat, status }: Entry): boolean {
+  return chat === openChat || (status === "warning" && (!chat || openChat === GROUP));
 }
 
 function addTab(directory: Directory, chat: string): void {
@@ -85,12 +93,14 @@ export function showHistory(entries: Entry[]): void {
   for (const entry of entries) {
     if (entry.kind === "answer" || entry.kind === "hangup") continue;
     const bubble = bubbles.get(entry.id) ?? addBubble(entry);
-    const time = new Date(entry.time).toLocaleTimeString([], { timeStyle: "short" });
-    bubble.className = `bubble ${entry.kind} ${entry.status}`;
-    bubble.lastElementChild!.textContent = time + STATUS[entry.status];
+    if (shown.get(bubble) === entry) continue;
+    shown.set(bubble, entry);
+    bubble.className = entry.status === "warning" ? "warning" : `bubble ${entry.kind} ${entry.status}`;
+    bubble.lastElementChild!.textContent = clock.format(new Date(entry.time).getTime() || 0) + STATUS[entry.status];
   }
+  const ids = new Set(entries.map(({ id }) => id));
   for (const [id, bubble] of bubbles) {
-    if (entries.some((entry) => entry.id === id)) continue;
+    if (ids.has(id)) continue;
     URL.revokeObjectURL(bubble.querySelector("img")?.src ?? "");
     bubble.remove();
     bubbles.delete(id);
@@ -98,12 +108,13 @@ export function showHistory(entries: Entry[]): void {
   hasShownHistory = true;
 }
 
-function addBubble({ id, chat, author, kind, text = "", photo, status }: Entry): HTMLElement {
+function addBubble(entry: Entry): HTMLElement {
+  const { id, chat, author, kind, text = "", photo, status } = entry;
   const bubble = document.createElement("p");
   bubble.dataset.chat = chat;
-  bubble.hidden = chat !== openChat;
+  bubble.hidden = !isInOpenChat(entry);
   if (status === "received" && chat === GROUP) bubble.appendChild(document.createElement("b")).append(author);
-  if (status === "received" && bubble.hidden && hasShownHistory) tabs.get(chat)?.classList.add("unread");
+  if (/received|warning/.test(status) && bubble.hidden && hasShownHistory) tabs.get(chat)?.classList.add("unread");
   if (photo) bubble.append(Object.assign(new Image(), { src: URL.createObjectURL(photo), alt: "Photo" }));
   else bubble.append(kind === "offer" ? "Video call" : text);
   bubble.append(document.createElement("small"));
