@@ -1,8 +1,11 @@
-/** This library beside a released one, at a released node and at a new one: `make client-upgrade`. */
+/** This library and these commands beside released ones, at a released node and at a new one: `make client-upgrade`. */
 
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
+import { join } from "node:path";
 import { test } from "node:test";
+import { promisify } from "node:util";
 import * as current from "waystation-client";
 import { fileStore } from "waystation-client/node";
 import { DAY_MS } from "../../dist/time.js";
@@ -30,7 +33,47 @@ for (const [name, binary] of [["released", WAYSTATION_RELEASED], ["new", BINARY]
     }
     assert.deepEqual(users.flatMap(({ errors }) => errors), []);
   });
+
+  test(`both commands exchange messages with each other and with both libraries at a ${name} node`, async (t) => {
+    const node = await startNode(t, {}, binary);
+    const libraries = [current, released].map((library) => startUser(t, node, { library }));
+    const commands = await Promise.all([BINARY, WAYSTATION_RELEASED].map((each) => commandOf(each, node)));
+    for (const from of commands) {
+      for (const to of [...libraries, ...commands]) await from.run(["send", to.id], from.id);
+    }
+    for (const from of libraries) for (const to of commands) await from.send(to.id, from.id);
+    const senders = [...commands, ...libraries].map(({ id }) => id);
+    for (const to of libraries) assert.deepEqual(await to.texts(2), senders.slice(0, 2));
+    for (const to of commands) assert.equal(await to.run(["receive"]), senders.join(""));
+
+    const [bot, asker] = commands;
+    await asker.run(["send", bot.id], "question");
+    await libraries[1].send(bot.id, "question");
+    await bot.run(["receive", "--exec", "tr a-z A-Z", "--reply"]);
+    assert.deepEqual([await asker.run(["receive"]), (await libraries[1].texts(3))[2]], ["QUESTION", "QUESTION"]);
+  });
 }
+
+/** The commands of a binary, with a key of their own. */
+async function commandOf(binary, node) {
+  const env = { PATH: process.env.PATH, WAYSTATION_URL: node.url, WAYSTATION_KEY_FILE: join(newDirectory(), "key") };
+  async function run(line, input = "") {
+    const running = promisify(execFile)(binary, line, { env });
+    running.child.stdin.end(input);
+    return (await running).stdout;
+  }
+  return { id: (await run(["id"])).trim(), run };
+}
+
+test("in a mixed cluster, a refusal at the new node loses nobody else's mail", async (t) => {
+  const old = await startNode(t, {}, WAYSTATION_RELEASED);
+  const [alice, stranger] = [startUser(t, old, { library: released }), startUser(t, old, { library: released })];
+  const isBlocked = (sender) => sender === stranger.id && "refuse";
+  const bob = startUser(t, await startNode(t, { RELAY_CLUSTER_SEEDS: old.gossip }), { isBlocked });
+  for (const text of numbers(3)) for (const sender of [stranger, alice]) await sender.send(bob.id, text);
+  assert.deepEqual(await bob.texts(3), numbers(3));
+  await untilEmpty(old, bob.identity);
+});
 
 test("with the features of 0.2.1, a group gets copies in order despite refusals, but no lifetime", async (t) => {
   const real = await startNode(t, { RELAY_MAX_STORAGE_PER_USER: 2_000_000 }, WAYSTATION_RELEASED);
