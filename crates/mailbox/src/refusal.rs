@@ -68,7 +68,7 @@ refusals! {
 }
 
 refusals! {
-    /// A reason to answer `Failed` to a blob, a message between devices, a recovery proof, a purge or a client's setting.
+    /// A reason to answer `Failed` to a blob, a message between devices, a recovery proof, a purge or another request.
     pub enum BlobRefusal {
         /// A name is too long, or is not an id where one is needed.
         Name = "name";

@@ -54,7 +54,7 @@ impl Exec {
         self.current.is_some()
     }
 
-    /// Runs the command for the next message, as soon as there is one. Cancel-safe: the next call waits for the same run.
+    /// Runs the command for the next message, as soon as there is one. Cancel-safe: the next call awaits the same run.
     pub(super) async fn next(&mut self) -> Option<Step> {
         if self.current.is_none() {
             let job = self.next_job().await;
@@ -108,7 +108,7 @@ impl Exec {
 
 /// Runs the command for one message, and returns its output if it `replies`. Dropping the future kills the command.
 async fn run(command: OsString, message: Message, replies: bool) -> anyhow::Result<Bytes> {
-    // If this process were killed while it writes to a pipe, the command would take a part of the message for the whole.
+    // If this process were killed while it writes to a pipe, the command would take part of the message for the whole.
     let input = unnamed_file().and_then(|mut file| file.write_all(&message.data).and(file.rewind()).map(|()| file));
     let time = Timestamp::from_second((message.stored_at().0 / 1000).cast_signed()).unwrap_or_default();
     let mut child = Command::new("/bin/sh")

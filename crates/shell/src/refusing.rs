@@ -1,4 +1,4 @@
-//! The options of `receive` with which the owner of a mailbox refuses senders at the relay, lists them, and undoes that.
+//! The options of `receive` with which a mailbox's owner refuses senders at the relay, lists them, and undoes that.
 
 use std::collections::HashSet;
 

@@ -1,14 +1,14 @@
 //! Keeps a filter of the mailboxes that may have a push subscription, and of the senders that a mailbox may refuse, so
 //! that other blobs need no look-up of either record. Like a Bloom filter, it has false positives.
 //!
-//! The filter has one bit, a *slot*, for all mailboxes whose keys begin with the same three bytes, and two further slots
-//! for each pair of a mailbox and a sender. Each node lists the slots of the records in its store, and sends that list
-//! and later additions to the other nodes. Bits are not cleared until a restart, because a stale bit only costs a
+//! The filter has one bit, a *slot*, for all mailboxes whose keys begin with the same three bytes, and two further
+//! slots for each pair of a mailbox and a sender. Each node lists the slots of the records in its store, and sends that
+//! list and later additions to the other nodes. Bits are not cleared until a restart, because a stale bit only costs a
 //! look-up.
 //!
-//! Until a node has the lists of all live nodes, its filter matches the subscription of every mailbox, which also covers
-//! nodes of older releases. A blob waits for the look-up of a refusal, so that part matches every sender only until the
-//! node has read its own store.
+//! Until a node has the lists of all live nodes, its filter matches the subscription of every mailbox, which also
+//! covers nodes of older releases. A blob waits for the look-up of a refusal, so that part matches every sender only
+//! until the node has read its own store.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;

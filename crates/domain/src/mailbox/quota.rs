@@ -101,7 +101,7 @@ impl Quota {
     }
 
     /// Lowers the limits of the mailbox by the rule of [`fair_share`], for a sender who already has `held` in it. They
-    /// never fall below the sender's own share, so whoever is alone in a mailbox gets all that the operator has allowed.
+    /// never fall below the sender's own share, so whoever is alone in a mailbox gets all that the operator allows.
     #[must_use]
     pub fn leaving_room(self, held: Usage) -> Self {
         let lower = |limit: Option<u64>, share: Option<u64>, held| {

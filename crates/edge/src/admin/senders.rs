@@ -114,8 +114,8 @@ impl Service {
         }
     }
 
-    /// Deletes a sender's blobs in all stores, and streams the running totals. An address includes the keys that any node
-    /// has last seen there. The deletion continues if the operator disconnects.
+    /// Deletes a sender's blobs in all stores, and streams the running totals. An address includes the keys that any
+    /// node has last seen there. The deletion continues if the operator disconnects.
     pub(super) fn purge_at_all(
         &self,
         sender: SenderKey,

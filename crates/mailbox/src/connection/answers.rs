@@ -81,8 +81,8 @@ impl Connections {
         self.ignore(Request { session, pipeline, id: id_to_echo(&id), bytes: 0 }, why);
     }
 
-    /// Runs a request that only the mailbox's owner may make, with no other beside it. `work` may return the frame of an
-    /// answer, and the answer is `Stored` otherwise.
+    /// Runs a request that only the mailbox's owner may make, with no other beside it. `work` may return the frame of
+    /// an answer, and the answer is `Stored` otherwise.
     ///
     /// It needs a proven key. Anybody may read a mailbox that no key owns, but a stranger's settings would remain after
     /// the rightful owner had claimed the mailbox.

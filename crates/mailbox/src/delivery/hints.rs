@@ -1,5 +1,5 @@
-//! Forwarding hints: finds out which clusters store the blobs of a mailbox that this cluster has offloaded. A new session
-//! waits for those clusters, and clients that have asked for it are told to fetch the blobs there.
+//! Forwarding hints: finds out which clusters store the blobs of a mailbox that this cluster has offloaded. A new
+//! session waits for those clusters, and clients that have asked for it are told to fetch the blobs there.
 
 use std::collections::HashSet;
 
@@ -48,8 +48,8 @@ impl Delivery {
         all
     }
 
-    /// Excludes the hinted blobs from the delivery of a session that accepts hints. Returns the frame with the hints, to
-    /// be sent after the delivered blobs.
+    /// Excludes the hinted blobs from the delivery of a session that accepts hints. Returns the frame with the hints,
+    /// to be sent after the delivered blobs.
     pub(super) fn leave_to_client(session: &Session, hints: &[MailHint]) -> Option<Bytes> {
         if !session.who.accept_hints {
             return None;

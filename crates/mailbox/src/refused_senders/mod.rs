@@ -2,8 +2,9 @@
 //! but cause no push.
 //!
 //! A mailbox's list is one replicated record, which is copied to federated clusters too. Each node has a filter of all
-//! entries in memory, so only the blobs of listed senders wait for a look-up of that record. The owner names a sender by
-//! one of its blobs, so a refusal covers whatever the store counts as one sender: a token's subject, a key or an address.
+//! entries in memory, so only the blobs of listed senders wait for a look-up of that record. The owner names a sender
+//! by one of its blobs, so a refusal covers whatever the store counts as one sender: a token's subject, a key or an
+//! address.
 //!
 //! | file | content |
 //! |---|---|
@@ -202,8 +203,8 @@ impl RefusedSenders {
     }
 }
 
-/// Adds an entry, unless the list has one that does as much. A full list gives up its oldest mute, which costs at most a
-/// push, but never a refusal.
+/// Adds an entry, unless the list has one that does as much. A full list gives up its oldest mute, which costs at most
+/// a push, but never a refusal.
 fn insert(entries: &mut Vec<RefusedSender>, new: RefusedSender) -> Result<(), BlobRefusal> {
     if entries.iter().any(|entry| entry.sender == new.sender && (new.is_muted || !entry.is_muted)) {
         return Ok(());
