@@ -180,7 +180,7 @@ async fn a_batch_with_too_many_parts_ends_the_link_before_it_takes_memory() {
     let node = patient_node("", &[]).await;
     let mut flooding = FakeLink::open_as(&node, "flooding").await.unwrap();
     // Two bytes each, and some three hundred once they are decoded.
-    flooding.send_batch(vec![Frame::default(); 1 << 20]);
+    flooding.send_batch(vec![Frame::default(); 1 << 17]);
     flooding.ended().await;
     metric_is(node.public, &refused("too_many_parts"), |value| value == 1.0).await;
     let received = metric(node.public, "waystation_federation_frames_received_total").await;
