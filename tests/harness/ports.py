@@ -2,28 +2,35 @@
 
 import random
 import socket
-from contextlib import ExitStack
+from itertools import islice
 
 # Below the range from which Linux takes the ports of outgoing connections, so that none of these is taken in between.
 FIRST, LAST = 20000, 32000
 
+# A port is unused until its node starts, and again while that node is down. A test therefore reserves it by binding the
+# same number at this address, at which nobody listens. The Rust and JavaScript tests respect such reservations too.
+RESERVATION_HOST = "127.255.0.1"
+_reservations: list[socket.socket] = []
+
 
 def free_ports(count: int) -> list[int]:
-    """Returns ports that are free for TCP and UDP, each another."""
-    with ExitStack() as held:
-        candidates = iter(random.sample(range(FIRST, LAST), LAST - FIRST))
-        ports: list[int] = []
-        while len(ports) < count:
-            port = next(candidates)
-            if _hold(held, port):
-                ports.append(port)
-        return ports
+    """Returns ports that are free for TCP and UDP, and that no other call returns while this process runs."""
+    candidates = random.sample(range(FIRST, LAST), LAST - FIRST)
+    ports = list(islice(filter(_reserve, candidates), count))
+    if len(ports) < count:
+        raise RuntimeError(f"too few ports are free, or {RESERVATION_HOST} is not a loopback address")
+    return ports
 
 
-def _hold(held: ExitStack, port: int) -> bool:
-    for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-        try:
-            held.enter_context(socket.socket(socket.AF_INET, kind)).bind(("127.0.0.1", port))
-        except OSError:
-            return False
+def _reserve(port: int) -> bool:
+    reservation = socket.socket(type=socket.SOCK_DGRAM)
+    try:
+        reservation.bind((RESERVATION_HOST, port))
+        for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+            with socket.socket(type=kind) as probe:
+                probe.bind(("127.0.0.1", port))
+    except OSError:
+        reservation.close()
+        return False
+    _reservations.append(reservation)
     return True

@@ -1,12 +1,10 @@
 // A cluster of Waystation nodes, on free ports of loopback.
 
 import { randomBytes } from 'node:crypto'
-import { createSocket } from 'node:dgram'
-import { once } from 'node:events'
 import { mkdtemp, rm } from 'node:fs/promises'
-import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { freePort } from '../../clients/js/test/support/ports.js'
 import { Balancer } from './balancer.js'
 import { trustedCertificate } from './certificate.js'
 import { Relay } from './relay.js'
@@ -24,7 +22,8 @@ export class Cluster {
   // ports, and one in front of their TLS ports.
   static async startBalanced (binary) {
     const [plain, secure] = [await Balancer.start(), await Balancer.start()]
-    const ports = await freeTcpPorts(6)
+    // A node that announces the address of a balancer does not print its own.
+    const ports = await Promise.all(Array.from({ length: 6 }, freePort))
     const key = randomBytes(32).toString('hex')
     const cluster = await Cluster.#start(binary, [0, 1, 2].map((index) => ({
       RELAY_P2P_KEY: key,
@@ -48,7 +47,7 @@ export class Cluster {
     cluster.folder = await mkdtemp(join(tmpdir(), 'waystation-interop-'))
     const secret = randomBytes(32).toString('base64')
     const certificate = await trustedCertificate(cluster.folder)
-    const seed = `127.0.0.1:${await freeUdpPort()}`
+    const seed = `127.0.0.1:${await freePort()}`
     cluster.relays = settings.map((_, index) => index + 1).map((number) => new Relay(`node-${number}`, binary, {
       RELAY_NODE_ID: `node-${number}`,
       RELAY_DATA_DIR: join(cluster.folder, `${number}`),
@@ -93,23 +92,4 @@ export class Cluster {
     await Promise.all((this.relays ?? []).map((relay) => relay.ended))
     if (this.folder) await rm(this.folder, { recursive: true, force: true })
   }
-}
-
-// The seed must be known before the node that it names runs.
-async function freeUdpPort () {
-  const socket = createSocket('udp4')
-  socket.bind(0, '127.0.0.1')
-  await once(socket, 'listening')
-  const { port } = socket.address()
-  await new Promise((resolve) => socket.close(resolve))
-  return port
-}
-
-// A node that announces the address of a balancer does not print its own.
-async function freeTcpPorts (count) {
-  const servers = Array.from({ length: count }, () => createServer().listen(0, '127.0.0.1'))
-  await Promise.all(servers.map((server) => once(server, 'listening')))
-  const ports = servers.map((server) => server.address().port)
-  await Promise.all(servers.map((server) => once(server.close(), 'close')))
-  return ports
 }

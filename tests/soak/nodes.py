@@ -47,8 +47,7 @@ class TlsNode(Node):
         self.trust = ssl.create_default_context(cafile=folder / "ca.pem")
         # The strict mode, which is the default since Python 3.13, wants a key usage that the authority lacks.
         self.trust.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        taken = {self.turn_port, self._p2p_port, *(int(text.split(":")[1]) for text in self.addresses.values())}
-        self.tls_port = min(set(free_ports(len(taken) + 1)) - taken)
+        self.tls_port = free_ports(1)[0]
         self.addresses["TLS_LISTEN"] = f"127.0.0.1:{self.tls_port}"
         # A restart holds the lock, so whoever else holds it may expect the process to run.
         self.lock = threading.Lock()

@@ -6,12 +6,12 @@ import { createECDH, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import { get } from "node:https";
-import { createServer } from "node:net";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 import { decrypt } from "http_ece";
 import { newDirectory } from "../support/node.js";
+import { freePort } from "../support/ports.js";
 import { makeCertificate } from "../support/push-service.js";
 import { until } from "../support/until.js";
 
@@ -20,6 +20,7 @@ export async function startNtfy(t, options = {}) {
   const directory = newDirectory();
   makeCertificate(directory);
   const authority = join(directory, "ca.pem");
+  // ntfy does not say which port it has got for port 0.
   const address = `127.0.0.1:${await freePort()}`;
   const tls = { "listen-http": "-", "listen-https": address, "cert-file": "push.pem", "key-file": "push.key" };
   writeFileSync(join(directory, "server.yml"), JSON.stringify({ ...tls, "enable-metrics": true, ...options }));
@@ -72,13 +73,4 @@ function newPhone(endpoint) {
   const pushes = [];
   const receive = (body) => pushes.push(JSON.parse(decrypt(body, { privateKey, authSecret: keys.auth })));
   return { subscription: { endpoint, keys }, pushes, receive };
-}
-
-/** ntfy does not say which port it has got for port 0. */
-async function freePort() {
-  const server = createServer();
-  await once(server.listen(0, "127.0.0.1"), "listening");
-  const { port } = server.address();
-  await once(server.close(), "close");
-  return port;
 }
