@@ -1,9 +1,5 @@
 //! Real PostgreSQL servers on loopback: one that all tests of a process share, and others that a test may stop, freeze
 //! and promote. All calls block.
-//!
-//! Unit tests and benches include this file by its path, so it uses nothing else of `tests/support/`.
-
-// Each program that includes the file uses a part of it.
 
 mod folder;
 pub mod pgbouncer;

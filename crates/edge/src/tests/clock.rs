@@ -1,34 +1,23 @@
 //! Controls the paused clock in tests with real sockets.
 
-use std::sync::mpsc;
 use std::time::Duration;
 
-use tokio::task::{spawn_blocking, yield_now};
-
-/// The clock moves in short steps, because a connection takes a late tick for a pause of the node.
-const STEP: Duration = Duration::from_millis(125);
+use tokio::task::yield_now;
+use waystation_testing::clock::{self, Hold, STEP};
 
 /// Keeps the paused clock from jumping to the next timer while the test waits for a socket.
 pub struct Clock {
-    _held: mpsc::Sender<()>,
+    _hold: Hold,
 }
 
 impl Clock {
-    /// Tokio does not move the clock while a blocking task runs. The task ends after a minute at the latest, so that the
-    /// timeouts of a test that hangs expire.
+    /// The hold ends after a minute, so that the timeouts of a test that hangs expire.
     pub fn hold() -> Self {
-        let (held, released) = mpsc::channel();
-        spawn_blocking(move || released.recv_timeout(Duration::from_secs(60)));
-        Self { _held: held }
+        Self { _hold: Hold::at_most(Duration::from_secs(60)) }
     }
 
-    /// Moves the clock, and lets the other tasks run before and after each step.
     pub async fn pass(&self, time: Duration) {
-        yield_now().await;
-        for _ in 0..time.as_millis() / STEP.as_millis() {
-            tokio::time::advance(STEP).await;
-            yield_now().await;
-        }
+        clock::pass(time).await;
     }
 
     /// Asserts that `has_expired` is false just before the timeout, and true one tick of a connection later.
