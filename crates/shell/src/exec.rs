@@ -10,11 +10,11 @@ use std::process::Stdio;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use jiff::Timestamp;
 use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep_until};
 
+use super::output::rfc3339;
 use super::queue::{Job, Queue};
 use waystation_client::assembly::Message;
 use waystation_client::requests::Request;
@@ -110,12 +110,11 @@ impl Exec {
 async fn run(command: OsString, message: Message, replies: bool) -> anyhow::Result<Bytes> {
     // If this process were killed while it writes to a pipe, the command would take part of the message for the whole.
     let input = unnamed_file().and_then(|mut file| file.write_all(&message.data).and(file.rewind()).map(|()| file));
-    let time = Timestamp::from_second((message.stored_at().0 / 1000).cast_signed()).unwrap_or_default();
     let mut child = Command::new("/bin/sh")
         .args(["-c".into(), command])
         .env("WAYSTATION_FROM", message.from.to_string())
         .env("WAYSTATION_MESSAGE_ID", message.id.to_string())
-        .env("WAYSTATION_TIME", time.to_string())
+        .env("WAYSTATION_TIME", rfc3339(message.stored_at()))
         .stdin(input.context("the command's input cannot be prepared")?)
         .stdout(if replies { Stdio::piped() } else { Stdio::inherit() })
         .kill_on_drop(true)

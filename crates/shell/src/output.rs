@@ -12,11 +12,13 @@ use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use indicatif::DecimalBytes;
+use jiff::Timestamp;
 use serde_json::json;
 
 use super::status::note;
 use super::stdout::Stdout;
 use waystation_client::assembly::Message;
+use waystation_domain::clock::Millis;
 use waystation_platform::file;
 
 /// The result of writing a message.
@@ -118,6 +120,11 @@ fn push_escaped(out: &mut String, text: &str) {
             out.push(character);
         }
     }
+}
+
+/// Formats a time in UTC, to the second.
+pub(super) fn rfc3339(time: Millis) -> String {
+    Timestamp::from_second((time.0 / 1000).cast_signed()).unwrap_or_default().to_string()
 }
 
 #[cfg(test)]

@@ -3,14 +3,15 @@
 use std::collections::HashSet;
 
 use anyhow::{Context, anyhow};
-use jiff::Timestamp;
 use serde_json::json;
 
 use super::args::Refuse;
+use super::output::rfc3339;
 use super::process::print_line;
 use waystation_client::inbox::{Event, Inbox};
 use waystation_client::requests::Request;
 use waystation_crypto::identity::ClientId;
+use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::BlobId;
 use waystation_wire::vauchi::extensions::RefusedSender;
 
@@ -81,7 +82,7 @@ async fn answer(inbox: &mut Inbox, request: Request) -> anyhow::Result<Vec<Refus
 }
 
 fn print(RefusedSender { id, sender_id, since_ms, muted }: &RefusedSender, json: bool) {
-    let since = Timestamp::from_second((since_ms / 1000).cast_signed()).unwrap_or_default().to_string();
+    let since = rfc3339(Millis(*since_ms));
     if json {
         print_line(format_args!("{}", json!({ "id": id, "from": sender_id, "since": since, "muted": muted })));
     } else {

@@ -145,9 +145,7 @@ impl ReplicatedRecords {
     /// Sends the slot of a new subscription to the pushing nodes at once, so that even the very next blob triggers a
     /// push.
     pub async fn announce_subscriber(&self, mailbox: MailboxKey) {
-        let view = self.view.borrow().clone();
-        let body = Body::PushSlots(PushSlots { slots: vec![slot_of(mailbox)], ends_list: false });
-        self.links.ask_each(view.others().filter(pushes), &body, NODE_TIMEOUT).count().await;
+        self.announce_slots(vec![slot_of(mailbox)], pushes).await;
     }
 
     /// Returns false if no live node has told this one that the mailbox refuses or mutes the sender with this digest.
@@ -163,9 +161,14 @@ impl ReplicatedRecords {
 
     /// Sends the slots of a new refusal to all nodes at once, so that even the very next blob is refused.
     pub async fn announce_refusal(&self, mailbox: MailboxKey, sender: &[u8]) {
+        self.announce_slots(slots_of(mailbox, sender).into(), |node| node.info.refuses_senders).await;
+    }
+
+    async fn announce_slots(&self, slots: Vec<u32>, needs_them: fn(&&Member) -> bool) {
         let view = self.view.borrow().clone();
-        let body = Body::PushSlots(PushSlots { slots: slots_of(mailbox, sender).into(), ends_list: false });
-        self.links.ask_each(view.others().filter(|node| node.info.refuses_senders), &body, NODE_TIMEOUT).count().await;
+        let body = Body::PushSlots(PushSlots { slots, ends_list: false });
+        let answers = self.links.ask_each(view.others().filter(needs_them), &body, NODE_TIMEOUT);
+        answers.count().await;
     }
 
     /// Adds slots that another node has sent.
