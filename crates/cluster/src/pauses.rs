@@ -26,7 +26,7 @@ pub const MIN_PAUSE: Duration = Duration::from_secs(1);
 const BEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long after a pause this node waits for the nodes that it saw before.
-const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
+pub const RETURN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Pauses of this process, measured by the monotonic clock.
 #[derive(Debug)]

@@ -1,9 +1,10 @@
 //! Nodes that die, stall, or are cut off from each other by a network partition.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
 use waystation::cluster::links::AskError;
+use waystation::cluster::pauses::RETURN_TIMEOUT;
 use waystation::cluster::presence::Located;
 use waystation::cluster::proto::{MailHolds, frame::Body};
 use waystation::domain::principal::Principal;
@@ -230,6 +231,7 @@ async fn a_paused_node_joins_again_and_its_vault_is_reached() {
     exchange(&mut other, &mut vault, "after").await;
 }
 
+/// The cluster crate tests without a real timer that the node waits for the others, and for how long.
 #[tokio::test]
 async fn a_paused_node_delivers_nothing_to_the_older_socket_of_a_vault_that_has_moved() {
     let [first, second, third] = three_processes().await;
@@ -248,13 +250,20 @@ async fn a_paused_node_delivers_nothing_to_the_older_socket_of_a_vault_that_has_
         // The node reads this first when it continues.
         agents[n].send_frame("request", envelope(name, "first")).await;
     }
+    let continued = Instant::now();
     third.sigcont();
-    for ((agent, vault), older) in agents.iter_mut().zip(&mut newer).zip(&mut older) {
+    for vault in &mut newer {
         vault.expect_request("first").await;
+    }
+    // A node that hears nothing for so long takes the others for dead, and rightly tries the socket that it has.
+    let has_heard_in_time = continued.elapsed() < RETURN_TIMEOUT;
+    for ((agent, vault), older) in agents.iter_mut().zip(&mut newer).zip(&mut older) {
         vault.respond("first", "EjRW").await;
         assert_eq!(agent.expect("ack").await["request_id"], "first");
         agent.expect_response("first").await;
-        older.expect_nothing().await;
+        if has_heard_in_time {
+            older.expect_nothing().await;
+        }
     }
 }
 

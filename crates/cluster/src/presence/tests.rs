@@ -5,6 +5,7 @@ use futures::FutureExt;
 use super::*;
 use crate::ClusterSettings;
 use crate::partition::Partition;
+use crate::pauses::MIN_PAUSE;
 
 const GRACE: Duration = Duration::from_secs(15);
 
@@ -34,6 +35,23 @@ fn a_node_that_briefly_owned_no_key_knows_the_sessions_that_began_meanwhile() {
     presence.announce(&vault, Epoch(1), Liveness::Live);
     views.send_replace(two.clone());
     assert!(matches!(presence.find(&vault, &two), Some(Location::At { run, .. }) if run == two.me));
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_after_a_pause_a_look_up_waits_for_a_missing_node_and_not_for_ever() {
+    let vault = Principal::vault("v");
+    for (pause, seconds) in [(MIN_PAUSE / 2, 0), (MIN_PAUSE, 3)] {
+        let (views, watched) = watch::channel(view(&["a"]));
+        let presence = presence(watched.clone());
+        tokio::time::advance(pause).await;
+        views.send_replace(view(&[]));
+        let begun = tokio::time::Instant::now();
+        let located = tokio::select! {
+            () = presence.inner.pauses.run(watched) => unreachable!(),
+            located = presence.locate_anew(&vault) => located,
+        };
+        assert_eq!((located, begun.elapsed()), (Located::Absent, Duration::from_secs(seconds)));
+    }
 }
 
 /// The wall clock may be set meanwhile.
