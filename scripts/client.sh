@@ -17,11 +17,10 @@ command -v python3 >/dev/null || fail "python3 is missing; install it with: sudo
 command -v npm >/dev/null || fail "npm is missing; install Node.js 20.19 or newer, then repeat"
 binary=$(scripts/tools/binary.sh "$CARGO_TARGET_DIR")
 
-make -s library tests/client/node_modules/.package-lock.json
+make -s library {examples,tests/client}/node_modules/.package-lock.json
 if [ $# = 0 ]; then
     scripts/lint.sh typescript
     BINARY=$(realpath "$binary") npm --prefix clients/js test
-    make -s examples/node_modules/.package-lock.json
     BINARY=$(realpath "$binary") node --test-reporter=spec clients/js/test/examples/failures.js
 fi
 

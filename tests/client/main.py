@@ -9,6 +9,7 @@ from pathlib import Path
 
 import admission
 import connection
+import mls
 import order
 import packed
 import platforms
@@ -27,6 +28,7 @@ CHECKS: list[Check] = [
     push.a_blob_at_another_node_wakes_the_worker_of_a_closed_page_in_firefox,
     admission.a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials,
     packed.the_packed_library_runs_its_first_example_in_node_and_built_by_vite,
+    mls.an_mls_member_who_was_away_for_ten_commits_loses_no_line,
     order.later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them,
     order.with_postgres_the_order_outlives_a_node,
     storage.an_open_tab_sends_what_a_closed_one_has_left,

@@ -2,7 +2,6 @@
 
 import base64
 import json
-import subprocess
 import time
 from contextlib import closing
 from http import HTTPStatus
@@ -15,10 +14,8 @@ from node import Node
 from push_service import PushService
 from scene import Scene
 from until import until
-from website import ROOT, serving
+from website import SOURCES, bundle, serving
 
-SOURCES = ROOT / "tests/client"
-ROLLDOWN = SOURCES / "node_modules/.bin/rolldown"
 TEXT = "Meet me at the café ☕"
 HEADERS_OF_HTTP = {"host", "accept", "user-agent", "content-length", "content-type"}
 HEADERS_OF_PUSH = {"authorization", "content-encoding", "ttl", "urgency"}
@@ -89,8 +86,7 @@ def _build_site(folder: Path) -> Path:
     """A worker has no import map, so the scripts are bundled."""
     site = folder / "site"
     for script in ("page.js", "worker.js"):
-        options = ["--format", "iife", "--external", "ws", "--file", str(site / script)]
-        subprocess.run([ROLLDOWN, script, *options], cwd=SOURCES, check=True, stdout=subprocess.PIPE)
+        bundle(script, site, "iife")
     (site / "page.html").write_text((SOURCES / "page.html").read_text())
     return site
 

@@ -1,5 +1,6 @@
 """A web server on loopback, where browsers give pages all that they give to those with TLS."""
 
+import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,6 +9,8 @@ from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
+SOURCES = ROOT / "tests/client"
+ROLLDOWN = SOURCES / "node_modules/.bin/rolldown"
 # This page below `ROOT` has the built library in the global `library`.
 LIBRARY_PAGE = "/tests/client/page.html"
 
@@ -26,3 +29,10 @@ def serving(folder: Path) -> Iterator[str]:
             yield f"http://127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()
+
+
+def bundle(script: str, folder: Path, module_format: str = "esm") -> Path:
+    """Writes a script of `SOURCES`, with all that it imports, into one file in the folder."""
+    options = ["--format", module_format, "--external", "ws", "--no-codeSplitting", "--file", str(folder / script)]
+    subprocess.run([ROLLDOWN, script, *options], cwd=SOURCES, check=True, stdout=subprocess.PIPE)
+    return folder / script

@@ -8,10 +8,9 @@ import { join } from "../../../../examples/mls/member.js";
 import * as mls from "../../../../examples/node_modules/ts-mls/dist/src/index.js";
 import * as Y from "../../../../examples/node_modules/yjs/dist/yjs.mjs";
 import { HIGH_RATE, startNode } from "../support/node.js";
-import { startProxy } from "../support/proxy.js";
 import { shared } from "../support/shared.js";
 import { until } from "../support/until.js";
-import { numbers, untilEmpty } from "../support/user.js";
+import { numbers } from "../support/user.js";
 
 const identities = numbers(3).map(() => Identity.generate());
 const ids = identities.map(({ id }) => id);
@@ -69,32 +68,6 @@ test("an MLS line waits for its commit, and a second committer or a stolen line 
   await pass(alice.client, ids[1], line);
   await until(() => heard.length >= 3);
   assert.deepEqual([heard, bob.group.epoch()], [[[ids[2], "early"], [ids[2], "last"], [ids[0], "mine"]], 3n]);
-});
-
-test("an MLS member who was away for ten commits loses no line", async (t) => {
-  const [node, heard, said] = [await startNode(t), [], []];
-  const proxy = await startProxy(t, node);
-  const [alice, bob, carol] = await Promise.all(identities.map(async (identity, index) => {
-    const options = { urls: (index === 2 ? proxy : node).url, identity, onError() {} };
-    const member = await join(options, ids, (_, line) => index === 2 && heard.push(line));
-    t.after(() => member.client.close());
-    return member;
-  }));
-  await until(() => [alice, bob, carol].every(({ group }) => group.epoch() === 2n));
-
-  proxy.down.drops = true;
-  for (const round of numbers(10)) {
-    for (const [name, member] of Object.entries({ alice, bob })) await member.say(said[said.push(name + round) - 1]);
-    // Her handler must have finished with his line before the test uses her keys.
-    await untilEmpty(node, identities[0]);
-    const { commit } = await alice.group.commit([]);
-    await alice.client.sendToMany(ids.slice(1), mls.encodeMlsMessage({ ...commit, version: "mls10" }));
-    await until(() => bob.group.epoch() === alice.group.epoch());
-  }
-  proxy.down.drops = false;
-  proxy.cut();
-  await untilEmpty(node, identities[2]);
-  assert.deepEqual([heard, carol.group.epoch()], [said, 12n]);
 });
 
 test("two tabs with one store show what either of them, or another device, has typed", async (t) => {

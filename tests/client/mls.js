@@ -1,0 +1,25 @@
+// Runs three members of the MLS example in one page. Alice commits, and the page records what each of them hears.
+
+import { Identity } from "../../clients/js/dist/index.js";
+import { join } from "../../examples/mls/member.js";
+import { encodeMlsMessage } from "../../examples/node_modules/ts-mls/dist/src/index.js";
+
+/** @param {string[]} urls The node of each member. */
+export async function startGroup(urls) {
+  const identities = urls.map(() => Identity.generate());
+  const ids = identities.map(({ id }) => id);
+  const heard = urls.map(() => /** @type {string[]} */ ([]));
+  const members = await Promise.all(
+    identities.map((identity, at) => join({ urls: urls[at], identity }, ids, (_, line) => heard[at].push(line))),
+  );
+  const [alice] = members;
+  return {
+    members,
+    heard,
+    epochs: () => members.map(({ group }) => Number(group.epoch())),
+    async commit() {
+      const { commit } = await alice.group.commit([]);
+      await alice.client.sendToMany(ids.slice(1), encodeMlsMessage({ ...commit, version: "mls10" }));
+    },
+  };
+}
