@@ -50,3 +50,18 @@ test("at a node that cannot refuse, the sender's blobs are still deleted", async
   await assert.rejects(bob.allowSender("alice"), { reason: "invalid_argument" });
   assert.deepEqual([bob.messages, bob.errors], [[], []]);
 });
+
+test("a flood of new keys is deleted, but causes only ten refusals a minute", async (t) => {
+  const [node, identity] = [await startNode(t), Identity.generate()];
+  const strangers = numbers(12).map(() => startUser(t, node));
+  for (const stranger of strangers) await stranger.send(identity.id, "spam");
+  const bob = startUser(t, node, { identity, isBlocked: () => "refuse" });
+  await untilEmpty(node, identity);
+  const refused = async () => (await bob.refusedSenders()).map(({ sender }) => sender);
+  assert.deepEqual(await refused(), strangers.slice(0, 10).map(({ id }) => id));
+
+  const now = performance.now.bind(performance);
+  t.mock.method(performance, "now", () => now() + 60_000);
+  await strangers[11].send(identity.id, "more spam");
+  await until(async () => (await refused()).includes(strangers[11].id));
+});

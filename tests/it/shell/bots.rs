@@ -115,3 +115,12 @@ async fn a_signal_ends_a_command_that_hangs_and_leaves_its_message() {
     until("the command runs", || shell.path("begun").exists()).await;
     assert_eq!((interrupted(receiver).await.code, node.count_blobs()), (Some(75), 1));
 }
+
+#[tokio::test]
+async fn a_command_whose_reply_never_ends_is_stopped_and_leaves_its_message() {
+    let (node, shell) = Shell::at_new_node(&[]).await;
+    shell.send_to_bob("one").await;
+    shell.fails(&format!("{RECEIVE} --reply --exec 'exec cat /dev/zero'"), 75, "has written more than").await;
+    assert_eq!(node.count_blobs(), 1);
+    assert_eq!(shell.bobs_mail().await, "one\n");
+}
