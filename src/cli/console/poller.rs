@@ -118,3 +118,32 @@ impl Poller {
         answer
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use clap::{Args, Command, FromArgMatches};
+
+    use super::*;
+    use crate::cli::admin::Target;
+
+    #[tokio::test(start_paused = true)]
+    async fn pages_get_a_reading_at_once_and_then_share_one_each_second() {
+        // Without its token, a reading fails before it opens a socket, which would make the paused clock jump.
+        let folder = tempfile::tempdir().unwrap();
+        let arguments = ["console".into(), "--token-file".into(), folder.path().join("missing")];
+        let matches = Target::augment_args(Command::new("console")).get_matches_from(arguments);
+        let poller = Poller::new(AdminPort::new(Target::from_arg_matches(&matches).unwrap()));
+        let begun = tokio::time::Instant::now();
+        let pages = async {
+            for seconds in 0..3 {
+                let (first, second) = tokio::join!(poller.next(0), poller.next(0));
+                assert!(first["cluster"]["away"].as_str().unwrap().contains("missing"), "{first}");
+                assert_eq!((first, begun.elapsed()), (second, Duration::from_secs(seconds)));
+            }
+        };
+        tokio::select! {
+            () = poller.run() => unreachable!(),
+            () = pages => {}
+        }
+    }
+}
