@@ -3,7 +3,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
 
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockRef, Socket, Type};
 
 use super::family::Family;
 use super::shared::Shared;
@@ -21,10 +21,19 @@ pub struct LinkSockets {
     pub sender: UdpSocket,
 }
 
+/// Binds a socket to show that no other program has the port. The workers' sockets cannot show that, because they would
+/// share the port with it. Close the result before they are bound.
+pub fn probe(address: SocketAddr) -> io::Result<StdSocket> {
+    let socket = StdSocket::bind(address)?;
+    // If another thread starts a process just now, the child keeps this socket open until it runs its program. Linux
+    // reads the option at each later bind, so that copy does not lock the workers out.
+    SockRef::from(&socket).set_reuse_port(true)?;
+    Ok(socket)
+}
+
 /// Opens the link at an address, with two sockets for each worker. Port 0 picks a free port.
 pub fn open_links(address: SocketAddr, workers: usize) -> io::Result<(SocketAddr, Vec<LinkSockets>)> {
-    // This socket is closed at once. It shows that no other program has the port, which the workers share afterwards.
-    let address = StdSocket::bind(address)?.local_addr()?;
+    let address = probe(address)?.local_addr()?;
     let open = |address: SocketAddr, is_shared: bool| -> io::Result<UdpSocket> {
         let socket = new_socket(address)?;
         if address.is_ipv6() {
@@ -84,6 +93,16 @@ mod tests {
     use rustix::net::sockopt::{Ipv4PathMtuDiscovery, ip_mtu_discover};
 
     use super::*;
+
+    #[test]
+    fn a_probe_that_is_still_open_stops_another_server_but_not_the_workers() {
+        let inherited = probe(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = inherited.local_addr().unwrap();
+        assert_eq!(probe(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+        let _workers = [(); 2].map(|()| bind_clients(address).unwrap());
+        drop(inherited);
+        assert_eq!(probe(address).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 
     #[test]
     fn routers_may_fragment_relayed_datagrams() {

@@ -1,12 +1,12 @@
 //! Opens the ports at which clients reach the server.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, UdpSocket as StdSocket};
+use std::net::{IpAddr, SocketAddr};
 
 use tokio::net::TcpListener;
 
 use super::accept;
-use super::bind::bind_clients;
+use super::bind::{bind_clients, probe};
 use super::family::Family;
 use super::settings::TurnSettings;
 use super::udp_socket::UdpSocket;
@@ -45,11 +45,8 @@ pub struct ClientPorts {
 impl ClientPorts {
     pub fn open(settings: &TurnSettings) -> Result<Self, ServerError> {
         let listen = settings.listen;
-        // These sockets are closed at once. They show that no other program has the port: the workers share it
-        // afterwards, and so could another program.
-        let udp_port = open_port(UDP_PORT, listen, settings.udp_port, |address| {
-            Ok(StdSocket::bind(address)?.local_addr()?.port())
-        })?;
+        let udp_port =
+            open_port(UDP_PORT, listen, settings.udp_port, |address| Ok(probe(address)?.local_addr()?.port()))?;
         let mut listeners = Vec::new();
         let mut open_tcp_port = |setting, port| {
             if settings.shared_port.as_ref().is_some_and(|shared| shared.listen.port() == port) {
