@@ -37,7 +37,7 @@ pub struct LoadReport {
 impl LoadReport {
     /// Reports forever. The other nodes are sent changes only.
     pub async fn run(self) {
-        let mut reported = None;
+        let (mut reported, mut last_counts) = (None, None);
 
         if self.is_store_shared {
             // A database may be slow to answer, and its counts are not zero meanwhile.
@@ -49,7 +49,7 @@ impl LoadReport {
             if let Some(disk) = &self.disk {
                 disk.recover().await;
             }
-            if let Some(load) = self.measure().await
+            if let Some(load) = self.measure(&mut last_counts).await
                 && reported.replace(load) != Some(load)
             {
                 self.membership.report_load(load).await;
@@ -62,14 +62,23 @@ impl LoadReport {
         }
     }
 
-    async fn measure(&self) -> Option<Load> {
+    /// `last_counts` has the number of blobs in the store and in their metric, as the previous call has found them.
+    async fn measure(&self, last_counts: &mut Option<(i64, i64)>) -> Option<Load> {
         let limit = self.settings.current().mailbox.total_bytes;
         self.metrics.mailbox.limit_bytes.set(gauge(limit));
         let (usage, _) = self.mailbox.usage().await.ok()?;
         self.metrics.mailbox.bytes.set(gauge(usage.bytes));
-        match self.is_store_shared {
-            true => self.metrics.mailbox.blobs.set(gauge(usage.blobs)),
-            false => self.metrics.mailbox.blobs.confirm(),
+        let (metric, stored) = (&self.metrics.mailbox.blobs, gauge(usage.blobs));
+        if self.is_store_shared {
+            metric.set(stored);
+        } else {
+            // The metric follows each change, but is left wrong if a sweep sets it during one. A difference may also be
+            // a change that is about to be counted, so it is corrected only if it has lasted since the previous call.
+            let counted = metric.get();
+            if last_counts.replace((stored, counted)) == Some((stored, counted)) {
+                metric.inc_by(stored - counted);
+            }
+            metric.confirm();
         }
         // A heavy sender is refused the blob that would pass the mark.
         let is_full = usage.bytes + self.mailbox.refused_bytes().min(limit / 4) > limit - limit / 10;

@@ -140,6 +140,18 @@ async fn one_address_can_send_any_number_of_blobs_to_a_recipient_that_reads() {
     }
 }
 
+/// A mailbox near its limit starts sweeps, which count the store while its blobs come and go.
+#[tokio::test]
+async fn a_wrong_metric_of_stored_blobs_is_corrected_without_another_sweep() {
+    let node = TestNode::start(&[]).await;
+    assert_eq!(send_with_keys(&node, 1..3).await, 2);
+    let metric = &node.node().metrics.mailbox.blobs;
+    for error in [1, -1] {
+        metric.inc_by(error);
+        until("the metric is the store's count", || metric.get() == 2).await;
+    }
+}
+
 #[apply(on_both_backends)]
 #[tokio::test]
 async fn too_long_names_are_refused() {
