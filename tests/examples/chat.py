@@ -14,6 +14,7 @@ from pathlib import Path
 
 import chat_chromium
 import chat_firefox
+from ports import RESERVATION_HOST
 from process import Process
 from report import Report
 from until import until
@@ -100,7 +101,10 @@ def _start_on_a_taken_port(work: Path) -> None:
 
 def _check_refusals() -> None:
     sockets = subprocess.check_output(["ss", "--no-header", "--listening", "--numeric", "--tcp", "--udp"], text=True)
-    assert all(line.split()[4].startswith("127.0.0.1:") for line in sockets.splitlines()), sockets
+    # Earlier checks in this network still hold the reservations of their ports.
+    expected = ("127.0.0.1:", f"{RESERVATION_HOST}:")
+    others = [line for line in sockets.splitlines() if not line.split()[4].startswith(expected)]
+    assert not others, others
     device = "ab" * 32
     for node in (PORT + 1, PORT + 2):
         assert _status(node, "POST", f"/v1/mailboxes/{device}") == 401, "a node admits strangers"
