@@ -90,3 +90,51 @@ fn print(RefusedSender { id, sender_id, since_ms, muted }: &RefusedSender, json:
         print_line(format_args!("{id}  {state} since {since}  {from}"));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::status::Status;
+    use waystation_client::dialer::{Dialer, Relay};
+    use waystation_client::inbox::Wanted;
+    use waystation_crypto::identity::Identity;
+    use waystation_outbound::{Outbound, public_roots};
+
+    /// The test never reads from this inbox, so it does not connect and no refusal is answered by a relay.
+    fn idle_inbox() -> Inbox {
+        let relay = Relay {
+            urls: vec!["ws://localhost".parse().unwrap()],
+            outbound: Outbound::direct(public_roots()),
+            token: Box::new(|| Ok(None)),
+            is_token_renewed: false,
+            retry_for: Duration::ZERO,
+            retries_at_start: false,
+        };
+        let identity = Identity::from_seed([1; 32]).unwrap();
+        Inbox::new(Dialer::new(relay, identity, Arc::new(Status::default())), Wanted::Nobody)
+    }
+
+    #[test]
+    fn a_flood_of_keys_waits_for_few_refusals_and_the_rest_are_refused_at_their_next_blob() {
+        let (mut refusing, mut inbox) = (Refusing::new(vec![Refuse::Others]), idle_inbox());
+        let blob: BlobId = "00000000-0000-7000-8000-000000000000".parse().unwrap();
+        let senders: Vec<_> = (0..100).map(|number| Some(ClientId([number; 32]))).collect();
+        for from in &senders {
+            assert!(refusing.deal_with(&mut inbox, blob, *from));
+        }
+        for from in &senders[..MAX_PENDING] {
+            assert!(!refusing.is_settled());
+            refusing.answered(&mut inbox, blob, *from, false);
+        }
+        assert!(refusing.is_settled());
+
+        assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING]));
+        assert!(!refusing.is_settled());
+        refusing.answered(&mut inbox, blob, senders[MAX_PENDING], true);
+        assert!(refusing.deal_with(&mut inbox, blob, senders[MAX_PENDING + 1]));
+        assert!(refusing.is_settled(), "a sender was refused although the list is full");
+    }
+}
