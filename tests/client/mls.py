@@ -32,7 +32,18 @@ def an_mls_member_who_was_away_for_ten_commits_loses_no_line(scene: Scene) -> No
         group.evaluate("(group) => group.commit()")
         _reaches(group, "epochs()", [FIRST_EPOCH + commit] * 2 + [FIRST_EPOCH])
 
+    # A handler that keeps up with the socket never has two messages to choose from, so hers waits for the backlog.
+    frames = []
+    page.on("websocket", lambda socket: socket.on("framereceived", lambda frame: frames.append(frame)))
     scene.start(carols_node)
+
+    def has_backlog() -> bool:
+        # Playwright hands events over only during its own calls.
+        page.title()
+        return b"".join(frames).count(b'"EncryptedUpdate"') >= len(said) + COMMITS
+
+    until("the backlog has reached Carol", has_backlog, TIMEOUT_SECONDS)
+    group.evaluate("(group) => group.releaseCarol()")
     _reaches(group, "epochs()", [FIRST_EPOCH + COMMITS] * 3)
     heard = group.evaluate("(group) => group.heard[2]")
     assert heard == said, heard
