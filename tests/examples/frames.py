@@ -45,7 +45,7 @@ def play(urls: list[str]) -> None:
 
 def missing_types() -> list[str]:
     """The types of payloads and the reasons of refusals that the relay has, and that the page does not show."""
-    source = (ROOT / "crates/wire/src/vauchi/payload.rs").read_text(encoding="utf-8")
+    source = "".join((ROOT / f"crates/wire/src/vauchi/{name}.rs").read_text("utf-8") for name in ("payload", "outgoing"))
     types = set(re.findall(r'(?:"type":|w\.start\()"(\w+)"', source))
     extensions = (ROOT / "crates/wire/src/vauchi/extensions.rs").read_text(encoding="utf-8")
     reasons = re.findall(r'Self::\w+ => "(\w+)"', extensions)

@@ -161,6 +161,8 @@ pub struct Config {
     pub limits: Limits,
     /// Whether the heaviest user is refused first when something runs short.
     pub fair_sharing: bool,
+    /// The maximum size of one attachment, or 0 if none may be uploaded.
+    pub max_attachment_bytes: u64,
     /// The size of the node's memory, and its budget for bytes in transit.
     pub memory: MemoryConfig,
     /// Admission by tokens; `None`: everybody is admitted.
@@ -391,6 +393,7 @@ impl Config {
             admin: from_files.admin,
             outbound_roots: from_files.roots,
             limits: Limits::read(values)?,
+            max_attachment_bytes: typed::Typed::read(values, &table::MAX_ATTACHMENT_BYTES)?,
             fair_sharing: values.required(&table::FAIR_SHARING, parse::boolean)?,
             memory: MemoryConfig::read(values)?,
             auth: from_files.auth,

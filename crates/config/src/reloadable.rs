@@ -38,6 +38,7 @@ reloadable! { |config|
     "RELAY_MAX_MESSAGES_PER_DEVICE" => config.mailbox.max_device_messages;
     "RELAY_MAX_SENDER_SHARE" => config.mailbox.sender_share;
     "RELAY_MAX_STORAGE_BYTES" => config.mailbox.total_bytes;
+    "RELAY_MAX_ATTACHMENT_BYTES" => config.max_attachment_bytes;
     "RELAY_WEB_PUSH_RATE_LIMIT" => config.web_push.rate;
     "RELAY_P2P_ADDRESS_MAX_CONNECTIONS" => config.p2p.address_max_connections;
     "RELAY_P2P_ADDRESS_RATE_LIMIT" => config.p2p.address_rate;

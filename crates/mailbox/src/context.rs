@@ -14,6 +14,7 @@ use waystation_cluster::federation_api::FederationClient;
 use waystation_config::{Config, Limits, MailboxConfig, Service};
 use waystation_crypto::noise::MAX_FRAME_BYTES;
 use waystation_domain::clock::Millis;
+use waystation_domain::fair_share;
 use waystation_domain::mailbox::{Quota, Usage};
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;
@@ -54,6 +55,7 @@ pub struct Terms {
     pub rate: NonZeroU32,
     pub device_messages: Option<u64>,
     pub subject_bytes: Option<u64>,
+    pub attachment_bytes: u64,
     pub is_fair: bool,
 }
 
@@ -65,6 +67,7 @@ impl From<&Config> for Terms {
             rate: mailbox.rate,
             device_messages: mailbox.max_device_messages,
             subject_bytes: config.auth.as_ref().and_then(|auth| auth.subject_max_bytes),
+            attachment_bytes: config.max_attachment_bytes,
             is_fair: config.fair_sharing,
         }
     }
@@ -112,9 +115,10 @@ impl Context {
     /// Returns the limits to report to a client in `HandshakeAck`. A connection with `noise` has a smaller maximum
     /// frame.
     pub fn client_limits(&self, noise: bool) -> extensions::Limits {
-        let Terms { quota, rate, .. } = **self.terms.load();
+        let Terms { quota, rate, attachment_bytes, subject_bytes, is_fair, .. } = **self.terms.load();
         let configured = self.limits.max_message_size;
         let frame_bytes = if noise { configured.min(MAX_FRAME_BYTES) } else { configured };
+        let room = if is_fair { fair_share::ceiling(quota.total_bytes, u64::MAX) } else { quota.total_bytes };
         extensions::Limits {
             frame_bytes: frame_bytes as u64,
             blob_bytes: frame_bytes.saturating_sub(ENVELOPE_BYTES).min(MAX_BODY_BYTES) as u64,
@@ -125,6 +129,8 @@ impl Context {
             sender_bytes: quota.sender_bytes,
             idle_timeout_ms: u64::try_from(self.limits.idle_timeout.as_millis()).unwrap_or(u64::MAX),
             blob_ttl_secs: self.config.ttl.as_secs(),
+            // A sender had better learn at once of a file that can never fit, than fill the store with a part of it.
+            attachment_bytes: attachment_bytes.min(room).min(subject_bytes.unwrap_or(u64::MAX)),
         }
     }
 

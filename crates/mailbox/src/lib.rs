@@ -14,6 +14,7 @@
 //! | `access` | opens sessions, and decides which of them may read a mailbox |
 //! | `parts` | creates the parts below |
 //! | `delivery/` | reads blobs from the nodes that store them, and sends them to recipients |
+//! | `attachments/` | finds the chunks of a file in all stores, and deletes them when nobody needs them |
 //! | `refused_senders/` | lets a recipient refuse a sender, whose blobs are then dropped |
 //! | `acks/` | deletes acknowledged messages, and recognizes copies of them by tombstones |
 //! | `purges/` | purges mailboxes on all nodes |
@@ -29,6 +30,7 @@
 
 mod access;
 mod acks;
+mod attachments;
 mod author;
 mod connection;
 mod context;

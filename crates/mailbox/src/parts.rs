@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::acks::Acks;
+use super::attachments::Attachments;
 use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::LocalStore;
@@ -24,6 +25,7 @@ pub struct Parts {
     pub purges: Arc<Purges>,
     pub acks: Arc<Acks>,
     pub refused: Arc<RefusedSenders>,
+    pub attachments: Arc<Attachments>,
     pub delivery: Arc<Delivery>,
 }
 
@@ -38,6 +40,7 @@ impl Parts {
         let delivery = Delivery::new(&context, &sessions, &store, &nodes, &purges, &acks);
         let senders = Senders::new(&context, &store);
         let refused = RefusedSenders::new(&context, &store, &senders, &nodes);
-        Self { context, sessions, store, senders, nodes, purges, acks, refused, delivery }
+        let attachments = Attachments::new(&context, &store, &nodes, &purges, &acks);
+        Self { context, sessions, store, senders, nodes, purges, acks, refused, attachments, delivery }
     }
 }

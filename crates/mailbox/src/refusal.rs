@@ -76,7 +76,9 @@ refusals! {
         Size = "blob_size";
         RevocationSize = "revocation_size";
         ProofSize = "proof_size";
-        /// A multicast has too many recipients.
+        AttachmentSize = "attachment_size", "RELAY_MAX_ATTACHMENT_BYTES";
+        AttachmentsOff = "attachments_off", "RELAY_MAX_ATTACHMENT_BYTES";
+        /// A multicast or an attachment has too many recipients.
         Recipients = "recipients";
         /// The blob before this one in its chain was not stored.
         OutOfOrder = "out_of_order";
@@ -106,7 +108,7 @@ refusals! {
         PushKeys = "push_keys";
         /// The node has not learnt the cluster's VAPID key yet.
         PushKeyUnknown = "push_key_unknown";
-        /// The blob whose sender is to be refused is not waiting, or the sender that is to be allowed is not refused.
+        /// The blob, the attachment or the refused sender that a request names does not exist.
         NotFound = "not_found";
         TooManyRefused = "refused_senders";
         /// A node that may have the blob, or the list of refused senders, has not answered.
@@ -163,7 +165,8 @@ impl From<BlobRefusal> for Reason {
             Why::PushKeyUnknown | Why::NoAnswer => Self::Unavailable,
             Why::NotFound => Self::NotFound,
             Why::TooManyRefused => Self::TooManyRefused,
-            Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients => Self::TooLarge,
+            Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients | Why::AttachmentSize => Self::TooLarge,
+            Why::AttachmentsOff => Self::Unsupported,
             Why::OutOfOrder => Self::OutOfOrder,
             Why::Unproven => Self::NotOwner,
             Why::TooManyDevices => Self::TooManyDevices,

@@ -124,6 +124,7 @@ impl MailboxService {
             });
             context.run("sender census", parts.senders.clone().run());
             offload.start();
+            parts.attachments.start(joining.clone());
             if let Some(push) = push {
                 push.start(joining);
             }

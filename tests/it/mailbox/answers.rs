@@ -38,6 +38,7 @@ async fn the_handshake_is_answered_with_the_limits_that_are_set() {
     let limits = json!({
         "frame_bytes": 1_048_576, "blob_bytes": 1_048_064, "messages_per_minute": 7, "mailbox_bytes": 50_000_000,
         "sender_bytes": 25_000_000, "idle_timeout_ms": 300_000, "blob_ttl_secs": 7_776_000,
+        "attachment_bytes": 966_367_642,
     });
     assert_eq!(greeting["limits"], limits);
     assert!(greeting["server_time_ms"].is_u64());

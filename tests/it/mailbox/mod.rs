@@ -3,6 +3,7 @@
 mod access; // who may read a mailbox
 mod answers; // the reasons of refusals
 mod attached; // blobs that travel with their announcement
+mod attachments; // files that are stored once
 mod caught_up; // the end of the backlog
 mod challenges; // proofs that are valid on one connection
 mod cluster; // blobs on several nodes
@@ -21,6 +22,7 @@ mod raw; // contents as plain bytes
 mod refused_senders; // senders whom a recipient does not want
 mod resuming; // clients that want only a part of their backlog, or none
 mod returning_nodes; // blobs of nodes that were away
+mod room; // asking whether a blob would fit
 mod sessions; // how connections begin, deliver and end
 mod shares; // the room that senders leave to each other
 mod strangers; // purges and acknowledgments under a name that another key has bound elsewhere

@@ -61,6 +61,12 @@ settings! {
          plus 512 bytes",
     )
     .or("1073741824");
+    MAX_ATTACHMENT_BYTES = Setting::new(
+        "RELAY_MAX_ATTACHMENT_BYTES",
+        bytes(0, TIB),
+        "Maximum size of one attachment, which must also fit into the store. With 0, none can be uploaded",
+    )
+    .or("4294967296");
     BLOB_TTL_SECS => ttl: Duration =
         Setting::new("RELAY_BLOB_TTL_SECS", seconds(1, 3_153_600_000), "Lifetime of a stored blob").or("7776000");
     CLEANUP_INTERVAL => cleanup_interval: Duration = Setting::new(

@@ -1,5 +1,6 @@
 //! Mailbox keys, message keys, blob order and quotas.
 
+pub mod attachment;
 mod blob_id;
 mod quota;
 

@@ -150,7 +150,7 @@ pub fn id_to_echo(id: &str) -> &str {
     if id.len() <= MAX_NAME_BYTES { id } else { "" }
 }
 
-fn refusal_with_reason(message_id: &str, failure: Failure) -> Outcome {
+pub(super) fn refusal_with_reason(message_id: &str, failure: Failure) -> Outcome {
     let answer = frame(RelayPayload::Refusal { message_id, failure, server_time: None });
     // `OutOfOrder` does not count against the refusal limit. The client had sent the rest of the chain before it could
     // learn of the first refusal, and those blobs have already counted against its message rate.

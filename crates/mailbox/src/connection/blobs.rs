@@ -143,6 +143,15 @@ impl Connections {
         }
     }
 
+    /// Raises a sender's ceiling in a nearly full store if the recipient is connected, because the blob will soon be
+    /// gone. The copies for a group's absent members would otherwise keep a file from those who are online.
+    pub(super) async fn favour_connected(&self, mailbox: MailboxKey, ceiling: u64, charge: u64, turn: &Turn) -> u64 {
+        match self.senders.ceiling_for_connected(ceiling, charge).filter(|_| !mailbox.is_attachment()) {
+            Some(raised) if turn.prepare(Box::pin(self.nodes.is_subscribed(mailbox))).await => raised,
+            _ => ceiling,
+        }
+    }
+
     /// Stores a blob within all quotas, and updates the metrics. The caller must pass the result to [`Self::announce`].
     pub(super) async fn put(
         &self,
@@ -172,6 +181,7 @@ impl Connections {
             turn.prepare(sweep).await;
         }
         let mut share = self.senders.share(blob.from, origin, charge(body.len()), begun, &turn).await;
+        share.ceiling = self.favour_connected(mailbox, share.ceiling, charge(body.len()), &turn).await;
         // The put is tried even if the sender has no room left, because a repeat of a stored message must still be
         // answered `Stored`.
         let (put, tail) = self.shares.put(from, blob, Quota { total_bytes: share.ceiling, ..quota }, turn).await;

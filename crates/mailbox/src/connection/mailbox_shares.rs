@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::local_store::LocalStore;
 use crate::session::Turn;
 use waystation_domain::address::AddressKey;
-use waystation_domain::mailbox::{Quota, Usage, charge};
+use waystation_domain::mailbox::{MailboxKey, Quota, QuotaExceeded, SenderKey, Usage, charge};
 use waystation_store::{NewBlob, Put, StoreError, Tail};
 
 /// The shares of all mailboxes in this node's store.
@@ -83,20 +83,43 @@ impl MailboxShares {
         quota: Quota,
         mailbox: Usage,
     ) -> Result<Put, StoreError> {
-        let snapshot = writer.map(|writer| (writer, self.addresses.snapshot(writer)));
-        let mut keys = snapshot.as_ref().map(|(_, count)| count.keys.to_vec()).unwrap_or_default();
-        if !keys.contains(&blob.from) {
-            keys.push(blob.from);
-        }
-        let usages = self.store.blobs.sender_usage(blob.mailbox, keys).await?;
-        if let Some((writer, count)) = &snapshot {
-            self.addresses.correct(*writer, count, &usages);
-        }
-        let fair = self.context.fair(quota, usages.into_iter().sum());
+        let fair = self.context.fair(quota, self.held(writer, blob.mailbox, blob.from).await?);
         let fits = !fair.is_mailbox_exceeded(mailbox.plus(charge(blob.body.len()))) && self.begin(writer, blob, &quota);
         let put = self.store.blobs.put(blob.clone(), only_if(fits, quota), self.context.moment()).await;
         self.end(writer.filter(|_| fits), blob, matches!(put, Ok(Put::Stored(_))));
         put
+    }
+
+    /// Returns the limit of a mailbox that a blob of `charge` bytes would exceed, if any.
+    pub async fn exceeded(
+        &self,
+        from: Option<AddressKey>,
+        mailbox: MailboxKey,
+        sender: SenderKey,
+        charge: u64,
+    ) -> Result<Option<QuotaExceeded>, StoreError> {
+        let _deciding = self.deciding[usize::from(mailbox.0[0])].lock().await;
+        let held = self.held(from.map(|from| (from, mailbox)), mailbox, sender).await?;
+        let all = self.store.blobs.mailbox_usage(mailbox).await?.plus(charge);
+        let quota = self.context.quota();
+        let is_unfair = self.context.fair(quota, held).is_mailbox_exceeded(all);
+        let exceeded = quota.exceeded_by(all, held.plus(charge), Usage::default());
+        // The counts include expired blobs, which must be gone when the sender asks again.
+        Ok(exceeded.or(is_unfair.then_some(QuotaExceeded::Sender)).inspect(|_| self.store.sweeps.request()))
+    }
+
+    /// Reads what a sender and the other keys of its address have in a mailbox. The caller must hold `deciding`.
+    async fn held(&self, writer: Option<Writer>, mailbox: MailboxKey, sender: SenderKey) -> Result<Usage, StoreError> {
+        let snapshot = writer.map(|writer| (writer, self.addresses.snapshot(writer)));
+        let mut keys = snapshot.as_ref().map(|(_, count)| count.keys.to_vec()).unwrap_or_default();
+        if !keys.contains(&sender) {
+            keys.push(sender);
+        }
+        let usages = self.store.blobs.sender_usage(mailbox, keys).await?;
+        if let Some((writer, count)) = &snapshot {
+            self.addresses.correct(*writer, count, &usages);
+        }
+        Ok(usages.into_iter().sum())
     }
 
     fn begin(&self, writer: Option<Writer>, blob: &NewBlob, quota: &Quota) -> bool {

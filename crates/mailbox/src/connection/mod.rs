@@ -4,6 +4,7 @@
 mod acks;
 mod address_share;
 mod answers;
+mod attachments;
 mod blobs;
 mod device_sync;
 mod handshake;
@@ -15,6 +16,7 @@ mod push;
 mod rates;
 mod recovery;
 mod refused_senders;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -29,6 +31,7 @@ use tokio::time::Instant;
 
 use super::access::AccessControl;
 use super::acks::Acks;
+use super::attachments::Attachments;
 use super::context::Context;
 use super::delivery::Delivery;
 use super::local_store::LocalStore;
@@ -94,6 +97,7 @@ pub struct Connections {
     shares: MailboxShares,
     senders: Arc<Senders>,
     refused: Arc<RefusedSenders>,
+    attachments: Arc<Attachments>,
     admission: Arc<Admission>,
     /// The size of the last blob for which the store had no room.
     pub refused_bytes: AtomicU64,
@@ -275,6 +279,7 @@ impl Connections {
             shares,
             senders: parts.senders.clone(),
             refused: parts.refused.clone(),
+            attachments: parts.attachments.clone(),
             admission,
             refused_bytes: AtomicU64::default(),
             background_acks: Quota::default(),
@@ -323,6 +328,12 @@ impl Connections {
             ClientPayload::MuteSender(sender) => self.mute_sender(request, &sender),
             ClientPayload::AllowSender(sender) => self.allow_sender(request, &sender),
             ClientPayload::ListRefusedSenders(_) => self.list_refused_senders(request),
+            ClientPayload::RoomQuery(query) => self.room_query(request, &query),
+            ClientPayload::AttachmentStore(chunk) => self.store_chunk(request, chunk),
+            ClientPayload::AttachmentFinish(finish) => self.finish_attachment(request, finish),
+            ClientPayload::AttachmentFetch(fetch) if session.channel.extensions.raw => self.fetch_chunk(request, fetch),
+            ClientPayload::AttachmentRelease(release) => self.release_attachment(request, release),
+            ClientPayload::AttachmentWithdraw(withdrawn) => self.withdraw_attachment(request, withdrawn),
             ClientPayload::Ping(_) if session.wants_answers() => request.pong(),
             _ => self.ignore(request, FrameRefusal::Unexpected),
         }

@@ -14,6 +14,9 @@ use waystation_security::subject::Subject;
 use waystation_wire::vauchi::extensions::Failure;
 use waystation_wire::vauchi::payload::ClientPayload;
 
+/// The size from which a chunk of an attachment counts against no rate.
+const FREE_CHUNK_BYTES: usize = 16 << 10;
+
 /// Rate limiters of all clients of this node.
 pub struct Rates {
     messages: KeyedLimiter<DigestKey>,
@@ -55,6 +58,13 @@ impl Rates {
             ClientPayload::Ping(_) if session.wants_answers() => Ok(()),
             // A multicast is charged by its handler, after the recipients have been checked.
             ClientPayload::MulticastUpdate(_) => Ok(()),
+            // A file must not use up the rate that its sender needs for messages. The quotas limit its bytes instead.
+            ClientPayload::AttachmentStore(chunk) if chunk.ciphertext.len() >= FREE_CHUNK_BYTES => Ok(()),
+            ClientPayload::AttachmentFetch(_) => Ok(()),
+            ClientPayload::AttachmentStore(_)
+            | ClientPayload::AttachmentFinish(_)
+            | ClientPayload::AttachmentRelease(_)
+            | ClientPayload::RoomQuery(_) => self.check_copy(session),
             ClientPayload::RecoveryProofStore(_) | ClientPayload::RecoveryProofQuery(_) => {
                 self.check_message(bucket, address, subject)?;
                 self.recovery.check(recovery_bucket).map_err(|wait| self.refuse(RateRefusal::Recovery, address, wait))
@@ -83,7 +93,7 @@ impl Rates {
         self.check_sender(session.address, session.who.subject.as_ref(), copies)
     }
 
-    /// Charges one of the copies that [`Self::check_multicast`] could not charge.
+    /// Charges one request to the subject or the address alone, like a copy in a multicast.
     pub fn check_copy(&self, session: &Session) -> Result<(), Failure> {
         self.check_sender(session.address, session.who.subject.as_ref(), NonZeroU32::MIN).map(drop)
     }

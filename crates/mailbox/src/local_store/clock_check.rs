@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 impl LocalStore {
     /// Whether more of the other nodes have another time than have the same. Of two nodes that differ, each is in
     /// doubt.
-    pub(super) async fn is_clock_doubtful(&self) -> bool {
+    pub async fn is_clock_doubtful(&self) -> bool {
         let answers = self.context.cluster.ask_all(&clock_query(), TIMEOUT).await.into_iter();
         let times = answers.filter_map(|(_, answer)| match answer {
             Ok(reply::Body::Done(done)) => Some(Millis(done.count)),

@@ -90,7 +90,9 @@ impl LargestScan {
         loop {
             let begun = Instant::now();
             let part = self.blobs.usage_page(from).await?;
-            for (mailbox, held) in part.mailboxes.into_iter().filter(|(_, held)| held.blobs > 0) {
+            for (mailbox, held) in
+                part.mailboxes.into_iter().filter(|(key, held)| held.blobs > 0 && !key.is_attachment())
+            {
                 counted += 1;
                 largest.push((mailbox, held));
             }

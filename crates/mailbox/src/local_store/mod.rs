@@ -25,7 +25,8 @@ use waystation_domain::ids::StoreId;
 use waystation_domain::mailbox::{BlobPosition, MailboxKey, MessageKey, SenderKey};
 use waystation_runtime::rounds::Rounds;
 use waystation_store::{
-    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records, StoreError,
+    Acked, ForwardingEntry, MAX_MESSAGES, MAX_PAGE_BLOBS, Mailboxes, MessageState, Page, PageLimit, Records,
+    StoreError, UsageCursor,
 };
 
 pub use largest::{LargestMailboxes, LargestScan, MAX_LARGEST};
@@ -138,6 +139,21 @@ impl LocalStore {
         Ok(purged)
     }
 
+    /// Like [`LocalStore::purge`], for all blobs whatever their time.
+    pub async fn purge_all(&self, mailbox: MailboxKey) -> Result<u64, StoreError> {
+        self.purge(mailbox, self.blobs.last_time().await?.max(self.context.moment().now)).await
+    }
+
+    /// Returns some of the attachments that have blobs here, and the cursor of the next ones.
+    pub async fn attachments(
+        &self,
+        from: Option<UsageCursor>,
+    ) -> Result<(Vec<MailboxKey>, Option<UsageCursor>), StoreError> {
+        let page = self.blobs.usage_page(from).await?;
+        let held = page.mailboxes.into_iter().filter(|(mailbox, held)| mailbox.is_attachment() && held.blobs > 0);
+        Ok((held.map(|(mailbox, _)| mailbox).collect(), page.next))
+    }
+
     /// Returns the sender of a message that waits here.
     pub async fn sender_of(&self, mailbox: MailboxKey, message: MessageKey) -> Result<Option<SenderKey>, StoreError> {
         let at = self.context.moment();
@@ -164,7 +180,9 @@ impl LocalStore {
 
     /// Remembers an arrival that may sort before blobs already delivered.
     pub fn add_out_of_order(&self, mailbox: MailboxKey, position: BlobPosition) {
-        self.out_of_order.add(mailbox, position, Instant::now());
+        if !mailbox.is_attachment() {
+            self.out_of_order.add(mailbox, position, Instant::now());
+        }
     }
 
     /// Returns recent out-of-order arrivals of a mailbox that are still stored.

@@ -56,6 +56,11 @@ impl Nodes {
     /// Returns another holder of a session's blobs, and how to reach it; `None` if it is not live.
     pub fn holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
         let location = session.delivery.lock().location(holder)?;
+        self.route_to(location)
+    }
+
+    /// Returns whom to ask for another store; `None` if the store has no live node.
+    pub fn route_to(&self, location: Location) -> Option<(Remote, StoreId)> {
         match location {
             Location::Store(store) => Some((Remote::Node(self.node_of(&store)?), store)),
             Location::Federated(cluster, store) => Some((Remote::Cluster(cluster), store)),

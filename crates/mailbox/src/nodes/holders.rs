@@ -22,7 +22,7 @@ use waystation_domain::mailbox::MailboxKey;
 use waystation_platform::time;
 
 /// Maximum number of holders that are taken from the answer of a federated cluster.
-const MAX_HOLDERS: usize = 256;
+pub const MAX_HOLDERS: usize = 256;
 
 impl Nodes {
     /// Sets the *expected* nodes: all nodes whose disks may have blobs, whether they are live or not.

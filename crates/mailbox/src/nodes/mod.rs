@@ -51,9 +51,10 @@ use waystation_domain::mailbox::MailboxKey;
 pub use ack_batches::MAX_ACK_BATCH;
 pub use blobs::Unreadable;
 use callers::Reads;
-pub use client::{AckResult, Confirmed, NODE_TIMEOUT, ack, ack_result};
+pub use client::{AckResult, CLUSTER_TIMEOUT, Confirmed, NODE_TIMEOUT, ack, ack_result};
 use clocks::Readings;
 pub use clocks::{ClockOffset, Reading};
+pub use holders::MAX_HOLDERS;
 use lookups::Lookups;
 use page_sizes::PageSizes;
 pub use page_sizes::{MIN_PAGE_BYTES, PAGE_TIME};
@@ -129,6 +130,15 @@ impl Nodes {
         }
         let this = self.clone();
         self.context.cluster.index.tell(Topic::Subscriptions, mailbox.into(), move |nodes| tell(&this, nodes));
+    }
+
+    /// Whether a client of this mailbox seems to be connected, at any node or in any region.
+    pub async fn is_subscribed(&self, mailbox: MailboxKey) -> bool {
+        self.sessions.of(&mailbox).iter().any(|session| !session.who.send_only)
+            || !self.subscriptions.of(&mailbox).is_empty()
+            || !self.callers.of(&mailbox).is_empty()
+            || (self.context.cluster.index.nodes_with(Topic::Subscriptions, mailbox.into()).await.into_iter())
+                .any(|run| self.has_index(&Remote::Node(run)))
     }
 
     /// Returns the other stores of this cluster, each with the live node that is asked for it.

@@ -95,7 +95,7 @@ impl Offload {
             let device = (one.client_id.clone(), one.device_id.clone());
             let is_fit = |blob: &TransferBlob| match from {
                 Origin::Node => true,
-                Origin::Cluster => blob.position.rank == 0 && blob.hops == MAX_HOPS,
+                Origin::Cluster => (blob.position.rank == 0 || blob.mailbox.is_attachment()) && blob.hops == MAX_HOPS,
                 Origin::LeavingCluster => blob.hops == MAX_HOPS,
             };
             let Some(blob) = codec::decode(one, MAX_HOPS, from, at, &mut last).filter(is_fit) else {
@@ -203,12 +203,10 @@ impl Offload {
             });
         }
         let quota = match from {
-            // Their senders were told that these blobs are stored, so no limit of a mailbox applies.
-            Origin::Node | Origin::LeavingCluster => {
-                Quota { total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED }
-            }
             // Such a blob can stay where it is, so it leaves the end of the mailbox to new senders.
-            Origin::Cluster => self.context.fair(self.context.quota(), Usage::MAX),
+            Origin::Cluster if !mailbox.is_attachment() => self.context.fair(self.context.quota(), Usage::MAX),
+            // No limit of a mailbox applies to an attachment, or to a stored blob that has nowhere else to go.
+            _ => Quota { total_bytes: self.context.quota().total_bytes, ..Quota::UNLIMITED },
         };
         let metrics = &self.context.metrics;
         let bytes = charge(blob.body.len());

@@ -10,6 +10,7 @@ use super::in_flight::{OfferGuard, TargetLoad};
 use super::journal::{Item, JournalEntry};
 use crate::ClusterName;
 use crate::local_store::BlobHeader;
+use waystation_domain::mailbox::attachment::MAX_CHUNKS;
 use waystation_domain::mailbox::charge;
 use waystation_domain::offload::{StorageCapacity, most_free};
 use waystation_store::{AgeCursor, MessageState, PageLimit, StoreError, TransferBlob};
@@ -261,7 +262,11 @@ fn item(blob: &TransferBlob) -> Item {
 }
 
 /// Whether a blob may move to a federated cluster. Messages between devices may not: they stay where their client's
-/// devices are known, until that cluster closes.
+/// devices are known, until that cluster closes. So does the manifest of an attachment, without which the chunks that
+/// remain here would count as abandoned.
 pub fn may_move(blob: &TransferBlob) -> bool {
+    if blob.mailbox.is_attachment() {
+        return blob.position.rank <= MAX_CHUNKS;
+    }
     blob.position.rank == 0 && BlobHeader::decode(&blob.header).is_some()
 }

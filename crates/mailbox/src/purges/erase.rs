@@ -1,8 +1,8 @@
 //! Erases all data that the relay holds about a user, at an operator's request.
 //!
 //! An erasure is a purge with the flag `erases`. Like any purge, it reaches every store of every federated cluster, and
-//! a store that is down gets it on its return. Besides deleting the blobs, each store then removes its own copies of
-//! the user's records, such as push subscriptions, refused senders, devices, recovery proofs and profiles.
+//! a store that is down gets it on its return. Each store deletes the user's mail and uploaded attachments, and its
+//! own copies of the user's records: push subscriptions, refused senders, devices, recovery proofs and profiles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -71,6 +71,21 @@ impl Purges {
             }
         }
         Ok(erased)
+    }
+
+    /// Deletes what a client has uploaded to this store until that time. Returns the number of blobs.
+    pub(super) async fn erase_attachments(&self, subject: Subject<'_>, until: Millis) -> Result<u64, StoreError> {
+        let Subject::Devices(name) = subject else { return Ok(0) };
+        let Ok(owner) = hex::FromHex::from_hex(name) else { return Ok(0) };
+        let (mut deleted, mut from) = (0, None);
+        loop {
+            let (attachments, next) = self.store.attachments(from).await?;
+            for attachment in attachments.into_iter().filter(|attachment| attachment.is_attachment_of(&owner)) {
+                deleted += self.store.purge(attachment, until).await?;
+            }
+            let Some(next) = next else { return Ok(deleted) };
+            from = Some(next);
+        }
     }
 
     /// Removes this store's records for a mailbox or a client, except those that the user has written after `until`.

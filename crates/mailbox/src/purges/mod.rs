@@ -166,6 +166,12 @@ impl Purges {
     /// the same purge, or a later one of the same mailboxes, has already been applied.
     pub async fn apply(&self, purge: &MailPurge) -> Result<Purged, StoreError> {
         let Some(subject) = Subject::of(purge) else { return Ok(Purged::NOTHING) };
+        if let Subject::Mailbox(mailbox) = subject
+            && purge.released
+            && mailbox.is_attachment()
+        {
+            return Ok(Purged { deleted: self.store.purge_all(mailbox).await?, is_safe: true });
+        }
         // Cap the time at the present. An older release sends the time unconverted, so it lies in the future if that
         // node's clock is ahead.
         let purge = MailPurge { until_ms: purge.until_ms.min(self.observe_clock().now.0), ..purge.clone() };
@@ -182,6 +188,7 @@ impl Purges {
             return Ok(Purged { deleted, is_safe: true });
         }
         if purge.erases {
+            deleted += self.erase_attachments(subject, until.max(Millis(purge.your_until_ms))).await?;
             self.erase_records(subject, until.max(Millis(purge.your_until_ms))).await?;
         }
         let is_safe = self.records.add(subject, &purge).await?;

@@ -91,9 +91,34 @@ impl Senders {
     /// Returns the storage limit for a new blob of `charge` bytes. If the estimates suggest that the blob will be
     /// refused, this first waits for a sweep and a census. Otherwise it returns at once.
     pub async fn share(&self, sender: SenderKey, origin: Origin, charge: u64, now: Instant, turn: &Turn) -> Share<'_> {
+        self.refresh_if_short(sender, &origin, charge, turn).await;
+        let mut table = self.table.lock();
+        let ceiling = self.ceiling(&table, sender, &origin, charge);
+        table.begin(sender, origin, charge, now);
+        Share { ceiling, is_stored: false, senders: self, sender, charge }
+    }
+
+    /// Returns the [`Share::ceiling`] that such a blob would get, without counting it.
+    pub async fn ceiling_for(&self, sender: SenderKey, origin: &Origin, charge: u64, turn: &Turn) -> u64 {
+        self.refresh_if_short(sender, origin, charge, turn).await;
+        self.ceiling(&self.table.lock(), sender, origin, charge)
+    }
+
+    /// Returns a higher ceiling that a blob may have if its recipient is connected, or `None` if that would not help.
+    pub fn ceiling_for_connected(&self, ceiling: u64, charge: u64) -> Option<u64> {
+        let table = self.table.lock();
+        if ceiling == 0 || table.used + table.pending + charge <= ceiling {
+            return None;
+        }
+        let room = table.disk.unwrap_or(u64::MAX).min(self.context.quota().total_bytes);
+        // This stays below what an address may fill, so that the sender's neighbours still find room.
+        Some(room - room / 16).filter(|raised| *raised > ceiling)
+    }
+
+    async fn refresh_if_short(&self, sender: SenderKey, origin: &Origin, charge: u64, turn: &Turn) {
         let fits = |table: &Table| {
-            let ceiling = self.ceiling(table, sender, &origin, charge);
-            table.used + table.pending + charge <= ceiling && !self.needs_census(table, sender, &origin, charge)
+            let ceiling = self.ceiling(table, sender, origin, charge);
+            table.used + table.pending + charge <= ceiling && !self.needs_census(table, sender, origin, charge)
         };
         if !fits(&self.table.lock()) {
             let refresh = async {
@@ -105,10 +130,6 @@ impl Senders {
             };
             turn.prepare(Box::pin(refresh)).await;
         }
-        let mut table = self.table.lock();
-        let ceiling = self.ceiling(&table, sender, &origin, charge);
-        table.begin(sender, origin, charge, now);
-        Share { ceiling, is_stored: false, senders: self, sender, charge }
     }
 
     /// Computes [`Share::ceiling`]. The more a sender already holds, the more of the store it must leave free.

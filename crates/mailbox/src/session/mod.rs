@@ -159,6 +159,8 @@ pub struct Session {
     pub listing: OnceLock<Listing>,
     /// Caches whether other nodes have sessions of the same mailbox.
     pub elsewhere: Arc<Elsewhere>,
+    /// The attachments that the session has lately fetched, each with the store that had the last chunk.
+    pub downloads: Mutex<Vec<(MailboxKey, Location)>>,
     /// The blobs that have not been answered yet. Lock this before `access`.
     unanswered: Mutex<Unanswered>,
     access: Mutex<AccessState>,
@@ -190,6 +192,7 @@ impl Session {
             delivered: tokio::sync::Mutex::default(),
             queries: ConnectionLimiter::new(QUERIES),
             elsewhere: Arc::default(),
+            downloads: Mutex::default(),
             unanswered: Mutex::default(),
             access: Mutex::default(),
             decided: Notify::new(),

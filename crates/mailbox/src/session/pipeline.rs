@@ -235,14 +235,12 @@ impl Stream for Pipeline {
         this.exclusive = false;
         this.jobs -= 1;
         this.bytes -= bytes;
-        if let Some(Order { is_held, is_preparing, ended, has_ended }) = this.order.as_deref() {
+        if let Some(Order { is_held, ended, has_ended, .. }) = this.order.as_deref() {
             ended.fetch_add(1, Ordering::Relaxed);
             if is_held.load(Ordering::Relaxed) {
                 is_held.store(!running.is_empty(), Ordering::Relaxed);
-                has_ended.notify_waiters();
-            } else if is_preparing.load(Ordering::Relaxed) {
-                has_ended.notify_waiters();
             }
+            has_ended.notify_waiters();
         }
         if let Some(is_full) = &this.is_full {
             is_full.store(!this.has_room(), Ordering::Relaxed);

@@ -42,6 +42,8 @@ metrics! {
     posts: Counter = "mailbox_posts", "Blobs received by HTTP, whether they were stored or refused";
     multicasts: Counter = "mailbox_multicasts", "Frames with a blob for several mailboxes, whether stored or refused";
     unwanted: Counter = "mailbox_unwanted", "Blobs that were dropped because their recipient refuses the sender";
+    attachments: Counter = "mailbox_attachments", "Attachments whose upload was finished";
+    attachment_bytes: Counter = "mailbox_attachment_sent_bytes", "Bytes of attachments that were sent to recipients";
     stored: Counter = "mailbox_stored", "Blobs stored, messages between a client's devices included";
     duplicates: Counter = "mailbox_repeats", "Duplicates of messages that were already stored or acknowledged";
     blobs: Sampled = "mailbox_blobs", "Blobs in the store of this node, expired ones included until they are deleted";

@@ -115,7 +115,7 @@ pub enum Reason {
     Blocked,
     /// The blob before this one in its chain was not stored.
     OutOfOrder,
-    /// The blob is not waiting, or the sender is not refused.
+    /// The blob or attachment is not there, or the sender is not refused.
     NotFound,
     /// The mailbox refuses as many senders as it may.
     TooManyRefused,
@@ -213,6 +213,8 @@ pub struct Limits {
     pub idle_timeout_ms: u64,
     /// The time for which a blob waits for its recipient.
     pub blob_ttl_secs: u64,
+    /// The maximum size of the file in an attachment.
+    pub attachment_bytes: u64,
 }
 
 impl Limits {
@@ -228,6 +230,7 @@ impl Limits {
             ("sender_bytes", self.sender_bytes),
             ("idle_timeout_ms", Some(self.idle_timeout_ms)),
             ("blob_ttl_secs", Some(self.blob_ttl_secs)),
+            ("attachment_bytes", Some(self.attachment_bytes)),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name, value?)))
     }

@@ -86,6 +86,7 @@ impl<'a> Incoming<'a> {
         let contents = match &self.payload {
             ClientPayload::EncryptedUpdate(update) => Some(&update.ciphertext[..]),
             ClientPayload::MulticastUpdate(update) => Some(&update.ciphertext[..]),
+            ClientPayload::AttachmentStore(chunk) => Some(&chunk.ciphertext[..]),
             _ => None,
         };
         let head = Head { version: self.version, message_id: &self.message_id, timestamp: self.timestamp };

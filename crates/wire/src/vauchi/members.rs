@@ -15,7 +15,7 @@ use super::extensions::Extensions;
 use super::frame::DecodeError;
 use super::multicast::{Recipient, Recipients};
 use super::payload::MEMBERS;
-use super::values::{Chain, Hashes, Held, RecoveryKeyHash, Status};
+use super::values::{Chain, Hashes, Held, Id, RecoveryKeyHash, Status};
 use waystation_domain::mailbox::BlobId;
 
 /// The known members of one object, each at the first position of its name in [`MEMBERS`]. Unknown ones are skipped, so
@@ -171,6 +171,19 @@ impl<'a> Members<'a> {
 
     pub(super) fn status(&mut self, name: &str) -> Result<Status, DecodeError> {
         self.required(name)
+    }
+
+    pub(super) fn id(&mut self, name: &str) -> Result<[u8; 32], DecodeError> {
+        self.required(name).map(|Id(id)| id)
+    }
+
+    /// Reads an id that may be missing or null.
+    pub(super) fn optional_id(&mut self, name: &str) -> Result<Option<[u8; 32]>, DecodeError> {
+        self.optional_text(name)?.map_or(Ok(None), |text| Ok(Member::Text(&text).read()?.map(|Id(id)| id)))
+    }
+
+    pub(super) fn ids(&mut self, name: &str) -> Result<Vec<[u8; 32]>, DecodeError> {
+        Ok(self.required::<Vec<Id>>(name)?.into_iter().map(|Id(id)| id).collect())
     }
 
     /// Reads a string: `None` if it is no valid hash.

@@ -1,6 +1,6 @@
-//! The payloads of all messages.
+//! The payloads of the messages of clients.
 //!
-//! Those of clients are in a table, from which `client_payloads!` makes their types, parser and writer. Strings are
+//! They are in a table, from which `client_payloads!` makes their types, parser and writer. Strings are
 //! borrowed from the frame and have no length limit here; only arrays of bytes are copied.
 
 use std::borrow::Cow;
@@ -8,13 +8,10 @@ use std::num::NonZeroU64;
 
 use bytes::Bytes;
 
-use super::extensions::{Extensions, Failure, Limits, Offers, Reason, RefusedSender};
-use super::handshake::{PROTOCOL_VERSION, features};
+use super::extensions::Extensions;
 use super::multicast::Recipient;
 use super::table::client_payloads;
 pub use super::values::{Chain, RecoveryKeyHash, Status};
-use super::writer::Writer;
-use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::BlobId;
 
 client_payloads! {
@@ -198,208 +195,61 @@ client_payloads! {
 
     /// Asks for the refused and the muted senders.
     ListRefusedSenders {}
-}
 
-/// The payload of a message from the relay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RelayPayload<'a> {
-    /// The response to a valid handshake.
-    HandshakeAck {
-        /// The relay's version; the shipped relay sends `1.1.0`.
-        server_version: &'a str,
-        /// Whether this is a Noise connection.
-        noise: bool,
-        /// The relay's time and the limits of the connection, with the extension `answers`.
-        terms: Option<(Millis, &'a Limits)>,
-        /// The features that depend on the operator's settings.
-        offers: Offers<'a>,
-    },
-    /// The delivery of a blob.
-    EncryptedUpdate {
-        /// The connection's routing id.
-        recipient_id: &'a str,
-        /// The sender, as sent with the blob; empty if it was missing. The shipped client requires this member.
-        sender_id: &'a str,
-        /// The blob.
-        ciphertext: &'a [u8],
-    },
-    /// A part of the delivery of a large blob.
-    BlobPart {
-        /// The sender, as sent with the blob.
-        sender_id: &'a str,
-        /// The position of this part in the blob.
-        offset: u64,
+    /// Asks whether a blob would fit into a mailbox, with the feature `room`.
+    RoomQuery<'a> {
+        /// The routing id of the mailbox.
+        recipient_id: Cow<'a, str> = text,
         /// The size of the blob.
-        total: u64,
-        /// The bytes of this part.
-        ciphertext: &'a [u8],
-    },
-    /// The status of a message that the client sent.
-    Acknowledgment {
-        /// The id of that message.
-        message_id: &'a str,
-        /// The status.
-        status: Status,
-    },
-    /// A message from another device of the same identity, unchanged.
-    DeviceSyncMessage {
-        /// The identity to which the devices belong.
-        identity_id: &'a str,
-        /// The receiving device.
-        target_device_id: &'a str,
-        /// The sending device.
-        sender_device_id: &'a str,
-        /// The content.
-        encrypted_payload: &'a [u8],
-        /// The version, which orders the messages to one device.
-        version: u64,
-    },
-    /// The recovery proofs found by a query.
-    RecoveryProofResponse(&'a [RecoveryProof<'a>]),
-    /// The result of a purge.
-    PurgeResponse {
-        /// Number of deleted blobs of the routing id.
-        blobs_deleted: u64,
-        /// Number of deleted device-sync messages of the client.
-        device_sync_deleted: u64,
-        /// Number of deleted recovery proofs: 0 or 1.
-        recovery_proofs_deleted: u64,
-    },
-    /// Blobs that are stored at other relays.
-    ForwardingHints(&'a [Hint<'a>]),
-    /// An acknowledgment with the status `Failed` and a reason, with the extension `answers`.
-    Refusal {
-        /// The id of the message that is refused.
-        message_id: &'a str,
-        /// The reason.
-        failure: Failure,
-        /// The relay's time, if that message is a handshake, so that the client can sign again.
-        server_time: Option<Millis>,
-    },
-    /// Random bytes that the client must sign in a second handshake.
-    Challenge(&'a [u8]),
-    /// The answer to a [`Ping`].
-    Pong,
-    /// The answer to [`ListRefusedSenders`].
-    RefusedSenders(&'a [RefusedSender]),
-    /// The end of the backlog, with the extension `answers`.
-    CaughtUp {
-        /// Why a part of the backlog may be missing.
-        gap: Option<Reason>,
-    },
-}
+        bytes: u64 = number,
+    }
 
-/// A recovery proof found by a query.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RecoveryProof<'a> {
-    /// The hash under which the proof is stored.
-    pub key_hash: RecoveryKeyHash,
-    /// The stored proof.
-    pub proof_data: &'a [u8],
-}
+    /// One chunk of an attachment, with the feature `attachments`. The connection's proven key owns the attachment.
+    AttachmentStore {
+        /// The id that the owner has chosen.
+        attachment_id: [u8; 32] = id,
+        /// The number of chunks before this one.
+        index: u64 = number,
+        /// The lifetime of the chunk, if it is to be shorter than the relay's.
+        ttl_secs: Option<NonZeroU64> = optional_positive,
+        /// The chunk.
+        ciphertext: Bytes = contents,
+    }
 
-/// The location of a blob at another relay.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hint<'a> {
-    /// The id of the blob.
-    pub blob_id: &'a str,
-    /// The URL of the relay.
-    pub relay_url: &'a str,
-    /// Expiry time, in seconds since 1970.
-    pub expires_at_secs: u64,
-}
+    /// Ends the upload of an attachment, which then stays until all its recipients have released it.
+    AttachmentFinish {
+        /// The attachment.
+        attachment_id: [u8; 32] = id,
+        /// The keys of the recipients.
+        recipient_ids: Vec<[u8; 32]> = ids,
+        /// The lifetime of the attachment, if it is to be shorter than the relay's.
+        ttl_secs: Option<NonZeroU64> = optional_positive,
+    }
 
-impl RelayPayload<'_> {
-    pub(super) fn write(&self, w: &mut Writer) {
-        match self {
-            Self::HandshakeAck { server_version, noise, terms, offers } => {
-                w.start("HandshakeAck");
-                w.number("protocol_version", &PROTOCOL_VERSION.into());
-                w.text("server_version", server_version);
-                w.list("features", features(*noise, terms.is_some()).chain(offers.names()), |w, feature| {
-                    w.string(feature)
-                });
-                w.optional_text("push_key", &offers.push_key);
-                if let Some((now, limits)) = terms {
-                    w.number("server_time_ms", &now.0);
-                    w.numbers("limits", limits.members());
-                }
-            }
-            Self::EncryptedUpdate { recipient_id, sender_id, ciphertext } => {
-                w.start("EncryptedUpdate");
-                w.text("recipient_id", recipient_id);
-                w.text("sender_id", sender_id);
-                w.contents("ciphertext", ciphertext);
-            }
-            Self::BlobPart { sender_id, offset, total, ciphertext } => {
-                w.start("BlobPart");
-                w.text("sender_id", sender_id);
-                w.number("offset", offset);
-                w.number("total", total);
-                w.contents("ciphertext", ciphertext);
-            }
-            Self::Acknowledgment { message_id, status } => {
-                w.start("Acknowledgment");
-                w.text("message_id", message_id);
-                w.status("status", status);
-            }
-            Self::DeviceSyncMessage { identity_id, target_device_id, sender_device_id, encrypted_payload, version } => {
-                w.start("DeviceSyncMessage");
-                w.text("identity_id", identity_id);
-                w.text("target_device_id", target_device_id);
-                w.text("sender_device_id", sender_device_id);
-                w.contents("encrypted_payload", encrypted_payload);
-                w.number("version", version);
-            }
-            Self::RecoveryProofResponse(proofs) => {
-                w.start("RecoveryProofResponse");
-                w.list("proofs", *proofs, |w, proof| {
-                    let key_hash = proof.key_hash.to_string();
-                    w.object("key_hash", &key_hash, |w| w.bytes("proof_data", proof.proof_data));
-                });
-            }
-            Self::PurgeResponse { blobs_deleted, device_sync_deleted, recovery_proofs_deleted } => {
-                w.start("PurgeResponse");
-                w.number("blobs_deleted", blobs_deleted);
-                w.number("device_sync_deleted", device_sync_deleted);
-                w.number("recovery_proofs_deleted", recovery_proofs_deleted);
-            }
-            Self::ForwardingHints(hints) => {
-                w.start("ForwardingHints");
-                w.list("hints", *hints, |w, hint| {
-                    w.object("blob_id", hint.blob_id, |w| {
-                        w.text("relay_url", hint.relay_url);
-                        w.number("expires_at_secs", &hint.expires_at_secs);
-                    });
-                });
-            }
-            Self::Refusal { message_id, failure, server_time } => {
-                Self::Acknowledgment { message_id, status: Status::Failed }.write(w);
-                w.text("reason", failure.reason.name());
-                w.optional_number("retry_after_ms", &failure.retry_after_ms());
-                w.optional_number("server_time_ms", &server_time.map(|now| now.0));
-            }
-            Self::Challenge(challenge) => {
-                w.start("Challenge");
-                w.text("challenge", &hex::encode(challenge));
-            }
-            Self::Pong => w.start("Pong"),
-            Self::RefusedSenders(senders) => {
-                w.start("RefusedSenders");
-                w.list("senders", *senders, |w, sender| {
-                    w.object("id", &sender.id, |w| {
-                        w.optional_text("sender_id", &sender.sender_id);
-                        w.number("since_ms", &sender.since_ms);
-                        w.flag("muted", &sender.muted);
-                    });
-                });
-            }
-            Self::CaughtUp { gap } => {
-                w.start("CaughtUp");
-                w.flag("complete", &gap.is_none());
-                w.optional_text("reason", &gap.map(Reason::name));
-            }
-        }
+    /// Asks for one chunk of an attachment.
+    AttachmentFetch {
+        /// The key that has uploaded the attachment.
+        owner_id: [u8; 32] = id,
+        /// The attachment.
+        attachment_id: [u8; 32] = id,
+        /// The number of chunks before the wanted one.
+        index: u64 = number,
+    }
+
+    /// Says that a recipient has fetched or declined an attachment.
+    AttachmentRelease {
+        /// The key that has uploaded the attachment.
+        owner_id: [u8; 32] = id,
+        /// The attachment.
+        attachment_id: [u8; 32] = id,
+        /// The recipient, if the owner speaks for it. By default it is the connection's key.
+        recipient_id: Option<[u8; 32]> = optional_id,
+    }
+
+    /// Deletes an attachment that the connection's key owns.
+    AttachmentWithdraw {
+        /// The attachment.
+        attachment_id: [u8; 32] = id,
     }
 }
 

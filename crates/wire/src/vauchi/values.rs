@@ -86,6 +86,17 @@ impl fmt::Debug for RecoveryKeyHash {
     }
 }
 
+/// An id of 64 hex digits. Any other text is an error.
+#[derive(Debug)]
+pub(super) struct Id(pub(super) [u8; 32]);
+
+impl<'de> Deserialize<'de> for Id {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        hex::FromHex::from_hex(text).map(Self).map_err(serde::de::Error::custom)
+    }
+}
+
 /// An array of hashes.
 #[derive(Debug)]
 pub(super) struct Hashes(pub(super) Vec<RecoveryKeyHash>);

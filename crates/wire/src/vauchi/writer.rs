@@ -88,6 +88,19 @@ impl Writer {
         self.optional_text(name, text);
     }
 
+    pub(super) fn id(&mut self, name: &str, id: &[u8; 32]) {
+        self.text(name, &hex::encode(id));
+    }
+
+    /// Writes nothing for `None`.
+    pub(super) fn optional_id(&mut self, name: &str, id: &Option<[u8; 32]>) {
+        self.optional_text(name, &id.map(hex::encode));
+    }
+
+    pub(super) fn ids(&mut self, name: &str, ids: &[[u8; 32]]) {
+        self.list(name, ids, |writer, id| writer.string(&hex::encode(id)));
+    }
+
     pub(super) fn bytes(&mut self, name: &str, bytes: &[u8]) {
         self.name(name);
         match &mut self.out {

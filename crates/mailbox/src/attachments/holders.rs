@@ -1,0 +1,126 @@
+//! Finds the stores that have blobs of an attachment, and reads and deletes the blobs there. The requests are those for
+//! any mailbox, which older releases answer too.
+
+use futures::future::join_all;
+
+use super::Attachments;
+use crate::ClusterName;
+use crate::nodes::{CLUSTER_TIMEOUT, MAX_HOLDERS, NODE_TIMEOUT, Remote, Unreadable, convert};
+use crate::refusal::BlobRefusal;
+use crate::session::Location;
+use waystation_cluster::proto::{MailHeld, MailHolds, MailPurge, frame::Body, reply};
+use waystation_domain::clock::Millis;
+use waystation_domain::ids::StoreId;
+use waystation_domain::mailbox::{BlobId, BlobPosition, MailboxKey};
+use waystation_observe::work::Work;
+use waystation_platform::time;
+use waystation_store::{PageLimit, StoredBlob};
+
+/// The size of a page, which is enough for the largest manifest with its releases. A page always has its first blob.
+const PAGE_BYTES: usize = 16 << 10;
+
+/// The stores that may have blobs of an attachment.
+pub(super) struct Holders {
+    pub stores: Vec<Location>,
+    /// Whether every store was reached, so that no other has any.
+    pub is_complete: bool,
+}
+
+impl Holders {
+    fn from_reply(held: &MailHeld, locate: impl Fn(StoreId) -> Location) -> Self {
+        // A node names its own store last, and that one is the cheapest to read.
+        let stores = held.holders.iter().rev().take(MAX_HOLDERS).filter_map(|holder| holder.store.parse().ok());
+        let stores: Vec<_> = stores.map(locate).collect();
+        Self { is_complete: held.complete && stores.len() == held.holders.len(), stores }
+    }
+
+    fn and(mut self, other: Self) -> Self {
+        self.stores.extend(other.stores);
+        Self { is_complete: self.is_complete && other.is_complete, ..self }
+    }
+}
+
+impl Attachments {
+    /// The location of this node's store.
+    pub fn here(&self) -> Location {
+        Location::Store(self.context.cluster.store.clone())
+    }
+
+    pub(super) async fn all_holders(&self, attachment: MailboxKey) -> Holders {
+        let (near, far) = tokio::join!(self.holders_in_cluster(attachment), self.federated_holders(attachment));
+        near.and(far)
+    }
+
+    pub(super) async fn holders_in_cluster(&self, attachment: MailboxKey) -> Holders {
+        let is_joining = self.joining.get().is_some_and(|joining| !joining.has_ended());
+        let mut held = self.nodes.holders_in_cluster(&[attachment]).await;
+        held.complete &= !is_joining;
+        Holders::from_reply(&held, Location::Store)
+    }
+
+    pub(super) async fn federated_holders(&self, attachment: MailboxKey) -> Holders {
+        let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
+        let found = join_all(clusters.into_iter().map(|cluster| self.holders_in(cluster, attachment))).await;
+        found.into_iter().fold(Holders { stores: Vec::new(), is_complete: true }, Holders::and)
+    }
+
+    async fn holders_in(&self, cluster: ClusterName, attachment: MailboxKey) -> Holders {
+        let question = Body::MailHolds(MailHolds { mailboxes: convert::mailbox(&attachment), with_pages: false });
+        let held = match self.nodes.ask(&Remote::Cluster(cluster.clone()), question).await {
+            Ok(reply::Body::MailHeld(held)) => held,
+            _ => MailHeld::default(),
+        };
+        Holders::from_reply(&held, |store| Location::Federated(cluster.clone(), store))
+    }
+
+    /// Reads a holder's first `blobs` blobs of at least this rank.
+    pub(super) async fn read(
+        &self,
+        holder: &Location,
+        attachment: MailboxKey,
+        rank: u64,
+        blobs: usize,
+    ) -> Result<Vec<StoredBlob>, Unreadable> {
+        let after = BlobId::first_after(Millis(0)).map(|id| BlobPosition { rank, id });
+        let limit = PageLimit { blobs, bytes: PAGE_BYTES };
+        if *holder == self.here() {
+            let page = self.store.page(attachment, after, limit).await;
+            self.context.metrics.work.record(Work::Deliveries, &page);
+            let page = page.inspect_err(|error| self.context.store_failed("page", error));
+            return page.map(|page| page.blobs).map_err(|_| Unreadable);
+        }
+        // A holder that has not confirmed all purges may still have an attachment that was withdrawn.
+        let route = self.nodes.route_to(holder.clone()).filter(|(to, _)| self.nodes.pending.has_confirmed_purges(to));
+        let request = convert::page_request(attachment, after, limit);
+        let page = match route.ok_or(Unreadable)? {
+            (Remote::Node(run), _) => self.context.cluster.links.pull(&run, request, NODE_TIMEOUT).await,
+            (Remote::Cluster(cluster), store) => {
+                self.context.federation().ok_or(Unreadable)?.pull(&cluster, &store, request, CLUSTER_TIMEOUT).await
+            }
+            (Remote::Caller(_), _) => return Err(Unreadable),
+        };
+        page.map_err(|_| Unreadable)?.blobs.into_iter().map(|blob| convert::blob_from(blob).ok_or(Unreadable)).collect()
+    }
+
+    /// Deletes an attachment that all its recipients have released. Fails if a holder does not confirm that.
+    pub(super) async fn delete(&self, attachment: MailboxKey, holders: &[Location]) -> Result<(), BlobRefusal> {
+        let (mailbox, until_ms) = (convert::mailbox(&attachment), time::now().0);
+        // An older release treats this as an ordinary purge, and needs the times.
+        let purge = MailPurge { mailbox, released: true, until_ms, your_until_ms: until_ms, ..MailPurge::default() };
+        let confirmed = join_all(holders.iter().map(|holder| self.delete_at(holder, &purge))).await;
+        if confirmed.contains(&false) { Err(BlobRefusal::NoAnswer) } else { Ok(()) }
+    }
+
+    async fn delete_at(&self, holder: &Location, purge: &MailPurge) -> bool {
+        if *holder == self.here() {
+            return self
+                .purges
+                .apply(purge)
+                .await
+                .inspect_err(|error| self.context.store_failed("purge", error))
+                .is_ok();
+        }
+        let Some((to, store)) = self.nodes.route_to(holder.clone()) else { return false };
+        self.nodes.ask_store(&to, Some(&store), Body::MailPurge(purge.clone())).await.is_ok()
+    }
+}

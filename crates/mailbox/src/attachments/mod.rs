@@ -1,0 +1,198 @@
+//! Attachments: files that are uploaded once, and that each recipient downloads when it likes.
+//!
+//! An attachment is a [mailbox of its own](waystation_domain::mailbox::attachment), and has no state except for the
+//! blobs in it. Stores, backups, evacuation and offload therefore carry it like any other mail, and a node of an older
+//! release can hold and serve it. Each blob stays where it arrived, so an upload that has changed nodes is spread over
+//! several stores.
+//!
+//! Blobs are only ever added, until the whole mailbox is deleted. A finished attachment is deleted once a release has
+//! been *seen* for every recipient, so a store that does not answer can delay the deletion, but never cause it.
+//!
+//! | file | content |
+//! |---|---|
+//! | `holders` | finds the stores that have blobs of an attachment, and reads and deletes them there |
+//! | `manifest` | the stored list of recipients |
+//! | `sweep` | deletes abandoned uploads, and what a store that was down has missed |
+
+mod holders;
+mod manifest;
+mod sweep;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashSet;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::join_all;
+
+use super::acks::Acks;
+use super::context::Context;
+use super::local_store::LocalStore;
+use super::nodes::Nodes;
+use super::purges::{Purges, Subject};
+use super::refusal::BlobRefusal;
+use super::session::Location;
+use holders::Holders;
+pub use manifest::{MAX_RECIPIENTS, Manifest};
+use waystation_cluster::index::Topic;
+use waystation_domain::mailbox::attachment::{MANIFEST_RANK, RELEASE_RANK};
+use waystation_domain::mailbox::{MailboxKey, MessageKey, Quota, SenderKey};
+use waystation_platform::time;
+use waystation_runtime::join_phase::JoinPhase;
+use waystation_store::{NewBlob, Put, StoredBlob};
+
+/// The time within which an upload must be finished.
+const UPLOAD_TIME: Duration = Duration::from_hours(20);
+
+/// How often all stores are searched before a blob counts as missing. One search can miss a blob that is just moving
+/// from a store that is read later to one that was read earlier.
+const SEARCHES: usize = 2;
+
+/// Reads and deletes the attachments in all stores of all regions.
+pub struct Attachments {
+    context: Arc<Context>,
+    store: Arc<LocalStore>,
+    nodes: Arc<Nodes>,
+    purges: Arc<Purges>,
+    acks: Arc<Acks>,
+    /// While a node is joining its cluster, it does not know which stores exist.
+    joining: OnceLock<JoinPhase>,
+}
+
+/// A finished attachment.
+struct Finished {
+    manifest: Manifest,
+    /// The recipients whose release was not found.
+    waiting: HashSet<MessageKey>,
+    holders: Vec<Location>,
+}
+
+/// Returns the chunk or the manifest with this rank as a blob.
+pub fn blob(mailbox: MailboxKey, rank: u64, from: SenderKey, body: Bytes, lifetime: Option<Duration>) -> NewBlob {
+    let message = MessageKey::of_rank(mailbox, rank);
+    NewBlob { mailbox, message, rank, from, header: Bytes::new(), receipt: Bytes::new(), body, lifetime }
+}
+
+impl Attachments {
+    pub fn new(
+        context: &Arc<Context>,
+        store: &Arc<LocalStore>,
+        nodes: &Arc<Nodes>,
+        purges: &Arc<Purges>,
+        acks: &Arc<Acks>,
+    ) -> Arc<Self> {
+        let (context, store, nodes, purges) = (context.clone(), store.clone(), nodes.clone(), purges.clone());
+        Arc::new(Self { context, store, nodes, purges, acks: acks.clone(), joining: OnceLock::new() })
+    }
+
+    /// Reads a chunk from the store that is likely to have it, without searching any other.
+    pub async fn chunk_at(&self, holder: &Location, attachment: MailboxKey, rank: u64) -> Option<StoredBlob> {
+        self.read(holder, attachment, rank, 1).await.ok()?.pop().filter(|blob| blob.position.rank == rank)
+    }
+
+    /// Searches this cluster for a chunk, and then the federated ones. Returns it with its holder.
+    pub async fn find_chunk(&self, attachment: MailboxKey, rank: u64) -> Result<(StoredBlob, Location), BlobRefusal> {
+        for _ in 0..SEARCHES {
+            let mut is_complete = true;
+            for is_federated in [false, true] {
+                let holders = match is_federated {
+                    false => self.holders_in_cluster(attachment).await,
+                    true => self.federated_holders(attachment).await,
+                };
+                is_complete &= holders.is_complete;
+                // The holders are read one after the other, because one that lacks the chunk returns its next one.
+                for holder in holders.stores {
+                    match self.read(&holder, attachment, rank, 1).await.map(|mut blobs| blobs.pop()) {
+                        Ok(Some(blob)) if blob.position.rank == rank => return Ok((blob, holder)),
+                        Ok(_) => {}
+                        Err(_) => is_complete = false,
+                    }
+                }
+            }
+            if !is_complete {
+                return Err(self.unanswered(attachment).await);
+            }
+        }
+        Err(BlobRefusal::NotFound)
+    }
+
+    /// Fails if the sweep has deleted an upload as abandoned, or may be about to. Its sender would otherwise announce a
+    /// file whose first part is gone.
+    pub async fn check_upload(&self, attachment: MailboxKey) -> Result<(), BlobRefusal> {
+        match self.find_chunk(attachment, 1).await {
+            Ok((first, _)) if time::now().since(first.position.id.time()) < UPLOAD_TIME => Ok(()),
+            // The request may be a repeat of one that has succeeded in time.
+            Ok(_) => self.find_finished(attachment).await.map(drop),
+            // A sender need not wait for a store that is down. That store finds the manifest when it returns.
+            Err(BlobRefusal::NoAnswer) => Ok(()),
+            Err(why) => Err(why),
+        }
+    }
+
+    /// Notes that a recipient needs an attachment no longer, and deletes it if no other recipient does.
+    pub async fn release(&self, attachment: MailboxKey, recipient: &[u8; 32]) -> Result<(), BlobRefusal> {
+        let message = MessageKey::of_release(attachment, recipient);
+        let mut finished = match self.find_finished(attachment).await {
+            Err(BlobRefusal::NotFound) => return Ok(()),
+            found => found?,
+        };
+        if !finished.manifest.recipients.contains(&message) {
+            return Err(BlobRefusal::Unproven);
+        }
+        if finished.waiting.remove(&message) && !finished.waiting.is_empty() {
+            self.store_release(attachment, message, &finished.manifest).await?;
+            // Look again, so that of the last two recipients at least one sees the release of the other.
+            finished = self.find_finished(attachment).await.unwrap_or(finished);
+        }
+        if finished.waiting.is_empty() { self.delete(attachment, &finished.holders).await } else { Ok(()) }
+    }
+
+    /// Stores a release beyond all quotas, because releases are what empties a full store. Each recipient has only one.
+    async fn store_release(
+        &self,
+        attachment: MailboxKey,
+        message: MessageKey,
+        of: &Manifest,
+    ) -> Result<(), BlobRefusal> {
+        let at = self.context.moment();
+        let lifetime = Some(of.expires.since(at.now).max(Duration::from_secs(1)));
+        let release = NewBlob { message, ..blob(attachment, RELEASE_RANK, of.sender, Bytes::new(), lifetime) };
+        let put = self.store.blobs.put(release, Quota::UNLIMITED, at).await;
+        match put.map_err(|error| self.context.record_refused("put", &error))? {
+            Put::Stored(_) => self.context.count_blobs(1, 0),
+            Put::Duplicate(_) | Put::Tombstone => {}
+            Put::Refused(full) => return Err(full.into()),
+        }
+        self.store.list(Topic::Blobs, attachment);
+        Ok(())
+    }
+
+    /// Reads the manifest and the releases from all holders. Fails with `NotFound` only if no store has a manifest.
+    async fn find_finished(&self, attachment: MailboxKey) -> Result<Finished, BlobRefusal> {
+        for _ in 0..SEARCHES {
+            let Holders { stores, is_complete } = self.all_holders(attachment).await;
+            let read = |holder| self.read(holder, attachment, MANIFEST_RANK, MAX_RECIPIENTS + 1);
+            let pages = join_all(stores.iter().map(read)).await;
+            let blobs = || pages.iter().flatten().flatten();
+            let first = blobs().filter(|blob| blob.position.rank == MANIFEST_RANK).min_by_key(|blob| blob.position);
+            if let Some(manifest) = first.and_then(|blob| Manifest::decode(&blob.body)) {
+                let waiting = &manifest.recipients - &blobs().map(|blob| blob.position.id.message()).collect();
+                return Ok(Finished { manifest, waiting, holders: stores });
+            }
+            if !is_complete || first.is_some() || pages.iter().any(Result::is_err) {
+                return Err(self.unanswered(attachment).await);
+            }
+        }
+        Err(BlobRefusal::NotFound)
+    }
+
+    /// Returns the result of a search that some store has not answered. Only a withdrawal proves that the blob is gone.
+    async fn unanswered(&self, attachment: MailboxKey) -> BlobRefusal {
+        match self.purges.latest(Subject::Mailbox(attachment), |_| true).await {
+            Ok(Some(_)) => BlobRefusal::NotFound,
+            Ok(None) | Err(_) => BlobRefusal::NoAnswer,
+        }
+    }
+}
