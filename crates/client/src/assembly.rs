@@ -108,7 +108,7 @@ impl Assembler {
             blobs.insert(blob);
             return Added::Obsolete(blobs);
         }
-        let Chunk { id, total, offset, data } = chunk;
+        let Chunk { id, total, offset, data, .. } = chunk;
         let cost = data.len() + ENTRY_BYTES;
         if data.len() < total && self.counted_bytes + cost > MAX_INCOMPLETE_BYTES {
             return Added::NoRoom;
@@ -168,6 +168,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use waystation_wire::blob::Kind;
 
     const ALICE: ClientId = ClientId([1; 32]);
     const TEXT: Bytes = Bytes::from_static(b"abcdefghijklmnopqrst");
@@ -181,7 +182,7 @@ mod tests {
     }
 
     fn chunk(range: Range<usize>) -> Chunk {
-        Chunk { id: id(0), total: TEXT.len(), offset: range.start, data: TEXT.slice(range) }
+        Chunk { kind: Kind::Message, id: id(0), total: TEXT.len(), offset: range.start, data: TEXT.slice(range) }
     }
 
     proptest! {
@@ -218,7 +219,8 @@ mod tests {
     fn incomplete_messages_are_bounded_and_leave_whole_ones_through() {
         let mut assembler = Assembler::default();
         let data = Bytes::from(vec![0; 1_000_000 - ENTRY_BYTES]);
-        let beyond_gap = |number| Chunk { id: id(number), total: 2_000_000, offset: 1, data: data.clone() };
+        let beyond_gap =
+            |number| Chunk { id: id(number), total: 2_000_000, offset: 1, data: data.clone(), ..chunk(0..0) };
         for number in 1..=256 {
             assert!(matches!(assembler.add(blob(number), ALICE, beyond_gap(number)), Added::Incomplete(_)));
         }

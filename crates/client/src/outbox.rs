@@ -19,7 +19,7 @@ use super::session::Session;
 use super::upload::{Cut, Frame, Upload};
 use waystation_crypto::identity::{ClientId, KeyError};
 use waystation_platform::time;
-use waystation_wire::blob::{Chunk, MessageId, PREFIX_BYTES, Sealer, SharedBody};
+use waystation_wire::blob::{Chunk, Kind, MessageId, PREFIX_BYTES, Sealer, SharedBody};
 use waystation_wire::vauchi::handshake::Handshake;
 use waystation_wire::vauchi::multicast;
 use waystation_wire::vauchi::payload::{ClientPayload, EncryptedUpdate, MulticastUpdate};
@@ -247,8 +247,13 @@ impl Outbox {
         now: Instant,
     ) -> ClientPayload<'static> {
         let data = contents.data.slice(range.clone());
-        let chunk =
-            |to: &Recipient| Chunk { id: to.id, total: contents.total, offset: range.start, data: data.clone() };
+        let chunk = |to: &Recipient| Chunk {
+            kind: Kind::Message,
+            id: to.id,
+            total: contents.total,
+            offset: range.start,
+            data: data.clone(),
+        };
         let seconds_left = |expires_at: Instant| (expires_at - now).as_secs_f64().ceil() as u64;
         let ttl_secs = contents.expires_at.and_then(|expires_at| NonZeroU64::new(seconds_left(expires_at)));
         // A withdrawal is not worth waking the recipient's device.

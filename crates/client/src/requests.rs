@@ -17,7 +17,7 @@ use super::upload::Cut;
 use waystation_crypto::identity::{ClientId, Identity};
 use waystation_domain::digest;
 use waystation_domain::mailbox::BlobId;
-use waystation_wire::blob::{Chunk, MessageId, Sealer};
+use waystation_wire::blob::{Chunk, Kind, MessageId, Sealer};
 use waystation_wire::vauchi::extensions::RefusedSender;
 use waystation_wire::vauchi::payload::{AllowSender, ClientPayload, EncryptedUpdate, ListRefusedSenders, RefuseSender};
 use waystation_wire::vauchi::reply::{Refusal, Reply, Terms};
@@ -142,7 +142,7 @@ fn frame(
             let data = data.slice(offset..total.min(offset + cut.chunk_bytes));
             let (frame_id, end) = (format!("{id}-{offset}-{}", data.len()), offset + data.len());
             let sealer = Sealer::new(identity, *to).map_err(|error| error.to_string())?;
-            let ciphertext = sealer.seal(&Chunk { id: *id, total, offset, data }).into();
+            let ciphertext = sealer.seal(&Chunk { kind: Kind::Message, id: *id, total, offset, data }).into();
             let update = EncryptedUpdate { recipient_id: to.to_string().into(), ciphertext, ..Default::default() };
             return Ok((frame_id, end, ClientPayload::EncryptedUpdate(update)));
         }

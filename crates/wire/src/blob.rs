@@ -11,6 +11,7 @@ use std::fmt;
 use bytes::{Buf, Bytes};
 use sha2::{Digest, Sha256};
 
+use crate::attachment::Pointer;
 use waystation_crypto::ed25519::PUBLIC_KEY_BYTES;
 use waystation_crypto::identity::{BoxKey, ClientId, Identity, KEY_BYTES, KeyError, NONCE_BYTES, TAG_BYTES};
 use waystation_domain::clock::Millis;
@@ -33,10 +34,6 @@ pub const PREFIX_BYTES: usize = OVERHEAD_BYTES + 1 + KEY_BYTES + 32;
 
 /// A blob of format 2 is this much larger than its data.
 pub const SHARED_OVERHEAD_BYTES: usize = PREFIX_BYTES + TAG_BYTES;
-
-/// The kind of a blob of format 2 that carries a message. All other kinds, such as the receipts of the JavaScript
-/// library, count as unreadable here.
-const MESSAGE_KIND: u8 = 0;
 
 /// Every body has a key of its own, so a constant nonce is safe.
 const BODY_NONCE: [u8; NONCE_BYTES] = [0; NONCE_BYTES];
@@ -72,9 +69,21 @@ impl fmt::Display for MessageId {
     }
 }
 
+/// The meaning of a message's data. Other kinds, such as the receipts of the JavaScript library, are unreadable here.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Kind {
+    /// The data is the application's.
+    Message = 0,
+    /// The data is a [`Pointer`] to an attachment. Such a message is always one chunk, in format 2.
+    Pointer = 2,
+}
+
 /// A part of a message. Chunks may arrive in any order, and may overlap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Chunk {
+    /// The kind of the message.
+    pub kind: Kind,
     /// The message that the chunk belongs to.
     pub id: MessageId,
     /// The size of the whole message, at most [`MAX_MESSAGE_BYTES`].
@@ -142,16 +151,20 @@ impl Sealer {
         self.to
     }
 
-    /// Returns a blob of format 1.
+    /// Returns a blob of format 1, or of format 2 if the kind needs that.
     #[must_use]
     pub fn seal(&self, chunk: &Chunk) -> Vec<u8> {
-        self.envelope(1, &[&self.header(chunk), &chunk.data])
+        if chunk.kind == Kind::Message {
+            return self.envelope(1, &[&self.header(chunk), &chunk.data]);
+        }
+        let body = SharedBody::seal(&chunk.data);
+        [self.seal_prefix(chunk, &body), body.ciphertext].concat()
     }
 
     /// Returns the first [`PREFIX_BYTES`] of a blob of format 2. `body` must have been made from the chunk's data.
     #[must_use]
     pub fn seal_prefix(&self, chunk: &Chunk, body: &SharedBody) -> Vec<u8> {
-        self.envelope(2, &[&[MESSAGE_KIND], &self.header(chunk), &body.key.0, &body.hash])
+        self.envelope(2, &[&[chunk.kind as u8], &self.header(chunk), &body.key.0, &body.hash])
     }
 
     fn header(&self, Chunk { id, total, offset, .. }: &Chunk) -> Vec<u8> {
@@ -171,7 +184,7 @@ impl Sealer {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Unreadable {
-    /// The version or the kind is unknown, or the blob is too short.
+    /// The version or the kind is unknown, the blob is too short, or its pointer is invalid.
     #[error("it is not a message in a format that this version knows")]
     Format,
     /// The box or the body does not open, or the box names another sender or recipient.
@@ -197,9 +210,11 @@ pub fn open(recipient: &Identity, blob: &[u8]) -> Result<(ClientId, Chunk), Unre
     let (from, nonce) = (ClientId(take(&mut envelope)), take(&mut envelope));
     let opened = recipient.shared_key(from).ok().and_then(|key| key.open(&nonce, envelope));
     let mut plaintext = Bytes::from(opened.ok_or(Unreadable::Authentication)?);
-    if version == 2 && plaintext.get_u8() != MESSAGE_KIND {
-        return Err(Unreadable::Format);
-    }
+    let kind = match (version == 2).then(|| plaintext.get_u8()) {
+        None | Some(0) => Kind::Message,
+        Some(2) => Kind::Pointer,
+        Some(_) => return Err(Unreadable::Format),
+    };
     // Both directions have the same key, so without this check a blob could be reflected to its sender.
     if [take(&mut plaintext), take(&mut plaintext)] != [from.0, recipient.id().0] {
         return Err(Unreadable::Authentication);
@@ -210,7 +225,10 @@ pub fn open(recipient: &Identity, blob: &[u8]) -> Result<(ClientId, Chunk), Unre
     if id.sequence >= SEQUENCE_LIMIT || total > MAX_MESSAGE_BYTES || offset.saturating_add(data.len()) > total {
         return Err(Unreadable::Range);
     }
-    Ok((from, Chunk { id, total, offset, data }))
+    if kind == Kind::Pointer && (data.len() < total || Pointer::decode(&data).is_none()) {
+        return Err(Unreadable::Format);
+    }
+    Ok((from, Chunk { kind, id, total, offset, data }))
 }
 
 fn open_body(mut key_and_hash: Bytes, body: &[u8]) -> Option<Bytes> {
@@ -233,7 +251,8 @@ mod tests {
     }
 
     fn chunk() -> Chunk {
-        Chunk { id: MessageId { stream: [3; 16], sequence: 4 }, total: 20, offset: 15, data: "Hello".into() }
+        let id = MessageId { stream: [3; 16], sequence: 4 };
+        Chunk { kind: Kind::Message, id, total: 20, offset: 15, data: "Hello".into() }
     }
 
     fn in_both_formats(sealer: &Sealer, chunk: &Chunk) -> [Vec<u8>; 2] {
@@ -273,6 +292,18 @@ mod tests {
         let mut forged = Sealer::new(&alice, bob.id()).unwrap().seal_prefix(&chunk(), &body);
         body.key.seal_into(&mut forged, &BODY_NONCE, &[b"Adieu"]);
         assert_eq!(open(&bob, &forged), Err(Unreadable::Authentication));
+    }
+
+    #[test]
+    fn a_pointer_must_be_valid_and_in_one_chunk() {
+        let (alice, bob) = (identity(1), identity(2));
+        let sealer = Sealer::new(&alice, bob.id()).unwrap();
+        let data = Bytes::from([&[0; 72][..], &1024_u32.to_be_bytes(), &[0; 4]].concat());
+        let valid = Chunk { kind: Kind::Pointer, total: 80, offset: 0, data, ..chunk() };
+        assert_eq!(open(&bob, &sealer.seal(&valid)), Ok((alice.id(), valid.clone())));
+        for wrong in [Chunk { total: 81, ..valid.clone() }, Chunk { data: vec![0; 80].into(), ..valid }] {
+            assert_eq!(open(&bob, &sealer.seal(&wrong)), Err(Unreadable::Format));
+        }
     }
 
     #[test]

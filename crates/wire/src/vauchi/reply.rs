@@ -33,6 +33,13 @@ pub enum Reply {
         /// The refusal, or `None` if the blob is stored.
         refusal: Option<Refusal>,
     },
+    /// The answer to an `AttachmentFetch`.
+    AttachmentChunk {
+        /// The id of the request.
+        message_id: String,
+        /// The chunk as its sender has stored it. Its signature covers its index.
+        data: Bytes,
+    },
     /// The answer to the `Ping` with this id. All earlier requests and acknowledgments have been processed.
     Pong(String),
     /// The senders whom the mailbox refuses, with their ids made safe for a terminal.
@@ -54,6 +61,8 @@ pub struct Terms {
     features: Vec<String>,
     /// The largest contents of one frame.
     pub blob_bytes: Option<usize>,
+    /// The largest file that may be attached. It is zero if the operator has turned uploads off.
+    pub attachment_bytes: Option<u64>,
     /// The rate of the client's requests.
     pub messages_per_minute: Option<u32>,
     /// The number of blobs that a mailbox holds.
@@ -125,6 +134,7 @@ enum Payload {
         reason: Option<String>,
         retry_after_ms: Option<u64>,
     },
+    AttachmentChunk {},
     Pong {},
     RefusedSenders {
         senders: Vec<RefusedSender>,
@@ -170,6 +180,7 @@ impl Reply {
                 }
                 _ => Self::Other,
             },
+            Payload::AttachmentChunk {} => Self::AttachmentChunk { message_id, data: frame.slice_ref(contents) },
             Payload::Pong {} => Self::Pong(message_id),
             Payload::RefusedSenders { mut senders } => {
                 for text in senders.iter_mut().flat_map(|each| std::iter::once(&mut each.id).chain(&mut each.sender_id))
