@@ -46,3 +46,8 @@ export function parsePositive(input: unknown, name: string): number {
   if (typeof input === "number" && input > 0) return input;
   throw invalid(`${name} must be a number above 0`);
 }
+
+export function parseSignal(signal?: AbortSignal): AbortSignal | undefined {
+  if (signal && !(signal instanceof AbortSignal)) throw invalid("signal must be an AbortSignal");
+  return signal;
+}

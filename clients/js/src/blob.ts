@@ -16,7 +16,7 @@ const BOX_AT = 33;
 /** Offsets in the plaintext, which begins with the ids of sender and recipient. */
 const AT = { stream: 64, sequence: 80, total: 88, offset: 92, data: 96 };
 /** In format 2 the kind precedes those ids, so that its box is never valid as one of format 1. */
-const KIND = { message: 0, receipt: 1 };
+const KIND = { message: 0, receipt: 1, pointer: 2 };
 const KEY_BYTES = 32;
 /** Each key encrypts a single body. */
 const BODY_NONCE = new Uint8Array(24);
@@ -36,6 +36,8 @@ export interface Chunk extends Position {
   data: Uint8Array;
   /** Marks a list of handled messages, which only format 2 can carry. */
   isReceipt?: boolean;
+  /** Marks the pointer to an attachment, which needs format 2 as well. */
+  isPointer?: boolean;
 }
 
 /** The data of a chunk, encrypted once for all its recipients. */
@@ -61,7 +63,7 @@ export function isWithdrawal(chunk: Chunk): boolean {
 }
 
 export function sealChunk(identity: Identity, to: string, chunk: Chunk): Uint8Array<ArrayBuffer> {
-  if (!chunk.isReceipt) return envelope(1, identity, to, encode(identity, to, chunk));
+  if (kindOf(chunk) === KIND.message) return envelope(1, identity, to, encode(identity, to, chunk));
   const body = sealBody(chunk.data);
   return concatBytes(sealPrefix(identity, to, chunk, body), body.ciphertext);
 }
@@ -74,7 +76,7 @@ export function sealBody(data: Uint8Array): Body {
 
 /** Returns the bytes that precede the body in one recipient's blob. */
 export function sealPrefix(identity: Identity, to: string, chunk: Chunk, body: Body): Uint8Array {
-  const kind = Uint8Array.of(chunk.isReceipt ? KIND.receipt : KIND.message);
+  const kind = Uint8Array.of(kindOf(chunk));
   return envelope(2, identity, to, concatBytes(kind, encode(identity, to, { ...chunk, data: body.keyAndHash })));
 }
 
@@ -87,7 +89,7 @@ export function openChunk(identity: Identity, blob: Uint8Array): ReceivedChunk {
   }
   if (version > 1 && blob.length >= BOX_AT + BOX_OVERHEAD) {
     const prefix = tryUnbox(identity, from, blob.subarray(BOX_AT, PREFIX_BYTES));
-    if (version === 2 && prefix && prefix[0]! <= KIND.receipt) {
+    if (version === 2 && prefix && prefix[0]! <= KIND.pointer) {
       return openShared(identity, from, prefix, blob.subarray(PREFIX_BYTES));
     }
     if (prefix ?? tryUnbox(identity, from, blob.subarray(BOX_AT))) throw new LaterFormat(from);
@@ -99,7 +101,13 @@ function openShared(identity: Identity, from: string, prefix: Uint8Array, body: 
   if (!equalBytes(sha256(body), prefix.subarray(-KEY_BYTES))) throw new Error("its body is not the sender's");
   const data = xsalsa20poly1305(prefix.slice(-2 * KEY_BYTES, -KEY_BYTES), BODY_NONCE).decrypt(body);
   const chunk = decode(identity, from, prefix.subarray(1), data);
-  return prefix[0] === KIND.receipt ? { ...chunk, isReceipt: true } : chunk;
+  if (prefix[0] !== KIND.pointer) return prefix[0] === KIND.receipt ? { ...chunk, isReceipt: true } : chunk;
+  if (data.length < chunk.total) throw new Error("it is only a part of an attachment's pointer");
+  return { ...chunk, isPointer: true };
+}
+
+function kindOf({ isReceipt, isPointer }: Chunk): number {
+  return isPointer ? KIND.pointer : isReceipt ? KIND.receipt : KIND.message;
 }
 
 function tryUnbox(identity: Identity, from: string, box: Uint8Array): Uint8Array | undefined {

@@ -1,8 +1,12 @@
-/** Wires the connection, the outbox, the inbox and push together, and keeps the state that the application sees. */
+/** Wires the connection, the outbox, the inbox, attachments and push together, and keeps the visible state. */
 
 import { Tokens } from "./admission/tokens.js";
 import { Turn } from "./admission/turn.js";
 import { invalid, parsePositive, parseUrl } from "./arguments.js";
+import { Attachments } from "./attachments/attachments.js";
+import { Channel } from "./attachments/channel.js";
+import { attachmentIdOf } from "./attachments/format.js";
+import { Releases } from "./attachments/releases.js";
 import { asError, notify, type Report, WaystationError } from "./errors.js";
 import { parseIdentity } from "./identity.js";
 import { Inbox, type Replies } from "./inbox/inbox.js";
@@ -13,12 +17,15 @@ import { Push } from "./push/push.js";
 import { RefusedSenders } from "./refused-senders.js";
 import { RelayClock } from "./relay/clock.js";
 import type { Connection } from "./relay/connection.js";
-import { Dialer } from "./relay/dialer.js";
+import { Dialer, type DialerEvents } from "./relay/dialer.js";
 import type { Limits } from "./relay/protocol.js";
 import { loadSockets } from "./relay/socket.js";
 import { Records } from "./stores/records.js";
 import { DAY_MS, deferred, type Deferred, within } from "./time.js";
 import type {
+  Attachment,
+  AttachmentOptions,
+  AttachmentSource,
   CaughtUp,
   Contents,
   CopyResult,
@@ -29,8 +36,10 @@ import type {
   RefusedSender,
   SendOptions,
   Sent,
+  SentAttachment,
   State,
   TurnCredentials,
+  UnfinishedUpload,
 } from "./types.js";
 
 const ANSWER_TIMEOUT_MS = 15_000;
@@ -51,6 +60,8 @@ export class Client {
   readonly #outbox: Outbox;
   readonly #adoption: Adoption;
   readonly #inbox?: Inbox;
+  readonly #attachments: Attachments;
+  readonly #releases: Releases;
   readonly #push: Push;
   readonly #refused: RefusedSenders;
   readonly #turn: Turn;
@@ -69,7 +80,9 @@ export class Client {
     const identity = parseIdentity(options.identity);
     const urls = [options.urls ?? []].flat().map(parseUrl);
     if (urls.length === 0) throw invalid("urls must list at least one node");
-    if (options.onReceipt && !options.onMessage) throw invalid("onReceipt needs onMessage, or nothing is fetched");
+    for (const name of ["onReceipt", "onAttachment"] as const) {
+      if (options[name] && !options.onMessage) throw invalid(`${name} needs onMessage, or nothing is fetched`);
+    }
     const timeoutMs = Math.min(DAY_MS, parsePositive(options.answerTimeoutMs ?? ANSWER_TIMEOUT_MS, "answerTimeoutMs"));
     const maxOutboxBytes = parsePositive(options.maxOutboxBytes ?? MAX_BYTES, "maxOutboxBytes");
     const maxInboxBytes = parsePositive(options.maxInboxBytes ?? MAX_BYTES, "maxInboxBytes");
@@ -77,10 +90,22 @@ export class Client {
     const records = new Records(options.store, identity, this.#report);
     const clock = new RelayClock();
     const tokens = new Tokens(options.token, clock, timeoutMs, this.#closed.signal);
+    const [sockets, nodes] = [loadSockets(options.WebSocket), new Set(urls).size];
+    const dialAgain = (events: DialerEvents): Dialer => {
+      const dialer = new Dialer(this.#urlsFromCurrent(), identity, tokens, clock, timeoutMs, events);
+      // Without sockets the whole client gives up.
+      sockets.then((openSocket) => dialer.start(openSocket), () => {});
+      return dialer;
+    };
+    const channel = new Channel(nodes, dialAgain, this.#report);
 
     this.#options = options;
-    this.#scheduler = new Scheduler(identity);
-    this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report);
+    this.#releases = new Releases(channel, records, this.#report);
+    this.#scheduler = new Scheduler(identity, nodes, Boolean(options.cipher));
+    this.#outbox = new Outbox({ ...options, maxOutboxBytes }, this.#scheduler, records, this.#report, (pointer, to) => {
+      this.#releases.release(identity.id, attachmentIdOf(pointer), to).catch(this.#report);
+    });
+    this.#attachments = new Attachments(channel, this.#releases, this.#outbox, records, this.#report);
     this.#adoption = new Adoption(this.#outbox, records, this.#report);
     const replies: Replies = {
       areBlocked: () => this.#scheduler.isBlocked,
@@ -88,7 +113,9 @@ export class Client {
     };
     this.#refused = new RefusedSenders(this.#closed.signal, this.#report);
     const limited = { ...options, maxInboxBytes, stallTimeoutMs: stallMs };
-    if (options.onMessage) this.#inbox = new Inbox(limited, records, replies, this.#refused, this.#report);
+    if (options.onMessage) {
+      this.#inbox = new Inbox(limited, records, replies, this.#refused, this.#attachments, this.#report);
+    }
     this.#push = new Push(records, this.#closed.signal, this.#report);
     this.#turn = new Turn(tokens, timeoutMs, this.#closed.signal);
     this.#dialer = new Dialer(urls, identity, tokens, clock, timeoutMs, {
@@ -106,7 +133,7 @@ export class Client {
       gaveUp: (error) => this.#giveUp(error),
     });
     this.#setState({ status: "connecting", url: this.#dialer.url });
-    Promise.all([loadSockets(options.WebSocket), restoresOutbox && this.#restoreSends(), this.#inbox?.restore()])
+    Promise.all([sockets, restoresOutbox && this.#restoreSends(), this.#inbox?.restore()])
       .then(([openSocket]) => this.#dialer.start(openSocket))
       .catch((cause: unknown) => this.#giveUp(asError(cause, "platform")));
   }
@@ -138,6 +165,36 @@ export class Client {
   async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions = {}): Promise<CopyResult[]> {
     this.#checkOpen();
     return this.#outbox.sendToMany(recipients, contents, options);
+  }
+
+  /**
+   * Encrypts and uploads a file once, and then sends each recipient a small message with its key. It resolves as
+   * `sendToMany` does for those messages, and rejects if the upload fails for good.
+   */
+  async sendAttachment(
+    recipients: Iterable<string>,
+    file: AttachmentSource,
+    options: AttachmentOptions = {},
+  ): Promise<SentAttachment> {
+    this.#checkOpen();
+    return this.#attachments.send(recipients, file, { ...options });
+  }
+
+  /** Resolves with the uploads in the store whose recipients have not been told yet, running ones included. */
+  async unfinishedUploads(): Promise<UnfinishedUpload[]> {
+    this.#checkOpen();
+    return this.#attachments.unfinished();
+  }
+
+  /** Resolves when the relay has deleted a file that this identity has uploaded, wholly or in part. */
+  async withdrawAttachment(id: string): Promise<void> {
+    this.#checkOpen();
+    return this.#attachments.withdraw(id);
+  }
+
+  /** Returns the attachment whose `handle` the application has kept. */
+  attachment(handle: string): Attachment {
+    return this.#attachments.reopen(handle);
   }
 
   /** Resolves when the client is connected, and `onMessage` has had the messages that waited in the mailbox. */
@@ -185,7 +242,7 @@ export class Client {
   /** Resolves with a configuration for `RTCPeerConnection`. It expires, so ask again for each call. */
   async turnCredentials(): Promise<TurnCredentials> {
     this.#checkOpen();
-    return this.#turn.credentials([...new Set([this.#dialer.url, ...this.#dialer.urls])]);
+    return this.#turn.credentials(this.#urlsFromCurrent());
   }
 
   /**
@@ -203,9 +260,13 @@ export class Client {
     if (this.#closing) throw this.#state.error ?? new WaystationError("closed");
   }
 
+  #urlsFromCurrent(): string[] {
+    return [...new Set([this.#dialer.url, ...this.#dialer.urls])];
+  }
+
   async #restoreSends(): Promise<void> {
     await handedOver(this.#options.identity.id);
-    await this.#outbox.restore();
+    await Promise.all([this.#outbox.restore(), this.#releases.restore()]);
     this.#adoption.start();
   }
 
@@ -261,15 +322,18 @@ export class Client {
   async #shutDown(error: WaystationError): Promise<void> {
     this.#setState({ status: "closed", reason: error.reason, error });
     this.#closed.abort(error);
+    this.#attachments.stopUploads(error);
     handOver(this.#options.identity.id, within(CLOSE_STEP_MS, this.#outbox.saved()));
     // The last handlers may add receipts to the outbox.
     const saved = Promise.resolve(this.#inbox?.stop()).then(() => this.#outbox.saved());
     await within(CLOSE_STEP_MS, Promise.all([saved, this.#adoption.stop(), this.#push.settled()]));
     this.#scheduler.pause();
     this.#push.pause(error);
-    if (this.#connection) await within(CLOSE_STEP_MS, this.#connection.ping());
+    // The ping leaves the stopped uploads time to ask for their withdrawal.
+    await within(CLOSE_STEP_MS, Promise.resolve(this.#connection?.ping()).then(() => this.#releases.flushed()));
     this.#dialer.stop(error);
     this.#outbox.close(error);
+    this.#attachments.close(error);
     for (const waiter of this.#waiters) waiter.reject(error);
   }
 }

@@ -20,12 +20,13 @@ export async function fetchWaiting(options: FetchOptions): Promise<Fetched> {
   const timeoutMs = Math.min(DAY_MS, parsePositive(options.timeoutMs ?? TIMEOUT_MS, "timeoutMs"));
   const answerTimeoutMs = options.answerTimeoutMs ?? Math.ceil(timeoutMs * ANSWER_SHARE);
   let received = 0;
-  const onMessage = async (message: Message): Promise<void> => {
-    await options.onMessage(message);
+  const counted = <T extends Message>(handler: (message: T) => unknown) => async (message: T): Promise<void> => {
+    await handler.call(options, message);
     received++;
   };
+  const [onMessage, onAttachment] = [counted(options.onMessage), options.onAttachment && counted(options.onAttachment)];
   // Saved sends are left to the page, which would otherwise never learn what became of them.
-  const client = new Client({ ...options, answerTimeoutMs, onMessage }, { restoresOutbox: false });
+  const client = new Client({ ...options, answerTimeoutMs, onMessage, onAttachment }, { restoresOutbox: false });
   const backlog = await catchUp(client, timeoutMs);
   await client.close();
   return { received, ...backlog };

@@ -31,6 +31,11 @@ export async function within<T>(ms: number, work: Promise<T>, signal?: AbortSign
   }
 }
 
+/** Converts the end of a lifetime into the relay's `ttl_secs`. */
+export function secondsUntil(time?: number): number | undefined {
+  return time && Math.max(1, Math.ceil((time - Date.now()) / 1000));
+}
+
 /** React Native's signals keep no reason. */
 export function reasonOf(closed?: AbortSignal): Error {
   return (closed?.reason as Error | undefined) ?? new WaystationError("closed");

@@ -17,6 +17,8 @@ export interface Options {
    * and is retried if it throws. Without this handler the client only sends, and acknowledges nothing.
    */
   onMessage?: (message: Message) => unknown;
+  /** Handles the messages of `sendAttachment`, by the same rules. Without this handler they stay at the relay. */
+  onAttachment?: (message: AttachmentMessage) => unknown;
   /** Handles blobs that cannot be opened, by the same rules. By default they are reported and dropped. */
   onUnreadable?: (blob: Unreadable) => unknown;
   /** Asks recipients to confirm the messages that have no lifetime, and handles their receipts like messages. */
@@ -89,6 +91,64 @@ export interface Message {
   text(): string;
 }
 
+/** The `data` of this message is the caption that the sender gave with the file. */
+export interface AttachmentMessage extends Message {
+  readonly attachment: Attachment;
+}
+
+/** A file that waits at the relay until it is released. The sender has chosen its name and type, so trust neither. */
+export interface Attachment {
+  readonly id: string;
+  readonly name: string;
+  readonly type: string;
+  readonly size: number;
+  /** `client.attachment` turns this text into the attachment again. It contains the file's key. */
+  readonly handle: string;
+  /** Downloads the file as it is read. The stream outlasts broken connections, and fails if the file is lost. */
+  stream(options?: DownloadOptions): ReadableStream<Uint8Array<ArrayBuffer>>;
+  /** Says that the file is saved, or declines it. The client repeats this in the background until it is through. */
+  release(): Promise<void>;
+}
+
+export interface DownloadOptions extends Pick<SendOptions, "signal" | "onWaiting"> {
+  /** The number of bytes to skip, such as those that an earlier run has saved. */
+  offset?: number;
+  /** Is called for each chunk. `received` includes the offset. */
+  onProgress?: (progress: { received: number; total: number }) => unknown;
+}
+
+export type AttachmentSource = Blob | ReadableStream<Uint8Array> | AsyncIterable<Uint8Array>;
+
+export interface AttachmentOptions extends Omit<SendOptions, "onProgress" | "wake"> {
+  /** A function decides for each recipient whether its message causes a push. */
+  wake?: boolean | ((to: string) => boolean);
+  /** At most 1,024 bytes. The default is the name of a `File`. */
+  name?: string;
+  /** The media type, in at most 255 bytes. The default is that of a `Blob`. */
+  type?: string;
+  /** A caption or other data of the application, in at most 8,192 bytes. */
+  data?: Contents;
+  /** The size of a stream, if it is known. A stream of another length then fails. */
+  size?: number;
+  /** The application's name for this upload. With a store, the same call goes on where an earlier client stopped. */
+  resumeKey?: string;
+  /** Is called with `sent: 0` at the start, and then after each chunk. A stream has a `total` only with `size`. */
+  onProgress?: (progress: { sent: number; total?: number }) => unknown;
+}
+
+export interface SentAttachment {
+  /** The id that `withdrawAttachment` takes, and that all recipients see. */
+  readonly id: string;
+  readonly size: number;
+  /** The result of each recipient's message. */
+  readonly copies: CopyResult[];
+}
+
+export interface UnfinishedUpload {
+  readonly id: string;
+  readonly resumeKey: string;
+}
+
 export interface Receipt {
   /** The recipient whose `onMessage` has handled the message, as the encryption has proven. */
   readonly from: string;
@@ -133,7 +193,7 @@ export interface CopyResult {
   readonly to: string;
   /** The id under which the recipient gets the message. It is missing if no copy was queued. */
   readonly id?: string;
-  /** A copy that is `waiting` stays in the outbox until its mailbox has room. */
+  /** A copy that is `waiting` stays in the outbox until its mailbox and the node have room. */
   readonly status: "stored" | "waiting" | "failed";
   /** The reason why the copy waits, or has failed. */
   readonly error?: WaystationError;

@@ -6,6 +6,7 @@ import fc from "fast-check";
 import sodium from "libsodium-wrappers";
 import { fingerprint, Identity, seal } from "waystation-client";
 import { parseKey, parseUrl } from "../dist/arguments.js";
+import { encodePointer, newKeys, openFileChunk, parsePointer, sealFileChunk } from "../dist/attachments/format.js";
 import { openChunk, sealBody, sealChunk, sealPrefix } from "../dist/blob.js";
 import { decodeFrame, encodeFrame } from "../dist/frame.js";
 import { Assembly } from "../dist/inbox/assembly.js";
@@ -188,4 +189,44 @@ test("a file is complete exactly when its chunks cover it, however they are cut 
     }
     if (missing.size === 0) assert.deepEqual(assembly.join(), file);
   });
+});
+
+test("a pointer parses as it was written exactly if it is in range, and other bytes give no unusable one", () => {
+  const [{ id, key }, text] = [newKeys(), fc.string({ unit: "binary" })];
+  const size = fc.oneof(fc.nat(), fc.maxSafeNat(), fc.constantFrom(2 ** 34, 2 ** 34 + 1, 2 ** 63));
+  const chunkBytes = fc.constantFrom(0, 1023, 1024, 2 ** 20, 2 ** 20 + 1);
+  const fits = ({ size, chunkBytes }) => chunkBytes >= 1024 && chunkBytes <= 2 ** 20 && size <= chunkBytes * 2 ** 24;
+  const fields = fc.record({ size, chunkBytes, name: text, type: text, data: fc.uint8Array() });
+  check(fields, fc.nat(), fc.nat(255), (given, place, byte) => {
+    const bytes = encodePointer({ id, key, ...given });
+    if (fits(given)) assert.deepEqual(parsePointer(bytes), { id, key, ...given });
+    else assert.throws(() => parsePointer(bytes), /out of range/);
+    assert.throws(() => parsePointer(bytes.subarray(0, place % (bytes.length - given.data.length))), /cut short/);
+    assert.throws(() => parsePointer(Buffer.concat([bytes, Buffer.alloc(8193)])), /at most/);
+    try {
+      return fits(parsePointer(bytes.with(64 + (place % (bytes.length - 64)), byte)));
+    } catch (error) {
+      return /out of range|cut short/.test(error.message);
+    }
+  });
+});
+
+test("libsodium reads an attachment's chunk, which nobody but its owner can change, move or cut", async () => {
+  await sodium.ready;
+  const [keys, data] = [newKeys(), new Uint8Array(randomBytes(1024))];
+  const [file, chunk] = [{ ...keys, size: 3000, chunkBytes: 1024 }, await sealFileChunk(keys, 1, data)];
+  const hash = createHash("sha256").update(chunk.subarray(64)).digest();
+  const signed = Buffer.concat([Buffer.from("waystation attachment\0\0\0\x01"), hash]);
+  assert.ok(sodium.crypto_sign_verify_detached(chunk.subarray(0, 64), signed, sodium.from_hex(keys.id)));
+  const opened = sodium.crypto_secretbox_open_easy(chunk.subarray(88), chunk.slice(64, 88), sodium.from_hex(keys.key));
+  assert.deepEqual([opened, await openFileChunk(file, 1, chunk)], [data, data]);
+
+  const refuses = (index, bytes) => assert.rejects(openFileChunk(file, index, bytes), { reason: "damaged" });
+  await refuses(0, chunk);
+  await refuses(1, await sealFileChunk({ ...newKeys(), key: keys.key }, 1, data));
+  await refuses(2, await sealFileChunk(keys, 2, data));
+  await fc.assert(fc.asyncProperty(fc.nat(chunk.length - 1), fc.nat(7), async (at, bit) => {
+    await refuses(1, chunk.with(at, chunk[at] ^ (1 << bit)));
+    await refuses(1, chunk.subarray(0, at));
+  }), { seed: 1 });
 });

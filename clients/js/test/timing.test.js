@@ -1,9 +1,12 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { Window } from "../dist/attachments/window.js";
 import { ChunkSize } from "../dist/outbox/chunk-size.js";
 import { Pacer } from "../dist/outbox/pacer.js";
+import { Moves, pauseAfterWaste } from "../dist/relay/room.js";
 import { Watchdog } from "../dist/relay/watchdog.js";
 import { backoff, DAY_MS } from "../dist/time.js";
+import { fakeClock } from "./support/clock.js";
 
 function secondsToExpiry(watchdog) {
   watchdog.answered();
@@ -63,4 +66,30 @@ test("a backoff has jitter, and stays within its bound", () => {
   const pauses = Array.from({ length: 100 }, () => backoff(5000, 15_000));
   assert.ok(pauses.every((ms) => ms >= 7500 && ms <= 15_000));
   assert.ok(new Set(pauses).size > 1);
+});
+
+test("a client tries each full node at once, and then moves and repeats chunks ever more rarely", (t) => {
+  const [clock, moves, seconds] = [fakeClock(t), new Moves(3), []];
+  for (let second = 0; second < 2000; second++, clock.tick(1000)) if (moves.take()) seconds.push(second);
+  assert.deepEqual(seconds, [0, 1, 16, 76, 316, 916, 1516]);
+  clock.tick(DAY_MS);
+  assert.deepEqual([moves.take(), moves.take(), moves.take()], [true, true, false]);
+  assert.ok(pauseAfterWaste(7, {}) >= 900_000);
+});
+
+test("an attachment has as many chunks in flight as keep its line busy, and at most eight", async (t) => {
+  const clock = fakeClock(t);
+  for (const [chunkMs, expected] of [[2000, 1], [210, 2], [5, 8]]) {
+    const window = new Window(100);
+    let [freeAt, inFlight, most] = [0, 0, 0];
+    const exchange = async () => {
+      most = Math.max(most, ++inFlight);
+      freeAt = Math.max(freeAt, clock.now) + chunkMs;
+      await new Promise((resolve) => setTimeout(resolve, freeAt + 100 - clock.now));
+      inFlight--;
+      return { type: "success" };
+    };
+    await Promise.all([...Array.from({ length: 40 }, () => window.carry(262_144, exchange)), clock.runAllAsync()]);
+    assert.equal(most, expected);
+  }
 });

@@ -1,6 +1,9 @@
-/** Calls the application for what has arrived whole: a message, a receipt, or a blob that cannot be opened. */
+/** Calls the application for what has arrived whole: a message, an attachment, a receipt, or an unreadable blob. */
 
+import { concatBytes } from "@noble/ciphers/utils.js";
 import { parseContents } from "../arguments.js";
+import type { Attachments, Opened } from "../attachments/attachments.js";
+import { ID_BYTES } from "../attachments/format.js";
 import { type Report, WaystationError } from "../errors.js";
 import { messageId, wantsReceipt } from "../numbering.js";
 import type { RefusedSenders } from "../refused-senders.js";
@@ -8,11 +11,17 @@ import type { Message, Options, Unreadable, Verdict } from "../types.js";
 import type { Assembly } from "./assembly.js";
 import { parseReceipt, type Receipts } from "./receipts.js";
 
+interface Decrypted {
+  message: Message;
+  file?: Opened;
+}
+
 export class Handlers {
   constructor(
     private readonly options: Options,
     private readonly receipts: Receipts,
     private readonly refused: RefusedSenders,
+    private readonly attachments: Attachments,
     private readonly report: Report,
   ) {}
 
@@ -26,15 +35,21 @@ export class Handlers {
       };
     }
     // Retries get the same message, because a cipher with state can decrypt it only once.
-    let message: Message | undefined;
+    let decrypted: Decrypted | undefined;
     return async (missing) => {
-      message ??= await this.#decrypt(assembly, missing);
-      if (!message) return;
+      decrypted ??= await this.#decrypt(assembly, missing);
+      if (!decrypted) return this.decline(assembly);
+      const { message, file } = decrypted;
       // This comes first, so that its failure does not repeat a handler that has passed.
       const confirms = wantsReceipt(assembly.first) && (await this.options.allowsReceipt?.(message));
-      await this.options.onMessage?.(message);
+      await (file ? this.#handleFile(message, file) : this.options.onMessage?.(message));
       if (confirms) this.receipts.add(from, message.id);
     };
+  }
+
+  /** Releases the attachment, if there is one, of a message that the application does not get. */
+  async decline({ first }: Assembly): Promise<void> {
+    if (first.isPointer) await this.attachments.decline(first.from, first.data);
   }
 
   /** `sender` is given if the library's own encryption has proven it. */
@@ -55,16 +70,32 @@ export class Handlers {
     }
   }
 
-  async #decrypt(assembly: Assembly, missing: number): Promise<Message | undefined> {
-    const { from, sequence } = assembly.first;
-    let data = assembly.join();
+  /** No retry brings a lost file back, so it must not hold back its sender's messages for ever. */
+  async #handleFile(message: Message, file: Opened): Promise<void> {
     try {
-      if (this.options.cipher) data = parseContents(await this.options.cipher.decrypt(from, data));
+      await this.options.onAttachment?.({ ...message, attachment: file.attachment });
+    } catch (cause) {
+      if (!file.loss || (cause !== file.loss && (cause as Error | undefined)?.cause !== file.loss)) throw cause;
+      this.report(file.loss);
+      await file.attachment.release();
+    }
+  }
+
+  async #decrypt(assembly: Assembly, missing: number): Promise<Decrypted | undefined> {
+    const [{ from, sequence, isPointer }, { cipher }] = [assembly.first, this.options];
+    let data = assembly.join();
+    let file: Opened | undefined;
+    try {
+      const clear = data.subarray(0, isPointer ? ID_BYTES : 0);
+      const rest = data.subarray(clear.length);
+      const plaintext = cipher ? parseContents(await cipher.decrypt(from, rest)) : rest;
+      if (isPointer) file = this.attachments.open(from, concatBytes(clear, plaintext));
+      data = file?.data ?? plaintext;
     } catch (cause) {
       await this.unreadable({ claimedSender: from, data, cause }, assembly.waitingBlob, from);
       return undefined;
     }
     const text = (): string => new TextDecoder("utf-8", { ignoreBOM: true }).decode(data);
-    return { id: messageId(assembly.first), from, sequence, missing, data, text };
+    return { message: { id: messageId(assembly.first), from, sequence, missing, data, text }, file };
   }
 }

@@ -1,5 +1,6 @@
 /** Turns blobs into messages, hands each to the application once, and acknowledges its blobs afterwards. */
 
+import type { Attachments } from "../attachments/attachments.js";
 import { LaterFormat, openChunk, type ReceivedChunk } from "../blob.js";
 import { asError, type Reason, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
@@ -36,6 +37,8 @@ interface Session {
   /** Whether a message was left at the relay because it is larger than the whole inbox. */
   hasSkipped?: boolean;
   hasKept?: boolean;
+  /** Whether another node may serve the attachments that this one does not know. */
+  canFetch?: Promise<boolean>;
 }
 
 /** The inbox's view of the outbox. */
@@ -69,10 +72,11 @@ export class Inbox {
     private readonly records: Records,
     private readonly replies: Replies,
     private readonly refused: RefusedSenders,
+    private readonly attachments: Attachments,
     private readonly report: Report,
   ) {
     this.#receipts = new Receipts(replies.sendReceipt);
-    this.#handlers = new Handlers(options, this.#receipts, refused, report);
+    this.#handlers = new Handlers(options, this.#receipts, refused, attachments, report);
     this.#handled = new Handled(records, report);
     this.#spool = new Spool(records, options.maxInboxBytes * SPOOL_SHARE, this.#acks);
     this.#dispatcher = new Dispatcher(options.stallTimeoutMs, report);
@@ -121,7 +125,8 @@ export class Inbox {
       chunk = openChunk(this.options.identity, delivery.data);
     } catch (cause) {
       if (!(cause instanceof LaterFormat)) return this.#receiveUnreadable(session, delivery, cause);
-      return this.#leave(cause.from, delivery, this.#keep.bind(this, session, delivery.id, cause.from));
+      const { from } = cause;
+      return this.#leave(from, delivery, this.#keep.bind(this, session, delivery.id, `one is from ${from}`));
     }
     const known = this.#assemblies.get(keyOf(chunk))?.pieces.get(delivery.id);
     if (known?.isSpooled || this.#handled.has(chunk)) {
@@ -213,6 +218,7 @@ export class Inbox {
   }
 
   #dispatch(assembly: Assembly): void {
+    const session = this.#session;
     const job = assembly.status === "complete" ? this.#handlers.jobFor(assembly) : undefined;
     const handle = async (missing: number): Promise<void> => {
       // The client may have been closed while another tab held the lock.
@@ -220,9 +226,26 @@ export class Inbox {
       await job?.(missing);
     };
     this.#inTurn(assembly.first.from, () => assembly.waitingBlob, async (isBlocked) => {
-      if (!isBlocked) await this.#handled.once(assembly.first, handle);
+      if (isBlocked) await this.#handlers.decline(assembly);
+      else if (session && assembly.first.isPointer && (await this.#leavesPointer(session, assembly))) return;
+      else await this.#handled.once(assembly.first, handle);
       await this.#release(assembly);
     });
+  }
+
+  /** Leaves a pointer at the relay if the application or all nodes are too old for it, and returns whether it did. */
+  async #leavesPointer(session: Session, assembly: Assembly): Promise<boolean> {
+    const { hasAttachments } = session.connection.offer;
+    const detail = `an attachment from ${assembly.first.from} needs`;
+    if (!this.options.onAttachment) {
+      for (const id of assembly.pieces.keys()) this.#keep(session, id, `${detail} the option onAttachment`);
+    } else if (hasAttachments || (await (session.canFetch ??= this.attachments.areOffered()))) {
+      return false;
+    } else {
+      this.report(new WaystationError("unsupported", `${detail} a newer node, and stays at the relay`));
+    }
+    this.#remove(assembly);
+    return true;
   }
 
   #receivePart(file: Assembly, piece: Piece): void {
@@ -237,12 +260,16 @@ export class Inbox {
     });
   }
 
-  async #release(assembly: Assembly): Promise<void> {
+  #remove(assembly: Assembly): Piece[] {
     const pieces = [...assembly.pieces.values()];
     assembly.pieces.clear();
     this.#assemblies.delete(keyOf(assembly.first));
-    for (const piece of pieces) {
-      this.#bytes -= piece.chunk.data.length + ENTRY_BYTES;
+    for (const { chunk } of pieces) this.#bytes -= chunk.data.length + ENTRY_BYTES;
+    return pieces;
+  }
+
+  async #release(assembly: Assembly): Promise<void> {
+    for (const piece of this.#remove(assembly)) {
       if (piece.isSpooled) await this.#spool.delete(piece);
       else this.#acks.send(piece.blobId, piece.chunk.data.length);
     }
@@ -273,8 +300,8 @@ export class Inbox {
   }
 
   /** Notes a blob that waits for a later version of the application. */
-  #keep(session: Session, id: string, from: string): void {
-    if (!session.hasKept) this.report(new WaystationError("later_format", `one is from ${from}`));
+  #keep(session: Session, id: string, detail: string): void {
+    if (!session.hasKept) this.report(new WaystationError("later_format", detail));
     session.hasKept = true;
     if (this.#kept.size < MAX_HELD) this.#kept.add(id);
   }

@@ -1,6 +1,7 @@
 /** Admits sends, keeps them within the limit of memory, and takes up those that other clients have left. */
 
-import { invalid, parseContents, parsePositive } from "../arguments.js";
+import { invalid, parseContents, parsePositive, parseSignal } from "../arguments.js";
+import { attachmentIdOf } from "../attachments/format.js";
 import { asError, notify, type Report, WaystationError } from "../errors.js";
 import { Numbering } from "../numbering.js";
 import type { Records } from "../stores/records.js";
@@ -14,6 +15,9 @@ import { checkSize, type Terms } from "./transfer.js";
 const MAX_RECIPIENTS = 1000;
 /** Beyond this share of the outbox, full mailboxes get no more copies or receipts, or they would crowd out the rest. */
 const BLOCKED_SHARE = 0.5;
+
+/** For each recipient its id, or the result if it gets no copy. */
+export type Checked = (string | CopyResult)[];
 
 export class Outbox {
   readonly #sends = new Map<string, Send>();
@@ -33,10 +37,11 @@ export class Outbox {
     private readonly scheduler: Scheduler,
     private readonly records: Records,
     private readonly report: Report,
+    pointerFailed: SendContext["pointerFailed"],
   ) {
     const lasting = new Numbering(Boolean(options.onReceipt));
     this.#numberings = { lasting, expiring: new Numbering(), receipts: new Numbering() };
-    this.#context = { scheduler, records, report, released: (send, bytes) => this.#released(send, bytes) };
+    this.#context = { scheduler, records, report, pointerFailed, released: this.#released.bind(this) };
   }
 
   get pending(): PendingSend[] {
@@ -74,7 +79,15 @@ export class Outbox {
 
   async sendToMany(recipients: Iterable<string>, contents: Contents, options: SendOptions): Promise<CopyResult[]> {
     const [data, terms] = [parseContents(contents), parseTerms(options)];
-    const checked = parseList(recipients).map((recipient) => this.#checkRecipient(recipient));
+    return this.sendCopies(this.checkRecipients(recipients), data, terms, options);
+  }
+
+  checkRecipients(recipients: Iterable<string>): Checked {
+    return parseList(recipients).map((recipient) => this.#checkRecipient(recipient));
+  }
+
+  /** Throws at once if it queues nothing, and never rejects. */
+  sendCopies(checked: Checked, data: Uint8Array, terms: Terms, options: SendOptions): Promise<CopyResult[]> {
     const ids = [...new Set(checked.filter((id) => typeof id === "string"))];
     // The application's cipher gives each recipient different contents.
     const isShared = ids.length > 1 && !this.options.cipher;
@@ -82,9 +95,16 @@ export class Outbox {
     const sends = isShared
       ? [this.#admit(ids, data, { ...terms, isShared }, options)]
       : ids.map((id) => this.#admit([id], data.slice(), terms, options));
-    const results = await Promise.all(sends.flatMap((send) => send.outcomes));
-    const byId = new Map(results.map((result) => [result.to, result]));
-    return checked.map((id) => (typeof id === "string" ? byId.get(id)! : id));
+    return Promise.all(sends.flatMap((send) => send.outcomes)).then((results) => {
+      const byId = new Map(results.map((result) => [result.to, result]));
+      return checked.map((id) => (typeof id === "string" ? byId.get(id)! : id));
+    });
+  }
+
+  abortPointers(attachmentId: string): void {
+    for (const send of this.#sends.values()) {
+      if (send.terms.isPointer && attachmentIdOf(send.data) === attachmentId) send.fail(new WaystationError("aborted"));
+    }
   }
 
   /** Nobody waits for a receipt, so one for which there is no room is left out. */
@@ -108,7 +128,6 @@ export class Outbox {
     for (const send of this.#sends.values()) send.close(error);
   }
 
-  /** Returns the id, or the result for a recipient who gets no copy. */
   #checkRecipient(recipient: string): string | CopyResult {
     try {
       const to = this.options.identity.parseRecipient(recipient);
@@ -185,14 +204,13 @@ function parseList(recipients: Iterable<string>): string[] {
   return list;
 }
 
-function parseTerms({ signal, timeoutMs, lifetimeMs, wake = true }: SendOptions): Terms {
+export function parseTerms({ signal, timeoutMs, lifetimeMs, wake = true }: SendOptions): Terms {
   const after = (ms: unknown, name: string): number | undefined => {
     const time = Date.now() + parsePositive(ms ?? Infinity, name);
     return time < Number.MAX_SAFE_INTEGER ? time : undefined;
   };
   const terms = { deadline: after(timeoutMs, "timeoutMs"), expiresAt: after(lifetimeMs, "lifetimeMs"), isQuiet: !wake };
   if (typeof wake !== "boolean") throw invalid("wake must be true or false");
-  if (signal && !(signal instanceof AbortSignal)) throw invalid("signal must be an AbortSignal");
-  if (signal?.aborted) throw new WaystationError("aborted", undefined, signal.reason);
+  if (parseSignal(signal)?.aborted) throw new WaystationError("aborted", undefined, signal?.reason);
   return terms;
 }

@@ -4,11 +4,28 @@
  */
 
 import type { WaystationError } from "../errors.js";
-import type { Connection } from "../relay/connection.js";
+import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
 import type { Limits, Offer } from "../relay/protocol.js";
 import type { Transfer } from "./transfer.js";
 
 const MIN_FIRST_WINDOW = 4;
+
+export interface Obstacle {
+  error: WaystationError;
+  connection: Connection;
+  transfer: Transfer;
+  retryAt: number;
+  /** Whether only a recipient can remove it, by making room. */
+  isBlocking: boolean;
+  /** Whether the node has said since that the chunk would fit. */
+  mayFit?: boolean;
+  /** The refusals in a row, and those of them for which a large chunk was uploaded. */
+  refusals: number;
+  wasted: number;
+}
+
+/** A short-lived message may fit where the file that it overtakes does not, so each has its own obstacle. */
+export type Lane = "inOrder" | "overtaking";
 
 export class Queue {
   readonly transfers = new Set<Transfer>();
@@ -17,22 +34,48 @@ export class Queue {
   isBroken = false;
   /** Whether the mailbox has been full since the queue was last empty. No group waits for such a member. */
   isBehind = false;
-  refusals = 0;
-  obstacle?: { error: WaystationError; connection: Connection; retryAt: number };
+  readonly obstacles: Partial<Record<Lane, Obstacle>> = {};
+  readonly #expiring = new Set<Transfer>();
   #window?: number;
 
-  constructor(readonly to: string) {}
+  constructor(readonly to: string, private readonly keepsOrder: boolean) {}
 
-  /** The first transfer with a chunk that is not in flight. */
+  /** The transfer whose chunk is to be sent next. */
   get head(): Transfer | undefined {
+    const first = this.#first;
+    if (!first || first.message.data.length <= NEGLIGIBLE_BYTES) return first;
+    for (const transfer of this.#expiring) {
+      if (!transfer.isDispatched && transfer.message.isReady && overtakes(transfer, first)) return transfer;
+    }
+    return first;
+  }
+
+  /** The last refusal, if it was for a lack of room. */
+  get blockedBy(): WaystationError | undefined {
+    return Object.values(this.obstacles).find(({ isBlocking }) => isBlocking)?.error;
+  }
+
+  get #first(): Transfer | undefined {
     for (const transfer of this.transfers) if (!transfer.isDispatched) return transfer;
     return undefined;
   }
 
-  /** The last refusal, if it was for a lack of room in the mailbox. */
-  get blockedBy(): WaystationError | undefined {
-    const error = this.obstacle?.error;
-    return error?.reason === "mailbox_full" || error?.reason === "sender_share" ? error : undefined;
+  /** Puts the transfer at the end, also if it is queued already. */
+  append(transfer: Transfer): void {
+    this.remove(transfer);
+    this.transfers.add(transfer);
+    if (transfer.message.terms.expiresAt && !this.keepsOrder) this.#expiring.add(transfer);
+  }
+
+  remove(transfer: Transfer): boolean {
+    this.#expiring.delete(transfer);
+    if (this.obstacles.overtaking?.transfer === transfer) delete this.obstacles.overtaking;
+    return this.transfers.delete(transfer);
+  }
+
+  laneOf(transfer: Transfer): Lane {
+    const first = this.#expiring.has(transfer) && this.#first;
+    return first && overtakes(transfer, first) ? "overtaking" : "inOrder";
   }
 
   hasRoom(offer: Offer, limits: Limits): boolean {
@@ -50,4 +93,10 @@ export class Queue {
     this.isBroken = false;
     for (const transfer of this.transfers) transfer.rewind();
   }
+}
+
+/** Only a file that can wait longer is overtaken, so messages with equal lifetimes keep their order. */
+function overtakes({ message }: Transfer, { message: file }: Transfer): boolean {
+  const [end = Infinity, fileEnd = Infinity] = [message.terms.expiresAt, file.terms.expiresAt];
+  return file.data.length > Math.max(NEGLIGIBLE_BYTES, message.data.length) && end < fileEnd;
 }

@@ -7,7 +7,9 @@ import type { Terms } from "./transfer.js";
 /** Older versions of the library, which may share the store, read only the first. They would ignore the terms. */
 const PLAIN = "outbox.";
 const WITH_TERMS = "outbox2.";
-const BOTH = "outbox";
+/** No older version reads these, or it would send a pointer as a message. */
+const POINTER = "pointer.";
+const ALL = ["outbox", POINTER];
 
 export interface Address {
   to: string;
@@ -25,7 +27,8 @@ export interface SavedSend {
 
 type Header = Address & Terms & { order?: number; others?: Address[] };
 
-export function keyOf(first: Address, { expiresAt, isQuiet, isShared }: Terms): string {
+export function keyOf(first: Address, { expiresAt, isQuiet, isShared, isPointer }: Terms): string {
+  if (isPointer) return POINTER + messageId(first.position);
   return (expiresAt || isQuiet || isShared ? WITH_TERMS : PLAIN) + messageId(first.position);
 }
 
@@ -34,13 +37,14 @@ export function save(records: Records, { key, order, addresses, terms, data }: S
   return records.put(key, { ...first, ...terms, order, others }, data);
 }
 
-export function savedKeys(records: Records): Promise<string[]> {
-  return records.keys(BOTH);
+export async function savedKeys(records: Records): Promise<string[]> {
+  return (await Promise.all(ALL.map((prefix) => records.keys(prefix)))).flat();
 }
 
 /** Returns the sends in the order of their calls. */
 export async function load(records: Records): Promise<SavedSend[]> {
-  const saved = (await records.list<Header>(BOTH)).map(({ key, header, data }) => {
+  const lists = await Promise.all(ALL.map((prefix) => records.list<Header>(prefix)));
+  const saved = lists.flat().map(({ key, header, data }) => {
     const { to, position, order = position.sequence, others = [], ...terms } = header;
     return { key, order, addresses: [{ to, position }, ...others], terms, data };
   });

@@ -7,38 +7,50 @@ import { type Chunk, isWithdrawal, MAX_CHUNK_BYTES } from "../blob.js";
 import { type Reason, relayError, type WaystationError } from "../errors.js";
 import type { Identity } from "../identity.js";
 import { type Connection, NEGLIGIBLE_BYTES } from "../relay/connection.js";
-import type { Limits, Refusal } from "../relay/protocol.js";
+import { isTemporary, type Limits, type Refusal } from "../relay/protocol.js";
+import { lacksRoom, Moves, pauseAfterWaste, roomQuery } from "../relay/room.js";
 import { backoff, type Timer } from "../time.js";
 import { ChunkSize } from "./chunk-size.js";
 import { Pacer } from "./pacer.js";
-import { Queue } from "./queue.js";
+import { type Lane, type Obstacle, Queue } from "./queue.js";
 import type { Outgoing, Transfer } from "./transfer.js";
 import { checkTransfer, copiesPerFrame, type Copy, upload } from "./upload.js";
 
 /** With one more frame, this stays within the 256 blobs in flight for which the node keeps their order. */
 const WINDOW_BLOBS = 128;
-const WINDOW_BYTES = 2 * MAX_CHUNK_BYTES;
+/** Nothing overtakes a chunk in flight, so a second one follows only while chunks are answered within this time. */
+const QUICK_CHUNK_MS = 2000;
 const LONGEST_BACKOFF_MS = 30_000;
-/** The retry of a large chunk occupies the line, so for one member of a group the backoff starts at four seconds. */
-const SKIPPED_BACKOFFS = 4;
-const NODE_TROUBLE: Reason[] = ["node_full", "unavailable"];
-const TEMPORARY: Reason[] = [...NODE_TROUBLE, "rate_limited", "mailbox_full", "sender_share"];
+/** Repeating a blob of this size costs little more than asking for room. */
+const SMALL_BLOB_BYTES = 512;
 
 interface Session {
   connection: Connection;
   limits: Limits;
   pacer: Pacer;
+  windowBytes: number;
+}
+
+/** A transfer whose next chunk is due. */
+interface Turn {
+  queue: Queue;
+  transfer: Transfer;
+  lane: Lane;
 }
 
 export class Scheduler {
   readonly #queues = new Map<string, Queue>();
   readonly #inFlight = { blobs: 0, bytes: 0 };
+  readonly #moves: Moves;
   #chunkSize = new ChunkSize();
   #session?: Session;
   #timer?: Timer;
   #isRunDue = false;
 
-  constructor(private readonly identity: Identity) {}
+  /** With `keepsOrder` nothing overtakes, since an application's cipher may depend on the order. */
+  constructor(private readonly identity: Identity, nodes: number, private readonly keepsOrder: boolean) {
+    this.#moves = new Moves(nodes);
+  }
 
   get limits(): Limits | undefined {
     return this.#session?.limits;
@@ -49,7 +61,7 @@ export class Scheduler {
   }
 
   resume(connection: Connection, limits: Limits): void {
-    this.#session = { connection, limits, pacer: new Pacer(limits.messagesPerMinute) };
+    this.#session = { connection, limits, pacer: new Pacer(limits.messagesPerMinute), windowBytes: MAX_CHUNK_BYTES };
     this.run();
   }
 
@@ -61,18 +73,19 @@ export class Scheduler {
 
   /** Puts the transfer at the end of its queue, also if it is queued already. */
   append(transfer: Transfer): void {
-    const queue = this.#queues.get(transfer.to) ?? new Queue(transfer.to);
+    const queue = this.#queues.get(transfer.to) ?? new Queue(transfer.to, this.keepsOrder);
     this.#queues.set(transfer.to, queue);
-    queue.transfers.delete(transfer);
-    queue.transfers.add(transfer);
+    queue.append(transfer);
   }
 
   /** Gives a transfer up, and tells the recipient to drop the chunks that it may have. */
   cancel(transfer: Transfer): void {
     if (transfer.isPartlySent) transfer.withdraw();
     else this.#remove(transfer);
-    const queue = this.#queues.get(transfer.to);
-    if (queue?.obstacle && transfer.isPartlySent) queue.obstacle.retryAt = 0;
+    const obstacle = this.#queues.get(transfer.to)?.obstacles.inOrder;
+    // The next blob may be smaller than the refused one.
+    const mayFit = transfer.isPartlySent || (obstacle?.transfer === transfer && transfer.isLarge);
+    if (obstacle && mayFit) obstacle.retryAt = 0;
     if (!this.#isRunDue) queueMicrotask(() => this.run());
     this.#isRunDue = true;
   }
@@ -80,11 +93,18 @@ export class Scheduler {
   waitingFor(to: string): Reason | undefined {
     if (!this.#session) return "disconnected";
     const isPaced = this.#session.pacer.readyAt > performance.now();
-    return this.#queues.get(to)?.obstacle?.error.reason ?? (isPaced ? "rate_limited" : undefined);
+    const { inOrder, overtaking } = this.#queues.get(to)?.obstacles ?? {};
+    return (overtaking ?? inOrder)?.error.reason ?? (isPaced ? "rate_limited" : undefined);
   }
 
   blockedBy(to: string): WaystationError | undefined {
     return this.#queues.get(to)?.blockedBy;
+  }
+
+  /** Like `blockedBy`, unless the transfer can overtake the file that lacks room. */
+  holdsUp(transfer: Transfer): WaystationError | undefined {
+    const queue = this.#queues.get(transfer.to);
+    return queue?.laneOf(transfer) === "overtaking" && !queue.obstacles.overtaking ? undefined : queue?.blockedBy;
   }
 
   /** Sends all that may be sent now, and sets the timer for the rest. */
@@ -105,19 +125,46 @@ export class Scheduler {
         break;
       }
       const transfer = this.#next(session, queue);
-      const { obstacle } = queue;
-      if (!transfer || waiting.get(transfer.message) === transfer.offset) continue;
+      if (!transfer) continue;
+      const lane = queue.laneOf(transfer);
+      const obstacle = queue.obstacles[lane];
+      if (lane === "inOrder" && waiting.get(transfer.message) === transfer.offset) continue;
       if (obstacle && obstacle.retryAt > now) {
         wakeAt = Math.min(wakeAt, obstacle.retryAt);
-      } else if (obstacle?.connection === session.connection && NODE_TROUBLE.includes(obstacle.error.reason)) {
-        // The client moves only after the pause, so it still receives, and makes room, when all nodes are full.
+      } else if (obstacle?.connection === session.connection && this.#leavesNode(obstacle)) {
+        // The client moves only after the pause, so it still receives, and makes room, when all nodes are in trouble.
         return session.connection.end(obstacle.error);
-      } else if (!transfer.isLarge || this.#inFlight.bytes < (queue.blockedBy ? NEGLIGIBLE_BYTES : WINDOW_BYTES)) {
-        if (this.#start(session, transfer)) waiting.clear();
+      } else if (obstacle && isWorthAsking(session, transfer, obstacle)) {
+        void this.#askForRoom(session, { queue, transfer, lane }, obstacle);
+      } else if (!transfer.isLarge || this.#inFlight.bytes < windowFor(session, lane, obstacle)) {
+        if (this.#start(session, transfer, lane)) waiting.clear();
         else waiting.set(transfer.message, transfer.offset);
       }
     }
     if (wakeAt < Infinity) this.#timer = setTimeout(() => this.run(), Math.ceil(wakeAt - now));
+  }
+
+  #leavesNode({ error: { reason }, mayFit }: Obstacle): boolean {
+    return reason === "unavailable" || (reason === "node_full" && !mayFit && this.#moves.take());
+  }
+
+  async #askForRoom(session: Session, turn: Turn, obstacle: Obstacle): Promise<void> {
+    const { queue, transfer, lane } = turn;
+    const bytes = transfer.nextBlobBytes(this.#chunkSize.limitsFor(transfer.total, session.limits));
+    obstacle.retryAt = Infinity;
+    this.#inFlight.blobs++;
+    const answer = await session.connection.ask(roomQuery(queue.to, bytes));
+    this.#inFlight.blobs--;
+    obstacle.retryAt = 0;
+    if (answer?.type === "refusal") session.pacer.refused(performance.now());
+    if (answer?.type !== "refusal" || !isTemporary(answer)) {
+      obstacle.mayFit = answer !== undefined;
+    } else if (queue.obstacles[lane] === obstacle) {
+      // A question that is over the rate leaves the mailbox as full as it was.
+      const reason = answer.reason === "rate_limited" ? obstacle.error.reason : answer.reason;
+      this.#refused(session, turn, { ...answer, reason }, false);
+    }
+    this.run();
   }
 
   #next({ connection, limits }: Session, queue: Queue): Transfer | undefined {
@@ -127,7 +174,7 @@ export class Scheduler {
   }
 
   /** Sends the transfer's next chunk to all who have it next, or returns false to wait for one who soon will. */
-  #start(session: Session, first: Transfer): boolean {
+  #start(session: Session, first: Transfer, lane: Lane): boolean {
     const most = copiesPerFrame(first, session.connection.offer, session.limits);
     const transfers = [first];
     let isEarly = false;
@@ -138,7 +185,7 @@ export class Scheduler {
       if (this.#next(session, queue) === other && other.offset === first.offset) transfers.push(other);
       else isEarly ||= isWorthWaitingFor(queue, first);
     }
-    if (isEarly && transfers.length < most) return false;
+    if (isEarly && lane === "inOrder" && transfers.length < most) return false;
     void this.#transmit(session, first, transfers);
     return true;
   }
@@ -153,22 +200,27 @@ export class Scheduler {
       const chain: Copy["chain"] = queue.inFlight++ > 0 ? "continue" : "start";
       this.#queues.delete(queue.to);
       this.#queues.set(queue.to, queue);
-      return { to: queue.to, chunk: transfer.nextChunk(sizes), chain, queue, transfer };
+      const lane = queue.laneOf(transfer);
+      return { to: queue.to, chunk: transfer.nextChunk(sizes), chain, queue, transfer, lane };
     });
 
-    pacer.sent(performance.now());
+    const [sentAt, bytes] = [performance.now(), copies[0]!.chunk.data.length];
+    pacer.sent(sentAt);
     this.#countInFlight(copies, 1);
     const answers = await upload(connection, this.identity, first.message.terms, copies);
     this.#countInFlight(copies, -1);
-    if (answers.length > 0) this.#chunkSize.answered(copies[0]!.chunk.data.length);
+    if (answers.length > 0) this.#chunkSize.answered(bytes);
+    const isLarge = bytes > NEGLIGIBLE_BYTES;
+    if (isLarge) session.windowBytes = (performance.now() - sentAt < QUICK_CHUNK_MS ? 2 : 1) * MAX_CHUNK_BYTES;
+    const isWasted = isLarge && answers.every(({ type }) => type === "refusal");
 
     if (answers.some((answer) => answer.type === "refusal" && answer.reason !== "out_of_order")) {
       pacer.refused(performance.now());
     }
-    for (const [index, { queue, transfer, chunk }] of copies.entries()) {
-      const answer = answers[index];
-      if (!queue.isBroken && answer?.type === "success") this.#stored(session, queue, transfer, chunk);
-      if (!queue.isBroken && answer?.type === "refusal") this.#refused(session, queue, transfer, answer);
+    for (const [index, copy] of copies.entries()) {
+      const [{ queue }, answer] = [copy, answers[index]];
+      if (!queue.isBroken && answer?.type === "success") this.#stored(session, copy, copy.chunk);
+      if (!queue.isBroken && answer?.type === "refusal") this.#refused(session, copy, answer, isWasted);
       queue.landed(answer?.type === "success");
       this.#dropIfIdle(queue);
     }
@@ -180,9 +232,8 @@ export class Scheduler {
     this.#inFlight.bytes += change * copies[0]!.chunk.data.length;
   }
 
-  #stored(session: Session, queue: Queue, transfer: Transfer, chunk: Chunk): void {
-    queue.refusals = 0;
-    queue.obstacle = undefined;
+  #stored(session: Session, { queue, transfer, lane }: Turn, chunk: Chunk): void {
+    delete queue.obstacles[lane];
     if (isWithdrawal(chunk)) this.#remove(transfer);
     if (transfer.isWithdrawn) return;
     transfer.advance(chunk);
@@ -192,33 +243,34 @@ export class Scheduler {
     transfer.events.stored(session.connection.url);
   }
 
-  #refused({ connection, pacer }: Session, queue: Queue, transfer: Transfer, { reason, retryAfterMs }: Refusal): void {
-    const now = performance.now();
-    const error = relayError(reason);
-    if (retryAfterMs === undefined && !TEMPORARY.includes(error.reason)) {
-      return transfer.isWithdrawn ? this.#remove(transfer) : transfer.events.failed(error);
-    }
-    let pauseMs = retryAfterMs ?? 0;
+  #refused({ connection, pacer }: Session, { queue, transfer, lane }: Turn, refusal: Refusal, isWasted: boolean): void {
+    const [now, error, last] = [performance.now(), relayError(refusal.reason), queue.obstacles[lane]];
+    if (!isTemporary(refusal)) return transfer.isWithdrawn ? this.#remove(transfer) : transfer.events.failed(error);
+    if (lane === "overtaking" && !queue.transfers.has(transfer)) return;
+    const mayMove = error.reason === "unavailable" || (error.reason === "node_full" && this.#moves.hasUntriedNode);
+    // A message that overtakes inherits the backoff, or typing notices for a lost phone would use up the rate.
+    let { refusals = 0, wasted = 0 } = last ?? queue.obstacles.inOrder ?? {};
+    let pauseMs = refusal.retryAfterMs ?? 0;
     if (error.reason === "rate_limited") {
       pacer.emptyUntil(now + pauseMs);
-    } else if (NODE_TROUBLE.includes(error.reason)) {
-      pauseMs = Math.max(pauseMs, backoff(queue.refusals++, LONGEST_BACKOFF_MS));
+    } else if (mayMove) {
+      pauseMs = Math.max(pauseMs, backoff(refusals++, LONGEST_BACKOFF_MS));
     } else {
-      const others = [...this.#queues.values()].filter((other) => other !== queue && other.refusals > 0).length;
-      const skipped = transfer.message.terms.isShared && transfer.total > NEGLIGIBLE_BYTES ? SKIPPED_BACKOFFS : 0;
-      const backoffMs = backoff(skipped + queue.refusals++, LONGEST_BACKOFF_MS);
-      pauseMs = Math.max(pauseMs, others * pacer.retryIntervalMs, backoffMs);
+      const others = [...this.#queues.values()].filter((other) => other !== queue && other.obstacles.inOrder?.refusals);
+      pauseMs = Math.max(pauseMs, others.length * pacer.retryIntervalMs, backoff(refusals++, LONGEST_BACKOFF_MS));
+      if (isWasted) pauseMs = Math.max(pauseMs, pauseAfterWaste(wasted++, connection.offer));
       queue.isBehind = true;
     }
-    const isNews = error.reason !== queue.obstacle?.error.reason;
-    queue.obstacle = { error, connection, retryAt: now + pauseMs };
-    if (isNews) transfer.events.waits(error);
-    if (isNews && queue.blockedBy) for (const { events } of queue.transfers) events.blocked(error);
+    const isBlocking = lacksRoom(error) && !mayMove;
+    queue.obstacles[lane] = { error, connection, transfer, isBlocking, refusals, wasted, retryAt: now + pauseMs };
+    if (error.reason !== last?.error.reason) transfer.events.waits(error);
+    if (!isBlocking || last?.isBlocking) return;
+    for (const each of queue.transfers) if (this.holdsUp(each)) each.events.blocked(error);
   }
 
   #remove(transfer: Transfer): void {
     const queue = this.#queues.get(transfer.to);
-    if (queue?.transfers.delete(transfer)) this.#dropIfIdle(queue);
+    if (queue?.remove(transfer)) this.#dropIfIdle(queue);
   }
 
   #dropIfIdle(queue: Queue): void {
@@ -227,10 +279,21 @@ export class Scheduler {
   }
 }
 
+function isWorthAsking({ connection, limits }: Session, transfer: Transfer, { error, mayFit }: Obstacle): boolean {
+  if (!connection.offer.tellsRoom || !lacksRoom(error) || mayFit) return false;
+  return transfer.nextBlobBytes(limits) > SMALL_BLOB_BYTES;
+}
+
+/** A chunk that will probably be refused waits for an idle line, and one that overtakes has room beside the file's. */
+function windowFor({ windowBytes }: Session, lane: Lane, obstacle?: Obstacle): number {
+  if (obstacle?.isBlocking && !obstacle.mayFit) return NEGLIGIBLE_BYTES;
+  return lane === "overtaking" ? windowBytes + MAX_CHUNK_BYTES : windowBytes;
+}
+
 /**
  * A large chunk waits for a member who lags, because a second upload would cost more. A small one waits only behind
  * other small ones for groups, so that the members get back into step. All queues have their messages in the same
- * order, so the oldest chunk never waits for a later one.
+ * order, so the oldest chunk never waits for a later one. A message that overtakes waits for nobody.
  */
 function isWorthWaitingFor({ isBehind, head }: Queue, transfer: Transfer): boolean {
   return !isBehind && (transfer.isLarge || Boolean(head?.message.terms.isShared && !head.isLarge));

@@ -1,6 +1,8 @@
 /** The life of a message in the outbox: it is encrypted, saved, scheduled, and settled once for each recipient. */
 
+import { concatBytes } from "@noble/ciphers/utils.js";
 import { parseContents } from "../arguments.js";
+import { ID_BYTES } from "../attachments/format.js";
 import { MAX_CHUNK_BYTES } from "../blob.js";
 import { notify, type Report, WaystationError } from "../errors.js";
 import { messageId } from "../numbering.js";
@@ -20,6 +22,8 @@ export interface SendContext {
   report: Report;
   /** Is called for each copy that leaves the outbox. */
   released(send: Send, bytes: number): void;
+  /** Is called for each copy of a pointer that no client will send any more. */
+  pointerFailed(pointer: Uint8Array, to: string): void;
 }
 
 interface Copy {
@@ -70,13 +74,17 @@ export class Send implements Outgoing {
   /** A send with a cipher has a single recipient. */
   async prepare(cipher?: Cipher): Promise<void> {
     const [first] = this.transfers;
-    if (cipher && first) this.data = parseContents(await cipher.encrypt(first.to, this.data));
+    if (cipher && first) {
+      const clear = this.data.slice(0, this.terms.isPointer ? ID_BYTES : 0);
+      const encrypted = parseContents(await cipher.encrypt(first.to, this.data.subarray(clear.length)));
+      this.data = clear.length > 0 ? concatBytes(clear, encrypted) : encrypted;
+    }
     // The send may be aborted during each wait.
     if (this.#copies.size > 0) await this.#save();
     if (this.#copies.size === 0) return;
     this.isReady = true;
     this.#progressed(0);
-    for (const copy of this.#copies) this.#blocked(copy, this.context.scheduler.blockedBy(copy.transfer.to));
+    for (const copy of this.#copies) this.#blocked(copy, this.context.scheduler.holdsUp(copy.transfer));
     this.context.scheduler.run();
   }
 
@@ -137,6 +145,7 @@ export class Send implements Outgoing {
   #fail(copy: Copy, error: WaystationError): void {
     if (!this.#remove(copy)) return;
     this.context.scheduler.cancel(copy.transfer);
+    if (this.terms.isPointer) this.context.pointerFailed(this.data, copy.transfer.to);
     void this.#updateRecord(true);
     reject(copy, error);
   }

@@ -1,6 +1,6 @@
 /** A message on its way to the mailbox of one recipient, and how it is cut into chunks. */
 
-import { type Chunk, MAX_MESSAGE_BYTES, SHARING_OVERHEAD } from "../blob.js";
+import { BLOB_OVERHEAD, type Chunk, MAX_MESSAGE_BYTES, SHARING_OVERHEAD } from "../blob.js";
 import { WaystationError } from "../errors.js";
 import type { Position } from "../numbering.js";
 import { NEGLIGIBLE_BYTES } from "../relay/connection.js";
@@ -13,6 +13,7 @@ export interface Terms {
   expiresAt?: number;
   isQuiet?: boolean;
   isReceipt?: boolean;
+  isPointer?: boolean;
   /** Whether several recipients may get it with one upload. */
   isShared?: boolean;
 }
@@ -79,11 +80,18 @@ export class Transfer {
   /** Chunks are cut as they are sent, because the next node may have a smaller limit. */
   nextChunk(limits: Limits): Chunk {
     const { offset, total, message: { terms } } = this;
-    const data = this.message.data.subarray(offset, offset + chunkBytesOf(terms, limits));
+    const data = this.message.data.subarray(offset, terms.isPointer ? total : offset + chunkBytesOf(terms, limits));
     this.offset += data.length;
     this.isDispatched = this.offset >= this.message.data.length;
     this.isPartlySent ||= data.length < total;
-    return { ...this.position, total, offset, data, isReceipt: terms.isReceipt };
+    return { ...this.position, total, offset, data, isReceipt: terms.isReceipt, isPointer: terms.isPointer };
+  }
+
+  /** The size of the blob in which the next chunk travels, in the larger format if it may be shared. */
+  nextBlobBytes(limits: Limits): number {
+    const { data, terms } = this.message;
+    const overhead = BLOB_OVERHEAD + (terms.isShared || terms.isReceipt || terms.isPointer ? SHARING_OVERHEAD : 0);
+    return Math.min(data.length - this.offset, chunkBytesOf(terms, limits)) + overhead;
   }
 
   advance(chunk: Chunk): void {
@@ -101,8 +109,8 @@ export class Transfer {
 }
 
 /** A chunk for format 2 leaves at least a quarter of its frame to the recipients. */
-export function chunkBytesOf({ isShared, isReceipt }: Terms, { chunkBytes, blobBytes }: Limits): number {
-  return isShared || isReceipt ? Math.min(chunkBytes, Math.ceil(0.75 * blobBytes)) : chunkBytes;
+export function chunkBytesOf({ isShared, isReceipt, isPointer }: Terms, { chunkBytes, blobBytes }: Limits): number {
+  return isShared || isReceipt || isPointer ? Math.min(chunkBytes, Math.ceil(0.75 * blobBytes)) : chunkBytes;
 }
 
 /** Returns an error if so many bytes do not even fit into an empty mailbox. */
@@ -113,6 +121,7 @@ export function checkSize(bytes: number, terms: Terms, limits?: Limits): Waystat
   const { shareBlobs, shareBytes } = limits;
   const chunkBytes = chunkBytesOf(terms, limits);
   const chunks = Math.max(1, Math.ceil(bytes / chunkBytes));
+  if (terms.isPointer && chunks > 1) return exceeds(`the ${chunkBytes} of an attachment's pointer`);
   const overhead = QUOTA_OVERHEAD + (terms.isShared ? SHARING_OVERHEAD : 0);
   if (bytes + chunks * overhead > shareBytes) return exceeds(`a sender's share of ${shareBytes}, with overhead`);
   if (chunks > shareBlobs) return exceeds(`a sender's share of ${shareBlobs} chunks of ${chunkBytes}`);

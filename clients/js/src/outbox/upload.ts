@@ -7,6 +7,7 @@ import type { Identity } from "../identity.js";
 import { messageId } from "../numbering.js";
 import type { Connection } from "../relay/connection.js";
 import type { Answer, Limits, Offer } from "../relay/protocol.js";
+import { secondsUntil } from "../time.js";
 import { checkSize, chunkBytesOf, type Terms, type Transfer } from "./transfer.js";
 
 /** This is the relay's limit. */
@@ -43,7 +44,7 @@ export function upload(connection: Connection, identity: Identity, terms: Terms,
   // A repeated chunk has the same id in either format, so the relay stores it once.
   const ids = copies.map(({ chunk }) => `${messageId(chunk)}-${chunk.offset}-${chunk.data.length}`);
   const options = {
-    ttl_secs: terms.expiresAt && Math.max(1, Math.ceil((terms.expiresAt - Date.now()) / 1000)),
+    ttl_secs: secondsUntil(terms.expiresAt),
     wake: terms.isQuiet ? false : undefined,
   };
   const first = copies[0]!;

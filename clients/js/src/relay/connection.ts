@@ -75,6 +75,10 @@ export class Connection {
     this.#timer = setTimeout(() => this.end(new WaystationError("unresponsive", url)), watchdog.baseMs);
   }
 
+  get hasEnded(): boolean {
+    return this.#phase === "ended";
+  }
+
   /** Stores blobs with these ids. Resolves with their answers, of which the last are missing if the connection ends. */
   put(ids: string[], payload: object, data: Uint8Array): Promise<Answer[]> {
     return this.#request(ids.length === 1 ? ids[0]! : this.#newId(), ids, payload, data);
@@ -85,10 +89,10 @@ export class Connection {
     return this.ask({ type: "Ping" });
   }
 
-  /** Sends a request without contents. Resolves with `undefined` if the connection ends before the answer. */
-  async ask(payload: object): Promise<Answer | undefined> {
+  /** Resolves with `undefined` if the connection ends first. `bytes` is the size of the contents that go or come. */
+  async ask(payload: object, data?: Uint8Array, bytes?: number): Promise<Answer | undefined> {
     const id = this.#newId();
-    return (await this.#request(id, [id], payload))[0];
+    return (await this.#request(id, [id], payload, data, bytes))[0];
   }
 
   /** The node does not answer. If it refuses the token, it closes the connection. */
@@ -122,10 +126,10 @@ export class Connection {
     }
   }
 
-  #request(id: string, expected: string[], payload: object, data?: Uint8Array): Promise<Answer[]> {
+  #request(id: string, expected: string[], payload: object, data?: Uint8Array, size?: number): Promise<Answer[]> {
     if (this.#phase === "ended") return Promise.resolve([]);
     this.#send(id, payload, data);
-    const bytes = data?.length ?? 0;
+    const bytes = size ?? data?.length ?? 0;
     this.#hasCarriedChunk ||= bytes > NEGLIGIBLE_BYTES;
     const followsLarger = this.#hasLarger(bytes);
     return new Promise((resolve) => this.#requests.push({ id, bytes, followsLarger, expected, answers: [], resolve }));

@@ -7,6 +7,7 @@ import type { RefusedSender } from "../types.js";
 
 export const FEATURES = ["answers", "raw"];
 const LONGEST_RETRY_AFTER_MS = 300_000;
+const TEMPORARY = ["node_full", "unavailable", "rate_limited", "mailbox_full", "sender_share"];
 
 /** A chunk counts against quotas with this many bytes beyond its data. The relay adds 512 to each blob. */
 export const QUOTA_OVERHEAD = BLOB_OVERHEAD + 512;
@@ -34,6 +35,11 @@ export interface Offer {
   /** Whether a blob can be stored without causing a push. */
   canBeQuiet?: boolean;
   canRefuse?: boolean;
+  /** Whether the node answers `RoomQuery`. */
+  tellsRoom?: boolean;
+  hasAttachments?: boolean;
+  /** The size of the largest attachment. */
+  attachmentBytes?: number;
   hasPush?: boolean;
   /** The public VAPID key, in Base64 for URLs. */
   pushKey?: string;
@@ -60,7 +66,7 @@ export interface Refusal {
   serverTimeMs?: number;
 }
 
-export type Answer = Refusal | { type: "success"; id: string; senders?: RefusedSender[] };
+export type Answer = Refusal | { type: "success"; id: string; senders?: RefusedSender[]; data?: Uint8Array };
 
 export type Incoming =
   | Answer
@@ -70,6 +76,10 @@ export type Incoming =
   | { type: "challenge"; challenge: string }
   | { type: "caughtUp"; complete: boolean; reason: string }
   | { type: "other" };
+
+export function isTemporary({ reason, retryAfterMs }: Refusal): boolean {
+  return retryAfterMs !== undefined || TEMPORARY.includes(reason);
+}
 
 export function encodeRequest(id: string, payload: object, data?: Uint8Array): Uint8Array {
   return encodeFrame({ version: 1, message_id: id, timestamp: Math.floor(Date.now() / 1000), payload }, data);
@@ -97,6 +107,8 @@ export function parseIncoming(frame: Uint8Array): Incoming {
       return parseAcknowledgment(payload);
     case "Pong":
       return { type: "success", id };
+    case "AttachmentChunk":
+      return { type: "success", id, data };
     case "RefusedSenders":
       return { type: "success", id, senders: Array.isArray(payload.senders) ? payload.senders.map(parseRefused) : [] };
     case "CaughtUp":
@@ -120,6 +132,9 @@ function parseHandshake(payload: Record<string, unknown>): Incoming {
       hasLifetimes: offered.includes("ttl"),
       canBeQuiet: offered.includes("wake") || !offered.includes("push"),
       canRefuse: offered.includes("refuse"),
+      tellsRoom: offered.includes("room"),
+      hasAttachments: offered.includes("attachments"),
+      attachmentBytes: count(members(payload.limits).attachment_bytes),
       hasPush: offered.includes("push"),
       pushKey: text(payload.push_key) || undefined,
     },

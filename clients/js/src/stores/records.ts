@@ -12,6 +12,7 @@ const STORE_TIMEOUT_MS = 60_000;
  * Records are encrypted for the identity itself, so no message lies in the store as plaintext, and damage is noticed.
  */
 export class Records {
+  readonly hasStore: boolean;
   readonly isPersistent: boolean;
   /** Whether other clients may write to the store while this one runs. */
   readonly isShared: boolean;
@@ -22,6 +23,7 @@ export class Records {
     private readonly identity: Identity,
     private readonly report: Report,
   ) {
+    this.hasStore = store !== undefined;
     this.isPersistent = store !== undefined && !store.isVolatile;
     this.isShared = store?.lock !== undefined;
     this.#prefix = `${identity.id}.`;

@@ -24,6 +24,12 @@ export function startUser(t, nodes, { library = current, identity = library.Iden
   return Object.assign(client, { identity, id: identity.id, messages, errors, reconnects, received, texts });
 }
 
+/** Like `startUser`, and its messages include those with attachments. */
+export function startReader(t, nodes, options) {
+  const user = startUser(t, nodes, { onAttachment: (message) => user.messages.push(message), ...options });
+  return user;
+}
+
 /** Counts the blobs in a mailbox, without acknowledging them. */
 export async function countBlobs(node, identity) {
   const socket = new WebSocket(node.url);

@@ -1,0 +1,143 @@
+/**
+ * The chunks of an attachment, and the pointer that tells a recipient of it. FORMATS.md specifies both.
+ *
+ * Every recipient knows the key, so it is the signature that keeps one of them from changing the file for the others.
+ */
+
+import { xsalsa20poly1305 } from "@noble/ciphers/salsa.js";
+import { bytesToHex, concatBytes, createView, hexToBytes, randomBytes } from "@noble/ciphers/utils.js";
+import { ed25519 } from "@noble/curves/ed25519.js";
+import { sha256 } from "@noble/hashes/sha2.js";
+import { WaystationError } from "../errors.js";
+
+export const CHUNK_BYTES = { least: 1024, usual: 262_144, most: 1_048_576 };
+export const CHUNK_OVERHEAD = 104;
+export const MAX_CHUNKS = 2 ** 24;
+export const ID_BYTES = 32;
+const MAX_BYTES = { name: 1024, type: 255, data: 8192 };
+const POINTER_AT = { size: 64, chunkBytes: 72, name: 76 };
+const CHUNK_AT = { nonce: 64, box: 88 };
+
+/** The part of a pointer that the application chooses. */
+export interface Description {
+  name: string;
+  type: string;
+  data: Uint8Array<ArrayBuffer>;
+}
+
+export interface Pointer extends Description {
+  id: string;
+  key: string;
+  size: number;
+  chunkBytes: number;
+}
+
+/** The keys of one file, in hex. The id is the public half of `seed`. */
+export interface Keys {
+  id: string;
+  key: string;
+  seed: string;
+}
+
+export function newKeys(): Keys {
+  const { secretKey, publicKey } = ed25519.keygen();
+  return { id: bytesToHex(publicKey), key: bytesToHex(randomBytes(32)), seed: bytesToHex(secretKey) };
+}
+
+export function countChunks({ size, chunkBytes }: Pointer): number {
+  return Math.max(1, Math.ceil(size / chunkBytes));
+}
+
+export function chunkLength({ size, chunkBytes }: Pointer, index: number): number {
+  return Math.min(chunkBytes, size - index * chunkBytes);
+}
+
+/** Returns the length of a pointer with this description. Throws `too_large` if a field exceeds its limit. */
+export function pointerLength(description: Description): number {
+  return POINTER_AT.name + encodeDescription(description).length;
+}
+
+export function encodePointer(pointer: Pointer): Uint8Array {
+  const head = new Uint8Array(POINTER_AT.name);
+  head.set(hexToBytes(pointer.id + pointer.key));
+  createView(head).setBigUint64(POINTER_AT.size, BigInt(pointer.size));
+  createView(head).setUint32(POINTER_AT.chunkBytes, pointer.chunkBytes);
+  return concatBytes(head, encodeDescription(pointer));
+}
+
+/** Throws if the bytes are not a pointer. */
+export function parsePointer(bytes: Uint8Array): Pointer {
+  let at = 0;
+  const take = (length: number): Uint8Array => {
+    if (at + length > bytes.length) throw new Error("the attachment's pointer is cut short");
+    return bytes.subarray(at, (at += length));
+  };
+  const text = (field: "name" | "type"): string => {
+    return new TextDecoder("utf-8", { ignoreBOM: true }).decode(limited(field, take(createView(take(2)).getUint16(0))));
+  };
+  const pointer = {
+    id: bytesToHex(take(ID_BYTES)),
+    key: bytesToHex(take(32)),
+    size: Number(createView(take(8)).getBigUint64(0)),
+    chunkBytes: createView(take(4)).getUint32(0),
+    name: text("name"),
+    type: text("type"),
+    data: new Uint8Array(limited("data", bytes.subarray(at))),
+  };
+  const { chunkBytes } = pointer;
+  if (chunkBytes < CHUNK_BYTES.least || chunkBytes > CHUNK_BYTES.most || countChunks(pointer) > MAX_CHUNKS) {
+    throw new Error("the size of the attachment or of its chunks is out of range");
+  }
+  return pointer;
+}
+
+/** The id stays outside the application's cipher, so that a file can be released without decrypting its pointer. */
+export function attachmentIdOf(pointer: Uint8Array): string {
+  return bytesToHex(pointer.subarray(0, ID_BYTES));
+}
+
+export async function sealFileChunk({ key, seed }: Keys, index: number, data: Uint8Array): Promise<Uint8Array> {
+  const nonce = randomBytes(CHUNK_AT.box - CHUNK_AT.nonce);
+  const body = concatBytes(nonce, xsalsa20poly1305(hexToBytes(key), nonce).encrypt(data));
+  return concatBytes(ed25519.sign(await statement(index, body), hexToBytes(seed)), body);
+}
+
+/** Rejects with `damaged` unless the owner has sealed the chunk for this place in the file. */
+export async function openFileChunk(file: Pointer, index: number, chunk: Uint8Array): Promise<Uint8Array<ArrayBuffer>> {
+  try {
+    if (chunk.length !== chunkLength(file, index) + CHUNK_OVERHEAD) throw new Error("a chunk has the wrong length");
+    const signed = await statement(index, chunk.subarray(CHUNK_AT.nonce));
+    if (!ed25519.verify(chunk.subarray(0, CHUNK_AT.nonce), signed, hexToBytes(file.id), { zip215: false })) {
+      throw new Error("a chunk has the wrong signature");
+    }
+    const nonce = new Uint8Array(chunk.subarray(CHUNK_AT.nonce, CHUNK_AT.box));
+    return new Uint8Array(xsalsa20poly1305(hexToBytes(file.key), nonce).decrypt(chunk.subarray(CHUNK_AT.box)));
+  } catch (cause) {
+    throw new WaystationError("damaged", undefined, cause);
+  }
+}
+
+/** The platform's SHA-256 is faster, but React Native and pages without TLS lack it. */
+export async function hash(bytes: Uint8Array): Promise<Uint8Array> {
+  const { subtle } = globalThis.crypto;
+  return subtle ? new Uint8Array(await subtle.digest("SHA-256", bytes as Uint8Array<ArrayBuffer>)) : sha256(bytes);
+}
+
+async function statement(index: number, body: Uint8Array): Promise<Uint8Array> {
+  const place = new Uint8Array(4);
+  createView(place).setUint32(0, index);
+  return concatBytes(new TextEncoder().encode("waystation attachment"), place, await hash(body));
+}
+
+function encodeDescription(description: Description): Uint8Array {
+  const texts = (["name", "type"] as const).flatMap((field) => {
+    const bytes = limited(field, new TextEncoder().encode(description[field]));
+    return [Uint8Array.of(bytes.length >> 8, bytes.length), bytes];
+  });
+  return concatBytes(...texts, limited("data", description.data));
+}
+
+function limited(field: keyof Description, bytes: Uint8Array): Uint8Array {
+  if (bytes.length <= MAX_BYTES[field]) return bytes;
+  throw new WaystationError("too_large", `an attachment's ${field} may have at most ${MAX_BYTES[field]} bytes`);
+}

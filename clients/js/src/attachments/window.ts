@@ -1,0 +1,41 @@
+/**
+ * Limits the chunks in flight in one direction to what the line carries in a round trip and a quarter of a second.
+ * More would only wait in a router's queue, in front of the device's messages.
+ */
+
+export const MAX_IN_FLIGHT = 8;
+const QUEUE_MS = 250;
+
+export class Window {
+  readonly #waiting: (() => void)[] = [];
+  #chunks = 0;
+  #bytes = 0;
+  /** One chunk may always be in flight. */
+  #limitBytes = 1;
+
+  constructor(private readonly roundTripMs: number) {}
+
+  /** Runs `exchange` in its turn. It must not reject, and only a success says anything about the line. */
+  carry<T extends { type: string } | undefined>(bytes: number, exchange: () => Promise<T>): Promise<T> {
+    return new Promise((resolve) => {
+      this.#waiting.push(() => resolve(this.#measure(bytes, exchange)));
+      this.#admit();
+    });
+  }
+
+  async #measure<T extends { type: string } | undefined>(bytes: number, exchange: () => Promise<T>): Promise<T> {
+    this.#chunks++;
+    const [ahead, sentAt] = [(this.#bytes += bytes), performance.now()];
+    const answer = await exchange();
+    const growth = Math.min(2, (this.roundTripMs + QUEUE_MS) / (performance.now() - sentAt));
+    if (answer?.type === "success") this.#limitBytes = ahead * growth;
+    this.#chunks--;
+    this.#bytes -= bytes;
+    this.#admit();
+    return answer;
+  }
+
+  #admit(): void {
+    while (this.#waiting[0] && this.#chunks < MAX_IN_FLIGHT && this.#bytes < this.#limitBytes) this.#waiting.shift()!();
+  }
+}
