@@ -4,13 +4,15 @@
 //! a sender gains nothing by announcing a huge message.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::sync::Arc;
 
 use bytes::Bytes;
 
 use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::BlobId;
-use waystation_wire::blob::{Chunk, MessageId};
+use waystation_wire::attachment::Pointer;
+use waystation_wire::blob::{Chunk, Kind, MessageId};
 
 /// Limit of the memory for incomplete messages, in bytes.
 pub const MAX_INCOMPLETE_BYTES: usize = 256_000_000;
@@ -30,11 +32,20 @@ pub struct Message {
     pub id: MessageId,
     /// The contents.
     pub data: Bytes,
+    /// The attachment, if the contents are a pointer to one.
+    pub pointer: Option<Arc<Pointer>>,
     /// The blobs that the message came in, including duplicates.
     pub blobs: BTreeSet<BlobId>,
 }
 
 impl Message {
+    /// Returns the message that consists of one chunk.
+    #[must_use]
+    pub fn new(blob: BlobId, from: ClientId, Chunk { kind, id, data, .. }: Chunk) -> Self {
+        let pointer = (kind == Kind::Pointer).then(|| Pointer::decode(&data)).flatten().map(Arc::new);
+        Self { from, id, data, pointer, blobs: [blob].into() }
+    }
+
     /// Returns the time at which the relay stored the last chunk, by the relay's clock.
     #[must_use]
     pub fn stored_at(&self) -> Millis {
@@ -108,6 +119,9 @@ impl Assembler {
             blobs.insert(blob);
             return Added::Obsolete(blobs);
         }
+        if chunk.kind == Kind::Pointer {
+            return Added::Complete(Message::new(blob, from, chunk));
+        }
         let Chunk { id, total, offset, data, .. } = chunk;
         let cost = data.len() + ENTRY_BYTES;
         if data.len() < total && self.counted_bytes + cost > MAX_INCOMPLETE_BYTES {
@@ -123,7 +137,12 @@ impl Assembler {
             return Added::Incomplete(Incomplete { from, received: assembly.start.len(), total });
         }
         let Assembly { start, blobs, .. } = self.remove(&key);
-        Added::Complete(Message { from, id, data: start.into(), blobs })
+        Added::Complete(Message { from, id, data: start.into(), pointer: None, blobs })
+    }
+
+    /// Whether the message of a chunk is being assembled, or has been handled.
+    pub(super) fn knows(&self, from: ClientId, chunk: &Chunk) -> bool {
+        self.assemblies.contains_key(&(from, chunk.id, chunk.total)) || self.handled.contains(&(from, chunk.id))
     }
 
     /// Remembers that a message needs no more handling, so that its duplicates are [`Added::Obsolete`].
@@ -168,7 +187,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use waystation_wire::blob::Kind;
 
     const ALICE: ClientId = ClientId([1; 32]);
     const TEXT: Bytes = Bytes::from_static(b"abcdefghijklmnopqrst");

@@ -14,6 +14,7 @@ use tokio_tungstenite::tungstenite;
 
 use super::Observer;
 use super::error::ClientError;
+pub use super::error::GaveUp;
 use super::mailbox_url::MailboxUrl;
 use super::reasons;
 use super::session::Session;
@@ -50,11 +51,6 @@ pub struct Relay {
     pub retries_at_start: bool,
 }
 
-/// The client has given up on the relay. The error has the last failure of each node that was tried.
-#[derive(Debug, Clone, thiserror::Error)]
-#[error("{}", .0.join("\n"))]
-pub struct GaveUp(Vec<String>);
-
 /// The chance that another attempt succeeds after a connection has failed to open, from worst to best.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outlook {
@@ -67,9 +63,12 @@ enum Outlook {
 }
 
 /// Opens one session after another for a client.
+#[derive(Clone)]
 pub struct Dialer {
-    relay: Relay,
-    pub(super) identity: Identity,
+    relay: Arc<Relay>,
+    /// A feature without which a node is of no use.
+    required: Option<&'static str>,
+    pub(super) identity: Arc<Identity>,
     pub(super) observer: Arc<dyn Observer>,
     /// The index of the node that is in use, or that is tried next.
     current: usize,
@@ -87,11 +86,37 @@ impl Dialer {
     pub fn new(relay: Relay, identity: Identity, observer: Arc<dyn Observer>) -> Self {
         let warnings = vec![String::new(); relay.urls.len()];
         let backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
-        Self { relay, identity, observer, current: 0, backoff, failing_since: None, has_connected: false, warnings }
+        Self {
+            relay: relay.into(),
+            required: None,
+            identity: identity.into(),
+            observer,
+            current: 0,
+            backoff,
+            failing_since: None,
+            has_connected: false,
+            warnings,
+        }
+    }
+
+    /// Returns a dialer for another connection, which passes over the nodes that lack a feature.
+    pub(super) fn requiring(&self, feature: &'static str) -> Self {
+        Self { required: Some(feature), failing_since: None, ..self.clone() }
+    }
+
+    /// Returns the number of nodes that the client knows.
+    pub(super) fn nodes(&self) -> usize {
+        self.relay.urls.len()
+    }
+
+    /// Warns, unless this was the last warning about the current node.
+    pub(super) fn warn_once(&mut self, text: String) {
+        self.warn(self.current, text);
     }
 
     /// Returns how long the client keeps trying without making progress.
-    pub(super) fn retry_for(&self) -> Duration {
+    #[must_use]
+    pub fn retry_for(&self) -> Duration {
         self.relay.retry_for
     }
 
@@ -147,11 +172,13 @@ impl Dialer {
     async fn open(&self, wishes: &Handshake<'_>) -> Result<Session, ClientError> {
         let authorization = (self.relay.token)().map_err(ClientError::Token)?;
         let access = Access { outbound: self.relay.outbound.clone(), authorization };
-        Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await
+        let session = Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await?;
+        let is_useful = self.required.is_none_or(|feature| session.terms.offers(feature));
+        is_useful.then_some(session).ok_or_else(|| ClientError::Denied(reasons::OUTDATED_NODE.to_owned()))
     }
 
     /// Turns to the next node. Returns the index of the node that has failed, and a description of the failure.
-    fn move_on(&mut self, error: &ClientError) -> (usize, String) {
+    pub(super) fn move_on(&mut self, error: &ClientError) -> (usize, String) {
         let failed = self.current;
         self.current = (failed + 1) % self.relay.urls.len();
         let advice = match error {
@@ -207,7 +234,7 @@ pub(crate) mod tests {
     struct Unobserved;
 
     impl Observer for Unobserved {
-        fn progress(&self, _: usize, _: usize) {}
+        fn progress(&self, _: u64, _: Option<u64>) {}
 
         fn warn(&self, _: &str) {}
     }
@@ -231,7 +258,7 @@ pub(crate) mod tests {
             [(false, Duration::ZERO..=Duration::ZERO), (true, RETRY_FOR..=RETRY_FOR + LONGEST_BACKOFF)]
         {
             let (mut dialer, begun) = (failing(), Instant::now());
-            dialer.relay.retries_at_start = retries;
+            Arc::get_mut(&mut dialer.relay).unwrap().retries_at_start = retries;
             dialer.connect(&Handshake::default()).await.unwrap_err();
             assert!(expected.contains(&begun.elapsed()), "{:?}", begun.elapsed());
         }

@@ -5,8 +5,48 @@ use std::net::{IpAddr, SocketAddr};
 
 use tokio_tungstenite::tungstenite;
 
-use super::reasons::explain;
+use super::reasons::{explain, explain_for_attachment};
 use waystation_crypto::noise::NoiseError;
+
+/// The client has given up on the relay. The error has the last failure of each node that was tried.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{}", .0.join("\n"))]
+pub struct GaveUp(pub(super) Vec<String>);
+
+/// Why a request about an attachment has failed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransferError {
+    /// No node that has attachments can be reached.
+    #[error(transparent)]
+    GaveUp(#[from] GaveUp),
+    /// The relay has refused the request.
+    #[error("{}", explain_for_attachment(reason))]
+    Refused {
+        /// The relay's reason.
+        reason: String,
+        /// Whether the same request may succeed later.
+        may_pass: bool,
+    },
+    /// A chunk does not match the pointer.
+    #[error("a chunk is not the one that the sender has announced")]
+    Altered,
+}
+
+impl TransferError {
+    /// Whether the attachment does not exist any more.
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason == "not_found")
+    }
+
+    /// Whether the relay could not serve the request for now, which says nothing about the attachment.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        matches!(self, Self::GaveUp(_))
+            || matches!(self, Self::Refused { reason, .. } if reason == "unavailable" || reason == "rate_limited")
+    }
+}
 
 /// An error of one connection.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,7 @@
 //! Fetches and decrypts the messages in a mailbox, through reconnects.
 //!
 //! A blob stays at the relay until the caller acknowledges its whole message, so the client needs no storage of its
-//! own, and can be killed at any time without losing anything.
+//! own, and can be killed at any time without losing anything. A caller that has storage can take the chunks instead.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::requests::{Answer, Request, Requests};
 use super::session::Session;
 use waystation_crypto::identity::ClientId;
 use waystation_domain::mailbox::BlobId;
-use waystation_wire::blob::{self, Unreadable};
+use waystation_wire::blob::{self, Chunk, Kind, Unreadable};
 use waystation_wire::vauchi::handshake::{Handshake, MAX_HELD};
 use waystation_wire::vauchi::reply::Reply;
 
@@ -29,10 +29,16 @@ const REFETCH_INTERVAL: Duration = Duration::from_secs(600);
 pub enum Event {
     /// A message has arrived. It is delivered again until it is passed to [`Inbox::acknowledge`].
     Message(Message),
+    /// A part of a message has arrived, or its withdrawal. The caller either saves it and calls [`Inbox::delete`], or
+    /// passes it to [`Inbox::assemble`].
+    Chunk(BlobId, ClientId, Chunk),
+    /// The relay has processed all acknowledgments so far.
+    Confirmed,
     /// A blob cannot be decrypted. It stays at the relay unless it is passed to [`Inbox::delete`].
     Unreadable(BlobId, Unreadable),
     /// A blob is from a sender who is not wanted. It stays at the relay unless it is passed to [`Inbox::delete`].
-    Unwanted(BlobId, ClientId),
+    /// If it points to an attachment, its message comes with it.
+    Unwanted(BlobId, ClientId, Option<Message>),
     /// A request that was passed to [`Inbox::ask`] has ended.
     Answer(Answer),
     /// A chunk stays at the relay for now, because incomplete messages have used up their memory.
@@ -115,6 +121,7 @@ impl Inbox {
                     self.dialer.progressed();
                     return Ok(Event::CaughtUp { gap });
                 }
+                Reply::Pong(_) if self.acknowledgments.unconfirmed().next().is_none() => return Ok(Event::Confirmed),
                 _ => {}
             }
         }
@@ -136,7 +143,7 @@ impl Inbox {
         self.session = None;
     }
 
-    /// Has the relay delete an unreadable or unwanted blob.
+    /// Has the relay delete a blob that is unreadable, unwanted or saved.
     pub fn delete(&mut self, blob: BlobId) {
         self.acknowledgments.add([blob]);
     }
@@ -233,17 +240,39 @@ impl Inbox {
             Ok(opened) => opened,
             Err(cause) => return Some(Event::Unreadable(blob, cause)),
         };
-        let is_wanted = match &self.wanted {
+        if !self.wants(from) {
+            let attachment = (chunk.kind == Kind::Pointer).then(|| Message::new(blob, from, chunk));
+            return Some(Event::Unwanted(blob, from, attachment));
+        }
+        if chunk.data.len() < chunk.total && !self.assembler.knows(from, &chunk) {
+            return Some(Event::Chunk(blob, from, chunk));
+        }
+        self.assemble(blob, from, chunk)
+    }
+
+    /// Whether the inbox takes this sender's messages.
+    #[must_use]
+    pub fn wants(&self, from: ClientId) -> bool {
+        match &self.wanted {
             Wanted::AllBut(senders) => !senders.contains(&from),
             Wanted::Only(senders) => senders.contains(&from),
             Wanted::Nobody => false,
-        };
-        if !is_wanted {
-            return Some(Event::Unwanted(blob, from));
         }
+    }
+
+    /// Returns the dialer, which knows a node that works.
+    #[must_use]
+    pub fn dialer(&self) -> &Dialer {
+        &self.dialer
+    }
+
+    /// Keeps a chunk in memory, as well as the later ones of its message, until that is whole.
+    pub fn assemble(&mut self, blob: BlobId, from: ClientId, chunk: Chunk) -> Option<Event> {
         match self.assembler.add(blob, from, chunk) {
             Added::Complete(message) => return Some(Event::Message(message)),
-            Added::Incomplete(Incomplete { received, total, .. }) => self.dialer.observer.progress(received, total),
+            Added::Incomplete(Incomplete { received, total, .. }) => {
+                self.dialer.observer.progress(received as u64, Some(total as u64))
+            }
             Added::Obsolete(blobs) => self.acknowledgments.add(blobs),
             Added::NoRoom => {
                 self.has_dropped_chunk = true;

@@ -10,6 +10,7 @@
 //! | [`dialer`] | picks a node, and decides when to try again and when to give up |
 //! | [`outbox`], `upload` | send messages, and choose the next chunk |
 //! | [`inbox`], [`assembly`], `parts` | receive messages, which consist of blobs, which may arrive in parts |
+//! | [`transfers`], `pipeline` | upload and download attachments, over a connection of their own |
 //! | [`requests`] | replies, and refusals of senders, over the connection on which a client receives |
 //! | `acknowledgments` | asks the relay to delete handled blobs, again after a reconnect if necessary |
 //! | [`error`], [`reasons`] | why a connection fails, and what the relay's refusals mean |
@@ -23,17 +24,19 @@ pub mod inbox;
 pub mod mailbox_url;
 pub mod outbox;
 mod parts;
+mod pipeline;
 pub mod reasons;
 pub mod requests;
 mod session;
 pub mod socket;
+pub mod transfers;
 mod upload;
 pub mod url;
 
 /// Shows the user how sending or receiving is going.
 pub trait Observer: Send + Sync {
-    /// Reports that `done` of `total` bytes of a message have been transferred.
-    fn progress(&self, done: usize, total: usize);
+    /// Reports that `done` of `total` bytes of a message have been transferred. A stream has no total.
+    fn progress(&self, done: u64, total: Option<u64>);
 
     /// Reports an obstacle that the client is trying to get past. The text is safe for a terminal.
     fn warn(&self, text: &str);

@@ -30,6 +30,23 @@ pub fn explain(reason: &str) -> String {
     format!("{meaning} ({reason})")
 }
 
+/// Whether a refusal means that there is no room, which somebody may make by fetching.
+pub(super) fn is_full(reason: &str) -> bool {
+    matches!(reason, "mailbox_full" | "sender_share" | "node_full")
+}
+
+/// Like [`explain`], for a request about an attachment.
+pub(super) fn explain_for_attachment(reason: &str) -> String {
+    let meaning = match reason {
+        "not_found" => "the attachment was withdrawn, or has expired",
+        "sender_share" => "your quota at the relay is full",
+        "too_large" => "the attachment exceeds a limit of the relay, or its chunks that of a connection with Noise",
+        "unsupported" => "the relay's operator has turned attachments off",
+        _ => return explain(reason),
+    };
+    format!("{meaning} ({reason})")
+}
+
 /// Whether a node that refuses a connection for this reason will refuse the same key and token again.
 pub(super) fn is_final(reason: &str) -> bool {
     match reason {

@@ -47,6 +47,8 @@ pub(super) struct Session {
     client: MailboxClient,
     /// The features and limits of the node.
     pub(super) terms: Terms,
+    /// The time that a request and its answer took during the handshake, which has two of each.
+    pub(super) round_trip: Duration,
     heartbeat: Heartbeat,
 }
 
@@ -67,8 +69,10 @@ impl Session {
         wishes: Handshake<'_>,
     ) -> Result<Self, ClientError> {
         let client = MailboxClient::open(url, ConnectOptions::BUSY, access).await.map_err(with_reason)?;
-        let mut session = Self { client, terms: Terms::default(), heartbeat: Heartbeat::DueAt(Instant::now()) };
+        let (began, round_trip) = (Instant::now(), Duration::ZERO);
+        let mut session = Self { client, terms: Terms::default(), round_trip, heartbeat: Heartbeat::DueAt(began) };
         session.terms = in_time(OPEN_TIMEOUT, session.shake_hands(identity, wishes)).await?;
+        session.round_trip = began.elapsed() / 2;
         session.heartbeat = Heartbeat::DueAt(Instant::now() + session.heartbeat_interval());
         Ok(session)
     }
@@ -176,8 +180,12 @@ mod tests {
 
         tokio::time::pause();
         let due = Instant::now() + HEARTBEAT_INTERVAL;
-        let mut session =
-            Session { client: client.unwrap(), terms: Terms::default(), heartbeat: Heartbeat::DueAt(due) };
+        let mut session = Session {
+            client: client.unwrap(),
+            terms: Terms::default(),
+            round_trip: Duration::ZERO,
+            heartbeat: Heartbeat::DueAt(due),
+        };
         assert!(matches!(session.next().await, Err(ClientError::TimedOut { .. })));
         // A clock that is paused between two milliseconds makes each timer one millisecond late.
         assert!((SILENCE_TIMEOUT..=SILENCE_TIMEOUT + Duration::from_millis(2)).contains(&due.elapsed()));

@@ -2,7 +2,8 @@
 //! the node has yet to answer. It does no I/O.
 //!
 //! Recipients who lack the same chunk share one frame. A recipient can join chunks in any order, so a refused or
-//! unanswered chunk simply goes back to the recipient's list of missing ranges.
+//! unanswered chunk simply goes back to the recipient's list of missing ranges. If there was no room for it, a
+//! small query goes first, and the chunk follows only when the node says that it would fit.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -30,7 +31,7 @@ const SPARE_BYTES: usize = 128;
 /// The room that one recipient takes in a frame for a group: the prefix, and less than 200 bytes of JSON.
 const COPY_BYTES: usize = PREFIX_BYTES + 200;
 
-/// The bounds of the backoff for a mailbox that has no room. Every retry uploads a whole chunk.
+/// The bounds of the backoff for a mailbox that has no room.
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 const LONGEST_BACKOFF: Duration = Duration::from_secs(15);
 
@@ -54,8 +55,8 @@ impl Cut {
         Self { chunk_bytes: frame_bytes.saturating_sub(OVERHEAD_BYTES).clamp(1, MAX_CHUNK_BYTES), copies_per_frame: 1 }
     }
 
-    /// Checks that a message fits into a sender's share of an empty mailbox. Otherwise it could never be completed,
-    /// because the recipient deletes no chunk before it has the whole message.
+    /// Checks that a message fits into a sender's share of an empty mailbox. Otherwise only a recipient that saves
+    /// chunks as they come can get it.
     pub(super) fn check_fits(self, total: usize, terms: &Terms) -> Result<(), String> {
         let lowest = |limits: [Option<usize>; 2]| limits.into_iter().flatten().min().unwrap_or(usize::MAX);
         let bytes = lowest([terms.sender_bytes, terms.mailbox_bytes]);
@@ -81,6 +82,8 @@ pub(super) struct Frame {
     pub(super) range: Range<usize>,
     /// The recipients whose copies are unanswered, in the order in which the node answers.
     pub(super) recipients: VecDeque<usize>,
+    /// Whether the frame only asks if the chunk would fit. It then has one recipient.
+    pub(super) is_query: bool,
 }
 
 /// The message for one recipient.
@@ -94,6 +97,8 @@ struct Transfer {
     is_partly_sent: bool,
     /// The time of the first refusal since a chunk was stored, and the time of the next attempt.
     refused: Option<(Instant, Instant)>,
+    /// Whether the next frame has to ask for room.
+    must_ask: bool,
     backoff: Backoff,
     failure: Option<String>,
 }
@@ -133,6 +138,7 @@ impl Upload {
             stored_bytes: 0,
             is_partly_sent: false,
             refused: None,
+            must_ask: false,
             backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF),
             failure: None,
         };
@@ -143,13 +149,16 @@ impl Upload {
     /// offset goes first, so that recipients who have fallen behind catch up and share frames again.
     pub(super) fn next_frame(&mut self, cut: Cut, now: Instant) -> Option<Frame> {
         let in_flight = |size: fn(&Frame) -> usize| self.in_flight.iter().map(size).sum::<usize>();
-        if in_flight(|frame| frame.range.len()) >= WINDOW_BYTES || in_flight(|f| f.recipients.len()) >= WINDOW_BLOBS {
+        let bytes = in_flight(|frame| if frame.is_query { 0 } else { frame.range.len() });
+        if bytes >= WINDOW_BYTES || in_flight(|f| f.recipients.len()) >= WINDOW_BLOBS {
             return None;
         }
-        let range = self.transfers.iter().filter_map(|each| each.next_chunk(cut, now)).min_by_key(|next| next.start)?;
-        let mut recipients = VecDeque::new();
+        let next = |transfer: &Transfer| Some((transfer.next_chunk(cut, now)?, transfer.must_ask));
+        let wanted = self.transfers.iter().filter_map(next).min_by_key(|(range, _)| range.start)?;
+        let ((range, is_query), mut recipients) = (wanted.clone(), VecDeque::new());
+        let copies = if is_query { 1 } else { cut.copies_per_frame };
         for (recipient, transfer) in self.transfers.iter_mut().enumerate() {
-            if recipients.len() < cut.copies_per_frame && transfer.next_chunk(cut, now).as_ref() == Some(&range) {
+            if recipients.len() < copies && next(transfer).as_ref() == Some(&wanted) {
                 let rest = transfer.missing.pop_front().map(|first| range.end..first.end);
                 rest.into_iter().filter(|rest| !rest.is_empty()).for_each(|rest| transfer.missing.push_front(rest));
                 transfer.in_flight += 1;
@@ -157,7 +166,7 @@ impl Upload {
                 recipients.push_back(recipient);
             }
         }
-        self.in_flight.push_back(Frame { range, recipients });
+        self.in_flight.push_back(Frame { range, recipients, is_query });
         self.in_flight.back().cloned()
     }
 
@@ -166,10 +175,15 @@ impl Upload {
         self.in_flight.front()
     }
 
-    /// Records that the node has stored the oldest unanswered copy.
+    /// Records that the node has stored the oldest unanswered copy, or has room for it if that was the question.
     pub(super) fn stored(&mut self) {
+        let is_query = self.oldest_frame().is_some_and(|frame| frame.is_query);
         let Some((recipient, range)) = self.take_oldest_copy() else { return };
         let transfer = &mut self.transfers[recipient];
+        transfer.must_ask = false;
+        if is_query {
+            return transfer.put_back(range);
+        }
         transfer.in_flight -= 1;
         transfer.stored_bytes += range.len();
         transfer.refused = None;
@@ -189,8 +203,14 @@ impl Upload {
         Some((recipient, now - since))
     }
 
-    /// Takes back all unanswered frames, after the connection has ended.
+    /// Makes a refused recipient ask for room before its next chunk.
+    pub(super) fn ask_first(&mut self, recipient: usize) {
+        self.transfers[recipient].must_ask = true;
+    }
+
+    /// Takes back all unanswered frames, after the connection has ended. The next node may not know queries.
     pub(super) fn disconnected(&mut self) {
+        self.transfers.iter_mut().for_each(|transfer| transfer.must_ask = false);
         while let Some((recipient, range)) = self.take_oldest_copy() {
             self.transfers[recipient].put_back(range);
         }
@@ -289,31 +309,33 @@ mod tests {
     }
 
     proptest! {
-        #[test]
-        fn an_upload_ends_only_when_every_recipient_has_every_byte(
-            bytes in 0..60_usize,
-            steps in prop::collection::vec((0..4_u8, 1..20_usize), 0..60),
-        ) {
-            let (mut upload, mut now) = (Upload::new(bytes, 3), Instant::now());
-            let mut stored = vec![None::<Vec<bool>>; 3];
-            // Each step may be at a node with another chunk size. After the faults, every copy is stored.
-            let mut steps = steps.into_iter().chain(std::iter::repeat_n((0, 7), 200));
-            while !upload.is_over() {
-                let (fault, chunk_bytes) = steps.next().unwrap();
-                now += LONGEST_BACKOFF;
-                frames(&mut upload, Cut { chunk_bytes, copies_per_frame: 2 }, now);
-                let Frame { range, recipients } = upload.oldest_frame().unwrap().clone();
-                match fault {
-                    2 => drop(upload.refused(None, now)),
-                    3 => upload.disconnected(),
-                    _ => {
-                        stored[recipients[0]].get_or_insert(vec![false; bytes])[range].fill(true);
-                        upload.stored();
+            #[test]
+            fn an_upload_ends_only_when_every_recipient_has_every_byte(
+                bytes in 0..60_usize,
+                steps in prop::collection::vec((0..5_u8, 1..20_usize), 0..60),
+            ) {
+                let (mut upload, mut now) = (Upload::new(bytes, 3), Instant::now());
+                let mut stored = vec![None::<Vec<bool>>; 3];
+                // Each step may be at a node with another chunk size. After the faults, every copy is stored.
+                let mut steps = steps.into_iter().chain(std::iter::repeat_n((0, 7), 200));
+                while !upload.is_over() {
+                    let (fault, chunk_bytes) = steps.next().unwrap();
+                    now += LONGEST_BACKOFF;
+                    frames(&mut upload, Cut { chunk_bytes, copies_per_frame: 2 }, now);
+                    let Frame { range, recipients, is_query } = upload.oldest_frame().unwrap().clone();
+                    match fault {
+                        2 => drop(upload.refused(None, now)),
+                        3 => upload.disconnected(),
+    4 => upload.refused(None, now).into_iter().for_each(|(to, _)| upload.ask_first(to)),
+    _ if is_query => upload.stored(),
+                        _ => {
+                            stored[recipients[0]].get_or_insert(vec![false; bytes])[range].fill(true);
+                            upload.stored();
+                        }
                     }
                 }
+                prop_assert_eq!(stored, vec![Some(vec![true; bytes]); 3]);
+                prop_assert_eq!(upload.stored_bytes(), bytes);
             }
-            prop_assert_eq!(stored, vec![Some(vec![true; bytes]); 3]);
-            prop_assert_eq!(upload.stored_bytes(), bytes);
         }
-    }
 }

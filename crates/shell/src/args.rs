@@ -20,6 +20,7 @@ use waystation_domain::text::shown_url;
 use waystation_outbound::{Outbound, Proxy, add_roots, public_roots};
 use waystation_platform::file;
 use waystation_platform::file::shown_path;
+use waystation_wire::attachment::{AttachmentId, MAX_NAME_BYTES, MAX_TYPE_BYTES};
 
 /// The variable with the token. It has no flag, because other users of a machine can read a command line.
 const TOKEN_VARIABLE: &str = "WAYSTATION_TOKEN";
@@ -29,6 +30,9 @@ const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(60);
 
 /// The arguments of `receive` that only make sense if it fetches messages.
 const RECEIVING: [&str; 7] = ["follow", "count", "senders", "output", "exec", "discard", "refuse"];
+
+/// The arguments of `send` that only make sense if it sends something.
+const SENDING: [&str; 5] = ["recipients", "files", "attachments", "ttl", "json"];
 
 /// The argument that all three commands have.
 #[derive(Debug, Args)]
@@ -63,11 +67,24 @@ pub struct SendArgs {
     #[command(flatten)]
     pub(super) key: KeyArgs,
     /// The ids of the recipients, as `waystation id` prints them
-    #[arg(value_name = "RECIPIENT", required = true, value_parser = recipient)]
+    #[arg(value_name = "RECIPIENT", required_unless_present = "withdraw", value_parser = recipient)]
     pub(super) recipients: Vec<ClientId>,
     /// Send this file instead of standard input. Repeat it to send several files, each as a message
     #[arg(long = "file", value_name = "FILE")]
     pub(super) files: Vec<PathBuf>,
+    /// Send this file, or - for standard input, as an attachment: it keeps its name, may be large, and is stored once
+    /// for all recipients. After a kill, the same command continues the upload. Repeat it for several files
+    #[arg(long = "attach", value_name = "FILE")]
+    pub(super) attachments: Vec<PathBuf>,
+    /// The name of the attachment [default: the name of its file]
+    #[arg(long, requires = "attachments", value_parser = at_most::<MAX_NAME_BYTES>)]
+    pub(super) name: Option<String>,
+    /// The media type of the attachment, such as image/jpeg
+    #[arg(long = "type", value_name = "TYPE", requires = "attachments", value_parser = at_most::<MAX_TYPE_BYTES>)]
+    pub(super) media_type: Option<String>,
+    /// Delete one of your attachments at the relay instead of sending. --json prints its id as "attachment"
+    #[arg(long, value_name = "ID", value_parser = attachment_id, conflicts_with_all = SENDING)]
+    pub(super) withdraw: Vec<AttachmentId>,
     /// Have the relay delete the message if it is not fetched within this time, such as 30s, 15m or 7d
     #[arg(long, value_name = "TIME", value_parser = ttl)]
     pub(super) ttl: Option<u64>,
@@ -92,14 +109,15 @@ pub struct ReceiveArgs {
     /// Take only the messages of this sender, and leave others at the relay. Repeat it for several senders
     #[arg(long = "from", value_name = "ID", value_parser = |text: &str| unquoted(text).parse::<ClientId>())]
     pub(super) senders: Vec<ClientId>,
-    /// Save each message as a file in this directory, and print the file's path
+    /// Save each message as a file in this directory, and print the file's path. An attachment keeps its name
     #[arg(long, value_name = "DIRECTORY")]
     pub(super) output: Option<PathBuf>,
     /// Print one line of JSON for each message
     #[arg(long)]
     pub(super) json: bool,
     /// Run this shell command for each message, which it gets as standard input, with WAYSTATION_FROM,
-    /// WAYSTATION_MESSAGE_ID and WAYSTATION_TIME set. The relay deletes the message only if the command exits with 0
+    /// WAYSTATION_MESSAGE_ID and WAYSTATION_TIME set, and for an attachment WAYSTATION_NAME, WAYSTATION_TYPE and
+    /// WAYSTATION_SIZE. The relay deletes the message only if the command exits with 0
     #[arg(long, value_name = "COMMAND", value_parser = command, conflicts_with_all = ["output", "json"])]
     pub(super) exec: Option<OsString>,
     /// Send the output of each run of the command back to the sender
@@ -131,6 +149,8 @@ pub(super) enum Discard {
     Incomplete,
     /// The messages of the senders that --from leaves out
     Others,
+    /// Attachments, which are declined without being fetched
+    Attachments,
 }
 
 /// The senders that `receive` has the relay refuse.
@@ -207,6 +227,14 @@ fn recipient(text: &str) -> Result<ClientId, String> {
         KeyError::IdForm => format!("{error}. The message itself comes from standard input or from --file"),
         other => other.to_string(),
     })
+}
+
+fn at_most<const BYTES: usize>(text: &str) -> Result<String, String> {
+    if text.len() <= BYTES { Ok(text.to_owned()) } else { Err(format!("give at most {BYTES} bytes")) }
+}
+
+fn attachment_id(text: &str) -> Result<AttachmentId, &'static str> {
+    hex::FromHex::from_hex(unquoted(text)).map(AttachmentId).map_err(|_| "give the 64 hex digits of an attachment")
 }
 
 /// An empty command, as from a variable that is not set, would succeed and so delete every message unseen.

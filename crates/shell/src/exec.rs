@@ -4,27 +4,42 @@
 
 use std::ffi::OsString;
 use std::future::pending;
-use std::io::{Seek, Write};
+use std::io::{self, ErrorKind, Seek, Write};
 use std::pin::Pin;
 use std::process::Stdio;
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use tokio::io::AsyncReadExt;
-use tokio::process::Command;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::unix::pipe;
+use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep_until};
 
-use super::output::rfc3339;
+use super::downloads::is_gone;
+use super::names::safe_name;
+use super::output::{as_text, rfc3339};
 use super::queue::{Job, Queue};
 use waystation_client::assembly::Message;
+use waystation_client::dialer::Dialer;
 use waystation_client::requests::Request;
+use waystation_client::transfers::{Download, Transfers};
 use waystation_platform::unnamed_file;
 use waystation_wire::blob::MAX_MESSAGE_BYTES;
+
+/// The longest wait for a node that goes down in the middle of a streamed attachment, while all other messages wait.
+pub(super) const STREAM_PATIENCE: Duration = Duration::from_secs(60);
+
+/// A script that holds the command's input open, and kills the command's process group unless it is told that the
+/// attachment is whole. The command thus never sees the end of a truncated stream, even if this process is killed.
+const GUARD: &str = "trap '' HUP INT TERM; read -r whole || kill -s KILL 0";
 
 /// What has become of a message.
 pub(super) enum Step {
     /// The relay may delete the message.
     Handled(Message),
+    /// The message points to an attachment that the relay does not have any more.
+    Gone(Message),
     /// The caller must make this request, and pass its result to [`Exec::replied`].
     Reply(Request),
     /// The sender's messages are held back, for this reason.
@@ -36,6 +51,7 @@ type Run = Pin<Box<dyn Future<Output = anyhow::Result<Bytes>>>>;
 /// The command, and the messages that wait for it.
 pub(super) struct Exec {
     command: OsString,
+    dialer: Dialer,
     replies: bool,
     /// Whether a failed message is tried again, or left to the next `receive`.
     retries: bool,
@@ -45,8 +61,8 @@ pub(super) struct Exec {
 }
 
 impl Exec {
-    pub(super) fn new(command: OsString, replies: bool, retries: bool) -> Self {
-        Self { command, replies, retries, queue: Queue::default(), current: None }
+    pub(super) fn new(command: OsString, dialer: Dialer, replies: bool, retries: bool) -> Self {
+        Self { command, dialer, replies, retries, queue: Queue::default(), current: None }
     }
 
     /// Whether a message is in the command's hands, or its reply is on its way.
@@ -60,7 +76,7 @@ impl Exec {
             let job = self.next_job().await;
             let run: Run = match job.reply.clone() {
                 Some(reply) => Box::pin(async { Ok(reply) }),
-                None => Box::pin(run(self.command.clone(), job.message.clone(), self.replies)),
+                None => Box::pin(run(self.command.clone(), job.message.clone(), self.dialer.clone(), self.replies)),
             };
             self.current = Some((job, Some(run)));
         }
@@ -74,6 +90,7 @@ impl Exec {
                 job.reply = Some(output.clone());
                 Some(Step::Reply(Request::reply(&job.message, output)))
             }
+            Err(error) if is_gone(&error) => self.current.take().map(|(job, _)| Step::Gone(self.queue.finish(job))),
             other => self.end(other.map(drop).map_err(|error| format!("{error:#}"))),
         }
     }
@@ -107,19 +124,65 @@ impl Exec {
 }
 
 /// Runs the command for one message, and returns its output if it `replies`. Dropping the future kills the command.
-async fn run(command: OsString, message: Message, replies: bool) -> anyhow::Result<Bytes> {
-    // If this process were killed while it writes to a pipe, the command would take part of the message for the whole.
-    let input = unnamed_file().and_then(|mut file| file.write_all(&message.data).and(file.rewind()).map(|()| file));
-    let mut child = Command::new("/bin/sh")
-        .args(["-c".into(), command])
+async fn run(line: OsString, message: Message, dialer: Dialer, replies: bool) -> anyhow::Result<Bytes> {
+    let mut command = Command::new("/bin/sh");
+    command
+        .args(["-c".into(), line])
         .env("WAYSTATION_FROM", message.from.to_string())
         .env("WAYSTATION_MESSAGE_ID", message.id.to_string())
         .env("WAYSTATION_TIME", rfc3339(message.stored_at()))
-        .stdin(input.context("the command's input cannot be prepared")?)
         .stdout(if replies { Stdio::piped() } else { Stdio::inherit() })
-        .kill_on_drop(true)
-        .spawn()
-        .context("the command cannot be started")?;
+        .kill_on_drop(true);
+    let Some(pointer) = &message.pointer else {
+        // Unlike a pipe, a file has the whole message even if this process is killed.
+        let input = unnamed_file().and_then(|mut file| file.write_all(&message.data).and(file.rewind()).map(|()| file));
+        return outcome(start(command, input.context("the command's input cannot be prepared")?)?).await;
+    };
+    command
+        .env("WAYSTATION_NAME", safe_name(&pointer.name, 1))
+        .env("WAYSTATION_TYPE", pointer.media_type.replace(|c: char| c != ' ' && !c.is_ascii_graphic(), "_"))
+        .env("WAYSTATION_SIZE", pointer.size.to_string())
+        .env("WAYSTATION_CAPTION", as_text(&pointer.caption).unwrap_or_default());
+    let mut transfers = Transfers::new(&dialer);
+    let output = stream(command, transfers.download(message.from, pointer, 0)).await;
+    transfers.close().await;
+    output
+}
+
+/// Runs the command while an attachment arrives. It is not started unless the first chunk can be fetched.
+async fn stream(mut command: Command, mut download: Download<'_>) -> anyhow::Result<Bytes> {
+    let mut next = download.next(Duration::ZERO).await?;
+    let (reader, writer) = io::pipe()?;
+    let mut guard = Command::new("/bin/sh");
+    guard.args(["-c", GUARD]).stdout(writer.try_clone()?).process_group(0);
+    let mut guard = start(guard, Stdio::piped())?;
+    let (group, mut to_guard) = guard.id().zip(guard.stdin.take()).context("the command cannot be guarded")?;
+    command.process_group(group.cast_signed());
+    let feed = async move {
+        let mut input = pipe::Sender::from_owned_fd(writer.into())?;
+        while let Some(data) = next {
+            match input.write_all(&data).await {
+                // The command wants no more, and its exit code says whether it declines the rest.
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
+                written => written?,
+            }
+            next = download.next(STREAM_PATIENCE).await?;
+        }
+        anyhow::Ok(to_guard.write_all(b"\n").await?)
+    };
+    let child = start(command, reader)?;
+    let ended = async { tokio::try_join!(outcome(child), feed) }.await;
+    guard.wait().await?;
+    Ok(ended?.0)
+}
+
+/// Consumes the command, which would otherwise keep its copies of the child's pipes open.
+fn start(mut command: Command, input: impl Into<Stdio>) -> anyhow::Result<Child> {
+    command.stdin(input).spawn().context("the command cannot be started")
+}
+
+/// Waits for a command to succeed, and returns its output if that is piped.
+async fn outcome(mut child: Child) -> anyhow::Result<Bytes> {
     let mut output = Vec::new();
     if let Some(pipe) = child.stdout.take() {
         let read = pipe.take(MAX_MESSAGE_BYTES as u64 + 1).read_to_end(&mut output).await;

@@ -7,6 +7,10 @@
 //! | `args` | the arguments, and the relay that they describe |
 //! | `key` | the key file |
 //! | `send`, `receive` | the two commands |
+//! | `input` | the files and streams that are sent |
+//! | `attach`, `checkpoint` | uploads an attachment; lets a later run continue that |
+//! | `downloads` | fetches and releases attachments in the background |
+//! | `folder`, `partial`, `names` | the directory of `--output`, its unfinished files, and safe names |
 //! | `exec`, `queue` | runs a command for each received message; the messages that wait for it |
 //! | `refusing` | refuses senders at the relay |
 //! | `output` | the forms in which a received message is written |
@@ -16,9 +20,16 @@
 //! | [`process`], [`values`] | exit codes, signals and parsers, which the relay's other commands use too |
 
 mod args;
+mod attach;
+mod checkpoint;
+mod downloads;
 mod exec;
+mod folder;
+mod input;
 mod key;
+mod names;
 mod output;
+mod partial;
 pub mod process;
 mod queue;
 mod receive;

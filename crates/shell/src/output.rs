@@ -4,9 +4,9 @@
 //! terminal and the JSON have them escaped, except for tabs and line breaks in the text.
 
 use std::fmt::Write as _;
-use std::fs::{self, File};
 use std::io::{IsTerminal, stdout};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use anyhow::Context;
 use base64::Engine;
@@ -15,11 +15,14 @@ use indicatif::DecimalBytes;
 use jiff::Timestamp;
 use serde_json::json;
 
+use super::folder::Folder;
+use super::names::{is_layout, safe_name};
 use super::status::note;
 use super::stdout::Stdout;
 use waystation_client::assembly::Message;
+use waystation_crypto::identity::ClientId;
 use waystation_domain::clock::Millis;
-use waystation_platform::file;
+use waystation_wire::attachment::Pointer;
 
 /// The result of writing a message.
 pub(super) enum Written {
@@ -31,63 +34,106 @@ pub(super) enum Written {
 
 /// The destination of all messages.
 pub(super) struct Output {
-    stdout: Stdout,
+    pub(super) stdout: Stdout,
     /// The directory for the messages. Standard output then gets only their paths.
-    directory: Option<PathBuf>,
+    pub(super) folder: Option<Arc<Folder>>,
     is_json: bool,
 }
 
 impl Output {
     /// Creates the directory if it is missing.
-    pub(super) fn new(directory: Option<PathBuf>, is_json: bool) -> anyhow::Result<Self> {
-        if let Some(directory) = &directory {
-            fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
-        }
-        Ok(Self { stdout: Stdout::open().context("cannot use standard output")?, directory, is_json })
+    pub(super) fn new(directory: Option<PathBuf>, recipient: ClientId, is_json: bool) -> anyhow::Result<Self> {
+        let create = |path: &Path| Folder::new(path, recipient).context(format!("cannot create {}", path.display()));
+        let folder = directory.as_deref().map(create).transpose()?.map(Arc::new);
+        Ok(Self { stdout: Stdout::open().context("cannot use standard output")?, folder, is_json })
     }
 
-    /// Writes a message, and blocks until it is on disk or the reader of the pipe has taken it.
+    /// Whether standard output gets the exact bytes of each message.
+    pub(super) fn takes_bytes(&self) -> bool {
+        self.folder.is_none() && !self.is_json && !stdout().is_terminal()
+    }
+
+    /// Writes a message, and blocks until it is on disk or the reader of the pipe has taken it. An attachment gets its
+    /// name in the folder, into which it must have been fetched. Without a folder, it is only described.
     pub(super) fn write(&self, message: &Message) -> anyhow::Result<Written> {
-        let path = self.directory.as_deref().map(|directory| save(directory, message)).transpose()?;
-        if self.is_json {
-            self.stdout.write(json_line(message, path.as_deref()).as_bytes())?;
-        } else if let Some(path) = path {
-            self.stdout.write(&[path.as_os_str().as_encoded_bytes(), b"\n"].concat())?;
-        } else if stdout().is_terminal() {
-            let Some(text) = as_text(&message.data) else { return Ok(Written::NotText) };
-            self.stdout.write(format!("From {}:\n{}", message.from, for_terminal(text)).as_bytes())?;
+        let Message { from, data, pointer, .. } = message;
+        let size = pointer.as_ref().map_or(data.len() as u64, |pointer| pointer.size);
+        if let Some(folder) = &self.folder {
+            let context = || format!("cannot save it in {}", folder.directory.display());
+            self.print_path(message, size, &self.save(folder, message).with_context(context)?)?;
+        } else if self.is_json {
+            self.stdout.write(json_line(message, size, None).as_bytes())?;
+        } else if self.takes_bytes() {
+            note(&format!("From {from}: {}", DecimalBytes(size)));
+            self.stdout.write(data)?;
         } else {
-            note(&format!("From {}: {}", message.from, DecimalBytes(message.data.len() as u64)));
-            self.stdout.write(&message.data)?;
+            let body = match (pointer, as_text(data)) {
+                (Some(it), _) => {
+                    format!(" {}\n{}", summary(it), for_terminal(as_text(&it.caption).unwrap_or_default()))
+                }
+                (None, Some(text)) => format!("\n{}", for_terminal(text)),
+                (None, None) => return Ok(Written::NotText),
+            };
+            self.stdout.write(format!("From {from} at {}:{body}", rfc3339(message.stored_at())).as_bytes())?;
         }
         Ok(Written::Done)
     }
+
+    /// Says that a message has been saved.
+    pub(super) fn print_path(&self, message: &Message, size: u64, path: &Path) -> anyhow::Result<()> {
+        match self.is_json {
+            true => self.stdout.write(json_line(message, size, Some(path)).as_bytes()),
+            false => self.stdout.write(&[path.as_os_str().as_encoded_bytes(), b"\n"].concat()),
+        }
+    }
+
+    /// Deletes what the folder remembers of attachments whose pointers cannot come again.
+    pub(super) fn forget(&self, messages: &[Message]) -> anyhow::Result<()> {
+        let Some(folder) = &self.folder else { return Ok(()) };
+        messages.iter().try_for_each(|message| folder.forget(message)).context("cannot delete a temporary file")
+    }
+
+    /// A caption that no JSON carries is saved like an ordinary message, so that it is not lost.
+    fn save(&self, folder: &Folder, message: &Message) -> std::io::Result<PathBuf> {
+        let Some(pointer) = &message.pointer else { return folder.save(message.from, message.id, &message.data) };
+        if !pointer.caption.is_empty() && !self.is_json {
+            folder.save(message.from, message.id, &pointer.caption)?;
+        }
+        folder.publish(message, &pointer.name)
+    }
 }
 
-/// Saves a message as `SENDER/SEQUENCE-STREAM`, and returns the path. A sender's files thus sort by time, no sender can
-/// choose a name or replace another sender's file, and a message that comes twice makes one file.
-fn save(directory: &Path, Message { from, id, data, .. }: &Message) -> anyhow::Result<PathBuf> {
-    let folder = directory.join(from.to_string());
-    let name = format!("{}-{}", id.sequence, hex::encode(id.stream));
-    let temporary = format!(".{name}.{}.tmp", std::process::id());
-    let saved = file::write_private(&folder, &name, &temporary, data).and_then(|()| File::open(directory)?.sync_all());
-    if saved.is_err() {
-        // Remove the partial file, because the disk is probably full. The removal fails if the file was never created.
-        drop(fs::remove_file(folder.join(temporary)));
-    }
-    saved.map(|()| folder.join(name)).with_context(|| format!("cannot save it in {}", directory.display()))
+/// Describes an attachment for a warning.
+pub(super) fn describe(message: &Message) -> String {
+    format!("{} from {}", message.pointer.as_deref().map_or("a message".to_owned(), summary), message.from)
+}
+
+fn summary(pointer: &Pointer) -> String {
+    format!("the attachment \"{}\" ({})", safe_name(&pointer.name, 1), DecimalBytes(pointer.size))
 }
 
 /// Returns the message as text if it is UTF-8 without a zero byte, which no text has but archives do.
-fn as_text(data: &[u8]) -> Option<&str> {
+pub(super) fn as_text(data: &[u8]) -> Option<&str> {
     str::from_utf8(data).ok().filter(|text| !text.contains('\0'))
 }
 
 /// Returns the line of `--json`, which has the path of the saved file, or else the text, or else the bytes in Base64.
-fn json_line(Message { from, id, data, .. }: &Message, path: Option<&Path>) -> String {
-    let mut object = json!({ "id": id.to_string(), "from": from.to_string(), "size": data.len() });
+/// An attachment has its name and type in place of its contents.
+fn json_line(message: &Message, size: u64, path: Option<&Path>) -> String {
+    let (Message { from, id, data, pointer, .. }, time) = (message, rfc3339(message.stored_at()));
+    let mut object = json!({ "id": id.to_string(), "from": from.to_string(), "size": size, "time": time });
+    if let Some(pointer) = pointer {
+        object["name"] = safe_name(&pointer.name, 1).into();
+        object["type"] = pointer.media_type.as_str().into();
+        match as_text(&pointer.caption) {
+            Some("") => {}
+            Some(text) => object["caption"] = text.into(),
+            None => object["caption_base64"] = STANDARD.encode(&pointer.caption).into(),
+        }
+    }
     match (path, as_text(data)) {
         (Some(path), _) => object["file"] = path.display().to_string().into(),
+        (None, _) if pointer.is_some() => {}
         (None, Some(text)) => object["text"] = text.into(),
         (None, None) => object["base64"] = STANDARD.encode(data).into(),
     }
@@ -111,9 +157,7 @@ fn for_terminal(text: &str) -> String {
 /// Appends `text` with JSON's escapes in place of all characters that control a terminal, except for tabs.
 fn push_escaped(out: &mut String, text: &str) {
     for character in text.chars() {
-        // These separate lines and paragraphs, or change the direction of the text that follows.
-        let is_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if is_layout || (character.is_control() && character != '\t') {
+        if is_layout(character) || (character.is_control() && character != '\t') {
             // Writing to a string cannot fail.
             let _ = write!(out, "\\u{:04x}", u32::from(character));
         } else {

@@ -96,12 +96,12 @@ impl Queue {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    fn message(sender: u8, sequence: u64, data: &Bytes) -> Message {
+    pub fn message(sender: u8, sequence: u64, data: &Bytes) -> Message {
         let id = MessageId { stream: [0; 16], sequence };
-        Message { from: ClientId([sender; 32]), id, data: data.clone(), blobs: Default::default() }
+        Message { from: ClientId([sender; 32]), id, data: data.clone(), pointer: None, blobs: Default::default() }
     }
 
     fn finish_all(queue: &mut Queue) -> Vec<u64> {

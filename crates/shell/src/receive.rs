@@ -1,6 +1,8 @@
 //! `waystation receive`: writes the messages in a mailbox or gives them to a command, and has the relay delete each one
 //! after that.
 
+mod files;
+
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,10 +10,11 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use indicatif::DecimalBytes;
 use tokio::task::spawn_blocking;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::args::{Discard, Refuse};
+use super::downloads::{Downloads, Stage};
 use super::exec::{Exec, Step};
 use super::output::{Output, Written};
 use super::refusing::{self, Refusing};
@@ -20,7 +23,7 @@ use super::{ReceiveArgs, cancelled_by_signal, key};
 use crate::Environment;
 use crate::process::{Failure, block_on};
 use waystation_client::Observer;
-use waystation_client::assembly::{Incomplete, Message};
+use waystation_client::assembly::Message;
 use waystation_client::dialer::{Dialer, GaveUp};
 use waystation_client::inbox::{Event, Inbox, Wanted};
 use waystation_client::reasons::explain;
@@ -33,12 +36,22 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 /// The time that a write, and then the confirmation, each get to finish after a signal.
 const SIGNAL_GRACE: Duration = Duration::from_secs(2);
 
+/// The interval at which a command that follows its mailbox looks for abandoned files.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
+
+const UNWRITTEN: &str = "a message stays at the relay, because it cannot be written";
+
 /// The loop of the command.
 struct Receiver {
     inbox: Inbox,
     output: Arc<Output>,
     /// The command that gets the messages in place of `output`.
     exec: Option<Exec>,
+    downloads: Downloads,
+    /// The attachments whose acknowledgment the relay has not confirmed.
+    unconfirmed: Vec<Message>,
+    /// The time of the next search for abandoned files, if the last backlog was complete.
+    sweep_at: Option<Instant>,
     refusing: Refusing,
     status: Arc<Status>,
     stop: CancellationToken,
@@ -81,18 +94,22 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
     }
     let relay = relay.relay(environment, follow)?;
     let status = Arc::new(Status::default());
-    let dialer = Dialer::new(relay, key::read(&key.key)?, status.clone());
+    let identity = key::read(&key.key)?;
+    let (own_id, dialer) = (identity.id(), Dialer::new(relay, identity, status.clone()));
     if list_refused || !allow.is_empty() {
         return Ok(block_on(refusing::manage(Inbox::new(dialer, Wanted::Nobody), allow, list_refused, json))?);
     }
-    let inbox = Inbox::new(dialer, wanted(senders, &refuse));
-    let output = Arc::new(Output::new(output, json)?);
+    let inbox = Inbox::new(dialer.clone(), wanted(senders, &refuse));
+    let output = Arc::new(Output::new(output, own_id, json)?);
 
     let left_behind = block_on(async {
         let mut receiver = Receiver {
             inbox,
             output,
-            exec: exec.map(|command| Exec::new(command, reply, follow)),
+            downloads: Downloads::new(&dialer),
+            unconfirmed: Vec::new(),
+            sweep_at: None,
+            exec: exec.map(|command| Exec::new(command, dialer, reply, follow)),
             refusing: Refusing::new(refuse),
             status,
             stop: cancelled_by_signal()?,
@@ -104,11 +121,12 @@ pub fn receive(arguments: ReceiveArgs, environment: &Environment) -> Result<(), 
             left_behind: None,
         };
         let result = receiver.run().await;
+        receiver.close_downloads().await;
         receiver.status.clear();
         let left_behind = receiver.left_behind.take().filter(|_| !follow);
         // The messages that were written before a failure must not come again either.
         let closed = await_confirmation(receiver.inbox.close(), &receiver.stop).await;
-        result.and(closed).map(|()| left_behind)
+        result.and(closed.and_then(|()| receiver.output.forget(&receiver.unconfirmed))).map(|()| left_behind)
     })?;
     left_behind.map_or(Ok(()), |reason| Err(Failure::Partial(reason)))
 }
@@ -129,40 +147,47 @@ impl Receiver {
     async fn run(&mut self) -> anyhow::Result<()> {
         let stop = self.stop.clone();
         while self.has_work() {
-            // After a signal, only a command that is running gets a moment to finish.
-            let is_running = self.exec.as_ref().is_some_and(Exec::is_busy);
             let exec = self.exec.as_mut().filter(|_| self.remaining > 0);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {
                     self.left_behind = Some("the command was interrupted, so messages may still be waiting".to_owned());
-                    return if is_running { self.finish_running().await } else { Ok(()) };
+                    return self.finish_running().await;
                 }
                 step = next_step(exec) => self.take_step(step),
+                report = self.downloads.next() => self.take_report(report).await?,
                 event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
             }
         }
         if self.exec.as_ref().is_some_and(|exec| exec.queue.has_overflowed) && self.remaining > 0 {
             self.leave_behind("messages that have failed fill the memory, so further ones wait".to_owned());
         }
+        if self.downloads.has_overflowed && self.remaining > 0 {
+            self.leave_behind("attachments that stay at the relay fill the memory, so further ones wait".to_owned());
+        }
         Ok(())
     }
 
     fn has_work(&mut self) -> bool {
-        if self.exec.as_mut().is_some_and(|exec| exec.queue.may_refetch()) {
+        if self.exec.as_mut().is_some_and(|exec| exec.queue.may_refetch()) || self.downloads.may_refetch() {
             self.inbox.refetch();
             self.is_ending = false;
         }
         let has_messages = self.exec.as_ref().is_some_and(|exec| exec.is_busy() || !exec.queue.is_empty());
-        !self.refusing.is_settled() || (self.remaining > 0 && (!self.is_ending || has_messages))
+        (self.remaining > 0 && (!self.is_ending || has_messages))
+            || !self.refusing.is_settled()
+            || self.downloads.has_work()
     }
 
-    /// Gives a running command, and its reply, the grace after a signal.
+    /// Gives a running command, its reply, and the releases of handled attachments the grace after a signal.
     async fn finish_running(&mut self) -> anyhow::Result<()> {
+        self.is_ending = true;
+        self.downloads.stop_fetching();
         let finish = async {
-            while self.exec.as_ref().is_some_and(Exec::is_busy) {
+            while self.exec.as_ref().is_some_and(Exec::is_busy) || self.downloads.has_work() {
                 tokio::select! {
-                    step = next_step(self.exec.as_mut()) => self.take_step(step),
+                    step = next_step(self.exec.as_mut().filter(|exec| exec.is_busy())) => self.take_step(step),
+                    report = self.downloads.next() => self.take_report(report).await?,
                     event = self.inbox.next() => self.handle(event.context("cannot receive")?).await?,
                 }
             }
@@ -183,16 +208,28 @@ impl Receiver {
                 let step = self.exec.as_mut().and_then(|exec| exec.replied(result.map(drop)));
                 self.take_step(step);
             }
+            Event::Confirmed => {
+                self.output.forget(&std::mem::take(&mut self.unconfirmed))?;
+                self.sweep_if_due().context("cannot delete abandoned files")?;
+            }
             _ if self.is_ending || self.remaining == 0 => {}
+            Event::Chunk(blob, from, chunk) => {
+                if let Some(event) = self.keep(blob, from, chunk).await? {
+                    Box::pin(self.handle(event)).await?;
+                }
+            }
+            Event::Message(message) if message.pointer.is_some() => self.take_attachment(message).await?,
             Event::Message(message) => match &mut self.exec {
                 Some(exec) => exec.queue.add(message),
                 None => self.write(message).await?,
             },
-            Event::Unwanted(blob, from) => {
-                if !self.refusing.deal_with(&mut self.inbox, blob, Some(from))
-                    && self.discard.contains(&Discard::Others)
-                {
-                    self.inbox.delete(blob);
+            Event::Unwanted(blob, from, attachment) => {
+                let is_refused = self.refusing.deal_with(&mut self.inbox, blob, Some(from));
+                let is_dropped = is_refused || self.discard.contains(&Discard::Others);
+                match attachment {
+                    Some(it) if is_dropped && self.downloads.admits(&it) => self.downloads.add(it, Stage::Release),
+                    None if is_dropped && !is_refused => self.inbox.delete(blob),
+                    _ => {}
                 }
             }
             Event::Unreadable(blob, cause) => {
@@ -211,9 +248,11 @@ impl Receiver {
                 if let Some(reason) = &gap {
                     self.leave_behind(format!("more messages may be waiting: {}", explain(reason)));
                 }
+                self.sweep_at = gap.is_none().then(Instant::now);
+                self.sweep_if_due().context("cannot delete abandoned files")?;
                 self.is_ending = !self.follows;
                 if self.is_ending {
-                    self.settle_incomplete(gap.is_none());
+                    self.settle_incomplete(gap.is_none()).context("cannot deal with the incomplete files")?;
                 }
             }
         }
@@ -223,6 +262,7 @@ impl Receiver {
     fn take_step(&mut self, step: Option<Step>) {
         match step {
             Some(Step::Handled(message)) => self.acknowledge(message),
+            Some(Step::Gone(message)) => self.give_up(message),
             Some(Step::Reply(reply)) => self.inbox.ask(reply),
             Some(Step::Failed(failure)) => {
                 self.status.warn(&failure);
@@ -232,20 +272,35 @@ impl Receiver {
         }
     }
 
+    /// Counts a message as handled. An attachment is released first, because only its pointer reminds a later run.
     fn acknowledge(&mut self, message: Message) {
-        self.inbox.acknowledge(message);
+        match message.pointer {
+            Some(_) => self.downloads.add(message, Stage::Release),
+            None => self.inbox.acknowledge(message),
+        }
         self.remaining -= 1;
+        if self.remaining == 0 {
+            self.downloads.stop_fetching();
+        }
+    }
+
+    /// Runs a write that may block on a thread, so that a signal can still end the command.
+    async fn blocking<T: Send + 'static>(
+        &self,
+        write: impl FnOnce(&Output) -> anyhow::Result<T> + Send + 'static,
+    ) -> anyhow::Result<T> {
+        let output = self.output.clone();
+        tokio::select! {
+            written = spawn_blocking(move || write(&output)) => written?,
+            () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
+        }
     }
 
     /// Writes a message, and acknowledges it only if that has succeeded.
     async fn write(&mut self, message: Message) -> anyhow::Result<()> {
         self.status.clear();
-        let (output, copy) = (self.output.clone(), message.clone());
-        let written = tokio::select! {
-            written = spawn_blocking(move || output.write(&copy)) => written?,
-            () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
-        };
-        match written.context("a message stays at the relay, because it cannot be written")? {
+        let copy = message.clone();
+        match self.blocking(move |output| output.write(&copy)).await.context(UNWRITTEN)? {
             Written::Done => self.acknowledge(message),
             Written::NotText => self.leave_behind(format!(
                 "a file of {} from {} is not text, and stays at the relay: fetch it with --output DIRECTORY",
@@ -263,22 +318,6 @@ impl Receiver {
             self.status.warn(&reason);
         }
         self.left_behind = Some(reason);
-    }
-
-    /// Deletes or reports the files that are incomplete at the end of the backlog.
-    fn settle_incomplete(&mut self, is_backlog_complete: bool) {
-        let count = self.inbox.incomplete().count();
-        let Some(Incomplete { from, received, total }) = self.inbox.incomplete().next() else { return };
-        // After a gap in the backlog, the missing chunks may be on a node that is down.
-        if self.discard.contains(&Discard::Incomplete) && is_backlog_complete {
-            return self.inbox.delete_incomplete();
-        }
-        let [received, total] = [received, total].map(|bytes| DecimalBytes(bytes as u64));
-        let others = if count > 1 { format!(", and so are {} more", count - 1) } else { String::new() };
-        self.leave_behind(format!(
-            "a file from {from} is incomplete ({received} of {total}){others}. Wait for the rest with --follow, or \
-             delete it with --discard incomplete"
-        ));
     }
 }
 
@@ -309,8 +348,6 @@ async fn after_grace(stop: &CancellationToken) {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
 
     #[tokio::test(start_paused = true)]

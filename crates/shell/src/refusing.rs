@@ -92,7 +92,7 @@ fn print(RefusedSender { id, sender_id, since_ms, muted }: &RefusedSender, json:
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
@@ -103,8 +103,8 @@ mod tests {
     use waystation_crypto::identity::Identity;
     use waystation_outbound::{Outbound, public_roots};
 
-    /// The test never reads from this inbox, so it does not connect and no refusal is answered by a relay.
-    fn idle_inbox() -> Inbox {
+    /// The tests never wait for an event, so this dialer does not connect and no relay answers.
+    pub fn idle_dialer() -> Dialer {
         let relay = Relay {
             urls: vec!["ws://localhost".parse().unwrap()],
             outbound: Outbound::direct(public_roots()),
@@ -114,12 +114,13 @@ mod tests {
             retries_at_start: false,
         };
         let identity = Identity::from_seed([1; 32]).unwrap();
-        Inbox::new(Dialer::new(relay, identity, Arc::new(Status::default())), Wanted::Nobody)
+        Dialer::new(relay, identity, Arc::new(Status::default()))
     }
 
     #[test]
     fn a_flood_of_keys_waits_for_few_refusals_and_the_rest_are_refused_at_their_next_blob() {
-        let (mut refusing, mut inbox) = (Refusing::new(vec![Refuse::Others]), idle_inbox());
+        let (mut refusing, mut inbox) =
+            (Refusing::new(vec![Refuse::Others]), Inbox::new(idle_dialer(), Wanted::Nobody));
         let blob: BlobId = "00000000-0000-7000-8000-000000000000".parse().unwrap();
         let senders: Vec<_> = (0..100).map(|number| Some(ClientId([number; 32]))).collect();
         for from in &senders {

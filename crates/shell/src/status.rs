@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use waystation_client::Observer;
 
 const TEMPLATE: &str = "{bar:40} {decimal_bytes} of {decimal_total_bytes}, {decimal_bytes_per_sec}";
+const STREAM_TEMPLATE: &str = "{decimal_bytes}, {decimal_bytes_per_sec}";
 
 /// Prints a line for a person who is watching, and nothing in a script.
 pub(super) fn note(text: &str) {
@@ -38,18 +39,19 @@ impl Status {
 }
 
 impl Observer for Status {
-    fn progress(&self, done: usize, total: usize) {
-        if done == total {
+    fn progress(&self, done: u64, total: Option<u64>) {
+        if total.is_some_and(|total| done >= total) {
             return self.clear();
         }
         let mut bar = self.bar.lock();
         // indicatif draws nothing unless standard error is a terminal.
         let bar = bar.get_or_insert_with(|| {
-            let style = ProgressStyle::with_template(TEMPLATE).unwrap_or_else(|_| ProgressStyle::default_bar());
-            ProgressBar::new(total as u64).with_style(style).with_position(done as u64)
+            let template = if total.is_some() { TEMPLATE } else { STREAM_TEMPLATE };
+            let style = ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar());
+            ProgressBar::new(total.unwrap_or(done)).with_style(style).with_position(done)
         });
-        bar.set_length(total as u64);
-        bar.set_position(done as u64);
+        bar.set_length(total.unwrap_or(done));
+        bar.set_position(done);
     }
 
     fn warn(&self, text: &str) {

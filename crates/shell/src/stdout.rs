@@ -30,10 +30,12 @@ impl Stdout {
 
     /// Writes all bytes, and blocks until they are on disk or the pipe's reader has read them.
     pub(super) fn write(&self, bytes: &[u8]) -> anyhow::Result<()> {
-        match self.write_all(bytes).and_then(|()| self.settle()) {
-            Err(error) if error.kind() == ErrorKind::BrokenPipe => bail!("the reader has closed standard output"),
-            result => result.context("cannot write to standard output"),
-        }
+        explained(self.write_all(bytes).and_then(|()| self.settle()))
+    }
+
+    /// Writes a part of a message, which can be lost until the next [`Stdout::write`] has returned.
+    pub(super) fn write_part(&self, bytes: &[u8]) -> anyhow::Result<()> {
+        explained(self.write_all(bytes))
     }
 
     fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
@@ -80,5 +82,12 @@ impl Stdout {
             Ok(_) | Err(Errno::INTR) => Ok(descriptors[0].revents()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+fn explained(written: io::Result<()>) -> anyhow::Result<()> {
+    match written {
+        Err(error) if error.kind() == ErrorKind::BrokenPipe => bail!("the reader has closed standard output"),
+        result => result.context("cannot write to standard output"),
     }
 }

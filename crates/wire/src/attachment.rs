@@ -186,7 +186,8 @@ mod tests {
             prop_assert_eq!(pointer.open(index, &chunk), Some(data.clone()));
             prop_assert_eq!(pointer.open(index ^ 1, &chunk), None);
             *at.get_mut(&mut chunk) ^= 1;
-            let (by_recipient, longer) = (sealer(2).seal(index, &data), sealer(1).seal(index, &vec![7; data.len() + 1]));
+            let by_recipient = sealer(2).seal(index, &data);
+            let longer = sealer(1).seal(index, &vec![7; data.len() + 1]);
             prop_assert_eq!([chunk, by_recipient, longer].iter().find_map(|wrong| pointer.open(index, wrong)), None);
         }
 

@@ -4,7 +4,7 @@
 //! | module | content |
 //! |---|---|
 //! | [`dcp`], [`expo`] | the vault service's protocol, and its push notifications |
-//! | [`vauchi`], [`blob`], [`attachment`] | the mailbox protocol, and the encrypted blobs and files that clients put into it |
+//! | [`vauchi`], [`blob`], [`attachment`] | the mailbox protocol, and the encrypted blobs and files of its clients |
 //! | [`p2p`] | the protocols of libp2p peers |
 //! | [`gossip`], [`turn_link`] | the encrypted datagrams between the nodes of a cluster |
 

@@ -4,6 +4,7 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use waystation::crypto::identity::Identity;
 
 use super::{Shell, ended, json_lines};
+use crate::support::tcp_proxy::TcpProxy;
 use crate::support::{free_address, in_time};
 
 /// Each sender may have two blobs in a mailbox.
@@ -57,19 +58,38 @@ async fn a_group_may_be_larger_than_one_frame_allows() {
 }
 
 #[tokio::test]
-async fn a_message_that_can_never_fit_is_refused_before_its_first_chunk() {
-    let (node, shell) = Shell::at_new_node(&[]).await;
-    let line = "head -c 25000000 /dev/zero | waystation send --key alice.key $BOB";
-    shell.fails(line, 1, "only 25000000 in a mailbox").await;
-    assert_eq!(node.count_blobs(), 0);
+async fn a_file_passes_through_a_smaller_share_or_node_if_its_chunks_are_saved() {
+    for (limit, reason) in [(TWO_BLOBS, "sender_share"), (("RELAY_MAX_STORAGE_BYTES", "1400000"), "node_full")] {
+        let (node, shell) = Shell::at_new_node(&[limit]).await;
+        shell.random_file("file", 1_500_000);
+        shell.id("alice").await;
+        let mut sender = shell.start("waystation send --key alice.key --file file $BOB");
+        let mut warnings = BufReader::new(sender.stderr.take().unwrap()).lines();
+        let warning = in_time("the sender warns", warnings.next_line()).await.unwrap().unwrap();
+        assert!(warning.contains("waiting for") && warning.contains(reason), "{warning}");
+        shell.succeeds("cmp file $(waystation receive --key bob.key --output inbox --follow --count 1)").await;
+        assert_eq!((ended(sender).await.code, node.count_blobs()), (Some(0), 0));
+    }
+}
+
+#[tokio::test]
+async fn a_chunk_is_not_repeated_while_there_is_no_room() {
+    let (node, shell) = Shell::at_new_node(&[TWO_BLOBS]).await;
+    let proxy = TcpProxy::start(&[node.public]).await;
+    shell.send_to_bob("one").await;
+    shell.send_to_bob("two").await;
+    proxy.stall_after(600_000);
+    let send = format!("waystation send --key alice.key --retry-for 1s --url ws://{} $BOB", proxy.address);
+    shell.fails(&format!("head -c 500000 /dev/zero | {send}"), 1, "sender_share").await;
+    assert!(!proxy.has_stalled());
 }
 
 #[tokio::test]
 async fn wrong_input_is_refused_without_a_relay() {
     let shell = Shell::new(free_address()).await;
     let send = "waystation send --key alice.key";
-    shell.fails(&format!("{send} $BOB </dev/zero"), 1, "at most 100000000 bytes").await;
-    shell.fails(&format!("truncate -s 100000001 large; {send} --file large $BOB"), 1, "at most 100000000 bytes").await;
+    shell.fails(&format!("{send} --attach - --name {} $BOB", "n".repeat(1025)), 64, "at most 1024 bytes").await;
+    shell.fails(&format!("{send} --attach - --type {} $BOB", "t".repeat(256)), 64, "at most 255 bytes").await;
     shell.fails(&format!("{send} --file bob.key --file typo $BOB"), 1, "cannot send typo: No such file").await;
     shell.fails(&format!("{send} --file . $BOB"), 1, "it is a directory").await;
     shell.fails(&format!("{send} $BOB Hello"), 64, "comes from standard input or from --file").await;

@@ -11,7 +11,7 @@ use crate::support::until;
 const SEND: &str = "exec waystation send --key alice.key --file photo $BOB";
 
 /// Starts a node behind a proxy, and a shell with a photo of six chunks that connects through the proxy.
-async fn behind_proxy() -> (TestNode, TcpProxy, Shell, Vec<u8>) {
+pub(super) async fn behind_proxy() -> (TestNode, TcpProxy, Shell, Vec<u8>) {
     let node = TestNode::start(&[]).await;
     let proxy = TcpProxy::start(&[node.public]).await;
     let shell = Shell::new(proxy.address).await;
@@ -87,6 +87,33 @@ async fn the_chunks_of_a_killed_sender_stay_until_they_are_discarded() {
     assert_eq!((received.code, received.stdout.len(), node.count_blobs()), (Some(75), 0, 2));
     shell.succeeds(&format!("{receive} --discard incomplete")).await;
     assert_eq!(node.count_blobs(), 0);
+}
+
+#[tokio::test]
+async fn saved_chunks_stay_until_their_file_is_whole_withdrawn_discarded_or_abandoned() {
+    for end in ["whole", "withdrawn", "changed", "discarded", "abandoned"] {
+        let (node, proxy, shell, _) = behind_proxy().await;
+        let sender = start_stalled_upload(&node, &proxy, &shell).await;
+        let save = format!("waystation receive --key bob.key --output inbox --url ws://{}", node.public);
+        shell.fails(&save, 75, "is incomplete (1.05 MB of 3.00 MB)").await;
+        assert_eq!(node.count_blobs(), 0);
+        match end {
+            "whole" => {
+                proxy.stall_after(usize::MAX);
+                proxy.cut();
+                shell.succeeds(&format!("cmp photo $({save} --follow --count 1) && rm inbox/*/*")).await;
+            }
+            "changed" => {
+                shell.random_file("photo", 3_000_000);
+                proxy.cut();
+                assert!(ended(sender).await.stderr.contains("has changed"));
+            }
+            "withdrawn" => drop(interrupted(sender).await),
+            "discarded" => drop(shell.succeeds(&format!("{save} --discard incomplete")).await),
+            _ => drop(shell.succeeds("touch -d '31 days ago' inbox/.*.part").await),
+        }
+        assert_eq!(shell.succeeds(&format!("{save} && find inbox -type f")).await, "", "{end}");
+    }
 }
 
 #[tokio::test]

@@ -43,7 +43,10 @@ async fn files_reach_several_recipients_in_order_through_another_node() {
     assert!(sent.len() == 8 && sent.iter().all(|copy| copy["status"] == "stored"), "{sent:?}");
 
     shell.set("WAYSTATION_URL", &format!("http://{}", nodes[1].public));
-    let received = json_lines(shell.succeeds("waystation receive --json --key bob.key").await.as_bytes());
+    let mut received = json_lines(shell.succeeds("waystation receive --json --key bob.key").await.as_bytes());
+    for line in &mut received {
+        line.as_object_mut().unwrap().remove("time").unwrap().as_str().unwrap().parse::<jiff::Timestamp>().unwrap();
+    }
     assert_eq!((received.len(), &received[0]["size"]), (4, &json!(photo.len())));
     assert_eq!(received[1], json!({"id": sent[2]["id"], "from": alice, "size": 0, "text": ""}));
     assert_eq!(received[2], json!({"id": sent[4]["id"], "from": alice, "size": 5, "text": "text\n"}));

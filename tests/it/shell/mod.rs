@@ -2,12 +2,14 @@
 //! messages with the JavaScript library.
 
 mod access; // TLS, tokens, Noise and the causes of failures
+mod attachments; // named files that are stored once
 mod bots; // a command for each message, and replies
 mod keys; // the key file
 mod limits; // full mailboxes, rates and sizes
 mod lines; // slow, broken and frozen connections
 mod messages; // text, files, recipients and lifetimes
 mod output; // pipes, full disks and terminals
+mod resuming; // attachments through kills and outages
 mod strangers; // unwanted senders
 
 use std::net::SocketAddr;

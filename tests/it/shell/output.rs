@@ -6,7 +6,7 @@ use super::Shell;
 use crate::support::small_disk::SmallDisk;
 
 /// Returns the command line that runs `line` on a pseudo-terminal, and prints all that the terminal gets.
-fn on_terminal(line: &str) -> String {
+pub(super) fn on_terminal(line: &str) -> String {
     format!("TERM=xterm script --quiet --return --command '{line}' /dev/null")
 }
 
@@ -58,7 +58,9 @@ async fn a_terminal_gets_the_sender_and_no_control_characters() {
     shell.succeeds("waystation send --key alice.key --file attack --file attack $BOB").await;
 
     let shown = shell.succeeds(&on_terminal("waystation receive --key bob.key --count 1")).await;
-    assert_eq!(shown, format!("From {alice}:\r\n  \\u001b]0;title\\u0007\\u009b2J\r\n  From somebody:\r\n"));
+    let (time, text) = shown.strip_prefix(&format!("From {alice} at ")).unwrap().split_once(":\r\n").unwrap();
+    time.parse::<jiff::Timestamp>().unwrap();
+    assert_eq!(text, "  \\u001b]0;title\\u0007\\u009b2J\r\n  From somebody:\r\n");
     let json = shell.succeeds(&on_terminal("waystation receive --key bob.key --json")).await;
     assert!(json.contains(r#""text":"\u001b]0;title\u0007\u009b2J\nFrom somebody:""#), "{json}");
 }

@@ -1,0 +1,104 @@
+//! Remembers how far the upload of an attachment has come, so that the same command continues it after a kill.
+//!
+//! A checkpoint holds no secret, because the attachment's keys follow from its salt and the sender's key. It is never
+//! synced: one that is old or damaged only makes the next run upload more.
+
+use std::fs::{self, DirBuilder, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use bytes::Buf;
+
+use super::partial::{is_older, lock, remove};
+use crate::Environment;
+use waystation_domain::clock::Millis;
+use waystation_domain::digest;
+use waystation_platform::{file, time};
+use waystation_wire::attachment::AttachmentId;
+
+/// The relay finishes no upload that began longer ago.
+pub(super) const MAX_AGE: Duration = Duration::from_secs(20 * 3600);
+
+/// More than a checkpoint has.
+const MAX_BYTES: u64 = 1024;
+
+/// The state of one upload.
+#[derive(Clone, Copy)]
+pub(super) struct Progress {
+    pub(super) salt: [u8; 32],
+    /// A hash that changes with the file.
+    pub(super) version: [u8; 32],
+    pub(super) began: Millis,
+    pub(super) chunk_bytes: u32,
+    /// The number of chunks that the relay has stored without a gap.
+    pub(super) stored: u32,
+    /// The time at which the upload was finished. From then on, recipients may know of it.
+    pub(super) finished: Option<Millis>,
+}
+
+impl Progress {
+    pub(super) fn new(file: Option<&Metadata>) -> Self {
+        let facts = file.map(|file| (file.ino(), file.len(), file.modified().ok(), file.ctime(), file.ctime_nsec()));
+        let version = digest(&[format!("{facts:?}").as_bytes()]);
+        Self { salt: rand::random(), version, began: time::now(), chunk_bytes: 0, stored: 0, finished: None }
+    }
+
+    pub(super) fn age(&self) -> Duration {
+        Duration::from_millis(time::now().0.saturating_sub(self.began.0))
+    }
+}
+
+/// Returns the folders that may hold checkpoints, best first. A service without a home has them beside its key.
+pub(super) fn folders(environment: &Environment, key: &Path) -> Vec<PathBuf> {
+    let below = |name, rest| Some(Path::new(environment.variables.get(name)?).join(rest)).filter(|it| it.is_absolute());
+    let state = below("XDG_STATE_HOME", "waystation/uploads").or(below("HOME", ".local/state/waystation/uploads"));
+    state.into_iter().chain([key.with_file_name(".waystation-uploads")]).collect()
+}
+
+/// Deletes the checkpoint of a withdrawn attachment, so that no later run points anybody to it.
+pub(super) fn forget(folders: &[PathBuf], id: AttachmentId) -> io::Result<()> {
+    let paths = folders.iter().flat_map(fs::read_dir).flatten().flatten().map(|entry| entry.path());
+    let is_its = |path: &PathBuf| file::read_up_to(path, MAX_BYTES).is_ok_and(|bytes| bytes.ends_with(&id.0));
+    paths.filter(is_its).try_for_each(|path| remove(&path))
+}
+
+/// The locked file with the progress of one upload.
+pub(super) struct Checkpoint {
+    file: File,
+    pub(super) path: PathBuf,
+}
+
+impl Checkpoint {
+    /// Opens or creates a checkpoint, and deletes those that are too old. Returns `None` if another command has it.
+    pub(super) fn open(folder: &Path, name: [u8; 32]) -> io::Result<Option<Self>> {
+        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        for old in fs::read_dir(folder)?.flatten().map(|entry| entry.path()).filter(|path| is_older(path, MAX_AGE)) {
+            // Another command may have been faster.
+            drop(fs::remove_file(old));
+        }
+        let path = folder.join(hex::encode(name));
+        Ok(lock(&path, false)?.map(|file| Self { file, path }))
+    }
+
+    pub(super) fn read(&self) -> Option<Progress> {
+        let mut bytes = Vec::new();
+        (&self.file).take(MAX_BYTES).read_to_end(&mut bytes).ok()?;
+        let (_, fields) = bytes.split_first_chunk().filter(|(checksum, fields)| **checksum == digest(&[fields]))?;
+        let (salt, fields) = fields.split_first_chunk()?;
+        let (version, mut numbers) = fields.split_first_chunk()?;
+        let (began, finished) = (Millis(numbers.try_get_u64().ok()?), Millis(numbers.try_get_u64().ok()?));
+        let (chunk_bytes, stored) = (numbers.try_get_u32().ok()?, numbers.try_get_u32().ok()?);
+        let finished = (finished.0 > 0).then_some(finished);
+        Some(Progress { salt: *salt, version: *version, began, chunk_bytes, stored, finished })
+    }
+
+    pub(super) fn write(&self, id: AttachmentId, progress: Progress) {
+        let Progress { salt, version, began, chunk_bytes, stored, finished } = progress;
+        let times = [began.0, finished.map_or(0, |time| time.0)].map(u64::to_be_bytes).concat();
+        let fields = [&salt[..], &version, &times, &chunk_bytes.to_be_bytes(), &stored.to_be_bytes(), &id.0].concat();
+        // A full disk must not stop the upload, which only could not be continued.
+        drop(self.file.write_all_at(&[&digest(&[&fields])[..], &fields].concat(), 0));
+    }
+}

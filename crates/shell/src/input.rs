@@ -1,0 +1,124 @@
+//! The files and streams that `send` reads.
+
+use std::fs::{File, Metadata};
+use std::io::{self, IsTerminal, Read, Seek, stdin};
+use std::ops::Range;
+use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+
+use super::status::note;
+use waystation_client::outbox::Source;
+use waystation_platform::unnamed_file;
+use waystation_wire::blob::MAX_MESSAGE_BYTES;
+
+/// A file up to this size is read to its end like a stream, because those in `/proc` and `/sys` report a wrong size.
+const SMALL_FILE_BYTES: u64 = 64 * 1024;
+
+/// Something that is yet to be sent.
+pub(super) struct Input {
+    /// The path, or `None` for standard input.
+    pub(super) path: Option<PathBuf>,
+    is_attachment: bool,
+    /// A stream is opened before the command connects, because its writer may take any time. A regular file is opened
+    /// when its turn comes.
+    opened: Option<Opened>,
+}
+
+/// An input in the form in which it travels.
+pub(super) enum Opened {
+    Message(Regular),
+    Attachment(Attached),
+}
+
+/// The contents of an attachment.
+pub(super) enum Attached {
+    File(Arc<Regular>),
+    Stream(Box<dyn Read + Send>),
+}
+
+impl Input {
+    /// Checks a path, so that a typing error stops the command before it sends anything.
+    pub(super) fn new(path: PathBuf, is_attachment: bool) -> anyhow::Result<Self> {
+        let path = Some(path).filter(|path| path.as_os_str() != "-");
+        let opened = open(path.as_deref()).and_then(|file| {
+            let is_stream = path.is_none() || !file.metadata()?.is_file();
+            Ok(is_stream.then(|| prepare(file, is_attachment)).transpose()?)
+        });
+        Ok(Self { opened: opened.with_context(|| cannot_send(path.as_deref()))?, path, is_attachment })
+    }
+
+    pub(super) fn open(&mut self) -> anyhow::Result<Opened> {
+        let path = self.path.as_deref();
+        let opened = self.opened.take().map_or_else(|| Ok(prepare(open(path)?, self.is_attachment)?), anyhow::Ok);
+        opened.with_context(|| cannot_send(path))
+    }
+}
+
+fn cannot_send(path: Option<&Path>) -> String {
+    format!("cannot send {}", path.unwrap_or("standard input".as_ref()).display())
+}
+
+fn open(path: Option<&Path>) -> anyhow::Result<File> {
+    let file = path.map_or_else(|| stdin().as_fd().try_clone_to_owned().map(File::from), File::open)?;
+    ensure!(!file.metadata()?.is_dir(), "it is a directory: pack it into one file first, for example with tar");
+    if file.is_terminal() {
+        note("Type the message, then press Enter and Ctrl-D.");
+    }
+    Ok(file)
+}
+
+/// Whatever exceeds the size of a message becomes an attachment, because readers take a larger message for junk.
+fn prepare(mut file: File, is_attachment: bool) -> io::Result<Opened> {
+    let (metadata, most) = (file.metadata()?, MAX_MESSAGE_BYTES as u64);
+    if metadata.is_file() && metadata.len() > SMALL_FILE_BYTES && file.stream_position()? == 0 {
+        // Whoever shares standard input with this command expects it to be used up.
+        file.seek(io::SeekFrom::Start(metadata.len()))?;
+        return Ok(match is_attachment || metadata.len() > most {
+            true => Opened::Attachment(Attached::File(Regular { file, metadata }.into())),
+            false => Opened::Message(Regular { file, metadata }),
+        });
+    }
+    if is_attachment {
+        return Ok(Opened::Attachment(Attached::Stream(Box::new(file))));
+    }
+    // Each chunk of a message carries the size of the whole, so the stream has to end first.
+    let mut copy = unnamed_file()?;
+    if io::copy(&mut (&file).take(most + 1), &mut copy)? <= most {
+        return Ok(Opened::Message(Regular { metadata: copy.metadata()?, file: copy }));
+    }
+    copy.rewind()?;
+    Ok(Opened::Attachment(Attached::Stream(Box::new(copy.chain(file)))))
+}
+
+/// A regular file, up to the size that it had when it was opened.
+pub(super) struct Regular {
+    file: File,
+    pub(super) metadata: Metadata,
+}
+
+impl Regular {
+    /// Fails if the file has been rewritten, which would mix two versions. It may grow, as a log does.
+    pub(super) fn read_at(&self, offset: u64, most: u64) -> io::Result<Vec<u8>> {
+        let mut data = vec![0; most.min(self.metadata.len().saturating_sub(offset)) as usize];
+        let (read, now) = (self.file.read_exact_at(&mut data, offset), self.file.metadata()?);
+        if now.len() <= self.metadata.len() && now.modified()? != self.metadata.modified()? {
+            return Err(io::Error::other("the file has changed while it was being sent"));
+        }
+        read.map(|()| data)
+    }
+}
+
+impl Source for Regular {
+    fn size(&self) -> usize {
+        self.metadata.len() as usize
+    }
+
+    fn read(&self, range: Range<usize>) -> io::Result<Bytes> {
+        self.read_at(range.start as u64, range.len() as u64).map(Bytes::from)
+    }
+}

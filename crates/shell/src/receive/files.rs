@@ -1,0 +1,173 @@
+//! How the loop of `receive` deals with files: attachments, and the chunks that `--output` saves as they come.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use indicatif::DecimalBytes;
+use tokio::time::Instant;
+
+use super::{Receiver, SWEEP_INTERVAL, UNWRITTEN, after_grace};
+use crate::args::Discard;
+use crate::downloads::{Report, Stage, is_gone};
+use crate::exec::STREAM_PATIENCE;
+use crate::folder::Kept;
+use crate::output::describe;
+use crate::partial::remove;
+use crate::status::note;
+use waystation_client::Observer;
+use waystation_client::assembly::{Incomplete, Message};
+use waystation_client::error::TransferError;
+use waystation_client::inbox::Event;
+use waystation_client::transfers::Transfers;
+use waystation_crypto::identity::ClientId;
+use waystation_domain::mailbox::BlobId;
+use waystation_wire::blob::Chunk;
+
+impl Receiver {
+    /// Decides what becomes of an attachment.
+    pub(super) async fn take_attachment(&mut self, message: Message) -> anyhow::Result<()> {
+        if !self.downloads.admits(&message) {
+            return Ok(());
+        }
+        if self.discard.contains(&Discard::Attachments) {
+            self.downloads.add(message, Stage::Release);
+        } else if let Some(exec) = &mut self.exec {
+            exec.queue.add(message);
+        } else if let Some(folder) = self.output.folder.clone() {
+            self.downloads.add(message, Stage::Fetch(folder));
+        } else if self.output.takes_bytes() {
+            self.pipe(message).await?;
+        } else {
+            self.status.clear();
+            self.downloads.add(message.clone(), Stage::Left);
+            self.blocking(move |output| output.write(&message)).await.context(UNWRITTEN)?;
+            let advice = "fetch them with --output DIRECTORY, or decline them with --discard attachments";
+            self.leave_behind(format!("attachments stay at the relay: {advice}"));
+        }
+        Ok(())
+    }
+
+    /// Streams an attachment to standard output. A failure after its first bytes ends the command, because the reader
+    /// could not tell where the next message begins.
+    async fn pipe(&mut self, message: Message) -> anyhow::Result<()> {
+        let Some(pointer) = &message.pointer else { return Ok(()) };
+        let (mut transfers, mut has_begun, what) = (Transfers::new(self.inbox.dialer()), false, describe(&message));
+        note(&format!("Fetching {what}"));
+        let copy = async {
+            let mut download = transfers.download(message.from, pointer, 0);
+            while let Some(data) = download.next(if has_begun { STREAM_PATIENCE } else { Duration::ZERO }).await? {
+                has_begun = true;
+                self.blocking(move |output| output.stdout.write_part(&data)).await?;
+            }
+            self.blocking(|output| output.stdout.write(&[])).await
+        };
+        let copied = tokio::select! {
+            copied = copy => copied,
+            () = after_grace(&self.stop) => Err(anyhow!("the command was interrupted")),
+        };
+        transfers.close().await;
+        match copied {
+            Ok(()) => self.acknowledge(message),
+            Err(error) if has_begun => return Err(error.context(format!("only a part of {what} was written"))),
+            Err(error) if is_gone(&error) => self.give_up(message),
+            Err(error) => {
+                self.leave_behind(format!("{what} stays at the relay: {error:#}"));
+                let is_retried = self.follows && error.downcast_ref().is_some_and(TransferError::is_outage);
+                self.downloads.add(message, if is_retried { Stage::Postponed } else { Stage::Left });
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn take_report(&mut self, report: Option<Report>) -> anyhow::Result<()> {
+        match report {
+            Some(Report::Fetched(message, _locked)) => self.write(message).await?,
+            Some(Report::Due(message)) => self.pipe(message).await?,
+            Some(Report::Released(message)) => {
+                self.unconfirmed.push(message.clone());
+                self.inbox.acknowledge(message);
+            }
+            Some(Report::Gone(message)) => self.give_up(message),
+            Some(Report::Delayed(reason)) => self.status.warn(&reason),
+            Some(Report::Failed(reason)) => self.leave_behind(reason),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Reports an attachment that is gone. It is still released, in case the relay has some of its chunks left.
+    pub(super) fn give_up(&mut self, message: Message) {
+        self.status.warn(&format!("{} is gone: it was withdrawn, or has expired", describe(&message)));
+        self.downloads.add(message, Stage::Release);
+    }
+
+    /// Deals with the attachments that could not be released. A folder remembers what it has saved, so the next run can
+    /// release those. Any other output would get them twice, so they are acknowledged and left to expire.
+    pub(super) async fn close_downloads(&mut self) {
+        for message in self.downloads.close().await {
+            match self.output.folder {
+                Some(_) => self.leave_behind("the relay keeps some handled attachments until the next run".to_owned()),
+                None => self.inbox.acknowledge(message),
+            }
+        }
+    }
+
+    /// Saves and acknowledges a chunk. If the folder does not take it, it goes to the inbox, whose event is returned.
+    pub(super) async fn keep(&mut self, blob: BlobId, from: ClientId, chunk: Chunk) -> anyhow::Result<Option<Event>> {
+        let (copy, size) = (chunk.clone(), chunk.total as u64);
+        let kept = self.blocking(move |it| Ok(it.folder.as_ref().map(|it| it.keep(from, &copy)).transpose()?)).await;
+        match kept.context("the rest of a file stays at the relay, because it cannot be written")? {
+            None | Some(Kept::No) => return Ok(self.inbox.assemble(blob, from, chunk)),
+            Some(Kept::Partly(received)) => {
+                self.status.progress(received, Some(size));
+                self.inbox.delete(blob);
+            }
+            Some(Kept::Whole(path)) => {
+                let message = Message::new(blob, from, chunk);
+                let copy = message.clone();
+                self.status.clear();
+                self.blocking(move |output| output.print_path(&copy, size, &path)).await.context(UNWRITTEN)?;
+                self.acknowledge(message);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Deletes abandoned files. That is due only after a complete backlog, or their rest might still be at the relay.
+    pub(super) fn sweep_if_due(&mut self) -> anyhow::Result<()> {
+        let is_due = self.sweep_at.is_some_and(|at| at <= Instant::now());
+        let Some(folder) = self.output.folder.as_ref().filter(|_| is_due) else { return Ok(()) };
+        self.sweep_at = Some(Instant::now() + SWEEP_INTERVAL);
+        for (from, path) in folder.abandoned()?.into_iter().filter(|(from, _)| self.inbox.wants(*from)) {
+            if path.extension().is_some_and(|extension| extension == "part") {
+                self.status.warn(&format!("an incomplete file from {from} is deleted, because its rest has not come"));
+            } else if self.downloads.has_any_from(from) {
+                continue;
+            }
+            // A marker without its download would say that the file has been saved.
+            remove(&path.with_extension("saved")).and_then(|()| remove(&path))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes or reports the files that are incomplete at the end of the backlog.
+    pub(super) fn settle_incomplete(&mut self, is_backlog_complete: bool) -> anyhow::Result<()> {
+        let mut on_disk =
+            self.output.folder.as_ref().map(|folder| folder.incomplete()).transpose()?.unwrap_or_default();
+        on_disk.retain(|(file, _)| self.inbox.wants(file.from));
+        let all = Vec::from_iter(self.inbox.incomplete().chain(on_disk.iter().map(|(file, _)| *file)));
+        let Some(&Incomplete { from, received, total }) = all.first() else { return Ok(()) };
+        // After a gap in the backlog, the missing chunks may be on a node that is down.
+        if self.discard.contains(&Discard::Incomplete) && is_backlog_complete {
+            self.inbox.delete_incomplete();
+            return Ok(on_disk.iter().try_for_each(|(_, path)| remove(path))?);
+        }
+        let [received, total] = [received, total].map(|bytes| DecimalBytes(bytes as u64));
+        let others = if all.len() > 1 { format!(", and so are {} more", all.len() - 1) } else { String::new() };
+        self.leave_behind(format!(
+            "a file from {from} is incomplete ({received} of {total}){others}. Wait for the rest with --follow, or \
+             delete it with --discard incomplete"
+        ));
+        Ok(())
+    }
+}
