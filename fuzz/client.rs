@@ -1,11 +1,13 @@
-//! The input of `waystation receive`: the frames of a relay, the blobs of strangers, and a key file.
+//! The input of `waystation receive`: the frames of a relay, the blobs and files of strangers, and a key file.
 
 use std::panic::AssertUnwindSafe;
 
 use bolero::check;
 use bytes::Bytes;
 use waystation::crypto::identity::{Identity, NONCE_BYTES};
-use waystation::wire::blob::{self, MAX_MESSAGE_BYTES};
+use waystation::domain::clock::Millis;
+use waystation::wire::attachment::{ChunkSealer, Pointer};
+use waystation::wire::blob::{self, Chunk, Kind, MAX_MESSAGE_BYTES, MessageId, Sealer};
 use waystation::wire::vauchi::reply::Reply;
 
 use super::ITERATIONS;
@@ -19,6 +21,7 @@ fn reply() {
                 Ok(Reply::Answer { refusal: Some(refusal), .. }) => assert!(!refusal.reason.contains(char::is_control)),
                 Ok(Reply::CaughtUp { gap: Some(reason) }) => assert!(!reason.contains(char::is_control)),
                 Ok(Reply::Delivery(delivery)) => assert!(delivery.data.len() < json.len()),
+                Ok(Reply::AttachmentChunk { data, .. }) => assert!(data.len() < json.len()),
                 _ => {}
             }
         }
@@ -41,6 +44,36 @@ fn blob() {
                 assert!(chunk.offset + chunk.data.len() <= chunk.total && chunk.total <= MAX_MESSAGE_BYTES);
             }
         }
+    });
+}
+
+#[test]
+fn pointer() {
+    let bob = AssertUnwindSafe(Identity::from_seed([2; 32]).unwrap());
+    let sealer = Sealer::new(&bob, bob.id()).unwrap();
+    check!().with_iterations(ITERATIONS).for_each(|input: &[u8]| {
+        let (id, data) = (MessageId::first(Millis(0)), Bytes::copy_from_slice(input));
+        let sealed = sealer.seal(&Chunk { kind: Kind::Pointer, id, total: data.len(), offset: 0, data });
+        assert_eq!(blob::open(&bob, &sealed).is_ok(), Pointer::decode(input).is_some());
+        let Some(pointer) = Pointer::decode(input) else { return };
+        assert_eq!(pointer.offset(pointer.chunks()), pointer.size);
+        assert_eq!(pointer.open(u32::MAX, input), None);
+        let is_lossy = [&pointer.name, &pointer.media_type].iter().any(|text| text.contains('\u{fffd}'));
+        assert!(is_lossy || pointer.encode() == input);
+    });
+}
+
+/// The input is tried as a chunk, as the data of one, and as a pattern of changes to that one.
+#[test]
+fn attachment_chunk() {
+    let sealer = AssertUnwindSafe(ChunkSealer::new(&[1; 32], [2; 32]).unwrap());
+    check!().with_iterations(ITERATIONS / 10).for_each(|input: &[u8]| {
+        let pointer = sealer.pointer(input.len() as u64, 1 << 20, String::new(), String::new());
+        assert_eq!(pointer.open(0, input), None);
+        let mut chunk = sealer.seal(0, input);
+        assert_eq!(pointer.open(0, &chunk).as_deref(), Some(input));
+        chunk.iter_mut().zip(input).for_each(|(byte, change)| *byte ^= change);
+        assert_eq!(pointer.open(0, &chunk).is_some(), input.iter().all(|change| *change == 0));
     });
 }
 

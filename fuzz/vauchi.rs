@@ -26,6 +26,7 @@ fn incoming() {
         match &message.payload {
             ClientPayload::EncryptedUpdate(update) => assert!(2 * update.ciphertext.len() < input.len()),
             ClientPayload::RecoveryProofQuery(query) => assert!(64 * query.key_hashes.len() < input.len()),
+            ClientPayload::AttachmentFinish(finish) => assert!(64 * finish.recipient_ids.len() < input.len()),
             _ => {}
         }
         let written = message.encode();
@@ -42,6 +43,7 @@ fn raw() {
         match &message.payload {
             ClientPayload::EncryptedUpdate(update) => assert!(behind.is_empty() || update.ciphertext == behind),
             ClientPayload::DeviceSyncMessage(sync) => assert!(behind.is_empty() || sync.encrypted_payload == behind),
+            ClientPayload::AttachmentStore(store) => assert!(behind.is_empty() || store.ciphertext == behind),
             ClientPayload::MulticastUpdate(update) => {
                 assert!(behind.is_empty() || update.ciphertext == behind);
                 assert!(update.recipients.len() <= MAX_RECIPIENTS + 1);
