@@ -18,6 +18,7 @@ NEMESIS_SEED ?= 1
 NEMESIS_SECONDS ?= 60
 NEMESIS_FAULTS ?= all
 BENCH_SECONDS ?= 300
+ATTACHMENT_MB ?= 2000
 SOAK_STORE ?= rocksdb
 SOAK_SECONDS ?= 3600
 
@@ -147,7 +148,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis soak crowd torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench
+.PHONY: nemesis soak crowd torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
@@ -196,6 +197,11 @@ bench: ## run the benchmarks
 client-bench: library examples/node_modules/.package-lock.json $(if $(BINARY),,build) ## measure groups, a document and a bad line (BENCH_SECONDS)
 	BENCH_SECONDS=$(BENCH_SECONDS) $(PREPARE) --only-paths sh -c \
 		'BINARY=$${BINARY:-$$CARGO_TARGET_DIR/release/waystation} exec node --test-reporter=spec clients/js/bench/groups.js'
+
+attachment-bench: $(if $(BINARY),,build) ## measure attachments on both stores (ATTACHMENT_MB, ATTACHMENT_OPTIONS)
+	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness exec python3 -B tests/attachments/main.py \
+		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" "$$(scripts/tools/postgres-programs.sh)" \
+		--megabytes $(ATTACHMENT_MB) $(ATTACHMENT_OPTIONS)'
 
 ##@ Regenerate files
 .PHONY: settings screenshot version

@@ -122,8 +122,8 @@ impl Outbox {
         Ok(Self { dialer, session: None, recipients, paced_until: None, full_nodes: 0 })
     }
 
-    /// Sends one message of at most [`MAX_MESSAGE_BYTES`](waystation_wire::blob::MAX_MESSAGE_BYTES) to all recipients, and
-    /// returns when it is stored or has failed for each of them. `stop` makes it fail.
+    /// Sends one message of at most [`MAX_MESSAGE_BYTES`](waystation_wire::blob::MAX_MESSAGE_BYTES) to all recipients,
+    /// and returns when it is stored or has failed for each of them. `stop` makes it fail.
     pub async fn send(&mut self, data: &dyn Source, ttl: Option<Duration>, stop: &CancellationToken) -> Vec<Outcome> {
         let expires_at = ttl.map(|lifetime| Instant::now() + lifetime);
         self.deliver(Contents { kind: Kind::Message, data, total: data.size(), expires_at }, stop).await

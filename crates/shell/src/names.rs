@@ -49,7 +49,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_name_becomes_one_visible_entry_of_a_folder(name in "[./ \0-]{0,4}[aé😀.]{0,300}(?s:.){0,4}", number: u32) {
+        fn any_name_becomes_a_visible_file(name in "[./ \0-]{0,4}[aé😀.]{0,300}(?s:.){0,4}", number: u32) {
             let safe = safe_name(&name, number);
             prop_assert!((1..=255).contains(&safe.len()) && !safe.starts_with(['.', '-']));
             prop_assert!(!safe.contains(|c: char| c == '/' || c.is_control()));
