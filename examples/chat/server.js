@@ -107,7 +107,8 @@ const server = createServer(async (request, response) => {
   response.writeHead(status, {
     "Content-Type": `${type}; charset=utf-8`,
     "Cache-Control": "no-store",
-    "Content-Security-Policy": "default-src 'self'; img-src 'self' blob:; connect-src *; frame-ancestors 'none'",
+    "Content-Security-Policy":
+      "default-src 'self'; img-src 'self' blob:; media-src blob:; connect-src *; frame-ancestors 'none'",
   });
   response.end(body);
 });

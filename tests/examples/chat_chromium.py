@@ -39,6 +39,17 @@ PICK_PHOTO = """async (picker) => {
     picker.files = transfer.files;
     picker.dispatchEvent(new Event("change"));
 }"""
+PICK_VIDEO = """async (picker) => {
+    const camera = await navigator.mediaDevices.getUserMedia({ video: { width: 320, height: 240 } });
+    const [recorder, parts] = [new MediaRecorder(camera), []];
+    recorder.ondataavailable = ({ data }) => parts.push(data) && new Blob(parts).size > 5000 && recorder.stop();
+    await new Promise((resolve) => Object.assign(recorder, { onstop: resolve }).start(100));
+    camera.getTracks().forEach((track) => track.stop());
+    const transfer = new DataTransfer();
+    transfer.items.add(new File(parts, "clip.webm", { type: "video/webm" }));
+    picker.files = transfer.files;
+    picker.dispatchEvent(new Event("change"));
+}"""
 USE_DATABASE = """async ([name, method, ...calls]) => {
     const done = (request) => new Promise((resolve) => (request.onsuccess = () => resolve(request.result)));
     const database = await done(indexedDB.open(location.pathname + name));
@@ -53,8 +64,11 @@ const { urls, token } = await (await fetch(`${page}session?device=${alice.id}`, 
 const [, { devices: [device] }] = await (await fetch(`${page}users`)).json();
 const text = (text) => JSON.stringify({ kind: "text", chat: "Carol", time: 0, text }) + "\\n";
 const malformed = ["no JSON", "null\\n", '{"kind":"poll"}\\n', text({ toString: 1 })];
-for (const [identity, messages] of [[Identity.generate(), [text("Odd")]], [alice, [...malformed, text("Last")]]]) {
+const pixel = Buffer.from("R0lGODlhAQABAIAAAAAAAP///yH5BAEAAAAALAAAAAABAAEAAAIBRAA7", "base64");
+const fromAlice = [...malformed, Buffer.concat([Buffer.from('{"kind":"photo","time":0}\\n'), pixel]), text("Last")];
+for (const [identity, messages] of [[Identity.generate(), [text("Odd")]], [alice, fromAlice]]) {
     const client = connect({ urls, token, identity });
+    await client.sendAttachment([device], new Blob(["file"]), { data: text("No photo") });
     for (const message of messages) await client.send(device, message);
     await client.close();
 }
@@ -107,12 +121,23 @@ class Conversation:
         self.alice.set_input_files("#photo", __file__)
         expect(self.alice.get_by_role("alert")).to_contain_text("could not be decoded")
 
-    def messages_of_strangers_and_malformed_ones_are_dropped(self) -> None:
+    def the_page_downloads_a_video_of_which_its_worker_has_told(self) -> None:
+        self._close_bob()
+        self.alice.locator("#photo").evaluate(PICK_VIDEO)
+        expect(self.alice.locator(".video.sent progress")).to_have_js_property("position", 1)
+        self._push_to_bob(expected="Video")
+        self.bob = self.open(self.bob.url)
+        expect(self.bob.locator(".received video")).to_have_js_property("videoWidth", 320)
+        expect(self.bob.locator(".video progress")).to_have_js_property("position", 1)
+        expect(self.bob.locator(".video progress")).to_be_hidden()
+
+    def strange_and_malformed_messages_are_dropped_and_an_older_chats_photo_is_shown(self) -> None:
         before = self.bob.locator(".bubble").count()
         secret = self.alice.evaluate(USE_DATABASE, ["keys", "get", ["secret"]])
         self._run(SEND_ODD_MESSAGES, self.alice.url, secret)
         expect(self.bob.locator(".bubble").last).to_contain_text("Last")
-        expect(self.bob.locator(".bubble")).to_have_count(before + 1)
+        expect(self.bob.locator(".bubble")).to_have_count(before + 2)
+        expect(self.bob.locator(".received img").last).to_have_js_property("naturalWidth", 1)
         expect(self.bob.locator(".bubble").last).to_have_attribute("data-chat", "Alice")
 
     def a_second_browser_loses_nothing_and_both_get_the_whole_chat(self) -> None:
@@ -275,7 +300,8 @@ def check(report: Report, work: Path, alice: str, bob: str) -> None:
         for step in (
             chat.messages_cross_two_nodes_and_stay_text,
             chat.a_photo_arrives_scaled_down_and_another_file_is_refused,
-            chat.messages_of_strangers_and_malformed_ones_are_dropped,
+            chat.the_page_downloads_a_video_of_which_its_worker_has_told,
+            chat.strange_and_malformed_messages_are_dropped_and_an_older_chats_photo_is_shown,
             chat.a_second_browser_loses_nothing_and_both_get_the_whole_chat,
             chat.both_users_are_warned_of_the_added_device,
             chat.the_group_sees_who_types_and_who_has_written,

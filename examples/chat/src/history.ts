@@ -1,6 +1,6 @@
 // All chats, in IndexedDB. Any tab or the service worker may get a message, so pages show what they find here.
 
-import { createStore, delMany, update, values } from "idb-keyval";
+import { createStore, delMany, get, update, values } from "idb-keyval";
 
 import { HOME } from "./account";
 
@@ -9,14 +9,13 @@ const store = createStore(`${HOME}entries`, "entries");
 const changes = new BroadcastChannel(HOME);
 let lastPosition = 0;
 
-export const KINDS = ["text", "photo", "offer", "answer", "hangup"] as const;
+export const KINDS = ["text", "photo", "video", "offer", "answer", "hangup"] as const;
 
 export interface Content {
   chat: string;
   kind: (typeof KINDS)[number];
   /** The user's words, or the session description of an offer or an answer. */
   text?: string;
-  photo?: Blob;
   /** The id of the call to which an offer, an answer or a hangup belongs. */
   call?: string;
 }
@@ -34,12 +33,26 @@ export interface Entry extends Content {
   status: "sending" | "sent" | "failed" | "received" | "synced" | "warning";
   /** The ids of the copies that the relay does not have yet. */
   copies?: string[];
+  /** A photo that came inside its message, as older versions of the chat send it. */
+  photo?: Blob;
+  /** The photo or video of an attachment. */
+  media?: Blob;
+  /** The handle of an attachment that this device has not released yet. */
+  handle?: string;
 }
 
 /** Ignores an id that it has already, because a message comes again if a tab closes while handling it. */
 export function add(entry: Omit<Entry, "position">): Promise<void> {
   const position = (lastPosition = Math.max(lastPosition + 1, Date.now() * 1000));
   return change(entry.id, (known) => known ?? { ...entry, position });
+}
+
+export function find(id: string): Promise<Entry | undefined> {
+  return get<Entry>(id, store);
+}
+
+export function amend(entry: Entry, news: Partial<Entry>): Promise<void> {
+  return change(entry.id, (known = entry) => ({ ...known, ...news }));
 }
 
 export function warn(id: string, chat: string, text: string): Promise<void> {

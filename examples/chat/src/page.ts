@@ -6,6 +6,7 @@ import { signIn } from "./account";
 import { Phone } from "./call";
 import { Directory } from "./directory";
 import * as history from "./history";
+import { Media } from "./media";
 import { receive, send, track } from "./messages";
 import * as typing from "./typing";
 import { element, openChat, showChats, showError, showHistory, showState, showTypists } from "./view";
@@ -20,16 +21,19 @@ async function main(): Promise<void> {
   showChats(directory);
 
   const onMessage = (message: Message) => receiveAndNotify(directory, message);
-  const client = connect({ ...options, onMessage, onRestored: track, onState: showState, onError: showError });
+  const handlers = { onMessage, onAttachment: onMessage, onRestored: track, onState: showState, onError: showError };
+  const client = connect({ ...options, ...handlers });
   const post = (content: history.Content) => send(client, directory, content);
   const phone = new Phone(client, post);
-  setUpComposer(post);
+  const media = new Media(client, directory);
+  setUpComposer(post, media);
   element("text").oninput = () => typing.announce(client, directory, openChat);
   typing.watch(showTypists);
   void setUpNotifications(client);
   await history.watch((entries) => {
     showHistory(entries);
     phone.follow(entries);
+    media.follow(entries);
   });
 
   // Users and devices may join later. While the server is down, the last list stays in use.
@@ -72,7 +76,7 @@ async function setUpNotifications(client: Client): Promise<void> {
   if (await registration.pushManager.getSubscription()) await turnOn();
 }
 
-function setUpComposer(post: (content: history.Content) => Promise<void>): void {
+function setUpComposer(post: (content: history.Content) => Promise<void>, media: Media): void {
   const field = element<HTMLInputElement>("text");
   element("composer").onsubmit = async (event) => {
     event.preventDefault();
@@ -86,7 +90,8 @@ function setUpComposer(post: (content: history.Content) => Promise<void>): void 
   picker.onchange = async () => {
     const file = picker.files?.[0];
     picker.value = "";
-    if (file) await post({ chat: openChat, kind: "photo", photo: await shrink(file) });
+    if (file?.type.startsWith("video/")) await media.send(openChat, "video", file);
+    else if (file) await media.send(openChat, "photo", await shrink(file));
   };
 }
 

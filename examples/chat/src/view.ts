@@ -96,26 +96,43 @@ export function showHistory(entries: Entry[]): void {
     if (shown.get(bubble) === entry) continue;
     shown.set(bubble, entry);
     bubble.className = entry.status === "warning" ? "warning" : `bubble ${entry.kind} ${entry.status}`;
+    if (entry.kind === "photo" || entry.kind === "video") showMedia(bubble, entry);
     bubble.lastElementChild!.textContent = clock.format(new Date(entry.time).getTime() || 0) + STATUS[entry.status];
   }
   const ids = new Set(entries.map(({ id }) => id));
   for (const [id, bubble] of bubbles) {
     if (ids.has(id)) continue;
-    URL.revokeObjectURL(bubble.querySelector("img")?.src ?? "");
+    URL.revokeObjectURL(bubble.querySelector<HTMLImageElement>("img, video")?.src ?? "");
     bubble.remove();
     bubbles.delete(id);
   }
   hasShownHistory = true;
 }
 
+export function showProgress(id: string, value: number, max: number): void {
+  Object.assign(bubbles.get(id)?.querySelector("progress") ?? {}, { max, value });
+}
+
+function showMedia(bubble: HTMLElement, { kind, photo, media = photo, handle, status }: Entry): void {
+  const label = kind === "photo" ? "Photo" : "Video";
+  bubble.querySelector("progress")!.hidden = !handle && status !== "sending";
+  const placeholder = bubble.querySelector("span");
+  if (!placeholder) return;
+  placeholder.textContent = handle ? label : `${label} not available`;
+  if (!media) return;
+  const src = URL.createObjectURL(media);
+  if (kind === "photo") placeholder.replaceWith(Object.assign(new Image(), { src, alt: label }));
+  else placeholder.replaceWith(Object.assign(document.createElement("video"), { src, controls: true }));
+}
+
 function addBubble(entry: Entry): HTMLElement {
-  const { id, chat, author, kind, text = "", photo, status } = entry;
+  const { id, chat, author, kind, text = "", status } = entry;
   const bubble = document.createElement("p");
   bubble.dataset.chat = chat;
   bubble.hidden = !isInOpenChat(entry);
   if (status === "received" && chat === GROUP) bubble.appendChild(document.createElement("b")).append(author);
   if (/received|warning/.test(status) && bubble.hidden && hasShownHistory) tabs.get(chat)?.classList.add("unread");
-  if (photo) bubble.append(Object.assign(new Image(), { src: URL.createObjectURL(photo), alt: "Photo" }));
+  if (/photo|video/.test(kind)) bubble.append(document.createElement("span"), document.createElement("progress"));
   else bubble.append(kind === "offer" ? "Video call" : text);
   bubble.append(document.createElement("small"));
   bubbles.set(id, bubble);

@@ -25,7 +25,7 @@ async function fetchAndNotify(): Promise<void> {
     const onMessage = async (message: Message) => {
       latest = (await receive(directory, message)) ?? latest;
     };
-    await fetchWaiting({ ...options, onMessage });
+    await fetchWaiting({ ...options, onMessage, onAttachment: onMessage });
   } finally {
     await self.registration.showNotification(latest.title, { body: latest.body });
   }
