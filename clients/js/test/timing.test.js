@@ -77,19 +77,22 @@ test("a client tries each full node at once, and then moves and repeats chunks e
   assert.ok(pauseAfterWaste(7, {}) >= 900_000);
 });
 
-test("an attachment has as many chunks in flight as keep its line busy, and at most eight", async (t) => {
+test("an attachment keeps its line busy and the queue short, with at most eight chunks in flight", async (t) => {
   const clock = fakeClock(t);
   for (const [chunkMs, expected] of [[2000, 1], [210, 2], [5, 8]]) {
     const window = new Window(100);
-    let [freeAt, inFlight, most] = [0, 0, 0];
+    let [freeAt, inFlight, most, queuedMs, began] = [0, 0, 0, 0, clock.now];
     const exchange = async () => {
       most = Math.max(most, ++inFlight);
       freeAt = Math.max(freeAt, clock.now) + chunkMs;
+      queuedMs = Math.max(queuedMs, freeAt - clock.now);
       await new Promise((resolve) => setTimeout(resolve, freeAt + 100 - clock.now));
       inFlight--;
       return { type: "success" };
     };
     await Promise.all([...Array.from({ length: 40 }, () => window.carry(262_144, exchange)), clock.runAllAsync()]);
     assert.equal(most, expected);
+    assert.ok(queuedMs <= Math.max(chunkMs, 300), `the queue had ${queuedMs} ms`);
+    assert.ok(clock.now - began <= 1000 + 44 * chunkMs, `it took ${clock.now - began} ms`);
   }
 });

@@ -26,8 +26,12 @@ export class Window {
   async #measure<T extends { type: string } | undefined>(bytes: number, exchange: () => Promise<T>): Promise<T> {
     this.#chunks++;
     const [ahead, sentAt] = [(this.#bytes += bytes), performance.now()];
+    const targetMs = this.roundTripMs + QUEUE_MS;
+    // A chunk that fits only in part spends the time of the excess here, and not in the router's queue.
+    const excessMs = this.#chunks > 1 ? Math.min(QUEUE_MS, (ahead / this.#limitBytes - 1) * targetMs) : 0;
+    if (excessMs > 0) await new Promise((resolve) => setTimeout(resolve, excessMs));
     const answer = await exchange();
-    const growth = Math.min(2, (this.roundTripMs + QUEUE_MS) / (performance.now() - sentAt));
+    const growth = Math.min(2, targetMs / (performance.now() - sentAt));
     if (answer?.type === "success") this.#limitBytes = ahead * growth;
     this.#chunks--;
     this.#bytes -= bytes;
