@@ -7,10 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use rocksdb::{BottommostLevelCompaction, CompactOptions};
-
 use super::database::Database;
-use super::garbage::{BLOB_FILE, BUFFERED_BYTES, SORTED_BYTES};
+use super::garbage::{BLOB_FILE, BUFFERED_BYTES, GARBAGE_BYTES, SORTED_BYTES};
 use super::reserve::free_bytes;
 use super::wal_list::numbered_files;
 use crate::StoreError;
@@ -19,7 +17,6 @@ use crate::stage::Family;
 /// Maximum bytes of blob files that one step rewrites.
 const STEP_BYTES: u64 = 1 << 30;
 
-const GARBAGE_BYTES: &str = "rocksdb.live-blob-file-garbage-size";
 const BACKGROUND_ERRORS: &str = "rocksdb.background-errors";
 
 /// The compaction fails after this many consecutive steps that did not remove the oldest blob file. A few are
@@ -29,8 +26,7 @@ const MAX_IDLE_STEPS: usize = 3;
 impl Database {
     /// Removes from the files all data that was deleted before the call. Fails if the disk has too little free space.
     pub(super) fn compact_fully(&self) -> Result<(), StoreError> {
-        let mut moved = self.moved_part.lock();
-        self.set_moved(&mut moved, 0.0)?;
+        let _rewriting = self.rewriting.lock();
         let sum = |property| Family::ALL.iter().map(|family| self.number_of(*family, property)).sum::<Result<u64, _>>();
         if sum(BUFFERED_BYTES)? + sum(SORTED_BYTES)? > self.usable_bytes()? {
             return Err(no_room());
@@ -38,10 +34,10 @@ impl Database {
         self.flush()?;
         let errors = self.number_of(Family::Blobs, BACKGROUND_ERRORS)?;
         Family::ALL.iter().try_for_each(|family| self.compact_levels(*family))?;
-        let last_old = self.blob_files()?.into_keys().next_back().unwrap_or(0);
+        let last_old = self.blob_files_on_disk()?.into_keys().next_back().unwrap_or(0);
         let mut idle_steps = 0;
         while self.number_of(Family::Blobs, GARBAGE_BYTES)? > 0 {
-            let files = self.blob_files()?;
+            let files = self.blob_files_on_disk()?;
             let Some((oldest, _)) = files.range(..=last_old).next() else { break };
             let room = self.usable_bytes()?.min(STEP_BYTES);
             let fitting = files
@@ -51,10 +47,8 @@ impl Database {
             if fitting == 0 {
                 return Err(no_room());
             }
-            // RocksDB rounds the number of files down.
-            self.set_moved(&mut moved, ((fitting as f64 + 0.5) / files.len() as f64).min(1.0))?;
-            self.compact_levels(Family::Blobs)?;
-            idle_steps = if self.blob_files()?.contains_key(oldest) { idle_steps + 1 } else { 0 };
+            self.rewrite_oldest(fitting, files.len())?;
+            idle_steps = if self.blob_files_on_disk()?.contains_key(oldest) { idle_steps + 1 } else { 0 };
             if idle_steps == MAX_IDLE_STEPS {
                 return Err(failed("an old blob file is still in use"));
             }
@@ -67,15 +61,8 @@ impl Database {
         }
     }
 
-    fn compact_levels(&self, family: Family) -> Result<(), StoreError> {
-        let mut options = CompactOptions::default();
-        options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
-        self.rocks().compact_range_cf_opt(self.handle(family)?, None::<&[u8]>, None::<&[u8]>, &options);
-        Ok(())
-    }
-
     /// Returns the size of each blob file, by file number.
-    fn blob_files(&self) -> Result<BTreeMap<u64, u64>, StoreError> {
+    fn blob_files_on_disk(&self) -> Result<BTreeMap<u64, u64>, StoreError> {
         numbered_files(self.rocks().path(), BLOB_FILE).map_err(failed)
     }
 

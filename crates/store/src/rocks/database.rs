@@ -17,8 +17,8 @@ pub(super) type Rocks = DBWithThreadMode<SingleThreaded>;
 /// An open database.
 pub(super) struct Database {
     rocks: Rocks,
-    /// The part of the blob files whose live blobs a compaction moves.
-    pub(super) moved_part: Mutex<f64>,
+    /// Held while blob files are rewritten, because that changes options of the whole family.
+    pub(super) rewriting: Mutex<()>,
     /// The first corruption error that a read or a compaction has returned.
     pub(super) damage: OnceLock<String>,
 }
@@ -26,7 +26,7 @@ pub(super) struct Database {
 impl Database {
     /// Wraps a RocksDB that was opened with [`options`](super::options::options).
     pub(super) fn new(rocks: Rocks) -> Self {
-        Self { rocks, moved_part: Mutex::new(0.0), damage: OnceLock::new() }
+        Self { rocks, rewriting: Mutex::new(()), damage: OnceLock::new() }
     }
 
     /// RocksDB itself.

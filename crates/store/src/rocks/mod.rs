@@ -10,7 +10,7 @@
 //! | `sync_mark` | records how much is synced, to detect a truncated file |
 //! | `commit` | group commit: collects changes, writes them with one sync, answers all callers |
 //! | `reserve` | disk space that new blobs leave free |
-//! | `garbage` | frees the disk space of deleted blobs |
+//! | `garbage`, `blob_files` | frees the disk space of deleted blobs; chooses the files to rewrite for that |
 //! | `compaction` | removes all deleted contents from the files |
 //! | `records`, `codec` | implements [`Records`](super::Records); their encoding |
 //! | `backup`, `verify` | copies the store at one moment; checks a copy |
@@ -22,6 +22,7 @@
 //! blocking pool.
 
 mod backup;
+mod blob_files;
 mod codec;
 mod commit;
 mod compaction;
@@ -165,8 +166,8 @@ impl RocksStore {
         drop(tokio::task::spawn_blocking(renew).await);
     }
 
-    /// Frees the disk space of deleted blobs if there is no room for new ones. Call this every few seconds: it also
-    /// keeps RocksDB from rewriting more blobs than the disk has room for.
+    /// Frees the disk space of deleted blobs if that is worth the writes, or if there is no room for new ones. Call
+    /// this every few seconds: by itself, RocksDB frees only files in which no blob is left.
     pub async fn make_room(&self) {
         let engine = self.engine.clone();
         // Fair sharing refuses heavy senders once nine tenths of the space are used, so start to free space slightly
@@ -175,7 +176,7 @@ impl RocksStore {
         let is_short = self.above_reserve().is_some_and(|spare| spare < stored / 8);
         let is_refusing = self.reserve.take_refusal() || is_short;
         // If it panics, the next call tries again.
-        drop(tokio::task::spawn_blocking(move || engine.make_room(is_refusing)).await);
+        drop(tokio::task::spawn_blocking(move || engine.make_room(stored, is_refusing)).await);
     }
 
     /// Rewrites the store's files, so that none still contains data that was deleted before the call.

@@ -49,9 +49,6 @@ const MIN_BLOB_FILE_VALUE_BYTES: u64 = 512;
 /// Largest blob file.
 const BLOB_FILE_BYTES: u64 = 64 << 20;
 
-/// Fraction of garbage in the oldest blob files that triggers a compaction.
-const BLOB_GC_DEAD: f64 = 0.5;
-
 /// The options that an operator can set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RocksOptions {
@@ -153,9 +150,8 @@ pub(super) fn options(
     blobs.set_min_blob_size(MIN_BLOB_FILE_VALUE_BYTES);
     blobs.set_blob_file_size(BLOB_FILE_BYTES);
     blobs.set_enable_blob_gc(true);
-    // Nothing is moved until `garbage` knows how much fits.
+    // Blobs are moved only when `garbage` asks for it.
     blobs.set_blob_gc_age_cutoff(0.0);
-    blobs.set_blob_gc_force_threshold(BLOB_GC_DEAD);
 
     let mut messages = by_mailbox.clone();
     messages.set_memtable_prefix_bloom_ratio(MESSAGES_BLOOM);

@@ -3,6 +3,7 @@
 mod cut_files;
 mod damage;
 mod full_disk;
+pub(super) mod garbage;
 mod logs;
 mod lookups;
 mod reserve;

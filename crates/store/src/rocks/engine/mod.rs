@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use super::compaction;
 use super::database::Database;
+use super::garbage::Disk;
 use super::options::RocksOptions;
 use super::reserve;
 use super::sync_mark::{Opening, SyncMark};
@@ -50,9 +51,12 @@ const MAX_WRITE: Duration = Duration::from_secs(10);
 /// Disk space needed to reopen the files, besides flushing the logs: a new manifest and the start of a new log.
 const OPEN_BYTES: u64 = 4 << 20;
 
-/// Pause after a compaction that made room, in multiples of its duration: it takes the disk from the syncs that clients
-/// wait for.
+/// Pause after making room on a disk that is short of it, in multiples of the duration. That work is done however
+/// little it frees, and takes the disk from the syncs that clients wait for.
 const COMPACTION_PAUSE: u32 = 4;
+
+/// Time after which one call begins to rewrite no further blob files, so that its caller gets to its other work.
+const MAX_REWRITING: Duration = Duration::from_secs(5);
 
 /// Time for which compaction moves no blobs after it has met a damaged one. As long as that one is stored, each attempt
 /// costs a failed write; but without moves, most deleted blobs keep their disk space.
@@ -129,7 +133,6 @@ impl RocksEngine {
             metrics,
         };
         engine.check_logs();
-        engine.limit_moves();
         Ok(engine)
     }
 
@@ -150,47 +153,55 @@ impl RocksEngine {
         }
     }
 
-    /// Adapts compaction to the free space of the disk. For a day after it has met a damaged blob, compaction moves
-    /// none: it fails at such a blob, and then RocksDB refuses all writes until the files are opened again.
-    fn limit_moves(&self) {
-        let is_paused = Instant::now() < self.health.lock().next_moves;
-        self.use_disk(|database, free| database.limit_moves(if is_paused { 0 } else { free }));
-    }
-
-    /// The same, and frees the space of deleted blobs if new ones are refused for want of it. `is_refusing`: one was
+    /// Frees the space of deleted blobs. `stored` is the size of the live ones. `is_refusing` means that a new one was
     /// refused lately, perhaps because it is larger than what is left above the reserve.
-    pub(super) fn make_room(&self, is_refusing: bool) {
-        self.limit_moves();
+    pub(super) fn make_room(&self, stored: u64, is_refusing: bool) {
         let begun = Instant::now();
         if begun < *self.next_compaction.lock() {
             return;
         }
-        self.use_disk(|database, free| match is_refusing || free <= self.options.reserve_bytes {
-            true => database.compact_deleted(free),
-            false => Ok(()),
+        let reserve = self.options.reserve_bytes;
+        let mut is_short = is_refusing;
+        self.use_disk(|database, free| {
+            is_short |= free <= reserve;
+            let is_due = is_short || database.has_unseen_garbage(stored, self.options.write_buffer_bytes as u64)?;
+            if is_due { database.compact_deleted(free) } else { Ok(()) }
         });
-        *self.next_compaction.lock() = Instant::now() + begun.elapsed() * COMPACTION_PAUSE;
+        while self.may_move_blobs() {
+            let step = |database: &Database, free| database.collect_garbage(Disk { free, reserve, is_short });
+            if self.use_disk(step) != Some(true) || begun.elapsed() >= MAX_REWRITING {
+                break;
+            }
+        }
+        if is_short {
+            *self.next_compaction.lock() = Instant::now() + begun.elapsed() * COMPACTION_PAUSE;
+        }
+    }
+
+    /// For a day after it has met a damaged blob, compaction moves none: it fails at such a blob, and then RocksDB
+    /// refuses all writes until the files are opened again.
+    fn may_move_blobs(&self) -> bool {
+        Instant::now() >= self.health.lock().next_moves
     }
 
     /// Removes all deleted contents from the files.
     pub(super) fn compact(&self) -> Result<(), StoreError> {
-        if Instant::now() < self.health.lock().next_moves {
+        if !self.may_move_blobs() {
             return Err(compaction::failed("a blob is damaged"));
         }
-        let compacted = self.use_database(Database::compact_fully);
-        self.limit_moves();
-        compacted
+        self.use_database(Database::compact_fully)
     }
 
-    /// Calls `work` with the free bytes of the disk, if the files are open.
-    fn use_disk(&self, work: impl FnOnce(&Database, u64) -> Result<(), StoreError>) {
-        if let (Some(database), Ok(free)) = (self.database(), reserve::free_bytes(&self.path))
-            && let Err(error) = work(&database, free)
+    /// Calls `work` with the free bytes of the disk, if the files are open. A failure is logged.
+    fn use_disk<T>(&self, work: impl FnOnce(&Database, u64) -> Result<T, StoreError>) -> Option<T> {
+        let done = work(&*self.database()?, reserve::free_bytes(&self.path).ok()?);
+        if let Err(error) = &done
             && let Some(left_out) = log_limiter::once_a_minute("free space of blobs")
         {
             let path = self.path.display();
             tracing::warn!(%error, %path, left_out, "cannot free the space of deleted blobs, will retry");
         }
+        done.ok()
     }
 
     /// The error for callers while the store cannot write.
@@ -223,7 +234,6 @@ impl RocksEngine {
         *self.mark.lock() = mark;
         self.database.store(Some(Arc::new(database)));
         self.check_logs();
-        self.limit_moves();
         Ok(())
     }
 

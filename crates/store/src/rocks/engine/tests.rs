@@ -3,6 +3,7 @@
 use tempfile::TempDir;
 
 use super::*;
+use crate::rocks::tests::garbage::{filled, make_garbage, make_room};
 use crate::{Record, Records, RocksStore};
 use waystation_domain::clock::Millis;
 use waystation_observe::metrics::StoreMetrics;
@@ -54,18 +55,12 @@ async fn a_store_without_writes_recovers_and_one_whose_write_hangs_is_failing() 
 
 #[tokio::test]
 async fn compaction_moves_blobs_again_some_time_after_it_has_met_a_damaged_one() {
-    let directory = TempDir::new().unwrap();
-    let store = store_with_one_record(directory.path(), AT_ONCE).await;
-    fs::write(directory.path().join("000001.blob"), "a blob that may be moved").unwrap();
-    let moves_blobs = || {
-        store.engine.limit_moves();
-        *store.engine.database().unwrap().moved_part.lock() > 0.0
-    };
-    assert!(moves_blobs());
+    let (_directory, store) = filled().await;
+    make_garbage(&store, 0..9).await;
     store.engine.health.lock().fail("Corruption: checksum mismatch".to_owned());
-    assert!(!moves_blobs());
+    assert_eq!(make_room(&store).await, [10; 4]);
     store.engine.health.lock().next_moves = Instant::now();
-    assert!(moves_blobs());
+    assert_eq!(make_room(&store).await, [10, 10, 10, 1]);
 }
 
 #[tokio::test]

@@ -71,9 +71,10 @@ async fn writes_go_on_after_compaction_has_met_a_damaged_blob() {
         let database = store.engine.database().unwrap();
         database.rocks().flush_cf(database.handle(Family::Blobs).unwrap()).unwrap();
     };
-    let compact = |store: &RocksStore| {
+    let compact = async |store: &RocksStore| {
         let database = store.engine.database().unwrap();
         database.rocks().compact_range_cf(database.handle(Family::Blobs).unwrap(), None::<&[u8]>, None::<&[u8]>);
+        store.make_room().await;
     };
     let directory = TempDir::new().unwrap();
     let store = RocksStore::open(directory.path()).unwrap();
@@ -90,11 +91,11 @@ async fn writes_go_on_after_compaction_has_met_a_damaged_blob() {
 
     let options = RocksOptions { retry: Duration::ZERO, ..RocksOptions::DEFAULT };
     let store = RocksStore::open_with(directory.path(), options, StoreMetrics::default()).unwrap();
-    compact(&store);
+    compact(&store).await;
     assert!(matches!(put(&store, 4, Vec::new()).await, Err(StoreError::Write { .. })));
     for id in 4..7 {
         assert!(matches!(put(&store, id, Vec::new()).await, Ok(Put::Stored(_))), "{id}");
-        compact(&store);
+        compact(&store).await;
     }
 }
 
