@@ -14,10 +14,10 @@ use tokio::io::AsyncWrite;
 
 use waystation_runtime::outbox::Outgoing;
 
-/// Most bytes read from the socket at once. One buffer of this size serves all connections of a thread. Bytes that do
+/// Most bytes read ahead from the socket. One buffer of this size serves all connections of a thread. Bytes that do
 /// not fit into the connection's own buffer are kept in `unread` until they do. So an idle connection uses little
 /// memory, and a busy one few system calls. Short frames are joined in it for a write.
-const SCRATCH_BYTES: usize = 16 * 1024;
+pub(super) const SCRATCH_BYTES: usize = 16 * 1024;
 
 thread_local! {
     pub(super) static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; SCRATCH_BYTES]);

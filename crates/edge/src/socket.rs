@@ -18,8 +18,8 @@ use std::task::{Context, Poll};
 
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
-use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig, WebSocketContext};
+use tokio_tungstenite::tungstenite::{Error, Message};
 
 use super::Edge;
 use super::frames::FrameQueue;
@@ -293,6 +293,7 @@ impl Socket {
                         break true;
                     }
                 }
+                Err(Error::Io(error)) if error.kind() == ErrorKind::Interrupted => self.begin_long_message()?,
                 Err(error) => break self.handle_error(error, now)?,
             }
         };

@@ -4,6 +4,9 @@
 //! header, and never shrinks that buffer. [`Wire`] therefore passes on one frame at a time, and holds back the header
 //! of a large message until the budget has granted a permit. It also knows when tungstenite's buffer is empty and can
 //! be replaced. Whatever tungstenite writes is only collected here, for the connection's task to send.
+//!
+//! tungstenite reads in steps of a fixed size, which must be small for idle connections to be cheap. Before a long
+//! frame, [`Wire`] therefore interrupts it once, so that it can be replaced by a decoder with [`LONG_READ_BYTES`].
 
 use std::io::{self, Cursor, ErrorKind, Read, Write};
 use std::pin::Pin;
@@ -16,13 +19,21 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::frame::FrameHeader;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::OpCode;
 
-use super::frames::SCRATCH;
+use super::frames::{SCRATCH, SCRATCH_BYTES};
 use waystation_runtime::budget::{Account, Acquire, Direction, Permit, SMALL_BYTES, Stall};
 use waystation_runtime::listener::Socket;
 
 /// Most bytes of control frames that wait for the socket. A frame has 127 at most. If a client keeps sending pings
 /// without reading the pongs, only its last pings are answered (RFC 6455, section 5.5.3).
 const MAX_CONTROL_BYTES: usize = 1024;
+
+/// Size of the steps in which a long frame is read. tungstenite clears this many bytes before every read, however few
+/// have arrived, so larger steps would make slow clients expensive.
+pub(super) const LONG_READ_BYTES: usize = 64 << 10;
+
+/// Frames of this length are long. A decoder's buffer at least doubles when it grows, so for a shorter frame it would
+/// be much larger than the permit.
+const LONG_FRAME_BYTES: usize = 120 << 10;
 
 /// A socket, and control frames that wait to be written to it.
 #[derive(Debug)]
@@ -37,6 +48,8 @@ pub(super) struct Wire<S = Socket> {
     frame_left: usize,
     /// The length so far of a fragmented message, until its last fragment begins.
     fragmented: Option<usize>,
+    /// Whether the decoder was interrupted for the frame that comes next.
+    has_interrupted: bool,
     limits: MessageLimits,
     account: Account,
     upload: Option<Box<Upload>>,
@@ -69,6 +82,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
             received: 0,
             frame_left: 0,
             fragmented: None,
+            has_interrupted: false,
             limits,
             account,
             upload: None,
@@ -138,7 +152,8 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         Ok(Some(count))
     }
 
-    /// Obtains the permit that a frame needs, if any. Fails with `WouldBlock` while it waits for the budget.
+    /// Obtains the permit that a frame needs, if any. Fails with `WouldBlock` while it waits for the budget, and
+    /// then once with `Interrupted` if a message begins with a long frame.
     fn admit(&mut self, header: &FrameHeader, length: usize) -> io::Result<()> {
         let is_data = matches!(header.opcode, OpCode::Data(_));
         let total = self.fragmented.unwrap_or(0) + length;
@@ -161,6 +176,10 @@ impl<S: AsyncRead + Unpin> Wire<S> {
             }
         }
         if is_data {
+            self.has_interrupted = length >= LONG_FRAME_BYTES && self.fragmented.is_none() && !self.has_interrupted;
+            if self.has_interrupted {
+                return Err(ErrorKind::Interrupted.into());
+            }
             self.fragmented = (!header.is_final).then_some(total);
         }
         Ok(())
@@ -170,18 +189,25 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     fn receive(&mut self, scratch: &mut [u8], buffer: &mut [u8]) -> io::Result<Option<usize>> {
         let mut read = ReadBuf::new(scratch);
         read.put_slice(&self.unread);
-        match Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(&self.waker), &mut read) {
-            Poll::Ready(result) => result?,
-            Poll::Pending => return Err(ErrorKind::WouldBlock.into()),
-        }
+        self.read_socket(&mut read)?;
         let mut input = read.filled();
         if input.len() == self.unread.len() {
             return Ok(Some(0));
         }
-        self.received += (input.len() - self.unread.len()) as u64;
         let passed = self.pass(&mut input, buffer);
         self.unread = Bytes::copy_from_slice(input);
         passed
+    }
+
+    fn read_socket(&mut self, into: &mut ReadBuf<'_>) -> io::Result<usize> {
+        let before = into.filled().len();
+        match Pin::new(&mut self.stream).poll_read(&mut Context::from_waker(&self.waker), into) {
+            Poll::Ready(result) => result?,
+            Poll::Pending => return Err(ErrorKind::WouldBlock.into()),
+        }
+        let count = into.filled().len() - before;
+        self.received += count as u64;
+        Ok(count)
     }
 }
 
@@ -197,6 +223,13 @@ impl<S: AsyncRead + Unpin> Read for Wire<S> {
             if let Some(count) = passed? {
                 return Ok(count);
             }
+        }
+        // In the middle of a long frame there is no header to look at, so the bytes need no detour.
+        let wanted = buffer.len().min(self.frame_left);
+        if wanted >= SCRATCH_BYTES {
+            let count = self.read_socket(&mut ReadBuf::new(&mut buffer[..wanted]))?;
+            self.frame_left -= count;
+            return Ok(count);
         }
         loop {
             if let Some(count) = SCRATCH.with_borrow_mut(|scratch| self.receive(scratch, buffer))? {
@@ -242,6 +275,26 @@ mod tests {
                 frame.format(into).unwrap();
             }
         }
+    }
+
+    #[test]
+    fn a_long_frame_is_read_in_long_steps_and_not_beyond_its_end() {
+        let mut sent = Vec::new();
+        encode(&[250_000], &mut sent);
+        encode(&[200_000, 150_000], &mut sent);
+        let limits = MessageLimits { accepted: 1 << 20, read: 1 << 20 };
+        let mut wire = Wire::new(&sent[..], Bytes::new(), limits, Budget::unlimited().account(()));
+        let (mut buffer, mut received, mut steps) = (vec![0; LONG_READ_BYTES], Vec::new(), Vec::new());
+        while received.len() < sent.len() {
+            let step = wire.read(&mut buffer).map_err(|error| error.kind());
+            assert!(step.is_ok() || (step == Err(ErrorKind::Interrupted) && wire.is_between_messages()));
+            received.extend_from_slice(&buffer[..step.unwrap_or(0)]);
+            steps.push(step.ok());
+        }
+        assert!(received == sent && wire.is_between_messages());
+        assert_eq!(wire.received(), sent.len() as u64);
+        let count = |step| steps.iter().filter(|other| **other == step).count();
+        assert_eq!((count(None), count(Some(LONG_READ_BYTES))), (2, 3 + 2 + 2));
     }
 
     proptest! {

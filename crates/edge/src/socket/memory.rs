@@ -8,30 +8,40 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketContext};
 
 use super::{Ended, Phase, READ_BUFFER_BYTES, Socket};
+use crate::wire::LONG_READ_BYTES;
 
 impl Socket {
+    /// Changes to a decoder that reads in long steps, until the message that comes next has ended.
+    pub(super) fn begin_long_message(&mut self) -> Result<(), Ended> {
+        self.replace_decoder(LONG_READ_BYTES)
+    }
+
     /// Ends a message that has been handled. If it was large enough to need a permit, its memory is freed at once. The
     /// buffer of a shorter message is kept for reuse until the next tick.
     pub(super) fn end_message(&mut self, length: usize) -> Result<(), Ended> {
         self.has_grown |= length > READ_BUFFER_BYTES;
         // A closing connection keeps its decoder, and so it keeps the permit too.
-        if self.phase == Phase::Open && self.wire.end_upload() { self.replace_decoder() } else { Ok(()) }
+        if self.phase == Phase::Open && self.wire.end_upload() { self.shrink_decoder() } else { Ok(()) }
     }
 
     /// Frees all buffers that are empty.
     pub(super) fn free_memory(&mut self) -> Result<(), Ended> {
         self.frames.free_memory();
         self.outbox.free_memory();
-        self.replace_decoder()
+        self.shrink_decoder()
     }
 
-    /// Replaces the decoder if its buffer has grown and holds no part of a message.
-    fn replace_decoder(&mut self) -> Result<(), Ended> {
-        if self.has_grown && self.ws.can_write() && self.wire.is_between_messages() {
+    fn shrink_decoder(&mut self) -> Result<(), Ended> {
+        if self.has_grown { self.replace_decoder(READ_BUFFER_BYTES) } else { Ok(()) }
+    }
+
+    /// Replaces the decoder by one with a buffer of this size, unless it holds a part of a message or is closing.
+    fn replace_decoder(&mut self, buffer_bytes: usize) -> Result<(), Ended> {
+        if self.ws.can_write() && self.wire.is_between_messages() {
             // First take out the pending pongs, which are the decoder's only state between messages.
             self.queue_control()?;
-            self.ws = WebSocketContext::new(Role::Server, Some(*self.ws.get_config()));
-            self.has_grown = false;
+            self.ws = WebSocketContext::new(Role::Server, Some(self.ws.get_config().read_buffer_size(buffer_bytes)));
+            self.has_grown = buffer_bytes > READ_BUFFER_BYTES;
         }
         Ok(())
     }

@@ -37,6 +37,22 @@ async fn many_messages_in_a_row_keep_their_order() {
 }
 
 #[tokio::test]
+async fn long_and_short_messages_may_follow_each_other_and_a_ping() {
+    let server = serve(EdgeSettings { max_message_size: 300_000, ..quick() }, limits(), &[]).await;
+    let mut client = server.connect().await;
+    let message = |length: u32| Message::Binary((0..length).map(|at| (at % 251) as u8).collect());
+    for lengths in [[300_000, 1], [1, 130_000], [130_001, 130_002]] {
+        client.feed(Message::Ping("ping".into())).await.unwrap();
+        client.feed(message(lengths[0])).await.unwrap();
+        client.send(message(lengths[1])).await.unwrap();
+        while !client.next().await.unwrap().unwrap().is_pong() {}
+        for length in lengths {
+            assert!(next(&mut client).await == message(length), "{length}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_message_of_exactly_the_limit_passes_and_a_longer_one_closes() {
     let server = serve(EdgeSettings { max_message_size: 100_000, ..quick() }, limits(), &[]).await;
     let mut client = server.connect().await;
