@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::ServerConfig;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::Instant;
@@ -21,7 +22,7 @@ use waystation_platform::backoff::Backoff;
 pub const TLS_HANDSHAKE: u8 = 0x16;
 
 /// A connection without or with TLS. The box keeps plain connections small.
-pub type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+pub type Socket<S = TcpStream> = Either<S, Box<TlsStream<S>>>;
 
 /// The TLS port for clients, as the services that share it need to know it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -134,7 +135,11 @@ impl Listener {
 ///
 /// # Errors
 /// The handshake has failed, or has not ended within `timeout`.
-pub async fn secure(tcp: TcpStream, tls: Option<Arc<ServerConfig>>, timeout: Duration) -> io::Result<Socket> {
+pub async fn secure<S: AsyncRead + AsyncWrite + Unpin>(
+    tcp: S,
+    tls: Option<Arc<ServerConfig>>,
+    timeout: Duration,
+) -> io::Result<Socket<S>> {
     let Some(tls) = tls else { return Ok(Either::Left(tcp)) };
     // The box keeps the handshake out of the task that lives as long as the connection.
     let handshake = Box::pin(tokio::time::timeout(timeout, TlsAcceptor::from(tls).accept(tcp)));

@@ -16,7 +16,7 @@ use waystation_runtime::supervisor::Supervisor;
 use waystation_security::quota::Quota;
 
 use super::client::MAX_CONNECT_TIMEOUT;
-use super::stream::NodeStream;
+use super::stream::{NodeStream, buffered};
 
 /// Time-out for a TLS handshake.
 pub const TLS_TIMEOUT: Duration = MAX_CONNECT_TIMEOUT;
@@ -47,7 +47,7 @@ pub fn accepted(
     listener.incoming(name, supervisor, HANDSHAKES, move |tcp, from, _| {
         let from = from.ip();
         let handshake = handshakes.take_one(AddressKey::from(from), HANDSHAKES_OF_ADDRESS);
-        let securing = secure(tcp, tls(), TLS_TIMEOUT);
+        let securing = secure(buffered(tcp), tls(), TLS_TIMEOUT);
         let admit = admit.clone();
         let opening = async move {
             let _handshake = handshake.ok_or_else(quota_exceeded)?;

@@ -5,25 +5,28 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::{StreamExt, stream};
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::Request;
+use tonic::body::Body;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
+use tonic_prost::ProstCodec;
 use tower::service_fn;
+use tower::util::MapRequest;
 
-use crate::proto::{Hello, PROTOCOL};
+use crate::proto::{Hello, PROTOCOL, Welcome};
 use waystation_observe::problems::Kind;
 use waystation_platform::backoff::Backoff;
 use waystation_platform::time;
 use waystation_security::tls::ClusterTls;
 
-use super::codec::LinkCodec;
-use super::stream::{NodeStream, connect_any};
+use super::codec::request_body;
+use super::stream::{NodeStream, buffered, connect_any};
 use super::{Inner, Link, Links};
 
 /// The gRPC method of links.
@@ -117,17 +120,20 @@ async fn open(
 ) -> Result<(), LinkError> {
     let timeout = outage.connect_timeout();
     let channel = tokio::time::timeout(timeout, connect(inner, link)).await??;
-    let mut grpc = Grpc::new(channel);
-    grpc.ready().await?;
     // The request ends with this function. Otherwise its connection could stay open, and the other node would go on
     // relying on what it was told there.
     let (_is_open, ended) = oneshot::channel::<()>();
     let outgoing = Links { inner: inner.clone() }.outgoing(hello(inner), link.clone()).take_until(ended);
+    // tonic would copy each batch, so it gets a request without messages, whose body is then replaced.
+    let mut body = Some(request_body(outgoing));
+    let with_batches = move |request: http::Request<Body>| request.map(|empty| body.take().unwrap_or(empty));
+    let mut grpc = Grpc::new(MapRequest::new(channel, with_batches));
+    grpc.ready().await?;
     // The other node may repeat its requests before its welcome arrives here, and their replies leave by this link.
     if outage.may_hold() {
         link.queue.hold();
     }
-    let call = grpc.streaming(Request::new(outgoing), LINK, LinkCodec);
+    let call = grpc.streaming(Request::new(stream::empty()), LINK, ProstCodec::<(), Welcome>::default());
     let mut answers = tokio::time::timeout(timeout, call).await??.into_inner();
     let welcome = tokio::time::timeout(timeout, answers.message()).await??.ok_or(LinkError::Closed)?;
     if welcome.node_id != link.run.node.as_str() || welcome.generation != link.run.generation.0 {
@@ -211,6 +217,7 @@ fn connector(inner: &Arc<Inner>, link: &Arc<Link>) -> impl FnMut(Uri) -> Connect
             let timeout = CONNECT_TIMEOUT * addresses.len() as u32;
             let tcp = tokio::time::timeout(timeout, connect_any(&addresses)).await??;
             tcp.set_nodelay(true)?;
+            let tcp = buffered(tcp);
             Ok(TokioIo::new(match tls {
                 None => NodeStream::plain(tcp),
                 Some(tls) => {

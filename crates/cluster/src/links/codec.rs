@@ -1,24 +1,24 @@
-//! Codec for link batches. Frames are encoded when they are queued, so that it only copies bytes.
+//! Encodes the batches of a link as gRPC messages. Frames are encoded when they are queued, and HTTP/2 sends them from
+//! that same buffer.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use futures::{Stream, StreamExt};
+use http_body_util::{BodyStream, Full, StreamBody};
 use prost::{Message, length_delimiter_len};
-use tonic::Status;
-use tonic::codec::{BufferSettings, Codec, EncodeBuf, Encoder};
-use tonic_prost::ProstDecoder;
 
 use super::queue::FrameBuffer;
-use crate::proto::{Frame, Welcome, frame::Body};
+use crate::proto::{Batch, Frame, Hello, frame::Body};
 
-/// Most bytes in a batch of more than one frame: eight times the chunk that tonic writes.
+/// Most bytes in a batch of more than one frame.
 pub const BATCH_BYTES: usize = 256 << 10;
 
 /// Protobuf key before each frame in an encoded `Batch`: field 2, length-delimited.
 const FRAMES_KEY: u8 = 2 << 3 | 2;
 
-/// Size of the buffer in which batches are copied to HTTP/2. Most of them fit as a whole.
-const BUFFER_BYTES: usize = 64 << 10;
+/// A gRPC message begins with a byte that is zero unless it is compressed, and four bytes of length.
+pub const PREFIX_BYTES: usize = 5;
 
-/// An encoded `Batch`. Its memory is used again once it has been written.
+/// An encoded `Batch`, behind room for its prefix. Its memory is used again once it has been written.
 impl FrameBuffer for BytesMut {
     type Frame = Frame;
 
@@ -34,7 +34,10 @@ impl FrameBuffer for BytesMut {
     }
 
     fn add(&mut self, frame: Frame, size: usize) {
-        self.reserve(size);
+        self.reserve(PREFIX_BYTES + size);
+        if self.is_empty() {
+            self.put_bytes(0, PREFIX_BYTES);
+        }
         self.put_u8(FRAMES_KEY);
         let encoded = frame.encode_length_delimited(self);
         debug_assert!(encoded.is_ok(), "a growing buffer has room");
@@ -45,35 +48,21 @@ impl FrameBuffer for BytesMut {
     }
 }
 
-/// Codec for the outbound end of a link.
-#[derive(Debug, Clone, Copy)]
-pub struct LinkCodec;
-
-impl Codec for LinkCodec {
-    type Encode = Bytes;
-    type Decode = Welcome;
-    type Encoder = Self;
-    type Decoder = ProstDecoder<Welcome>;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> ProstDecoder<Welcome> {
-        ProstDecoder::default()
-    }
+/// Encodes the first batch of a link, like those of its queue.
+pub fn first_batch(hello: Hello) -> BytesMut {
+    let mut batch = BytesMut::zeroed(PREFIX_BYTES);
+    batch.put_slice(&Batch { hello: Some(hello), frames: Vec::new() }.encode_to_vec());
+    batch
 }
 
-impl Encoder for LinkCodec {
-    type Item = Bytes;
-    type Error = Status;
+/// Returns the body of a link's request.
+pub fn request_body(batches: impl Stream<Item = BytesMut> + Send + 'static) -> tonic::body::Body {
+    tonic::body::Body::new(StreamBody::new(batches.flat_map(|batch| BodyStream::new(Full::new(with_prefix(batch))))))
+}
 
-    fn buffer_settings(&self) -> BufferSettings {
-        BufferSettings::new(BUFFER_BYTES, BUFFER_BYTES)
-    }
-
-    fn encode(&mut self, batch: Bytes, into: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        into.put(batch);
-        Ok(())
-    }
+fn with_prefix(mut batch: BytesMut) -> Bytes {
+    // The other node refuses a batch that is anywhere near this limit.
+    let length = u32::try_from(batch.len() - PREFIX_BYTES).unwrap_or(u32::MAX);
+    batch[1..PREFIX_BYTES].copy_from_slice(&length.to_be_bytes());
+    batch.freeze()
 }

@@ -232,11 +232,11 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
     use std::task::{Wake, Waker};
 
-    use bytes::{Bytes, BytesMut};
+    use bytes::BytesMut;
     use prost::Message;
 
     use super::*;
-    use crate::links::codec::BATCH_BYTES;
+    use crate::links::codec::{BATCH_BYTES, PREFIX_BYTES};
     use crate::proto::{self, Frame, Notify, frame::Body};
 
     fn queue(limit: usize) -> FrameQueue<BytesMut> {
@@ -258,7 +258,7 @@ mod tests {
 
     fn frames(batch: Poll<Batch<BytesMut>>) -> Option<Vec<Frame>> {
         match batch {
-            Poll::Ready(batch) => Some(proto::Batch::decode(Bytes::from(batch.buffer)).unwrap().frames),
+            Poll::Ready(batch) => Some(proto::Batch::decode(&batch.buffer[PREFIX_BYTES..]).unwrap().frames),
             Poll::Pending => None,
         }
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::BytesMut;
 use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream, FuturesUnordered};
 use futures::{Stream, StreamExt};
@@ -17,8 +17,7 @@ use tonic::client::Grpc;
 use tonic::{Request, Status};
 
 use crate::proto::{
-    Batch, Frame, Hello, MailMoved, MailMoving, MoveReply, MoveRequest, PullPage, PullRequest, Reply, frame::Body,
-    reply,
+    Frame, Hello, MailMoved, MailMoving, MoveReply, MoveRequest, PullPage, PullRequest, Reply, frame::Body, reply,
 };
 use crate::view::Member;
 use waystation_domain::ids::NodeRun;
@@ -26,6 +25,7 @@ use waystation_platform::time;
 
 use super::bounded_codec::NodeCodec;
 use super::client::{channel, hello};
+use super::codec::first_batch;
 use super::{Answer, AskError, BATCH_LIMIT, Link, LinkQueue, LinkRefused, Links};
 
 const PULL: PathAndQuery = PathAndQuery::from_static("/waystation.cluster.v1.Cluster/Pull");
@@ -165,16 +165,15 @@ impl Links {
     }
 
     /// The outgoing stream of a link: the hello, then the batches of its queue.
-    pub(super) fn outgoing(self, hello: Hello, link: Arc<Link>) -> impl Stream<Item = Bytes> + Send + 'static {
-        let hello = Batch { hello: Some(hello), frames: Vec::new() };
+    pub(super) fn outgoing(self, hello: Hello, link: Arc<Link>) -> impl Stream<Item = BytesMut> + Send + 'static {
         let batches = stream::poll_fn(move |context| {
             let batch = ready!(link.queue.poll_batch(context));
             let metrics = &self.inner.metrics.cluster;
             metrics.frames_sent.inc_by(batch.frames as u64);
             metrics.batches_sent.inc();
-            Poll::Ready(Some(batch.buffer.freeze()))
+            Poll::Ready(Some(batch.buffer))
         });
-        stream::iter([Bytes::from(hello.encode_to_vec())]).chain(batches)
+        stream::iter([first_batch(hello)]).chain(batches)
     }
 
     /// Reads a page of a mailbox from this run of a node. This function fills in the request's `hello`.

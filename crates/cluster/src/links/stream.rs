@@ -6,13 +6,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsStream;
+use tokio_rustls::client;
 use tokio_util::either::Either;
 use tonic::transport::server::Connected;
 
+use super::client::HTTP2_FRAME_BYTES;
 use crate::quota::Permit;
 use waystation_runtime::listener::Socket;
 use waystation_security::federation_tls::PresentedCertificates;
@@ -20,10 +21,25 @@ use waystation_security::federation_tls::PresentedCertificates;
 /// How long an address may take to answer before the next one is tried.
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Most bytes that are read from the socket at once.
+const READ_BYTES: usize = 128 << 10;
+
+/// Most bytes that are encrypted for one write: a whole HTTP/2 frame. Each write may wake the other node.
+const WRITE_BYTES: usize = HTTP2_FRAME_BYTES as usize + 1024;
+
+/// A TCP connection with a read buffer. Without one, rustls makes at least one system call for each record of 16 KiB.
+pub type Tcp = BufReader<TcpStream>;
+
+/// Gives a connection its read buffer.
+#[must_use]
+pub fn buffered(tcp: TcpStream) -> Tcp {
+    BufReader::with_capacity(READ_BYTES, tcp)
+}
+
 /// A connection between two nodes.
 pub struct NodeStream {
     /// Plain TCP, allowed on loopback only, or TLS.
-    bytes: Socket,
+    bytes: Socket<Tcp>,
     /// Permit of an accepted connection, if their number is limited. It is released when the connection closes.
     _permit: Option<Permit>,
 }
@@ -72,19 +88,20 @@ impl AsyncWrite for NodeStream {
 impl NodeStream {
     /// Wraps a connection.
     #[must_use]
-    pub fn new(bytes: Socket) -> Self {
+    pub fn new(bytes: Socket<Tcp>) -> Self {
         Self { bytes, _permit: None }
     }
 
     /// Wraps a connection without TLS.
     #[must_use]
-    pub fn plain(tcp: TcpStream) -> Self {
+    pub fn plain(tcp: Tcp) -> Self {
         Self::new(Either::Left(tcp))
     }
 
-    /// Wraps a TLS connection, whichever side opened it.
+    /// Wraps a TLS connection that this node has opened.
     #[must_use]
-    pub fn encrypted(tls: impl Into<TlsStream<TcpStream>>) -> Self {
+    pub fn encrypted(mut tls: client::TlsStream<Tcp>) -> Self {
+        tls.get_mut().1.set_buffer_limit(Some(WRITE_BYTES));
         Self::new(Either::Right(Box::new(tls.into())))
     }
 
@@ -112,7 +129,7 @@ impl Connected for NodeStream {
             Either::Left(tcp) => tcp,
             Either::Right(tls) => tls.get_ref().0,
         };
-        Origin { shown: self.shown(), address: tcp.peer_addr().ok().map(|address| address.ip()) }
+        Origin { shown: self.shown(), address: tcp.get_ref().peer_addr().ok().map(|address| address.ip()) }
     }
 }
 
