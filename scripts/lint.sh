@@ -52,7 +52,10 @@ check_python() {
     { files '*.py' ':!tests' && files tests/harness/report.py; } |
         PYTHONPATH=$modules:$libraries xargs -d '\n' --no-run-if-empty python3 -m mypy --strict --cache-dir /dev/null
     # These import older helpers, which are not checked.
-    MYPYPATH=tests/harness PYTHONPATH=$modules python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent tests/sources
+    # Each has a main.py, so mypy cannot check them together.
+    for program in tests/sources tests/attachments; do
+        MYPYPATH=tests/harness PYTHONPATH=$modules python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent $program
+    done
     playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
     files 'tests/client/*.py' 'tests/nemesis/*library*.py' |
         MYPYPATH=tests/client:tests/nemesis:tests/harness:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \
