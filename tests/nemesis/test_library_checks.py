@@ -51,6 +51,15 @@ class LibraryChecks(unittest.TestCase):
         head.append({"t": 0, "is": "library", "planned": self.planned, "file_bytes": FILE_BYTES})
         self.assertEqual({title for title, reason in judge(Run(head + self.events)) if not reason}, set(titles))
 
+    def test_both_devices_download_an_attachment_once(self) -> None:
+        self.note(1, "attach", name="a", digest="good")
+        self.note(2, "download", client="chromium", device="first", name="a", digest="good")
+        self.expect("attachment lost")
+        self.note(3, "download", client="chromium", device="second", name="a", digest="good")
+        self.expect()
+        self.note(4, "download", client="chromium", device="second", name="a", digest="bad")
+        self.expect("attachment twice or damaged")
+
     def test_a_message_arrives_exactly_once(self) -> None:
         self.send(1, 0)
         self.expect("message lost")

@@ -3,6 +3,7 @@
 import bisect
 import itertools
 import math
+import operator
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any
@@ -24,6 +25,7 @@ def check(run: Run) -> Iterator[Finding]:
         yield from direction.check_deliveries()
         yield from direction.check_order()
         yield from direction.check_group()
+        yield from direction.check_attachments()
     for event in run.of["error"]:
         yield _judge_error(run, event)
     if len(run.of["send"]) != run.of["library"][0]["planned"]:
@@ -108,16 +110,25 @@ class Direction:
         if sent and set(notices.values()) != {1}:
             yield Finding("notices twice or never", f"from {self._sender}: {notices.most_common(3)}")
 
+    def check_attachments(self) -> Iterator[Finding]:
+        """Both devices download each attachment once, whole and under its name."""
+        facts = operator.itemgetter("name", "from", "digest")
+        sent = self._events("attach", self._sender)
+        due = Counter((device, *facts(event)) for event in sent for device in ("first", "second"))
+        got = Counter((event["device"], *facts(event)) for event in self._events("download", self._recipient))
+        for kind, wrong in (("attachment lost", due - got), ("attachment twice or damaged", got - due)):
+            yield from (Finding(kind, f"{name} from {self._sender}, {device} device") for device, name, _, _ in wrong)
+
     def summary(self) -> str:
         files = [number for number in self._stored if self._is_file(number)]
         interrupted = sum(len(self._offered_to(number)) > 1 for number in files)
         in_faults = sum(bool(self._run.faults_between(event["t"], event["t"], 0)) for event in self._stored.values())
         reconnects = len(self._events("connected", self._sender)[1:])
-        copies, notices = (len(self._events(kind, self._recipient)) for kind in ("copy", "notice"))
+        copies, notices, fetched = (len(self._events(kind, self._recipient)) for kind in ("copy", "notice", "download"))
         return (
             f"from {self._sender}: {len(self._stored)} stored ({in_faults} in a fault), {len(self._arrived)} arrived, "
             f"among them {len(files)} files ({interrupted} across a change of node); {reconnects} reconnects; "
-            f"{copies} copies for the group and {notices} notices arrived"
+            f"{copies} copies for the group, {fetched} attachments and {notices} notices arrived"
         )
 
     def _judge_overtaking(self, number: int, overtakers: list[int]) -> Finding:

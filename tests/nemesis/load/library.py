@@ -90,7 +90,8 @@ class Clients:
         counts = Counter(event["is"] for event in self._history.events)
         expected = self._traffic.messages + self._traffic.files - counts["rejected"]
         copies = sum(bool(event.get("isForGroup")) for event in self._history.events)
-        return 2 * expected + copies - counts["stored"] - counts["deliver"] - counts["copy"]
+        downloads = 2 * self._traffic.files - counts["download"]
+        return 2 * expected + copies + downloads - counts["stored"] - counts["deliver"] - counts["copy"]
 
     def _blobs(self) -> dict[str, float | None]:
         return {node.name: node.metrics().get("waystation_mailbox_blobs") for node in self._testbed.nodes}

@@ -44,6 +44,7 @@ export function exchange(plan, store, print) {
     store,
     answerTimeoutMs: ANSWER_TIMEOUT_MS,
     onMessage: (message) => receive("deliver", message),
+    onAttachment: (message) => startDownload("first", message),
     onError: (error) => note("error", { reason: error.reason, what: String(error) }),
     onState: ({ status, url, reason }) => note(status, { url, reason }),
   });
@@ -55,6 +56,7 @@ export function exchange(plan, store, print) {
     store,
     answerTimeoutMs: ANSWER_TIMEOUT_MS,
     onMessage: (message) => receive("copy", message),
+    onAttachment: (message) => startDownload("second", message),
     onError: (error) => error.reason === "unavailable" || note("error", { what: String(error) }),
     onState() {},
   });
@@ -82,6 +84,24 @@ export function exchange(plan, store, print) {
     await other.result;
   }
 
+  /** @param {string} device @param {import("../../../../clients/js/dist/index.js").AttachmentMessage} message */
+  function startDownload(device, { from, attachment }) {
+    async function download() {
+      const data = new Uint8Array(await new Response(attachment.stream({ onWaiting() {} })).arrayBuffer());
+      await attachment.release();
+      note("download", { device, from, name: attachment.name, ...(await describe(data)) });
+    }
+    download().catch((error) => note("error", { what: String(error) }));
+  }
+
+  /** Sends the group an attachment beside each file. @param {number} number */
+  async function attach(number) {
+    const [data, name] = [contents(number, plan.fileBytes), `${number}.bin`];
+    note("attach", { from: identity.id, name, ...(await describe(data)) });
+    const { copies } = await client.sendAttachment(group, new Blob([data]), { name, onWaiting() {} });
+    await Promise.all(copies.map(({ result }) => result));
+  }
+
   async function sendNotice() {
     for (const { result } of await client.sendToMany(group, "", NOTICE)) {
       result.catch((error) => error.reason === "expired" || note("error", { what: String(error) }));
@@ -96,6 +116,7 @@ export function exchange(plan, store, print) {
       const data = contents(number, bytes);
       note("send", { from: identity.id, isForGroup, ...(await describe(data)) });
       if (number % MESSAGES_PER_NOTICE === 0) void sendNotice();
+      if (bytes === plan.fileBytes) attach(number).catch((error) => note("error", { what: String(error) }));
       send(number, data, isForGroup).catch((error) => note("rejected", { number, what: String(error) }));
     }
   }
