@@ -18,6 +18,8 @@ import { connect, Identity } from "../../../../clients/js/dist/index.js";
 // up and stores what the client has meanwhile repeated elsewhere.
 const ANSWER_TIMEOUT_MS = 3000;
 const NOTICE = { lifetimeMs: 10_000, wake: false, onWaiting() {} };
+// On a busy machine all other notices may expire behind a file, but this one must arrive.
+const FIRST_NOTICE = { ...NOTICE, lifetimeMs: 3_600_000 };
 const MESSAGES_PER_NOTICE = 10;
 const NUMBER_BYTES = 4;
 const MAX_MESSAGE_BYTES = 2000;
@@ -102,8 +104,9 @@ export function exchange(plan, store, print) {
     await Promise.all(copies.map(({ result }) => result));
   }
 
-  async function sendNotice() {
-    for (const { result } of await client.sendToMany(group, "", NOTICE)) {
+  /** @param {typeof NOTICE} options */
+  async function sendNotice(options) {
+    for (const { result } of await client.sendToMany(group, "", options)) {
       result.catch((error) => error.reason === "expired" || note("error", { what: String(error) }));
     }
   }
@@ -115,7 +118,7 @@ export function exchange(plan, store, print) {
       if (earlyMs > 0) await new Promise((resolve) => setTimeout(resolve, earlyMs));
       const data = contents(number, bytes);
       note("send", { from: identity.id, isForGroup, ...(await describe(data)) });
-      if (number % MESSAGES_PER_NOTICE === 0) void sendNotice();
+      if (number % MESSAGES_PER_NOTICE === 0) void sendNotice(number === 0 ? FIRST_NOTICE : NOTICE);
       if (bytes === plan.fileBytes) attach(number).catch((error) => note("error", { what: String(error) }));
       send(number, data, isForGroup).catch((error) => note("rejected", { number, what: String(error) }));
     }
