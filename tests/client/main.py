@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import admission
+import attachments
 import connection
 import mls
 import order
@@ -29,6 +30,8 @@ CHECKS: list[Check] = [
     admission.a_page_renews_its_token_is_told_of_refusals_and_gets_turn_credentials,
     packed.the_packed_library_runs_its_first_example_in_node_and_built_by_vite,
     mls.an_mls_member_who_was_away_for_ten_commits_loses_no_line,
+    attachments.on_rocksdb_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it,
+    attachments.on_postgres_a_page_streams_an_attachment_to_its_disk_and_messages_pass_it,
     order.later_messages_pass_those_on_a_dead_nodes_disk_and_sequence_sorts_them,
     order.with_postgres_the_order_outlives_a_node,
     storage.an_open_tab_sends_what_a_closed_one_has_left,
@@ -46,8 +49,9 @@ def main() -> int:
     parser.add_argument("postgres", type=Path, help="the folder of PostgreSQL's programs")
     parser.add_argument("--only", default="", metavar="WORD", help="run the checks that have this in their names")
     parser.add_argument("--idle-seconds", type=int, default=6, help="the idle timeout to outlast; nodes have 300")
+    parser.add_argument("--megabytes", type=int, default=2, help="the size of the attachment; 500 or more is judged")
     arguments = parser.parse_args()
-    options = Options(arguments.binary.resolve(), arguments.postgres, arguments.idle_seconds)
+    options = Options(arguments.binary.resolve(), arguments.postgres, arguments.idle_seconds, arguments.megabytes)
     if not (checks := [check for check in CHECKS if arguments.only in check.__name__]):
         parser.error(f"no check has '{arguments.only}' in its name")
     # By default the signal would end this process and leave those that it has started.

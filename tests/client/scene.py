@@ -24,6 +24,7 @@ class Options(NamedTuple):
     binary: Path
     postgres: Path
     idle_seconds: int
+    megabytes: int
 
 
 class Scene:
