@@ -5,6 +5,7 @@ import { execFile, execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { Identity } from "waystation-client";
@@ -98,11 +99,26 @@ test("the command gets text and 20 MB from the library, and its node restarts du
 
   const [output] = await Promise.all([run(nodes, "receive --json --follow --count 3"), relay.restartDuring("down")]);
   const [text, large, shared] = output.trim().split("\n").map((line) => JSON.parse(line));
-  assert.deepEqual(text, { id, from: alice.id, size: Buffer.byteLength(TEXT), text: TEXT });
+  assert.deepEqual(text, { id, from: alice.id, size: Buffer.byteLength(TEXT), text: TEXT, time: text.time });
   assert.ok(file.equals(Buffer.from(large.base64, "base64")));
   assert.ok(file.subarray(0, MB).equals(Buffer.from(shared.base64, "base64")));
 
   // The command has acknowledged everything, so the next message is the first that another run gets.
   await alice.send(bob.id, "last");
   assert.equal(await run(nodes, "receive --follow --count 1"), "last");
+});
+
+test("the library and the command read each other's attachments", async (t) => {
+  const { cwd, nodes, run, ...relay } = await startRelay(t);
+  const [file, shell] = [randomBytes(600_000), (await run(nodes, "id")).trim()];
+  const bob = relay.startUser(nodes[1], { onAttachment: (message) => bob.messages.push(message) });
+  writeFileSync(join(cwd, "Grüße.bin"), file);
+  await run(nodes, `send --attach Grüße.bin ${bob.id}`);
+  const [{ from, attachment }] = await bob.received(1);
+  assert.deepEqual([from, attachment.name, file.equals(await buffer(attachment.stream()))], [shell, "Grüße.bin", true]);
+
+  await bob.sendAttachment([shell], attachment.stream(), { name: "zurück.bin", data: "A caption" });
+  const path = (await run(nodes, "receive --follow --count 1 --output saved")).trim();
+  assert.match(path, /\/zurück\.bin$/);
+  assert.ok(file.equals(readFileSync(join(cwd, path))));
 });

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomBytes } from "node:crypto";
 import { join } from "node:path";
+import { buffer } from "node:stream/consumers";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import * as current from "waystation-client";
@@ -12,7 +13,7 @@ import { DAY_MS } from "../../dist/time.js";
 import { newDirectory, startNode } from "../support/node.js";
 import { startDead, startScripted, startWithFeatures } from "../support/scripted.js";
 import { until } from "../support/until.js";
-import { chunkPoster, numbers, startUser, untilEmpty } from "../support/user.js";
+import { chunkPoster, numbers, startReader, startUser, untilEmpty } from "../support/user.js";
 
 const FIRST_FEATURES = ["answers", "raw"];
 
@@ -64,6 +65,35 @@ async function commandOf(binary, node) {
   }
   return { id: (await run(["id"])).trim(), run };
 }
+
+// The library of 0.2.1, which had no groups either, deletes every blob of format 2.
+if ("fingerprint" in released) {
+  test("the released library leaves a pointer at the relay for its upgrade, and gets the later messages", async (t) => {
+    const [node, store] = [await startNode(t), fileStore(newDirectory())];
+    const [alice, old] = [startUser(t, node), startUser(t, node, { library: released, store })];
+    const command = await commandOf(WAYSTATION_RELEASED, node);
+    await alice.sendToMany([old.id, command.id], "0");
+    await alice.sendAttachment([old.id, command.id], new Blob(["file"]));
+    await alice.sendToMany([old.id, command.id], "1");
+    assert.deepEqual([await old.texts(2), old.errors], [numbers(2), ["later_format"]]);
+    assert.equal(await command.run(["receive", "--count", "2"]), "01");
+    await old.close();
+    const upgraded = startReader(t, node, { identity: current.Identity.fromSecret(old.identity.secret), store });
+    assert.equal(String(await buffer((await upgraded.received(1))[0].attachment.stream())), "file");
+  });
+}
+
+test("in a mixed cluster, attachments use the new node, and wait while a client knows only the old", async (t) => {
+  const old = await startNode(t, {}, WAYSTATION_RELEASED);
+  const [both, bob] = [[old, await startNode(t, { RELAY_CLUSTER_SEEDS: old.gossip })], startReader(t, old)];
+  await assert.rejects(bob.sendAttachment([bob.id], new Blob([])), { reason: "unsupported" });
+  const alice = startUser(t, both);
+  await alice.sendAttachment([bob.id], new Blob(["file"]));
+  await alice.send(bob.id, "later");
+  assert.deepEqual([await bob.texts(1), bob.errors.includes("unsupported")], [["later"], true]);
+  const [{ attachment }] = await startReader(t, both, { identity: bob.identity }).received(1);
+  assert.equal(String(await buffer(attachment.stream())), "file");
+});
 
 test("in a mixed cluster, a refusal at the new node loses nobody else's mail", async (t) => {
   const old = await startNode(t, {}, WAYSTATION_RELEASED);
