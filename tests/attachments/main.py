@@ -93,8 +93,9 @@ class Scene:
 
 
 def peak_memory(process: Process) -> int:
-    """Returns 0 for a process that has ended."""
-    with suppress(OSError, IndexError):
+    """Returns 0 for a process that has ended, whose id may belong to another by now."""
+    with suppress(RuntimeError, OSError, IndexError):
+        process.check_runs()
         return 1024 * int(re.findall(r"VmHWM:\s*(\d+)", Path(f"/proc/{process.pid}/status").read_text())[0])
     return 0
 
