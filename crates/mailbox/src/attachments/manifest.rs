@@ -1,4 +1,4 @@
-//! The manifest of an attachment, and its form on disk: the sender, the expiry time, and eight bytes for each recipient.
+//! The manifest of an attachment and its form on disk: the sender, the expiry time, and eight bytes for each recipient.
 
 use std::collections::HashSet;
 
