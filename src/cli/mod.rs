@@ -19,8 +19,6 @@ use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use tokio::runtime::Handle;
-
 use crate::node;
 use args::{Arguments, Command};
 use health::Probe;
@@ -28,7 +26,6 @@ use waystation_cluster::view::Superseded;
 use waystation_config::{Config, Sources, table};
 use waystation_observe::logs;
 use waystation_runtime::loopback::reached_from_here;
-use waystation_runtime::standby::Standby;
 use waystation_shell::Environment;
 use waystation_shell::process::{Failure, block_on, print_usage, stop_signal};
 use waystation_store::{reassign_sql, schema_sql};
@@ -59,11 +56,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     match command {
         Command::Serve(flags) => {
             let config = Config::load_explained(&flags.sources(environment)).map_err(Failure::usage)?;
-            block_on(async {
-                let _standby = Standby::start(&Handle::current());
-                node::serve(config).await
-            })
-            .map_err(failure_of_node)?;
+            block_on(node::serve(config)).map_err(failure_of_node)?;
         }
         Command::Demo { once } => block_on(demo::demo(once))?,
         Command::CheckConfig(flags) => {

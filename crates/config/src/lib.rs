@@ -161,6 +161,8 @@ pub struct Config {
     pub limits: Limits,
     /// Whether the heaviest user is refused first when something runs short.
     pub fair_sharing: bool,
+    /// Whether new work is slowed and refused when the node cannot keep up.
+    pub overload_control: bool,
     /// The maximum size of one attachment, or 0 if none may be uploaded.
     pub max_attachment_bytes: u64,
     /// The size of the node's memory, and its budget for bytes in transit.
@@ -395,6 +397,7 @@ impl Config {
             limits: Limits::read(values)?,
             max_attachment_bytes: typed::Typed::read(values, &table::MAX_ATTACHMENT_BYTES)?,
             fair_sharing: values.required(&table::FAIR_SHARING, parse::boolean)?,
+            overload_control: values.required(&table::OVERLOAD_CONTROL, parse::boolean)?,
             memory: MemoryConfig::read(values)?,
             auth: from_files.auth,
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,

@@ -65,7 +65,12 @@ pub fn set_tcp_user_timeout(stream: &impl AsFd, timeout: Duration) -> io::Result
 /// Limits the unsent bytes in a socket's kernel buffer to 64 KiB. Otherwise the kernel would keep megabytes for each
 /// slow reader, which the node cannot see but which count against a container's memory limit.
 pub fn limit_unsent(stream: &impl AsFd) -> io::Result<()> {
-    SockRef::from(stream).set_tcp_notsent_lowat(64 << 10)
+    limit_unsent_to(stream, 64 << 10)
+}
+
+/// Like [`limit_unsent`], with another limit.
+pub fn limit_unsent_to(stream: &impl AsFd, bytes: u32) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_notsent_lowat(bytes)
 }
 
 /// Whether the kernel still has bytes to send on a TCP connection. Returns false if the kernel cannot tell, or if the

@@ -52,6 +52,11 @@ pub fn limit_unsent(_stream: &impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
+/// Does nothing, like [`limit_unsent`].
+pub fn limit_unsent_to(_stream: &impl AsFd, _bytes: u32) -> io::Result<()> {
+    Ok(())
+}
+
 /// Always false. On Linux, unsent bytes show that a slow client is still reading, because the kernel would have closed
 /// a stuck connection after `TCP_USER_TIMEOUT`. macOS has no such timeout, so they show nothing here.
 pub fn has_unsent(_stream: &impl AsFd) -> bool {

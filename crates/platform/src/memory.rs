@@ -18,16 +18,22 @@ fn limit_by(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
         };
         let (mount, files) = match controllers {
             "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"][..]),
-            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"][..]),
+            "memory" => ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes", "memory.stat"][..]),
             _ => continue,
         };
         // Check all ancestors, also because a container may see its own cgroup at the root whatever the path says.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
             let texts = files.iter().filter_map(|file| read(&Path::new(mount).join(group).join(file)));
-            limits.extend(texts.filter_map(|text| text.trim().parse::<u64>().ok()));
+            limits.extend(texts.filter_map(|text| limit_in(&text)));
         }
     }
     limits.into_iter().min()
+}
+
+/// Reads a file that has only a limit, or `memory.stat`. That one includes the limits of ancestors which a container
+/// cannot see, such as its task in Fargate or ECS.
+fn limit_in(text: &str) -> Option<u64> {
+    text.lines().find_map(|line| line.trim_start_matches("hierarchical_memory_limit").trim().parse().ok())
 }
 
 fn total_memory(meminfo: &str) -> Option<u64> {
@@ -55,5 +61,15 @@ mod tests {
         let docker = [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "100\n")];
         assert_eq!(limit_with("5:cpu:/\n4:memory:/docker/id\n0::/\n", &docker), Some(100));
         assert_eq!(limit_by(|_| None), None);
+    }
+
+    #[test]
+    fn the_limit_of_a_task_counts_for_its_containers() {
+        let stat = "rss 1\nhierarchical_memory_limit 200\nhierarchical_memsw_limit 400\n";
+        let first =
+            [("/sys/fs/cgroup/memory/memory.limit_in_bytes", "9000\n"), ("/sys/fs/cgroup/memory/memory.stat", stat)];
+        assert_eq!(limit_with("4:memory:/ecs/task/relay\n", &first), Some(200));
+        let second = [("/sys/fs/cgroup/task/relay/memory.max", "max\n"), ("/sys/fs/cgroup/task/memory.max", "200\n")];
+        assert_eq!(limit_with("0::/task/relay\n", &second), Some(200));
     }
 }

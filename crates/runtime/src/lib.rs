@@ -2,7 +2,7 @@
 //!
 //! | module | content |
 //! |---|---|
-//! | [`supervisor`], [`standby`], [`rounds`], [`slot`] | tasks, the workers that run them, and parts that start later |
+//! | [`supervisor`], [`rounds`], [`slot`] | tasks, and parts that start later |
 //! | [`join_phase`], [`readiness`], [`drain_state`], [`alarm`] | the phases of a node, from its start to its drain |
 //! | [`listener`], [`bind_error`], [`loopback`] | opening ports and accepting connections |
 //! | [`protocol`], [`websocket`], [`session_info`] | the interface between a connection and its service |
@@ -24,6 +24,5 @@ pub mod readiness;
 pub mod rounds;
 pub mod session_info;
 pub mod slot;
-pub mod standby;
 pub mod supervisor;
 pub mod websocket;

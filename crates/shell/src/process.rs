@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::Context;
+use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
 use waystation_domain::causes::with_causes;
@@ -78,10 +79,12 @@ pub fn stop_signal() -> std::io::Result<impl Future<Output = ()>> {
 
 /// Runs a command on a new runtime.
 pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the asynchronous runtime")?;
+    block_on_runtime(Builder::new_multi_thread(), work)
+}
+
+/// Runs a command on a new runtime with the threads of `builder`.
+pub fn block_on_runtime<T>(mut builder: Builder, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    let runtime = builder.enable_all().build().context("cannot start the asynchronous runtime")?;
     let outcome = runtime.block_on(work);
     runtime.shutdown_timeout(THREADS_TIMEOUT);
     outcome

@@ -81,6 +81,13 @@ settings! {
          connections and of the slots for pushes. Turn it off for a relay with a single sender",
     )
     .or("true");
+    OVERLOAD_CONTROL = Setting::new(
+        "RELAY_OVERLOAD_CONTROL",
+        Kind::Boolean,
+        "Whether to slow and refuse new work when the node cannot keep up. Switch it off only to measure what that \
+         prevents",
+    )
+    .or("true");
     DRAIN_TIMEOUT_SECS = Setting::new(
         "RELAY_DRAIN_TIMEOUT_SECS",
         seconds(0, 86_400),

@@ -14,7 +14,8 @@ settings! {
     MEMORY_BYTES => total_bytes: Option<usize> = Setting::new(
         "RELAY_MEMORY_BYTES",
         bytes(64 * MIB, TIB),
-        "Memory for which the node sizes its budget and caches. Defaults to the limit of its container or machine",
+        "Memory to which the node fits its threads and its default limits of connections, circuits, allocations, \
+         tables and caches. Defaults to the limit of its container or machine",
     );
     TRANSIT_BYTES => transit_bytes: Option<usize> = Setting::new(
         "RELAY_TRANSIT_BYTES",

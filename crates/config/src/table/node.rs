@@ -44,11 +44,11 @@ settings! {
     pub struct RocksConfig |values| {}
 
     ROCKSDB_CACHE_BYTES => cache_bytes: usize =
-        Setting::new("RELAY_ROCKSDB_CACHE_BYTES", bytes(MIB, TIB), "Size of the block cache of RocksDB. The default shrinks below 1 GiB of memory").or("33554432");
+        Setting::new("RELAY_ROCKSDB_CACHE_BYTES", bytes(MIB, TIB), "Size of the block cache of RocksDB").or("33554432");
     ROCKSDB_WRITE_BUFFER_BYTES => write_buffer_bytes: usize = Setting::new(
         "RELAY_ROCKSDB_WRITE_BUFFER_BYTES",
         bytes(MIB, 64 * GIB),
-        "Memory for RocksDB's write buffers (memtables). The default shrinks below 1 GiB of memory",
+        "Memory for RocksDB's write buffers (memtables)",
     )
     .or("67108864");
     DISK_RESERVE_BYTES => reserve_bytes: u64 = Setting::new(

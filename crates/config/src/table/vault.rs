@@ -45,7 +45,7 @@ settings! {
     VAULT_RECORDS_BYTES => records_bytes: usize = Setting::new(
         "RELAY_VAULT_RECORDS_BYTES",
         bytes(MIB, TIB),
-        "Memory for pending requests and cached responses on this node. The default shrinks below 1 GiB of memory",
+        "Memory for pending requests and cached responses on this node",
     )
     .or("134217728");
     VAULT_PUSH_URL => push_url: Option<Uri> = Setting::new(
