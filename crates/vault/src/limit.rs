@@ -7,14 +7,16 @@ use governor::clock::{Clock, DefaultClock};
 use governor::middleware::StateInformationMiddleware;
 use governor::state::{InMemoryState, NotKeyed};
 use governor::{Quota, RateLimiter};
-use tokio::time::Instant;
+
+use waystation_domain::clock::Millis;
+use waystation_platform::time;
 
 /// Limits the requests of one vault per minute; as many may come at once.
 #[derive(Debug)]
 pub struct VaultLimit {
     bucket: RateLimiter<NotKeyed, InMemoryState, DefaultClock, StateInformationMiddleware>,
     /// The tokens that were left after the last request, and when. `governor` tells that only when one is taken.
-    last: Option<(u32, Instant)>,
+    last: Option<(u32, Millis)>,
 }
 
 impl VaultLimit {
@@ -28,23 +30,21 @@ impl VaultLimit {
     /// # Errors
     /// The time until the next token, if the bucket is empty.
     pub fn take(&mut self) -> Result<u32, Duration> {
-        let taken = match self.bucket.check() {
+        match self.bucket.check() {
             Ok(state) => Ok(state.remaining_burst_capacity()),
             Err(until) => Err(until.wait_time_from(self.bucket.clock().now())),
-        };
-        self.observe(taken.unwrap_or(0));
-        taken
+        }
     }
 
     /// Records how many tokens are left, in this bucket or in that of the vault's home.
-    pub fn observe(&mut self, remaining: u32) {
-        self.last = Some((remaining, Instant::now()));
+    pub fn observe(&mut self, remaining: u32, monotonic: Millis) {
+        self.last = Some((remaining, monotonic));
     }
 
     /// The tokens that were last seen, and those that a bucket of this `rate` has gained since.
     pub fn remaining(&self, rate: NonZeroU32) -> u32 {
         let Some((left, at)) = self.last else { return rate.get() };
-        let gained = at.elapsed().as_millis() * u128::from(rate.get()) / 60_000;
+        let gained = time::monotonic().since(at).as_millis() * u128::from(rate.get()) / 60_000;
         left.saturating_add(u32::try_from(gained).unwrap_or(u32::MAX)).min(rate.get())
     }
 }

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 
-use smallvec::SmallVec;
 use subtle::ConstantTimeEq;
 use tokio_tungstenite::tungstenite::Utf8Bytes;
 
@@ -138,16 +137,16 @@ pub struct Record {
     pub from_federation: bool,
     /// The other clusters that were sent the request and have not refused it, oldest first. Their answers are accepted
     /// wherever the vault is now. See [`MAX_CLUSTERS`].
-    pub sent_to_clusters: SmallVec<[ClusterName; 1]>,
+    pub sent_to_clusters: Vec<ClusterName>,
     /// Whether its agent has been told that it is accepted.
     pub accepted: bool,
     /// Other nodes that have the request and are told of its end: one that keeps a copy in case this node dies, and
     /// those to which the agent has sent the request again. Once answered: the nodes that could not be told yet. See
     /// [`MAX_REPLICAS`].
-    pub replicas: SmallVec<[Remote; 1]>,
+    pub replicas: Vec<Remote>,
     /// Nodes of this cluster that were sent the request before its vault moved. They may still have it, for an agent of
     /// theirs or a session of the vault, so they are told of the answer. See [`MAX_PREVIOUS_NODES`].
-    pub previous_nodes: SmallVec<[Remote; 1]>,
+    pub previous_nodes: Vec<Remote>,
     /// How often the request was sent to a node that did not have the vault.
     pub misses: u8,
     /// How often the request was delivered to a session of the vault.
@@ -173,14 +172,18 @@ impl Record {
             origin: Origin::Local(new.waiter),
             location: Location::Unknown,
             from_federation: false,
-            sent_to_clusters: SmallVec::new(),
+            sent_to_clusters: Vec::new(),
             accepted: false,
-            replicas: SmallVec::new(),
-            previous_nodes: SmallVec::new(),
+            replicas: Vec::new(),
+            previous_nodes: Vec::new(),
             misses: 0,
             deliveries: 0,
             last_delivery: 0,
         }
+    }
+
+    pub fn is(&self, request: &RequestId, id: RecordId) -> bool {
+        self.id == id && self.request == *request
     }
 
     /// Adds `node` to the replicas, which are told of the request's end.

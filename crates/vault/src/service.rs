@@ -157,8 +157,8 @@ impl FrameHandler for Parts {
         let metrics = &self.context.metrics;
         let reply = |body| self.context.cluster.links.reply(from, ask, body);
         match body {
-            Body::Deliver(deliver) => {
-                let vault = deliver.vault_id.clone();
+            Body::Deliver(mut deliver) => {
+                let vault = std::mem::take(&mut deliver.vault_id);
                 let from = Remote::Node(from.clone());
                 match frames::record_from(*deliver, &from) {
                     Some(record) => vaults.with(&vault, |state, context| state.handle_record(&from, record, context)),
@@ -187,7 +187,6 @@ impl FrameHandler for Parts {
                         state.handle_answer(&request, id, frame, context)
                     });
                     self.flow_control.release(id, bytes);
-                    vaults.evict_answers();
                 }
             }
             Body::ReserveMemory(wish) => self.flow_control.handle_reserve(from.clone(), ask, &wish),

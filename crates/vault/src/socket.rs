@@ -298,18 +298,19 @@ impl VaultSocket {
     /// Handles a valid response to the request of this id.
     fn answer(self: &Arc<Self>, request: &str, payload: &str) -> Step {
         let request = RequestId::from(request);
-        let answer = frame::write("response", payload, time::now());
+        let now = time::now();
+        let answer = frame::write("response", payload, now);
         let Some(vault) = self.vault.lock().clone() else {
-            self.acknowledge(&request, false);
+            self.acknowledge(&request, false, now);
             return Step::Continue;
         };
         if self.parts.flow_control.try_pass(&vault, &request, answer.len()) {
-            return self.pass_on(vault, request, answer);
+            return self.pass_on(vault, request, answer, now);
         }
         let (socket, permit) = (self.clone(), self.outbox.account().charge(Direction::Incoming, answer.len()));
         Step::Wait(Box::pin(async move {
             socket.parts.flow_control.reserve(&vault, &request, answer.len()).await;
-            if let Step::Wait(forwarding) = socket.pass_on(vault, request, answer) {
+            if let Step::Wait(forwarding) = socket.pass_on(vault, request, answer, time::now()) {
                 forwarding.await;
             }
             drop(permit);
@@ -317,25 +318,25 @@ impl VaultSocket {
     }
 
     /// Keeps an answer, sends it towards its agent, and acknowledges it.
-    fn pass_on(self: &Arc<Self>, vault: VaultId, request: RequestId, answer: Utf8Bytes) -> Step {
-        let verdict = self.parts.vaults.with_known(vault.as_str(), |state, context| {
+    fn pass_on(self: &Arc<Self>, vault: VaultId, request: RequestId, answer: Utf8Bytes, now: Millis) -> Step {
+        let handle = |state: &mut VaultState, context: &mut Context<'_>| {
             state.is_registered(self.number).then(|| state.handle_vault_answer(&request, answer.clone(), context))
-        });
-        self.parts.vaults.evict_answers();
-        match verdict.flatten() {
-            Some(AnswerVerdict::Stored) => self.acknowledge(&request, true),
+        };
+        let vaults = &self.parts.vaults;
+        match vaults.get(vault.as_str()).and_then(|state| vaults.run(&state, now, handle)) {
+            Some(AnswerVerdict::Stored) => self.acknowledge(&request, true, now),
             Some(AnswerVerdict::Stray) => {
-                self.acknowledge(&request, true);
+                self.acknowledge(&request, true, now);
                 self.parts.answers.forward_stray(vault, request, answer);
             }
             // Another key owns the vault's name now.
-            None => self.acknowledge(&request, false),
-            Some(AnswerVerdict::Unknown) if self.parts.context.is_alone() => self.acknowledge(&request, false),
+            None => self.acknowledge(&request, false, now),
+            Some(AnswerVerdict::Unknown) if self.parts.context.is_alone() => self.acknowledge(&request, false, now),
             Some(verdict) => {
                 let socket = self.clone();
                 return Step::Wait(Box::pin(async move {
                     let is_stored = socket.parts.answers.route(&vault, &request, answer, verdict).await;
-                    socket.acknowledge(&request, is_stored);
+                    socket.acknowledge(&request, is_stored, time::now());
                 }));
             }
         }
@@ -359,9 +360,9 @@ impl VaultSocket {
     }
 
     /// Tells the vault whether its answer is stored.
-    fn acknowledge(&self, request: &RequestId, is_stored: bool) {
+    fn acknowledge(&self, request: &RequestId, is_stored: bool, now: Millis) {
         match is_stored {
-            true => self.outbox.acknowledge(frame::stored(request.as_str(), time::now())).unwrap_or_default(),
+            true => self.outbox.acknowledge(frame::stored(request.as_str(), now)).unwrap_or_default(),
             false => self.send_error("RELAY_UNAUTHORIZED", "Not the owner of this request"),
         }
     }

@@ -3,13 +3,11 @@
 mod effects;
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use arc_swap::ArcSwap;
-use foldhash::fast::RandomState;
+use hashbrown::HashTable;
 use parking_lot::{Mutex, RwLock};
-use smallvec::SmallVec;
 
 use waystation_cluster::index::Topic;
 use waystation_cluster::proto::frame::Body;
@@ -26,7 +24,7 @@ use super::limit::VaultLimit;
 use super::pairing::Push;
 use super::record::{NewRequest, Submitter};
 use super::refusal::Refusal;
-use super::state::{Bounds, Context, Polled, Usage, VaultState};
+use super::state::{Context, Polled, Usage, VaultState};
 
 /// Number of parts into which the vaults are divided, each with locks of its own.
 pub const SHARDS: usize = 64;
@@ -39,7 +37,7 @@ pub struct Vaults {
     shards: [Shard; SHARDS],
     /// Wakes vaults on phones, if it is configured.
     pub push: OnceLock<Push>,
-    bounds: ArcSwap<Bounds>,
+    max_pending: AtomicUsize,
     usage: Usage,
     kept_answers: Mutex<VecDeque<KeptAnswer>>,
     /// Frames that links have refused, each with its node.
@@ -48,16 +46,18 @@ pub struct Vaults {
 
 #[derive(Default)]
 struct Shard {
-    states: RwLock<HashMap<VaultId, Arc<Mutex<VaultState>>>>,
+    states: RwLock<HashMap<VaultId, SharedState>>,
     requests: Mutex<RequestIndex>,
 }
 
-/// The vaults that have a request of each id.
-type RequestIndex = HashMap<RequestId, SmallVec<[VaultId; 1]>, RandomState>;
+type SharedState = Arc<Mutex<VaultState>>;
+
+/// The hash of each request id, once for each vault that has such a request.
+type RequestIndex = HashTable<(u64, SharedState)>;
 
 /// A kept answer. The queue is ordered by the time of the answer.
 struct KeptAnswer {
-    vault: VaultId,
+    state: SharedState,
     request: RequestId,
     id: RecordId,
     expires: Millis,
@@ -65,16 +65,11 @@ struct KeptAnswer {
 
 impl Vaults {
     pub fn new(context: &Arc<ServiceContext>) -> Arc<Self> {
-        let bounds = Bounds {
-            grace: context.settings.reconnect_grace,
-            max_pending: context.settings.max_pending,
-            pending_bytes: context.settings.records_bytes / 2,
-        };
         Arc::new(Self {
             context: context.clone(),
             shards: std::array::from_fn(|_| Shard::default()),
             push: OnceLock::new(),
-            bounds: ArcSwap::from_pointee(bounds),
+            max_pending: context.settings.max_pending.into(),
             usage: Usage::default(),
             kept_answers: Mutex::default(),
             unsent: Mutex::default(),
@@ -82,7 +77,7 @@ impl Vaults {
     }
 
     pub fn reconfigure(self: &Arc<Self>, config: &VaultConfig) {
-        self.bounds.rcu(|bounds| Bounds { max_pending: config.max_pending, ..**bounds });
+        self.max_pending.store(config.max_pending, Ordering::Relaxed);
         let before = std::mem::replace(&mut *self.context.rate.lock(), config.rate);
         if before != config.rate {
             self.for_each(|state, _| state.set_rate(config.rate));
@@ -91,15 +86,21 @@ impl Vaults {
 
     /// Submits an agent's request to the state machine of its vault. A lone node that has disconnected its vaults
     /// refuses new ones, because it is about to end and can hand them over to nobody.
-    pub fn submit(self: &Arc<Self>, vault: &str, mut new: NewRequest) {
-        if !self.has_room_for(vault) {
+    pub fn submit(self: &Arc<Self>, vault: &str, new: NewRequest) {
+        self.submit_at(vault, new, time::now());
+    }
+
+    /// Like [`Vaults::submit`], for a caller that has just read the wall clock.
+    pub fn submit_at(self: &Arc<Self>, vault: &str, mut new: NewRequest, now: Millis) {
+        let Some(state) = self.get(vault).or_else(|| self.has_room_for(vault).then(|| self.get_or_create(vault)))
+        else {
             self.context.metrics.vault.error(Refusal::Full.code());
             self.context.metrics.work.failed(Work::Requests, "the node has no room for another vault");
-            return new.waiter.refuse(&new.request, Refusal::Full, time::now());
-        }
-        self.with(vault, |state, context| {
+            return new.waiter.refuse(&new.request, Refusal::Full, now);
+        };
+        self.run(&state, now, |state, context| {
             // Read under the vault's lock, under which `release_vaults` disconnects the vault after it has set this.
-            let is_ending = context.alone && self.context.releases_vaults.load(Ordering::Relaxed);
+            let is_ending = self.context.releases_vaults.load(Ordering::Relaxed) && self.context.is_alone();
             if is_ending && !state.is_known(&new.request, new.id) {
                 context.metrics.vault.error(Refusal::Unavailable.code());
                 return new.waiter.refuse(&new.request, Refusal::Unavailable, context.now);
@@ -114,16 +115,16 @@ impl Vaults {
         &self.shards[(hash % SHARDS as u64) as usize]
     }
 
-    /// The part of the index that has this request.
+    /// The part of the index that has this request. The tables themselves use the lowest and highest bits of the hash.
     fn index_of(&self, request: &RequestId) -> &Mutex<RequestIndex> {
-        &self.shards[(request.keyed_hash() % SHARDS as u64) as usize].requests
+        &self.shards[((request.keyed_hash() >> 32) % SHARDS as u64) as usize].requests
     }
 
-    fn get(&self, vault: &str) -> Option<Arc<Mutex<VaultState>>> {
+    pub fn get(&self, vault: &str) -> Option<SharedState> {
         self.shard(vault).states.read().get(vault).cloned()
     }
 
-    fn get_or_create(&self, vault: &str) -> Arc<Mutex<VaultState>> {
+    fn get_or_create(&self, vault: &str) -> SharedState {
         self.get(vault).unwrap_or_else(|| {
             let id = VaultId::from(vault);
             let limit = VaultLimit::new(self.context.rate());
@@ -168,9 +169,7 @@ impl Vaults {
 
     /// Calls `action` with the state of `vault`, which is created if missing, and carries out the effects.
     pub fn with<R>(self: &Arc<Self>, vault: &str, action: impl FnOnce(&mut VaultState, &mut Context<'_>) -> R) -> R {
-        let result = self.run(&self.get_or_create(vault), action);
-        self.evict_answers();
-        result
+        self.run(&self.get_or_create(vault), time::now(), action)
     }
 
     /// Like [`Vaults::with`], but does nothing if the vault has no state.
@@ -179,18 +178,16 @@ impl Vaults {
         vault: &str,
         action: impl FnOnce(&mut VaultState, &mut Context<'_>) -> R,
     ) -> Option<R> {
-        let state = self.get(vault)?;
-        Some(self.run(&state, action))
+        Some(self.run(&self.get(vault)?, time::now(), action))
     }
 
     /// Polls all vaults of this node that have a request of that id. See [`VaultState::poll`].
     pub fn poll(self: &Arc<Self>, request: &str, requester: &Submitter) -> Polled {
         let id = RequestId::from(request);
-        let vaults = self.index_of(&id).lock().get(&id).cloned().unwrap_or_default();
-        let found = vaults.iter().filter_map(|vault| {
-            self.with_known(vault.as_str(), |state, context| state.poll(&id, requester, context.now))
-        });
-        found.fold(Polled::Unknown, Polled::or)
+        // The index is unlocked before a vault is locked, because effects take these locks in the other order.
+        let vaults: Vec<_> = self.index_of(&id).lock().iter_hash(id.keyed_hash()).cloned().collect();
+        let now = time::now();
+        vaults.iter().map(|(_, state)| state.lock().poll(&id, requester, now)).fold(Polled::Unknown, Polled::or)
     }
 
     /// Calls `action` with the state of every vault, one after the other.
@@ -204,29 +201,36 @@ impl Vaults {
     pub fn for_each_in(self: &Arc<Self>, shard: usize, action: &mut dyn FnMut(&mut VaultState, &mut Context<'_>)) {
         let states = self.shards.get(shard).map(|shard| shard.states.read().values().cloned().collect::<Vec<_>>());
         for state in states.into_iter().flatten() {
-            self.run(&state, &mut *action);
+            self.run(&state, time::now(), &mut *action);
         }
     }
 
-    /// Compiled for each `action`, so everything that does not depend on it is in other functions.
-    fn run<R>(
+    /// Calls `action` with a vault's state at the wall clock's time `now`, and carries out the effects. This is
+    /// compiled for each `action`, so everything that does not depend on it is in other functions.
+    pub fn run<R>(
         self: &Arc<Self>,
-        state: &Mutex<VaultState>,
+        shared: &SharedState,
+        now: Millis,
         action: impl FnOnce(&mut VaultState, &mut Context<'_>) -> R,
     ) -> R {
-        let mut state = state.lock();
+        let mut state = shared.lock();
         let mut effects = Vec::new();
-        let result = action(&mut state, &mut self.environment(&mut effects));
-        self.execute_all(effects, &mut state);
+        let mut context = self.environment(now, &mut effects);
+        let result = action(&mut state, &mut context);
+        self.execute_all(shared, &mut state, &mut context);
+        drop(state);
+        self.evict_answers(&mut context);
         result
     }
 
     /// Removes the oldest kept answers while records use more memory than allowed. Runs for every request, so it only
     /// reads while there is room.
-    pub fn evict_answers(self: &Arc<Self>) {
+    fn evict_answers(self: &Arc<Self>, context: &mut Context<'_>) {
         while self.usage.bytes.load(Ordering::Relaxed) > self.context.settings.records_bytes {
             let Some(kept) = self.kept_answers.lock().pop_front() else { return };
-            self.with_known(kept.vault.as_str(), |state, context| state.forget(&kept.request, kept.id, context));
+            let mut state = kept.state.lock();
+            state.forget(&kept.request, kept.id, context);
+            self.execute_all(&kept.state, &mut state, context);
         }
     }
 
@@ -255,7 +259,7 @@ impl Vaults {
         metrics.record_bytes.set(i64::try_from(self.usage.bytes.load(Ordering::Relaxed)).unwrap_or(i64::MAX));
         loop {
             let Some(kept) = self.kept_answers.lock().pop_front_if(|oldest| oldest.expires <= now) else { return };
-            self.with_known(kept.vault.as_str(), |state, context| state.forget(&kept.request, kept.id, context));
+            self.run(&kept.state, now, |state, context| state.forget(&kept.request, kept.id, context));
         }
     }
 }

@@ -99,7 +99,6 @@ impl FederationHandler for Parts {
         if was_asked != Some(true) {
             self.drop_message("not_asked");
         }
-        self.vaults.evict_answers();
     }
 
     fn cluster_up(&self, cluster: &ClusterName) {

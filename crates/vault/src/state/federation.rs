@@ -41,8 +41,8 @@ impl VaultState {
     /// No node of this cluster has the vault, or an answer to this request: asks the federated clusters, or gives up
     /// the request.
     pub(super) fn ask_federation_for(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
-        let may_leave = self.find(request, id).is_some_and(|record| !record.from_federation);
-        if !context.federated || !may_leave {
+        let may_leave = self.records.get(request, id).is_some_and(|record| !record.from_federation);
+        if !context.topology.is_federated() || !may_leave {
             return self.give_up(request, id, &Refusal::NotConnected(self.vault.clone()), context);
         }
         self.federation_lookup.requests.push((request.clone(), id));
@@ -53,8 +53,7 @@ impl VaultState {
     /// because the vault may have reconnected to another cluster.
     pub(super) fn check_federation(&mut self, context: &mut Context<'_>) {
         let waits = |r: &Record| r.is_open() && !r.from_federation && !matches!(r.location, Location::Remote(_));
-        if context.federated && self.sessions.is_empty() && self.records.values().flatten().any(|record| waits(record))
-        {
+        if context.topology.is_federated() && self.sessions.is_empty() && self.records.iter().any(waits) {
             self.ask_federation(context);
             self.set_timer(RETRY_INTERVAL, context);
         }
@@ -97,7 +96,7 @@ impl VaultState {
             self.route_requests(context);
         } else if self.lost_until.is_some_and(|until| until > context.monotonic) {
             self.set_timer(RETRY_INTERVAL, context);
-        } else if self.find(request, id).is_some_and(|r| r.is_open() && r.location == Location::Unknown) {
+        } else if self.records.get(request, id).is_some_and(|r| r.is_open() && r.location == Location::Unknown) {
             self.give_up(request, id, &Refusal::NotConnected(self.vault.clone()), context);
         }
     }
@@ -117,7 +116,7 @@ impl VaultState {
     /// Whether the request was sent to that cluster and not refused there. Messages of other clusters about it are
     /// ignored.
     pub fn was_sent_to(&self, request: &RequestId, id: RecordId, cluster: &ClusterName) -> bool {
-        self.find(request, id).is_some_and(|record| record.sent_to_clusters.contains(cluster))
+        self.records.get(request, id).is_some_and(|record| record.sent_to_clusters.contains(cluster))
     }
 
     /// Handles a request from a calling cluster for a vault of this one. Its `accepted` flag is ignored, because only a
@@ -130,7 +129,7 @@ impl VaultState {
         if received.expires <= context.now {
             return self.refuse_to(caller, &request, id, &Refusal::Expired, context);
         }
-        if let Some(known) = self.find_mut(&request, id) {
+        if let Some(known) = self.records.get_mut(&request, id) {
             let body = match &known.answer {
                 Some(answer) => Some(frames::answer(&vault, &request, id, answer)),
                 // This cluster does not have the vault: it has sent the request to another cluster itself. Both would
@@ -146,7 +145,7 @@ impl VaultState {
         if self.has_no_room(&received.submitter, received.frame.len(), context) {
             return self.refuse_to(caller, &request, id, &Refusal::Full, context);
         }
-        if matches!(self.route, Route::At(Remote::Cluster(_), _)) && !context.alone {
+        if matches!(self.route, Route::At(Remote::Cluster(_), _)) && !context.topology.is_alone() {
             // The caller may have heard of a session at another node of this cluster before this node has.
             self.route = Route::Unknown;
         }

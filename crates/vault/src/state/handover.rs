@@ -68,7 +68,7 @@ impl VaultState {
     /// is told that the vault has moved, and the record here is removed. A request that has not been accepted is sent
     /// by its origin alone.
     fn hand_over_request(&mut self, request: &RequestId, id: RecordId, node: &Remote, context: &mut Context<'_>) {
-        let Some(record) = self.find(request, id) else { return };
+        let Some(record) = self.records.get(request, id) else { return };
         let is_foreign = matches!(record.origin, Origin::Remote(Remote::Node(_)));
         let accepted = record.accepted;
         if accepted || !is_foreign {
@@ -122,7 +122,7 @@ impl VaultState {
 
     /// This node is stopping: `node` takes over the records for which agents may still poll.
     pub fn hand_over(&mut self, node: &Remote, context: &mut Context<'_>) {
-        for record in self.records.values().flatten() {
+        for record in self.records.iter() {
             let unattended = record.accepted && matches!(record.origin, Origin::Local(Waiter::Nobody));
             if !record.is_open() || unattended {
                 let mut body = frames::replicate(&self.vault, record, context.me);
@@ -135,21 +135,19 @@ impl VaultState {
     /// Has `node` keep a copy of a request in case this node dies. Does nothing if the vault's home is another node of
     /// this cluster, which has the request anyway.
     pub fn replicate(&mut self, request: &RequestId, id: RecordId, node: &Remote, context: &mut Context<'_>) {
-        let vault = self.vault.clone();
         if let Some(record) =
-            self.find_mut(request, id).filter(|r| !matches!(r.location, Location::Remote(Remote::Node(_))))
+            self.records.get_mut(request, id).filter(|r| !matches!(r.location, Location::Remote(Remote::Node(_))))
         {
             if record.is_open() {
                 record.add_replica(node.clone());
             }
-            let body = frames::replicate(&vault, record, context.me);
+            let body = frames::replicate(&self.vault, record, context.me);
             context.effects.push(Effect::SendFrame(node.clone(), Body::Deliver(Box::new(body))));
         }
     }
 
     fn send_answers(&self, node: &Remote, context: &mut Context<'_>) {
-        let mut kept: Vec<_> =
-            self.records.values().flatten().filter(|r| !r.is_open() && r.expires > context.now).collect();
+        let mut kept: Vec<_> = self.records.iter().filter(|r| !r.is_open() && r.expires > context.now).collect();
         kept.sort_unstable_by_key(|record| std::cmp::Reverse(record.order));
         for record in kept.into_iter().take(MAX_ANSWERS) {
             context.effects.push(Effect::SendFrame(node.clone(), frames::deliver(&self.vault, record)));

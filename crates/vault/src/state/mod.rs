@@ -26,6 +26,7 @@ mod federation;
 mod handover;
 mod moves;
 mod outcomes;
+mod records;
 mod requests;
 mod routing;
 mod sessions;
@@ -34,12 +35,10 @@ mod sweep;
 mod tests;
 mod usage;
 
-use std::collections::HashMap;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use foldhash::fast::RandomState;
 use smallvec::SmallVec;
 
 use waystation_cluster::federation_api::ClusterName;
@@ -108,6 +107,12 @@ pub struct Bounds {
     pub pending_bytes: usize,
 }
 
+/// Tells whether there are other nodes and clusters. Finding that out takes locks, and few calls need to know.
+pub trait Topology {
+    fn is_alone(&self) -> bool;
+    fn is_federated(&self) -> bool;
+}
+
 /// The environment of every call: clocks, this node, limits, metrics, and the list to which effects are added.
 pub struct Context<'a> {
     /// The wall clock, by which requests expire.
@@ -117,8 +122,7 @@ pub struct Context<'a> {
     pub me: &'a NodeRun,
     /// How often this process has been paused while the cluster had other nodes. See `cluster::presence`.
     pub pauses: u64,
-    pub alone: bool,
-    pub federated: bool,
+    pub topology: &'a dyn Topology,
     pub bounds: Bounds,
     /// Memory that the records of all vaults of this node use.
     pub usage: &'a Usage,
@@ -205,7 +209,7 @@ pub struct VaultState {
     retry_answers_at: Option<Millis>,
     /// Timers requested by [`Effect::SetTimer`] that have not fired yet.
     timers: u32,
-    records: HashMap<RequestId, SmallVec<[Box<Record>; 1]>, RandomState>,
+    records: records::Records,
     open: usize,
     /// No open record expires before this time, by the wall clock.
     next_expiry: Millis,
@@ -238,7 +242,7 @@ impl VaultState {
             timer_at: None,
             retry_answers_at: None,
             timers: 0,
-            records: HashMap::default(),
+            records: records::Records::default(),
             open: 0,
             next_expiry: Millis(u64::MAX),
             last_order: 0,
@@ -266,23 +270,10 @@ impl VaultState {
         self.sessions.last().map(Session::rank)
     }
 
-    fn find(&self, request: &RequestId, id: RecordId) -> Option<&Record> {
-        self.records.get(request)?.iter().find(|record| record.id == id).map(|record| &**record)
-    }
-
-    fn find_mut(&mut self, request: &RequestId, id: RecordId) -> Option<&mut Record> {
-        self.records.get_mut(request)?.iter_mut().find(|record| record.id == id).map(|record| &mut **record)
-    }
-
     /// The unanswered requests that match `wanted`, oldest first.
     fn open_requests(&self, wanted: impl Fn(&Record) -> bool) -> Vec<(RequestId, RecordId)> {
-        let mut found: Vec<_> = self
-            .records
-            .values()
-            .flatten()
-            .filter(|r| r.is_open() && wanted(r))
-            .map(|r| (r.order, &r.request, r.id))
-            .collect();
+        let mut found: Vec<_> =
+            self.records.iter().filter(|r| r.is_open() && wanted(r)).map(|r| (r.order, &r.request, r.id)).collect();
         found.sort_unstable_by_key(|(order, _, id)| (*order, *id));
         found.into_iter().map(|(_, request, id)| (request.clone(), id)).collect()
     }
@@ -302,15 +293,15 @@ impl VaultState {
             context.metrics.vault.pending.inc();
             context.metrics.vault.undelivered.inc();
         }
-        context.effects.push(Effect::IndexRequest(record.request.clone()));
-        self.records.entry(record.request.clone()).or_default().push(Box::new(record));
+        if self.records.named(&record.request).next().is_none() {
+            context.effects.push(Effect::IndexRequest(record.request.clone()));
+        }
+        self.records.insert(Box::new(record));
     }
 
     fn remove(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) -> Option<Box<Record>> {
-        let slot = self.records.get_mut(request)?;
-        let record = slot.remove(slot.iter().position(|record| record.id == id)?);
-        if slot.is_empty() {
-            self.records.remove(request);
+        let record = self.records.remove(request, id)?;
+        if self.records.named(request).next().is_none() {
             context.effects.push(Effect::UnindexRequest(request.clone()));
         }
         let weight = record.weight();

@@ -46,7 +46,7 @@ impl VaultState {
             return;
         }
         let there = Remote::Cluster(cluster.clone());
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             if record.is_open() && record.is_in_federation() && !record.is_located_at(&there) {
                 record.set_location(Location::Unknown);
             }
@@ -109,7 +109,7 @@ impl VaultState {
             return;
         }
         self.route = Route::Unknown;
-        for record in self.records.values_mut().flatten().filter(|record| record.is_open()) {
+        for record in self.records.iter_mut().filter(|record| record.is_open()) {
             record.set_location(Location::Local(None));
         }
         self.flush(context);

@@ -66,12 +66,11 @@ impl VaultState {
         remaining: Option<u32>,
         context: &mut Context<'_>,
     ) {
-        let vault = self.vault.clone();
         if let Some(remaining) = remaining {
-            self.limit.observe(remaining);
+            self.limit.observe(remaining, context.monotonic);
         }
-        if let Some(record) = self.find_mut(request, id) {
-            accept(&vault, record, remaining, context);
+        if let Some(record) = self.records.get_mut(request, id) {
+            accept(&self.vault, record, remaining, context);
         }
     }
 
@@ -88,9 +87,8 @@ impl VaultState {
     /// The vault's home has refused a request of this node, or given it up.
     pub fn handle_refused(&mut self, from: &Remote, refused: &proto::Refused, context: &mut Context<'_>) {
         let request = RequestId::from(refused.request_id.as_str());
-        let vault = self.vault.clone();
         let Some(id) = frames::id_from(refused.record_id.as_ref()) else { return };
-        let Some(record) = self.find_mut(&request, id) else { return };
+        let Some(record) = self.records.get_mut(&request, id) else { return };
         if let Remote::Cluster(from) = from {
             record.sent_to_clusters.retain(|cluster| cluster != from);
         }
@@ -98,7 +96,9 @@ impl VaultState {
             return;
         }
         let refusal = match refused.reason() {
-            Reason::RateLimited => Refusal::VaultLimit(vault, Duration::from_millis(refused.retry_after_ms)),
+            Reason::RateLimited => {
+                Refusal::VaultLimit(self.vault.clone(), Duration::from_millis(refused.retry_after_ms))
+            }
             Reason::Full if refused.retry_after_ms > 0 => Refusal::Unavailable,
             Reason::Full => Refusal::Full,
             Reason::Expired => Refusal::Expired,
@@ -106,7 +106,7 @@ impl VaultState {
             Reason::NotConnected if matches!(from, Remote::Cluster(_)) => {
                 return self.not_here(from, &request, id, context);
             }
-            Reason::NotConnected => Refusal::NotConnected(vault),
+            Reason::NotConnected => Refusal::NotConnected(self.vault.clone()),
             Reason::NotHere | Reason::Unspecified => return self.not_here(from, &request, id, context),
         };
         self.give_up(&request, id, &refusal, context);
@@ -120,27 +120,24 @@ impl VaultState {
         context: &mut Context<'_>,
     ) -> AnswerVerdict {
         self.last_activity = context.monotonic;
-        let records = self.records.get(request).map(|records| records.as_slice()).unwrap_or_default();
-        let open = || records.iter().filter(|record| record.is_open());
+        let records = || self.records.named(request);
+        let open = || records().filter(|record| record.is_open());
         // If none was delivered here, the answer is to a delivery from another node.
-        let local = self.first_delivered(request);
-        let unrouted =
-            || open().filter(|r| r.location == Location::Unknown).min_by_key(|r| r.order).map(|record| record.id);
-        let elsewhere = open().find_map(|r| if let Location::Remote(at) = &r.location { Some(at) } else { None });
-        match (local, elsewhere, unrouted(), &self.route) {
-            (Some(id), ..) | (None, None, Some(id), _) => {
-                let was_asked_here = self.find(request, id).is_some_and(|record| record.deliveries > 0);
-                self.store_answer(request, id, answer, context);
-                if was_asked_here { AnswerVerdict::Stored } else { AnswerVerdict::Stray }
-            }
-            (None, Some(at), ..) | (None, None, None, Route::At(at, _)) => match at {
+        let meant =
+            self.first_delivered(request).or_else(|| open().min_by_key(|r| (r.location == Location::Unknown, r.order)));
+        match (meant, &self.route) {
+            (Some(Record { location: Location::Remote(at), .. }), _) | (None, Route::At(at, _)) => match at {
                 Remote::Node(node) => AnswerVerdict::Elsewhere(node.clone()),
                 // The vault answers in this cluster, so another node of it may have delivered the request.
                 _ => AnswerVerdict::Unknown,
             },
-            _ if !records.is_empty() => {
+            (Some(&Record { id, deliveries, .. }), _) => {
+                self.store_answer(request, id, answer, context);
+                if deliveries > 0 { AnswerVerdict::Stored } else { AnswerVerdict::Stray }
+            }
+            _ if records().next().is_some() => {
                 // The nodes that wait for the answer may have missed it.
-                for record in records {
+                for record in records() {
                     if let Some(answer) = &record.answer {
                         send_to_all(record, context, || frames::answer(&self.vault, request, record.id, answer));
                     }
@@ -155,55 +152,51 @@ impl VaultState {
     /// it again, it would give the same answer.
     pub fn handle_oversized_answer(&mut self, request: &RequestId, context: &mut Context<'_>) {
         self.last_activity = context.monotonic;
-        if let Some(id) = self.first_delivered(request) {
+        if let Some(&Record { id, .. }) = self.first_delivered(request) {
             self.give_up(request, id, &Refusal::Full, context);
         }
     }
 
     /// The other node that waits for the vault's answer to this request, if any, and the request's record.
     pub fn remote_origin(&self, request: &RequestId) -> Option<(NodeRun, RecordId)> {
-        let record = self.find(request, self.first_delivered(request)?)?;
+        let record = self.first_delivered(request)?;
         if let Origin::Remote(Remote::Node(node)) = &record.origin { Some((node.clone(), record.id)) } else { None }
     }
 
     /// Of the open requests of that name whose home is this node, the one that was delivered first.
-    fn first_delivered(&self, request: &RequestId) -> Option<RecordId> {
-        let records = self.records.get(request)?.iter();
-        let home = records.filter(|r| r.is_open() && matches!(r.location, Location::Local(_)));
-        home.min_by_key(|r| (r.location == Location::Local(None), r.last_delivery)).map(|record| record.id)
+    fn first_delivered(&self, request: &RequestId) -> Option<&Record> {
+        let home = self.records.named(request).filter(|r| r.is_open() && matches!(r.location, Location::Local(_)));
+        home.min_by_key(|r| (r.location == Location::Local(None), r.last_delivery, r.order))
     }
 
     /// Another node sends the answer to a request for which the agent waits here, or of which this node keeps a copy.
     pub fn handle_answer(&mut self, request: &RequestId, id: RecordId, answer: Utf8Bytes, context: &mut Context<'_>) {
-        if self.find(request, id).is_some_and(Record::is_open) {
-            self.store_answer(request, id, answer, context);
-        }
+        self.store_answer(request, id, answer, context);
     }
 
     /// The address that submitted `request` and got the token that `requester` presents, if any.
     pub fn submitted_with_token(&self, request: &RequestId, requester: &Submitter) -> Option<std::net::IpAddr> {
         let token = requester.token?;
-        let records = self.records.get(request)?;
-        records.iter().find(|r| r.submitter.token == Some(token)).map(|r| r.submitter.address)
+        self.records.named(request).find(|r| r.submitter.token == Some(token)).map(|r| r.submitter.address)
     }
 
     /// Serves an agent's poll for a request that `requester` submitted.
     pub fn poll(&self, request: &RequestId, requester: &Submitter, now: Millis) -> Polled {
         let mine = |record: &&Record| record.submitter.authorizes(requester) && record.expires > now;
-        let found = self.records.get(request).into_iter().flatten().map(|record| &**record).find(mine);
+        let found = self.records.named(request).filter(mine).min_by_key(|record| record.order);
         found.map_or(Polled::Unknown, |record| record.answer.clone().map_or(Polled::Pending, Polled::Answered))
     }
 
     pub fn is_known(&self, request: &RequestId, id: RecordId) -> bool {
-        self.find(request, id).is_some()
+        self.records.get(request, id).is_some()
     }
 
     /// The answer to exactly this request, if this node keeps it.
     pub fn kept_answer(&self, request: &RequestId, id: RecordId) -> Option<&Utf8Bytes> {
-        self.find(request, id)?.answer.as_ref()
+        self.records.get(request, id)?.answer.as_ref()
     }
 
-    /// Stores the answer in the record, and sends it to the agent and the other nodes that wait for it.
+    /// Stores the answer in an open record, and sends it to the agent and the other nodes that wait for it.
     pub(super) fn store_answer(
         &mut self,
         request: &RequestId,
@@ -211,12 +204,10 @@ impl VaultState {
         answer: Utf8Bytes,
         context: &mut Context<'_>,
     ) {
-        let vault = self.vault.clone();
-        let Some(record) = self.find_mut(request, id) else { return };
+        let Some(record) = self.records.get_mut(request, id).filter(|record| record.is_open()) else { return };
         let before = record.weight();
         context.usage.remove_open(record);
         record.frame = Utf8Bytes::default();
-        record.answer = Some(answer.clone());
         record.misses = 0;
         record.span = tracing::Span::none();
         let metrics = &context.metrics.vault;
@@ -226,9 +217,10 @@ impl VaultState {
             metrics.answered.inc();
             metrics.latency.observe(context.monotonic.since(record.received_at).as_secs_f64());
         }
-        send_to_all(record, context, || frames::answer(&vault, request, id, &answer));
+        send_to_all(record, context, || frames::answer(&self.vault, request, id, &answer));
+        record.answer = Some(answer);
         record.replicas.clear();
-        context.effects.push(Effect::KeepAnswer(request.clone(), id, record.expires));
+        context.effects.push(Effect::KeepAnswer(record.request.clone(), id, record.expires));
         let after = record.weight();
         let undelivered = record.deliveries == 0;
         self.open -= 1;
@@ -244,7 +236,7 @@ impl VaultState {
     pub(super) fn answer_send_failed(&mut self, node: &Remote, answer: &proto::Answer, context: &mut Context<'_>) {
         let request = RequestId::from(answer.request_id.as_str());
         let Some(id) = frames::id_from(answer.record_id.as_ref()) else { return };
-        let Some(record) = self.find_mut(&request, id) else { return };
+        let Some(record) = self.records.get_mut(&request, id) else { return };
         if record.misses < MAX_ANSWER_RETRIES {
             record.misses += 1;
             record.replicas.push(node.clone());
@@ -260,7 +252,7 @@ impl VaultState {
             Some(at) if at > context.monotonic => return self.set_timer(at.since(context.monotonic), context),
             Some(_) => self.retry_answers_at = None,
         }
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             let Some(answer) = &record.answer else { continue };
             for node in record.replicas.drain(..) {
                 let body = frames::answer(&self.vault, &record.request, record.id, answer);

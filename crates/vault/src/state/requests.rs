@@ -11,7 +11,6 @@ use crate::waiter::{Outcome, Waiter};
 use waystation_cluster::remote::Remote;
 use waystation_domain::ids::RequestId;
 use waystation_domain::principal::Liveness;
-use waystation_runtime::outbox::Outbox;
 use waystation_wire::dcp::envelope::RecordId;
 
 use super::outcomes::accept;
@@ -26,7 +25,7 @@ impl VaultState {
         self.last_used = context.monotonic;
         let request = new.request.clone();
         let id = new.id;
-        match self.find_mut(&request, id) {
+        match self.records.get_mut(&request, id) {
             Some(known) if known.expires > context.now => {
                 known.from_federation = false;
                 return repeat(known, new.waiter, context);
@@ -52,14 +51,13 @@ impl VaultState {
             return self.refuse_to(from, &request, id, &Refusal::Expired, context);
         }
         if let Some(answer) = received.answer.clone() {
-            return match self.find(&request, id) {
-                Some(known) if known.is_open() => self.store_answer(&request, id, answer, context),
-                Some(_) => {}
+            return match self.records.get(&request, id) {
+                Some(_) => self.store_answer(&request, id, answer, context),
                 None => self.store_replica(from, received, context),
             };
         }
         if received.is_replica {
-            match self.find_mut(&request, id) {
+            match self.records.get_mut(&request, id) {
                 Some(known) => known.from_federation &= received.from_federation,
                 None => self.store_replica(from, received, context),
             }
@@ -73,14 +71,14 @@ impl VaultState {
                 self.find_higher_rank(context);
             }
         }
-        if let Route::At(node, _) = self.route.clone()
+        if let Route::At(node, _) = &self.route
             && !self.sessions.is_empty()
-            && self.find(&request, id).is_none_or(Record::is_open)
+            && self.records.get(&request, id).is_none_or(Record::is_open)
         {
             // The sender may know more than this node: the session to which the route leads may have closed.
-            self.verify(&node, context);
+            self.verify(&node.clone(), context);
         }
-        match self.find(&request, id) {
+        match self.records.get(&request, id) {
             Some(Record { answer: Some(answer), .. }) => {
                 for node in [Some(from), Some(&received.origin).filter(|origin| *origin != from)].into_iter().flatten()
                 {
@@ -92,7 +90,7 @@ impl VaultState {
             }
             _ if !self.is_home() => {
                 context.effects.push(Effect::SendFrame(from.clone(), frames::not_here(&self.vault, &request, id)));
-                if self.find(&request, id).is_some_and(|known| known.is_located_at(from)) {
+                if self.records.get(&request, id).is_some_and(|known| known.is_located_at(from)) {
                     // Each node took the other for the vault's home, and neither is.
                     self.not_here(from, &request, id, context);
                 }
@@ -145,16 +143,17 @@ impl VaultState {
     }
 
     pub(super) fn send_to(&mut self, request: &RequestId, id: RecordId, node: Remote, context: &mut Context<'_>) {
-        if matches!(node, Remote::Cluster(_)) && self.find(request, id).is_some_and(|record| record.from_federation) {
+        if matches!(node, Remote::Cluster(_))
+            && self.records.get(request, id).is_some_and(|record| record.from_federation)
+        {
             return self.return_to_caller(request, id, context);
         }
-        let vault = self.vault.clone();
-        let Some(record) = self.find_mut(request, id) else { return };
+        let Some(record) = self.records.get_mut(request, id) else { return };
         record.set_location(Location::Remote(node.clone()));
         if let Remote::Cluster(cluster) = &node {
             record.add_cluster(cluster);
         }
-        context.effects.push(Effect::SendFrame(node, frames::deliver(&vault, record)));
+        context.effects.push(Effect::SendFrame(node, frames::deliver(&self.vault, record)));
     }
 
     /// Whether requests are delivered here: this node is the vault's home, and no session of higher rank is known
@@ -166,46 +165,31 @@ impl VaultState {
     /// Accepts a record for delivery at this node, if the vault's rate limit allows it.
     pub(super) fn admit(&mut self, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
         self.verify_after_pause(context);
-        let verifying = self.route == Route::Verifying;
-        let Some(record) = self.find_mut(request, id) else { return };
+        let Some(record) = self.records.get_mut(request, id) else { return };
         record.set_location(Location::Local(None));
-        if verifying {
+        if self.route == Route::Verifying {
             return;
         }
-        let is_new = !record.accepted;
-        let expires = record.expires;
-        let mut remaining = None;
-        if is_new {
-            match self.limit.take() {
-                Ok(left) => remaining = Some(left),
-                Err(wait) => {
-                    context.metrics.limit_vault_rate(&Limit::VaultRate, None);
-                    let refusal = Refusal::VaultLimit(self.vault.clone(), wait);
-                    return self.give_up(request, id, &refusal, context);
-                }
+        if !record.accepted {
+            let taken = self.limit.take();
+            self.limit.observe(taken.unwrap_or(0), context.monotonic);
+            if let Err(wait) = taken {
+                context.metrics.limit_vault_rate(&Limit::VaultRate, None);
+                return self.give_up(request, id, &Refusal::VaultLimit(self.vault.clone(), wait), context);
             }
-        }
-        self.deliver_one(request, id, context);
-        let vault = self.vault.clone();
-        if is_new && let Some(record) = self.find_mut(request, id) {
-            context.effects.push(Effect::NotifyPhones(request.clone(), expires));
+            context.effects.push(Effect::NotifyPhones(request.clone(), record.expires));
             if let Origin::Remote(node) = &record.origin {
-                let body = frames::accepted(&vault, request, id, remaining);
+                let body = frames::accepted(&self.vault, request, id, taken.ok());
                 context.effects.push(Effect::SendFrame(node.clone(), body));
                 record.accepted = true;
             } else {
-                accept(&vault, record, remaining, context);
+                accept(&self.vault, record, taken.ok(), context);
             }
         }
+        self.deliver_one(request, id, context);
         if self.waiting_until.is_some() {
             self.check_federation(context);
         }
-    }
-
-    /// The newest socket that still gets requests.
-    fn receiver(&self) -> Option<(u64, &Outbox)> {
-        let mut active = self.sessions.iter().rev().filter(|session| !self.draining_sessions.contains(&session.number));
-        active.find_map(|session| Some((session.number, session.outbox.as_ref()?)))
     }
 
     /// Delivers a request to the newest socket. If the socket's outbox has no room, the request and all later ones wait
@@ -214,46 +198,33 @@ impl VaultState {
         if self.pending_handovers > 0 || self.backlog {
             return;
         }
-        let fresh = self.find(request, id).filter(|record| record.expires > context.now);
-        let (Some(record), Some((number, outbox))) = (fresh, self.receiver()) else { return };
+        let mut active = self.sessions.iter().rev().filter(|session| !self.draining_sessions.contains(&session.number));
+        let newest = active.find_map(|session| Some((session.number, session.outbox.as_ref()?)));
+        let fresh = self.records.get_mut(request, id).filter(|record| record.expires > context.now);
+        let (Some(record), Some((number, outbox))) = (fresh, newest) else { return };
         if !outbox.has_room(record.frame.len()) {
             self.backlog = true;
             return self.set_timer(BACKLOG_INTERVAL, context);
         }
         if outbox.text(record.frame.clone()).is_ok() {
-            self.delivered_to(request, id, number, context);
+            mark_delivered(record, number, &mut self.deliveries, context);
         }
-    }
-
-    pub(super) fn delivered_to(&mut self, request: &RequestId, id: RecordId, number: u64, context: &Context<'_>) {
-        self.deliveries += 1;
-        let delivery = self.deliveries;
-        let Some(record) = self.find_mut(request, id) else { return };
-        if record.deliveries == 0 {
-            context.metrics.vault.undelivered.dec();
-        } else {
-            context.metrics.vault.redelivered.inc();
-        }
-        record.location = Location::Local(Some(number));
-        record.deliveries = record.deliveries.saturating_add(1);
-        record.last_delivery = delivery;
     }
 
     /// Handles a request that this node has already: its origin or the vault's previous node has sent it again.
     fn deliver_again(&mut self, received: ReceivedRecord, context: &mut Context<'_>) {
-        let vault = self.vault.clone();
         let request = received.request;
         let id = received.id;
-        let Some(record) = self.find_mut(&request, id) else { return };
+        let Some(record) = self.records.get_mut(&request, id) else { return };
         let is_foreign = received.origin != *context.me;
         record.from_federation &= received.from_federation;
         if is_foreign {
             add_waiting_node(record, received.origin.clone());
         }
         if received.accepted {
-            accept(&vault, record, None, context);
+            accept(&self.vault, record, None, context);
         } else if record.accepted && is_foreign {
-            let body = frames::accepted(&vault, &request, id, None);
+            let body = frames::accepted(&self.vault, &request, id, None);
             context.effects.push(Effect::SendFrame(received.origin, body));
         }
         if !matches!(record.location, Location::Local(_)) {
@@ -279,6 +250,19 @@ impl VaultState {
         self.insert(record, context);
         self.route_requests(context);
     }
+}
+
+/// Notes that the session of that number has got the request, and counts that among the vault's `deliveries`.
+pub(super) fn mark_delivered(record: &mut Record, session: u64, deliveries: &mut u64, context: &Context<'_>) {
+    if record.deliveries == 0 {
+        context.metrics.vault.undelivered.dec();
+    } else {
+        context.metrics.vault.redelivered.inc();
+    }
+    *deliveries += 1;
+    record.location = Location::Local(Some(session));
+    record.deliveries = record.deliveries.saturating_add(1);
+    record.last_delivery = *deliveries;
 }
 
 /// Handles a repeat: the same submitter has sent the same request again.

@@ -104,7 +104,7 @@ impl VaultState {
         }
         // If a lookup is under way, its result decides.
         let is_lost = |r: &Record| r.is_open() && r.location == Location::Unknown;
-        if !self.route.is_pending() && self.find(request, id).is_some_and(is_lost) {
+        if !self.route.is_pending() && self.records.get(request, id).is_some_and(is_lost) {
             self.ask_federation_for(request, id, context);
         }
     }
@@ -112,7 +112,7 @@ impl VaultState {
     /// A node reports that it does not have the vault. All requests sent there are rerouted.
     pub(super) fn not_here(&mut self, from: &Remote, request: &RequestId, id: RecordId, context: &mut Context<'_>) {
         self.recall_from(from);
-        let Some(record) = self.find_mut(request, id) else { return };
+        let Some(record) = self.records.get_mut(request, id) else { return };
         record.misses = record.misses.saturating_add(1);
         let at_once = record.misses <= MAX_MISSES;
         let is_over = is_lookup_over(record, context.monotonic);
@@ -136,7 +136,7 @@ impl VaultState {
     /// A node has left the view. If it was the origin of a request, a replica becomes the origin. Requests sent to it
     /// wait for their vault to reconnect.
     pub fn handle_node_lost(&mut self, run: &Remote, context: &mut Context<'_>) {
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             record.replicas.retain(|replica| replica != run);
             if matches!(&record.origin, Origin::Remote(node) if node == run) {
                 let successor = if record.is_open() { record.replicas.pop() } else { None };
@@ -144,7 +144,7 @@ impl VaultState {
             }
         }
         let was_there = self.recall_from(run);
-        self.records.values_mut().flatten().for_each(|record| record.previous_nodes.retain(|previous| previous != run));
+        self.records.iter_mut().for_each(|record| record.previous_nodes.retain(|previous| previous != run));
         if was_there {
             if self.delivers_here() {
                 self.route_requests(context);
@@ -204,7 +204,7 @@ impl VaultState {
         if self.route.leads_to(node) {
             self.route = Route::Unknown;
         }
-        let Some(record) = self.find_mut(request, id).filter(|r| r.is_open() && r.is_located_at(node)) else {
+        let Some(record) = self.records.get_mut(request, id).filter(|r| r.is_open() && r.is_located_at(node)) else {
             return;
         };
         record.set_location(Location::Unknown);
@@ -272,7 +272,7 @@ impl VaultState {
     }
 
     pub(super) fn has_unrouted(&self) -> bool {
-        self.open > 0 && self.records.values().flatten().any(|r| r.is_open() && r.location == Location::Unknown)
+        self.open > 0 && self.records.iter().any(|r| r.is_open() && r.location == Location::Unknown)
     }
 
     pub(super) fn locate(&mut self, anew: bool, context: &mut Context<'_>) {
@@ -318,7 +318,7 @@ impl VaultState {
     /// Looks for a session on another node that outranks those here, after the highest one here has closed or a node
     /// has not answered. The sessions here are served meanwhile.
     pub fn find_higher_rank(&mut self, context: &mut Context<'_>) {
-        if !context.alone && !self.sessions.is_empty() {
+        if !context.topology.is_alone() && !self.sessions.is_empty() {
             self.locate(true, context);
         }
     }
@@ -330,7 +330,7 @@ impl VaultState {
         if any {
             self.route = Route::Unknown;
         }
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             if record.is_open() && record.is_located_at(node) {
                 record.set_location(Location::Unknown);
                 any = true;
@@ -342,7 +342,7 @@ impl VaultState {
     /// The vault's node has died: accepts the requests, and keeps them until the vault reconnects.
     fn wait_for_vault(&mut self, wait: Duration, context: &mut Context<'_>) {
         self.lost_until = Some(context.monotonic.plus(wait));
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             if record.is_open() && record.location == Location::Unknown {
                 accept(&self.vault, record, None, context);
             }
@@ -355,7 +355,7 @@ impl VaultState {
     fn find_answers(&mut self, context: &mut Context<'_>) {
         self.lost_until = None;
         for (request, id) in self.open_requests(|record| record.location == Location::Unknown) {
-            if context.alone {
+            if context.topology.is_alone() {
                 self.ask_federation_for(&request, id, context);
             } else {
                 context.effects.push(Effect::FindAnswer(request, id));

@@ -17,6 +17,7 @@ use waystation_runtime::outbox::Outbox;
 
 use super::handover::MAX_HANDOVER_WAIT;
 use super::outcomes::send_to_others;
+use super::requests::mark_delivered;
 use super::{Context, Effect, Route, Session, VaultState};
 
 /// Most bytes of requests that are fetched at once, apart from the last one. Another node may get them in one frame.
@@ -38,12 +39,12 @@ impl VaultState {
         // The other nodes are asked for the newest session as part of this registration.
         self.pauses = context.pauses;
         self.announce(context);
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             if record.is_open() && !matches!(record.location, Location::Local(_)) {
                 record.set_location(Location::Local(None));
             }
         }
-        if !context.alone {
+        if !context.topology.is_alone() {
             self.pending_handovers = self.pending_handovers.saturating_add(1);
             self.handover_deadline = context.monotonic.plus(MAX_HANDOVER_WAIT);
             self.set_timer(MAX_HANDOVER_WAIT, context);
@@ -77,7 +78,7 @@ impl VaultState {
         }
         self.last_used = context.monotonic;
         self.draining_sessions.retain(|session| !numbers.contains(session));
-        for record in self.records.values_mut().flatten() {
+        for record in self.records.iter_mut() {
             if matches!(record.location, Location::Local(Some(at)) if numbers.contains(&at)) {
                 record.location = Location::Local(None);
             }
@@ -98,7 +99,7 @@ impl VaultState {
         self.set_timer(context.bounds.grace, context);
         self.route = Route::Unknown;
         self.flush(context);
-        if !context.alone || context.federated {
+        if !context.topology.is_alone() || context.topology.is_federated() {
             // An older session may be open on another node or in another cluster. If so, unanswered requests go there.
             self.locate(true, context);
         }
@@ -115,7 +116,7 @@ impl VaultState {
             return;
         }
         for (request, id) in self.open_requests(|record| record.location == Location::Local(None)) {
-            match self.find(&request, id).map(|record| record.accepted) {
+            match self.records.get(&request, id).map(|record| record.accepted) {
                 Some(true) => self.deliver_one(&request, id, context),
                 Some(false) => self.admit(&request, id, context),
                 None => {}
@@ -146,7 +147,7 @@ impl VaultState {
         let Some(number) = poll.map(|session| session.number) else { return Vec::new() };
         if again {
             // Requests above the limit come with the next polls.
-            for record in self.records.values_mut().flatten() {
+            for record in self.records.iter_mut() {
                 if record.location == Location::Local(Some(number)) {
                     record.location = Location::Local(None);
                 }
@@ -159,10 +160,10 @@ impl VaultState {
             if bytes >= MAX_FETCH_BYTES {
                 break;
             }
-            if let Some(frame) = self.find(&request, id).map(|record| record.frame.clone()) {
-                bytes += frame.len();
-                self.delivered_to(&request, id, number, context);
-                fetched.push((request, frame));
+            if let Some(record) = self.records.get_mut(&request, id) {
+                bytes += record.frame.len();
+                mark_delivered(record, number, &mut self.deliveries, context);
+                fetched.push((request, record.frame.clone()));
             }
         }
         fetched
@@ -184,7 +185,7 @@ impl VaultState {
         self.waiting_until = None;
         self.route = Route::Unknown;
         context.effects.push(Effect::ReleasePresence(self.epoch));
-        if context.alone && !context.federated {
+        if context.topology.is_alone() && !context.topology.is_federated() {
             for (request, id) in self.open_requests(|record| matches!(record.location, Location::Local(_))) {
                 self.give_up(&request, id, &Refusal::NotConnected(self.vault.clone()), context);
             }
@@ -199,7 +200,7 @@ impl VaultState {
     /// to their origin, because a request is forwarded only once.
     pub(super) fn return_requests(&mut self, context: &mut Context<'_>) {
         for (request, id) in self.open_requests(|record| matches!(record.location, Location::Local(_))) {
-            match self.find_mut(&request, id) {
+            match self.records.get_mut(&request, id) {
                 Some(record) if matches!(record.origin, Origin::Local(_)) || record.is_from_caller() => {
                     record.location = Location::Unknown;
                 }
@@ -254,7 +255,7 @@ impl VaultState {
 
     /// Whether the socket of that number has unanswered requests.
     pub fn has_unanswered(&self, number: u64) -> bool {
-        self.records.values().flatten().any(|r| r.is_open() && r.location == Location::Local(Some(number)))
+        self.records.iter().any(|r| r.is_open() && r.location == Location::Local(Some(number)))
     }
 
     /// Whether the socket of that number, or with `None` any socket of the vault here, has an unanswered request that
@@ -264,7 +265,7 @@ impl VaultState {
             Location::Local(Some(at)) => record.is_open() && number.is_none_or(|number| number == at),
             _ => false,
         };
-        self.records.values().flatten().any(|record| is_unanswered(record) && record.received_at.plus(timeout) > now)
+        self.records.iter().any(|record| is_unanswered(record) && record.received_at.plus(timeout) > now)
     }
 
     /// Stops deliveries to a session, so that its unanswered requests run out however busy the vault is. Returns

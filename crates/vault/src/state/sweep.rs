@@ -20,13 +20,13 @@ impl VaultState {
         if self.open > 0 && self.next_expiry <= now {
             for (request, id) in self.open_requests(|record| record.expires <= now) {
                 if let Some(Record { location: Location::Remote(Remote::Cluster(cluster)), .. }) =
-                    self.find(&request, id)
+                    self.records.get(&request, id)
                 {
                     context.effects.push(Effect::RecordTimeout(cluster.clone()));
                 }
                 self.give_up(&request, id, &Refusal::Expired, context);
             }
-            let open = self.records.values().flatten().filter(|record| record.is_open());
+            let open = self.records.iter().filter(|record| record.is_open());
             self.next_expiry = open.map(|record| record.expires).min().unwrap_or(Millis(u64::MAX));
         }
     }
@@ -48,8 +48,8 @@ impl VaultState {
 
     /// Agents have timed out on requests this old, so a draining node need not keep their sockets open for them.
     pub fn release_agents(&mut self, now: Millis) {
-        let is_old = |record: &&mut Box<Record>| record.is_open() && record.received_at.plus(AGENT_TIMEOUT) <= now;
-        for record in self.records.values_mut().flatten().filter(is_old) {
+        let is_old = |record: &&mut Record| record.is_open() && record.received_at.plus(AGENT_TIMEOUT) <= now;
+        for record in self.records.iter_mut().filter(is_old) {
             if let Origin::Local(Waiter::Socket(pending)) = &mut record.origin {
                 pending.agent_timed_out();
             }
@@ -59,6 +59,6 @@ impl VaultState {
     /// Whether an agent of this node waits for an answer, or for its request to be accepted.
     pub fn is_awaited(&self) -> bool {
         let waits = |origin: &Origin| matches!(origin, Origin::Local(waiter) if waiter.is_connected());
-        self.records.values().flatten().any(|record| record.is_open() && waits(&record.origin))
+        self.records.iter().any(|record| record.is_open() && waits(&record.origin))
     }
 }

@@ -1,32 +1,47 @@
 //! Carries out the effects that the state machines of vaults return.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
-use crate::state::{Context, Effect, VaultState};
+use crate::state::{Bounds, Context, Effect, Topology, VaultState};
 use waystation_cluster::index::Topic;
 use waystation_cluster::links::LinkRefused;
 use waystation_cluster::remote::Remote;
-use waystation_domain::ids::{RequestId, VaultId};
+use waystation_domain::clock::Millis;
 use waystation_domain::principal::Principal;
 use waystation_platform::time;
 
-use super::{KeptAnswer, Vaults};
+use super::{KeptAnswer, SharedState, Vaults};
 
 /// Most frames that are kept for a retry, of a few hundred bytes each. The links have counted them as dropped.
 const MAX_UNSENT: usize = 65_536;
 
+impl Topology for Vaults {
+    fn is_alone(&self) -> bool {
+        self.context.is_alone()
+    }
+
+    fn is_federated(&self) -> bool {
+        self.context.cluster.federation.is_federated()
+    }
+}
+
 impl Vaults {
-    pub(super) fn environment<'a>(&'a self, effects: &'a mut Vec<Effect>) -> Context<'a> {
+    pub(super) fn environment<'a>(&'a self, now: Millis, effects: &'a mut Vec<Effect>) -> Context<'a> {
         let cluster = &self.context.cluster;
+        let settings = &self.context.settings;
         let monotonic = time::monotonic();
         Context {
-            now: time::now(),
+            now,
             monotonic,
             me: &cluster.me,
             pauses: cluster.pauses.count(monotonic),
-            alone: self.context.is_alone(),
-            federated: cluster.federation.is_federated(),
-            bounds: **self.bounds.load(),
+            topology: self,
+            bounds: Bounds {
+                grace: settings.reconnect_grace,
+                max_pending: self.max_pending.load(Ordering::Relaxed),
+                pending_bytes: settings.records_bytes / 2,
+            },
             usage: &self.usage,
             metrics: &self.context.metrics,
             effects,
@@ -34,17 +49,17 @@ impl Vaults {
     }
 
     /// Runs under the vault's lock, so that messages about one vault keep their order. Nothing here blocks.
-    pub(super) fn execute_all(self: &Arc<Self>, mut effects: Vec<Effect>, state: &mut VaultState) {
-        while !effects.is_empty() {
-            for effect in std::mem::take(&mut effects) {
-                self.execute(effect, state, &mut effects);
+    pub(super) fn execute_all(self: &Arc<Self>, shared: &SharedState, state: &mut VaultState, call: &mut Context<'_>) {
+        while !call.effects.is_empty() {
+            for effect in std::mem::take(call.effects) {
+                self.execute(effect, shared, state, call);
             }
         }
     }
 
-    fn execute(self: &Arc<Self>, effect: Effect, state: &mut VaultState, more: &mut Vec<Effect>) {
+    fn execute(self: &Arc<Self>, effect: Effect, shared: &SharedState, state: &mut VaultState, call: &mut Context<'_>) {
         let context = &self.context;
-        let vault = state.vault().clone();
+        let vault = state.vault();
         match effect {
             Effect::SendFrame(to, body) => {
                 let sent = match &to {
@@ -53,7 +68,7 @@ impl Vaults {
                     Remote::Caller(caller) => context.federation.send_outcome(*caller, body),
                 };
                 if let Err(unsent) = sent {
-                    state.handle_send_failed(&to, &unsent, &mut self.environment(more));
+                    state.handle_send_failed(&to, &unsent, call);
                 }
             }
             Effect::RetryFrame(node, body) => {
@@ -62,12 +77,12 @@ impl Vaults {
                     unsent.push((node, body));
                 }
             }
-            Effect::LocateVault { anew } => context.spawn(self.clone().locate(vault, anew)),
-            Effect::AskFederation => context.spawn(self.clone().ask_federation(vault)),
+            Effect::LocateVault { anew } => context.spawn(self.clone().locate(vault.clone(), anew)),
+            Effect::AskFederation => context.spawn(self.clone().ask_federation(vault.clone())),
             Effect::RecordTimeout(cluster) => context.federation.record_timeout(&cluster),
-            Effect::FindAnswer(request, id) => context.spawn(self.clone().find_answer(vault, request, id)),
+            Effect::FindAnswer(request, id) => context.spawn(self.clone().find_answer(vault.clone(), request, id)),
             Effect::SetTimer(after) => {
-                let this = self.clone();
+                let (this, vault) = (self.clone(), vault.clone());
                 context.spawn(async move {
                     tokio::time::sleep(after).await;
                     this.with_known(vault.as_str(), VaultState::handle_timer);
@@ -81,18 +96,26 @@ impl Vaults {
                 context.cluster.presence.withdraw(&Principal::vault(vault.as_str()), epoch);
                 context.federation.report_rank(state);
             }
-            Effect::IndexRequest(request) => self.index_request(request, vault),
-            Effect::UnindexRequest(request) => self.unindex_request(&request, &vault),
+            Effect::IndexRequest(request) => {
+                let hash = request.keyed_hash();
+                self.index_of(&request).lock().insert_unique(hash, (hash, shared.clone()), |(hash, _)| *hash);
+            }
+            Effect::UnindexRequest(request) => {
+                let is_its = |(hash, state): &_| *hash == request.keyed_hash() && Arc::ptr_eq(state, shared);
+                if let Ok(entry) = self.index_of(&request).lock().find_entry(request.keyed_hash(), is_its) {
+                    entry.remove();
+                }
+            }
             Effect::NotifyPhones(request, expires) => {
                 if let Some(push) = self.push.get() {
-                    push.request_accepted(&vault, request.as_str(), expires);
+                    push.request_accepted(vault, request.as_str(), expires);
                 }
             }
             Effect::KeepAnswer(request, id, expires) => {
                 if !std::mem::replace(&mut state.lists_answers, true) {
-                    context.cluster.index.insert_now(Topic::Answers, Principal::vault(vault.as_str()).hash());
+                    context.cluster.index.insert_now(Topic::Answers, Principal::vault(state.vault().as_str()).hash());
                 }
-                self.kept_answers.lock().push_back(KeptAnswer { vault, request, id, expires });
+                self.kept_answers.lock().push_back(KeptAnswer { state: shared.clone(), request, id, expires });
             }
         }
     }
@@ -102,23 +125,5 @@ impl Vaults {
     pub fn retry_unsent(&self) {
         let links = &self.context.cluster.links;
         self.unsent.lock().retain(|(node, body)| links.queue(node, body.clone()) == Err(LinkRefused::Full));
-    }
-
-    fn index_request(&self, request: RequestId, vault: VaultId) {
-        let mut requests = self.index_of(&request).lock();
-        let vaults = requests.entry(request).or_default();
-        if !vaults.contains(&vault) {
-            vaults.push(vault);
-        }
-    }
-
-    fn unindex_request(&self, request: &RequestId, vault: &VaultId) {
-        let mut requests = self.index_of(request).lock();
-        if let Some(vaults) = requests.get_mut(request) {
-            vaults.retain(|known| known != vault);
-            if vaults.is_empty() {
-                requests.remove(request);
-            }
-        }
     }
 }

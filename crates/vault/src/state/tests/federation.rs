@@ -260,7 +260,7 @@ fn a_request_outlives_its_caller_and_the_next_one_is_told_the_outcome() {
     let effects = node.call(|state, context| state.handle_accepted(&"r1".into(), id, None, context));
     assert_eq!((frames_to(&effects, &caller(1)), frames_to(&effects, &caller(2))), (vec![], vec!["accepted"]));
     assert_eq!(frames_to(&deliver(&mut node, 2, "r1"), &caller(2)), ["accepted"]);
-    assert!(matches!(node.state.find(&"r1".into(), id).unwrap().origin, Origin::Remote(_)));
+    assert!(matches!(node.state.records.get(&"r1".into(), id).unwrap().origin, Origin::Remote(_)));
     assert!(!node.state.is_awaited(), "no agent of this node waits");
     node.call(VaultState::abandon);
     assert_eq!(node.counters()[3], 1, "a node that stops leaves it to its link to say so");

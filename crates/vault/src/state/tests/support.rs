@@ -14,7 +14,9 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 use crate::frames;
 use crate::limit::VaultLimit;
 use crate::record::{NewRequest, PollToken, Submitter};
-use crate::state::{AnswerVerdict, Bounds, Context, Effect, HandoverReply, LookupResult, Session, Usage, VaultState};
+use crate::state::{
+    AnswerVerdict, Bounds, Context, Effect, HandoverReply, LookupResult, Session, Topology, Usage, VaultState,
+};
 use crate::waiter::{AgentSocket, PendingRequest, Waiter};
 use waystation_cluster::proto::frame::Body;
 use waystation_cluster::remote::Remote;
@@ -56,6 +58,21 @@ pub fn remote(number: usize) -> Remote {
 /// The number of the node of that run.
 pub fn number_of(run: &NodeRun) -> usize {
     run.node.as_str().strip_prefix("node-").unwrap().parse().unwrap()
+}
+
+struct FixedTopology {
+    alone: bool,
+    federated: bool,
+}
+
+impl Topology for FixedTopology {
+    fn is_alone(&self) -> bool {
+        self.alone
+    }
+
+    fn is_federated(&self) -> bool {
+        self.federated
+    }
 }
 
 /// A node with the state of the vault and the rest of the [`Context`].
@@ -109,8 +126,7 @@ impl Node {
             monotonic: self.now,
             me: &self.run,
             pauses: self.pauses,
-            alone: self.alone,
-            federated: self.federated,
+            topology: &FixedTopology { alone: self.alone, federated: self.federated },
             bounds: self.bounds,
             usage: &self.usage,
             metrics: &self.metrics,

@@ -23,7 +23,8 @@ impl Cluster {
             let request = number_in(answer.trim_start_matches("answer to "));
             let name = format!("r{request}");
             let id = Agent::new(self.agents.requests[request].agent).id(&name);
-            let records = || self.hosts.values().filter_map(|host| host.node.state.find(&name.as_str().into(), id));
+            let records =
+                || self.hosts.values().filter_map(|host| host.node.state.records.get(&name.as_str().into(), id));
             let is_out =
                 records().any(|record| record.is_open() && matches!(record.location, Location::Local(Some(_))));
             if is_out && records().all(Record::is_open) {
