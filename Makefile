@@ -148,7 +148,7 @@ release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis soak crowd torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
+.PHONY: nemesis soak crowd overload torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
@@ -160,6 +160,10 @@ soak: $(if $(BINARY),,build) ## test for leaks under an hour of load (see tests/
 crowd: $(if $(BINARY),,build) ## test thousands of phones on a node of 256 MiB, as root (CROWD_OPTIONS)
 	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness exec python3 -B tests/soak/crowd.py \
 		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" $(CROWD_OPTIONS)'
+
+overload: $(if $(BINARY),,build) ## measure a cluster at five times its capacity, as root (OVERLOAD_OPTIONS)
+	$(PREPARE) --only-paths sh -c 'PYTHONPATH=tests/harness:tests/nemesis exec python3 -B tests/overload/main.py \
+		"$${BINARY:-$$CARGO_TARGET_DIR/release/waystation}" "$$(scripts/tools/nats.sh)" $(OVERLOAD_OPTIONS)'
 
 torture: ## test that no blob is lost as nodes crash, join and leave (TORTURE_ROUNDS)
 	TORTURE_ROUNDS=$(TORTURE_ROUNDS) scripts/test.sh --test it mailbox::torture -- --nocapture --test-threads 1
