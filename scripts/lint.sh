@@ -56,6 +56,8 @@ check_python() {
     for program in tests/sources tests/attachments; do
         MYPYPATH=tests/harness PYTHONPATH=$modules python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent $program
     done
+    MYPYPATH=tests/harness:tests/nemesis PYTHONPATH=$modules \
+        python3 -m mypy --strict --cache-dir /dev/null --follow-imports silent --allow-untyped-calls tests/overload
     playwright=$(scripts/tools/python.sh tests/console/requirements.txt)
     files 'tests/client/*.py' 'tests/nemesis/*library*.py' |
         MYPYPATH=tests/client:tests/nemesis:tests/harness:tests/console PYTHONPATH=$modules:$playwright xargs -d '\n' \
