@@ -206,6 +206,7 @@ fn settings() -> TurnSettings {
         peers: PeerFilter { allowed: vec!["203.0.113.0/24".parse().unwrap()], denied: Vec::new() },
         link: None,
         tracked_addresses: 10,
+        headroom: None,
         workers: NonZeroUsize::MIN,
     }
 }

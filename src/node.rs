@@ -90,6 +90,7 @@ use waystation_turn::TurnServer;
 use waystation_vault::VaultService;
 
 pub use error::StartError;
+pub(crate) use memory::runtime;
 pub use process::serve;
 
 /// Time-out for the node's tasks to end after [`Node::stop`].

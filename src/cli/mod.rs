@@ -27,7 +27,7 @@ use waystation_config::{Config, Sources, table};
 use waystation_observe::logs;
 use waystation_runtime::loopback::reached_from_here;
 use waystation_shell::Environment;
-use waystation_shell::process::{Failure, block_on, print_usage, stop_signal};
+use waystation_shell::process::{Failure, block_on, block_on_runtime, print_usage, stop_signal};
 use waystation_store::{reassign_sql, schema_sql};
 
 pub use waystation_shell::process::EXIT_USAGE;
@@ -56,7 +56,7 @@ fn dispatch(arguments: Arguments, environment: BTreeMap<String, OsString>) -> Re
     match command {
         Command::Serve(flags) => {
             let config = Config::load_explained(&flags.sources(environment)).map_err(Failure::usage)?;
-            block_on(node::serve(config)).map_err(failure_of_node)?;
+            block_on_runtime(node::runtime(&config), node::serve(config)).map_err(failure_of_node)?;
         }
         Command::Demo { once } => block_on(demo::demo(once))?,
         Command::CheckConfig(flags) => {

@@ -14,7 +14,7 @@ const RESERVED_FILES: u64 = 2_048;
 const STORE_DIVISOR: u64 = 4;
 
 /// The settings that limit connections and TURN allocations.
-const SETTINGS: [&str; 3] = ["RELAY_MAX_CONNECTIONS", "RELAY_P2P_MAX_CONNECTIONS", "RELAY_TURN_MAX_ALLOCATIONS"];
+pub const SETTINGS: [&str; 3] = ["RELAY_MAX_CONNECTIONS", "RELAY_P2P_MAX_CONNECTIONS", "RELAY_TURN_MAX_ALLOCATIONS"];
 
 /// Most open files of one connection or allocation. A TURN allocation may have two relayed addresses, IPv4 and IPv6, and
 /// its client a connection over TCP or TLS.

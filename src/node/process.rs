@@ -9,7 +9,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::greeting::{self, Greeting};
 use super::live_settings::LiveSettings;
-use super::{Node, StartError, data_dir, identity, open_files, startup_warnings};
+use super::{Node, StartError, data_dir, identity, memory, open_files, startup_warnings};
 use waystation_config::{Config, LogFormat, Service, ServiceSet};
 use waystation_edge::admin::Settings;
 use waystation_observe::logs;
@@ -137,6 +137,7 @@ async fn run(config: &Config, signals: &mut Signals) -> anyhow::Result<()> {
             return Err(reason);
         }
         () = joining => {}
+        never = memory::watch_limit(config) => match never {},
         () = node.has_left() => {}
         () = signals.next(&settings) => {}
     }

@@ -142,6 +142,7 @@ impl Host {
         }));
         let limits = ConnectionLimits {
             admission: admission.clone(),
+            headroom: config.headroom("RELAY_P2P_MAX_CONNECTIONS", 1, 6 << 10),
             per_peer: p2p.peer_max_connections,
             blocklist: context.cluster.blocklist().clone(),
             metrics: context.metrics.clone(),

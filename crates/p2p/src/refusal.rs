@@ -6,6 +6,7 @@ refusals! {
     /// Why a connection is refused.
     pub enum ConnectionRefusal {
         Full = "connections", "RELAY_P2P_MAX_CONNECTIONS";
+        Memory = "memory", "RELAY_MEMORY_BYTES";
         AddressFull = "address_connections", "RELAY_P2P_ADDRESS_MAX_CONNECTIONS";
         Blocked = "blocked";
         PeerFull = "peer", "RELAY_P2P_PEER_MAX_CONNECTIONS";

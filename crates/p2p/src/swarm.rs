@@ -11,7 +11,7 @@ use libp2p::identity::Keypair;
 use libp2p::swarm::NetworkBehaviour;
 use libp2p::{Swarm, SwarmBuilder, identify, noise, ping, tls, yamux};
 
-use waystation_config::Config;
+use waystation_config::{Config, MemoryConfig};
 use waystation_security::proxies::TrustedProxies;
 
 use super::boxed::Boxed;
@@ -31,17 +31,16 @@ const PROTOCOL_VERSION: &str = "/dusk/relay/1.0.0";
 /// Agent version that identify reports.
 const AGENT_VERSION: &str = concat!("waystation/", env!("CARGO_PKG_VERSION"));
 
-/// Maximum number of yamux streams per connection. rust-yamux lets the receive windows of a connection grow to 1 GiB
-/// minus 256 KiB per allowed stream, and a peer can fill them with data that nobody reads. With 3,968 streams that is
-/// 32 MiB. Far fewer streams are ever served.
-const MAX_YAMUX_STREAMS: usize = 3968;
+/// Maximum number of bytes by which the yamux windows of one connection grow. A peer can fill them with data that
+/// nobody reads, so this and the windows of QUIC shrink on a node with less than 1 GiB.
+const YAMUX_GROWTH_BYTES: usize = 32 << 20;
 
 /// Maximum number of QUIC streams per connection.
 const MAX_QUIC_STREAMS: u32 = 1024;
 
 /// Maximum number of unread bytes on one QUIC stream, and on all of a connection.
-const QUIC_STREAM_BYTES: u32 = 1 << 20;
-const QUIC_CONNECTION_BYTES: u32 = 8 << 20;
+const QUIC_STREAM_BYTES: usize = 1 << 20;
+const QUIC_CONNECTION_BYTES: usize = 8 << 20;
 
 /// Time-out for all handshakes of a connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -71,7 +70,7 @@ pub fn swarm(
     protocols: Protocols,
     shared_port: SharedPort,
 ) -> Result<Swarm<Boxed<Behaviour>>, SwarmError> {
-    let metrics = limits.metrics.clone();
+    let (metrics, memory) = (limits.metrics.clone(), &config.memory);
     // The PROXY protocol is the only way in which a load balancer can report the address of a peer.
     let proxies = TrustedProxies { networks: config.trusted_proxies.clone(), header: None };
     let tcp = || Tcp::new(proxies.clone(), config.proxy_protocol.p2p, metrics.clone());
@@ -85,7 +84,7 @@ pub fn swarm(
     let noise_or_tls = NoiseOrTls::new(noise::Config::new(key)?, tls::Config::new(key).map_err(tls_error)?);
     let connections = own_ports.or_transport(shared_port).or_transport(dialled_websockets);
     let connections = connections.map(|connection, _| Filtered::new(connection, ReadAhead::default()));
-    let over_tcp = connections.upgrade(Version::V1Lazy).authenticate(noise_or_tls).multiplex(yamux());
+    let over_tcp = connections.upgrade(Version::V1Lazy).authenticate(noise_or_tls).multiplex(yamux(memory));
     let behaviour = Boxed(Behaviour {
         streams: streams::Behaviour::new(limits, protocols.supported(), Arc::new(protocols)),
         identify: identify::Behaviour::new(
@@ -96,12 +95,13 @@ pub fn swarm(
         ),
         ping: ping::Behaviour::default(),
     });
+    let window = |parts, most| u32::try_from(memory.part(parts, most)).unwrap_or(u32::MAX);
     let swarm = SwarmBuilder::with_existing_identity(key.clone())
         .with_tokio()
         .with_quic_config(|mut config| {
             config.max_concurrent_stream_limit = MAX_QUIC_STREAMS;
-            config.max_stream_data = QUIC_STREAM_BYTES;
-            config.max_connection_data = QUIC_CONNECTION_BYTES;
+            config.max_stream_data = window(1024, QUIC_STREAM_BYTES);
+            config.max_connection_data = window(128, QUIC_CONNECTION_BYTES);
             config
         })
         .with_other_transport(move |_| over_tcp)
@@ -118,8 +118,10 @@ fn tls_error(error: impl Display) -> SwarmError {
     SwarmError::Tls(error.to_string())
 }
 
-fn yamux() -> Yamux {
+fn yamux(memory: &MemoryConfig) -> Yamux {
     let mut config = yamux::Config::default();
-    config.set_max_num_streams(MAX_YAMUX_STREAMS);
+    // libp2p has no other way to set the growth, which is 1 GiB minus 256 KiB for each stream that is allowed. Far fewer
+    // streams are ever served.
+    config.set_max_num_streams(((1 << 30) - memory.part(32, YAMUX_GROWTH_BYTES)) / (256 << 10));
     Yamux(config)
 }

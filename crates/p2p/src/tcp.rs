@@ -92,7 +92,7 @@ impl Tcp {
                 );
             }
             TransportEvent::Incoming { listener_id, upgrade, local_addr: local, send_back_addr: remote } => {
-                match end_if_silent(upgrade.into_inner()) {
+                match set_options(upgrade.into_inner()) {
                     Ok(stream) => self.accept(Accepted { listener_id, stream, local, remote }),
                     Err(error) => self.events.push_back(Event::ListenerError { listener_id, error }),
                 }
@@ -176,10 +176,11 @@ pub async fn detect_websocket(stream: TcpStream, metrics: &Metrics) -> io::Resul
 }
 
 /// Has the kernel end the connection if the peer acknowledges nothing for [`SILENCE_TIMEOUT`]. By default that takes a
-/// quarter of an hour.
-fn end_if_silent(opened: io::Result<TcpStream>) -> io::Result<TcpStream> {
+/// quarter of an hour. Also limits what the kernel keeps for a slow reader.
+fn set_options(opened: io::Result<TcpStream>) -> io::Result<TcpStream> {
     if let Ok(stream) = &opened
         && let Err(error) = waystation_platform::set_tcp_user_timeout(&stream.0, SILENCE_TIMEOUT)
+            .and(waystation_platform::limit_unsent(&stream.0))
     {
         tracing::debug!(%error, "cannot set socket options");
     }
@@ -210,7 +211,7 @@ impl Transport for Tcp {
     }
 
     fn dial(&mut self, address: Multiaddr, options: DialOpts) -> Result<Self::Dial, TransportError<io::Error>> {
-        Ok(self.inner.dial(address, options)?.map(end_if_silent).boxed())
+        Ok(self.inner.dial(address, options)?.map(set_options).boxed())
     }
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Event> {

@@ -1,7 +1,50 @@
-//! Finds out how much memory this process may use.
+//! Finds out how much memory this process may use, and how much of that is left.
 
 use std::fs;
 use std::path::Path;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+/// The limit that [`follow_limit`] has last read.
+static LAST_LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
+
+/// Decides whether the memory has room for another connection of one kind. No fixed number would do, because one
+/// connection takes five times as much as another, and all services share the memory.
+#[derive(Debug, Clone, Copy)]
+pub struct Headroom {
+    /// The memory of the node.
+    pub total_bytes: usize,
+    /// So many connections are always admitted, so that no service can lock out another.
+    pub assured: usize,
+    /// What is kept free for each connection, mostly for the kernel's part of it.
+    pub reserve_bytes: usize,
+}
+
+impl Headroom {
+    /// Whether a connection may join those that are `open`.
+    #[must_use]
+    pub fn admits(&self, open: usize) -> bool {
+        open < self.assured || open < spare(self.total_bytes) / self.reserve_bytes
+    }
+}
+
+/// Returns by how many bytes this process may grow if it has `total_bytes`. The last eighth is kept for the program's
+/// code and for bursts. On a system without `/proc`, the process counts as empty.
+#[must_use]
+pub fn spare(total_bytes: usize) -> usize {
+    (total_bytes.min(LAST_LIMIT.load(Ordering::Relaxed)) / 8 * 7).saturating_sub(used().unwrap_or(0))
+}
+
+/// Returns the resident memory without that of files, which the kernel can take back.
+fn used() -> Option<usize> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| statm.split(' ').nth(field)?.parse::<usize>().ok();
+    Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size())
+}
+
+/// Reads the [`limit`] again, and has [`spare`] keep to it from now on.
+pub fn follow_limit() -> Option<usize> {
+    limit()?.try_into().ok().inspect(|bytes| LAST_LIMIT.store(*bytes, Ordering::Relaxed))
+}
 
 /// Returns the lowest of the machine's memory and the limits of the process's cgroup and its ancestors, in bytes.
 /// Returns `None` on a system without `/proc`.

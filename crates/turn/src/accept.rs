@@ -20,6 +20,7 @@ use waystation_security::admission::{Permit, Refusal};
 use waystation_security::proxy_protocol::{self, HeaderError};
 
 use super::client::Transport;
+use super::paced::Paced;
 use super::refusal::TurnRefusal;
 use super::shared::Shared;
 use super::stream::serve_stream;
@@ -79,6 +80,10 @@ pub async fn adopt(workers: &Workers, socket: Socket, address: SocketAddr) {
 
 /// Returns the permit of a connection, or reports why it has none.
 fn admit(shared: &Shared, key: Option<AddressKey>, admitted: Result<Permit, Refusal>) -> Option<Permit> {
+    if shared.settings.headroom.is_some_and(|headroom| !headroom.admits(shared.admission.connections())) {
+        shared.refuse_client(TurnRefusal::Memory, key);
+        return None;
+    }
     let refuse = |refusal: &Refusal| {
         let refusal = match refusal {
             Refusal::Full => TurnRefusal::Connections,
@@ -136,5 +141,5 @@ async fn serve(workers: &Workers, socket: Socket, address: SocketAddr, deadline:
     };
     // A socket for both families reports IPv4 clients in the mapped form.
     let address = SocketAddr::new(address.ip().to_canonical(), address.port());
-    serve_stream(workers, socket, address, transport, deadline).await;
+    serve_stream(workers, Paced::new(socket), address, transport, deadline).await;
 }

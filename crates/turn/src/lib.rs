@@ -27,7 +27,7 @@
 //! | `buffers`, `send_queue` | datagrams that are read and sent by few system calls |
 //! | `udp_socket`, `bind` | UDP sockets |
 //! | `listen` | the ports for clients |
-//! | `accept`, `stream`, `outbox` | clients over TCP and TLS |
+//! | `accept`, `stream`, `outbox`, `paced` | clients over TCP and TLS |
 //!
 //! Each worker is a thread with allocations of its own, so threads rarely wait for each other. The kernel delivers all
 //! datagrams of a client to the same worker (`SO_REUSEPORT`).
@@ -57,6 +57,7 @@ mod nodes;
 mod nonce;
 mod outbox;
 mod own_clients;
+mod paced;
 mod peer_filter;
 mod ports;
 mod queries;

@@ -1,67 +1,120 @@
 //! Messages that wait to be written to a client over TCP or TLS.
+//!
+//! Late media is useless, so the oldest is dropped if the client reads too slowly. Responses go first and are never
+//! dropped, because clients do not repeat requests over a stream (RFC 8489, section 6.2.2).
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::io;
+use std::pin::pin;
+use std::task::Poll;
+use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::sync::mpsc;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
 
-/// Memory for the messages of one client. Further ones are dropped, because late media is useless.
-const MAX_OUTBOX_BYTES: usize = 256 << 10;
+/// How long media may wait for a client that reads too slowly.
+const MAX_MEDIA_AGE: Duration = Duration::from_millis(250);
 
-/// More memory for responses. Clients do not repeat requests over a stream (RFC 8489, section 6.2.2), and fail without
-/// a response.
-const MAX_RESPONSE_BYTES: usize = 16 << 10;
+/// Memory for the media of one client.
+const MAX_MEDIA_BYTES: usize = 256 << 10;
+
+/// A client is not read while so many responses wait for it.
+const MAX_RESPONSES: usize = 64;
 
 /// Memory of a message besides its bytes, roughly. Messages with empty data have only four bytes.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
 /// The queue of messages for one client.
+#[derive(Default)]
 pub struct Outbox {
-    queue: mpsc::UnboundedSender<Vec<u8>>,
-    bytes: Arc<AtomicUsize>,
+    queue: Mutex<Queue>,
+    has_changed: Notify,
+    has_responded: Notify,
 }
 
-/// The receiving end of an [`Outbox`].
-pub struct Messages {
-    queue: mpsc::UnboundedReceiver<Vec<u8>>,
-    bytes: Arc<AtomicUsize>,
+#[derive(Default)]
+struct Queue {
+    responses: VecDeque<Vec<u8>>,
+    media: VecDeque<(Instant, Vec<u8>)>,
+    media_bytes: usize,
+    is_closed: bool,
 }
 
 impl Outbox {
-    pub fn new() -> (Self, Messages) {
-        let ((sender, receiver), bytes) = (mpsc::unbounded_channel(), Arc::<AtomicUsize>::default());
-        (Self { queue: sender, bytes: bytes.clone() }, Messages { queue: receiver, bytes })
-    }
-
-    /// Adds a message. Returns false if the client reads too slowly, and the message is dropped.
-    pub fn push(&self, message: Vec<u8>) -> bool {
-        let bytes = memory_of(&message);
-        let most = MAX_OUTBOX_BYTES + if is_response(&message) { MAX_RESPONSE_BYTES } else { 0 };
-        let fits = self.bytes.load(Ordering::Relaxed) + bytes <= most;
-        if fits {
-            self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        }
-        fits && self.queue.send(message).is_ok()
-    }
-}
-
-impl Messages {
-    /// Writes the messages until the outbox is dropped and empty, or the connection breaks.
-    pub async fn write_to(mut self, mut writer: impl AsyncWrite + Unpin) {
-        while let Some(message) = self.queue.recv().await {
-            if writer.write_all(&message).await.is_err() || writer.flush().await.is_err() {
-                return;
+    /// Adds a message. Calls `dropped` for each older one that has to make room.
+    pub fn push(&self, message: Vec<u8>, dropped: impl Fn()) {
+        let mut queue = self.queue.lock();
+        if is_response(&message) {
+            queue.responses.push_back(message);
+        } else {
+            queue.media_bytes += message.len() + MESSAGE_OVERHEAD_BYTES;
+            queue.media.push_back((Instant::now(), message));
+            while queue.media_bytes > MAX_MEDIA_BYTES && queue.pop_media().is_some() {
+                dropped();
             }
-            self.bytes.fetch_sub(memory_of(&message), Ordering::Relaxed);
         }
-        // This sends TLS's close_notify. The client may be gone already.
-        let _ = writer.shutdown().await;
+        drop(queue);
+        self.has_changed.notify_one();
+    }
+
+    /// Waits until there is room for another response.
+    pub async fn room(&self) {
+        while self.queue.lock().responses.len() >= MAX_RESPONSES {
+            self.has_responded.notified().await;
+        }
+    }
+
+    pub fn close(&self) {
+        self.queue.lock().is_closed = true;
+        self.has_changed.notify_one();
+    }
+
+    /// Writes the messages until the outbox is closed and empty, or the connection breaks. Calls `dropped` for each one
+    /// that gets too old.
+    pub async fn write_to(&self, mut writer: impl AsyncWrite + Unpin, dropped: impl Fn()) -> io::Result<()> {
+        while let Some(message) = self.next().await {
+            let mut writing = pin!(async { writer.write_all(&message).await.and(writer.flush().await) });
+            let mut written = futures::poll!(&mut writing);
+            while written?.is_pending() {
+                // The timeout frees the media of a client that reads nothing at all.
+                written = timeout(MAX_MEDIA_AGE / 2, &mut writing).await.map_or(Poll::Pending, Poll::Ready);
+                let mut queue = self.queue.lock();
+                while queue.media.front().is_some_and(|(queued, _)| queued.elapsed() >= MAX_MEDIA_AGE) {
+                    queue.pop_media();
+                    dropped();
+                }
+            }
+        }
+        // This sends TLS's close_notify.
+        writer.shutdown().await
+    }
+
+    async fn next(&self) -> Option<Vec<u8>> {
+        loop {
+            {
+                let mut queue = self.queue.lock();
+                let response = queue.responses.pop_front().inspect(|_| self.has_responded.notify_one());
+                let message = response.or_else(|| queue.pop_media());
+                if message.is_some() || queue.is_closed {
+                    return message;
+                }
+            }
+            self.has_changed.notified().await;
+        }
     }
 }
 
-fn memory_of(message: &[u8]) -> usize {
-    message.len() + MESSAGE_OVERHEAD_BYTES
+impl Queue {
+    fn pop_media(&mut self) -> Option<Vec<u8>> {
+        let (_, message) = self.media.pop_front()?;
+        self.media_bytes -= message.len() + MESSAGE_OVERHEAD_BYTES;
+        if self.media.is_empty() {
+            self.media.shrink_to(16);
+        }
+        Some(message)
+    }
 }
 
 /// Whether this is a response, which the last bit of the first byte shows (RFC 8489, section 5). The others are zero in
@@ -72,7 +125,10 @@ fn is_response(message: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
     use stun_types::message::{BINDING, Message, MessageClass, MessageType, MessageWrite as _, MessageWriteVec};
+    use tokio::io::AsyncReadExt;
     use turn_types::message::{ALLOCATE, CHANNEL_BIND, CREATE_PERMISSION, DATA, REFRESH};
 
     use super::*;
@@ -80,25 +136,31 @@ mod tests {
     #[test]
     fn queued_messages_take_little_memory_however_short_they_are() {
         for (message, most) in [(vec![0; 4], 4_000), (vec![0; 1200], 220)] {
-            let (outbox, _messages) = Outbox::new();
-            let waiting = (0..).take_while(|_| outbox.push(message.clone())).count();
-            assert!((most / 2..most).contains(&waiting), "{waiting}");
+            let (outbox, waiting) = (Outbox::default(), Cell::new(10_000));
+            (0..10_000).for_each(|_| outbox.push(message.clone(), || waiting.set(waiting.get() - 1)));
+            assert!((most / 2..most).contains(&waiting.get()), "{waiting:?}");
         }
     }
 
-    #[test]
-    fn a_client_that_does_not_read_its_media_fast_enough_still_gets_its_responses() {
-        let (outbox, _messages) = Outbox::new();
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_pauses_gets_all_responses_and_only_fresh_media() {
         let stun = |class, method| {
             Message::builder(MessageType::from_class_method(class, method), 1.into(), MessageWriteVec::new()).finish()
         };
-        let (data, on_channel) = (stun(MessageClass::Indication, DATA), vec![0x41, 0, 0, 0]);
-        while outbox.push(data.clone()) || outbox.push(on_channel.clone()) {}
-        for method in [BINDING, ALLOCATE, REFRESH, CREATE_PERMISSION, CHANNEL_BIND] {
-            assert!(outbox.push(stun(MessageClass::Success, method)) && outbox.push(stun(MessageClass::Error, method)));
-        }
-        assert!(!outbox.push(data) && !outbox.push(on_channel));
-        let more = (0..).take_while(|_| outbox.push(stun(MessageClass::Error, REFRESH))).count();
-        assert!(more < 1000, "{more}");
+        let methods = [BINDING, ALLOCATE, REFRESH, CREATE_PERMISSION, CHANNEL_BIND];
+        let responses = [MessageClass::Success, MessageClass::Error].map(|class| methods.map(|of| stun(class, of)));
+        let (old, fresh) = ([stun(MessageClass::Indication, DATA), vec![0x41, 0, 0, 0]], vec![0x42, 0, 0, 0]);
+        let (outbox, dropped, mut read) = (Outbox::default(), Cell::new(0), Vec::new());
+        old.into_iter().chain(responses.concat()).for_each(|message| outbox.push(message, || ()));
+        let (mut client, server) = tokio::io::duplex(1);
+        let reading = async {
+            tokio::time::sleep(2 * MAX_MEDIA_AGE).await;
+            assert_eq!(dropped.get(), 2);
+            outbox.push(fresh.clone(), || ());
+            outbox.close();
+            client.read_to_end(&mut read).await
+        };
+        tokio::try_join!(outbox.write_to(server, || dropped.set(dropped.get() + 1)), reading).unwrap();
+        assert_eq!(read, [responses.concat().concat(), fresh].concat());
     }
 }

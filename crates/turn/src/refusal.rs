@@ -11,6 +11,7 @@ refusals! {
     pub enum TurnRefusal {
         Connections = "connections", "RELAY_TURN_MAX_ALLOCATIONS";
         AddressConnections = "connections", "RELAY_TURN_ADDRESS_MAX_ALLOCATIONS";
+        Memory = "connections", "RELAY_MEMORY_BYTES";
         /// A trusted proxy has sent no header although one is required, or one although none is taken.
         ProxyPolicy = "proxy_policy", "RELAY_PROXY_PROTOCOL";
         ProxyProtocol = "proxy_protocol";

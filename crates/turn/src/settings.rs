@@ -8,6 +8,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 
 use waystation_config::{Secret, TurnServerConfig};
+use waystation_platform::memory::Headroom;
 use waystation_runtime::listener::TlsPort;
 use waystation_security::proxies::TrustedProxies;
 use waystation_security::proxy_protocol::Policy;
@@ -47,6 +48,8 @@ pub struct TurnSettings {
     pub link: Option<LinkSettings>,
     /// Budgets for unauthenticated requests, over which all addresses are spread.
     pub tracked_addresses: usize,
+    /// The check of memory for connections over TCP and TLS.
+    pub headroom: Option<Headroom>,
     /// The number of workers.
     pub workers: NonZeroUsize,
 }

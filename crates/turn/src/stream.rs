@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
@@ -11,11 +12,11 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::client::Transport;
 use super::outbox::Outbox;
-use super::refusal::TurnRefusal;
+use super::refusal::{DropReason, TurnRefusal};
 use super::socket_io::{CHANNEL_HEADER_BYTES, MAGIC_COOKIE, STUN_HEADER_BYTES};
 use super::worker::Workers;
 
-/// Time for which a connection may exist without an allocation.
+/// Time for which a connection may exist without an allocation, or leave its responses unread.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Time for which a client may read the last responses after it has closed its side.
@@ -36,9 +37,9 @@ pub async fn serve_stream(
     deadline: Instant,
 ) {
     let (mut reader, writer) = tokio::io::split(stream);
-    let (outbox, messages) = Outbox::new();
-    let client = workers.open_stream(address, transport, outbox);
-    let mut writing = pin!(messages.write_to(writer));
+    let outbox = Arc::<Outbox>::default();
+    let client = workers.open_stream(address, transport, outbox.clone());
+    let mut writing = pin!(outbox.write_to(writer, || workers.shared.drop_datagram(DropReason::SlowClient)));
     let reading = async {
         let mut buffer = BytesMut::new();
         let mut deadline = deadline;
@@ -53,6 +54,9 @@ pub async fn serve_stream(
                     return workers.shared.refuse(TurnRefusal::Malformed);
                 }
                 Some(length) if buffer.len() >= length => {
+                    if timeout(IDLE_TIMEOUT, outbox.room()).await.is_err() {
+                        return;
+                    }
                     workers.receive(client, &buffer[..length]);
                     buffer.advance(length);
                     if std::mem::take(&mut is_first) {
@@ -72,9 +76,9 @@ pub async fn serve_stream(
             }
         }
     };
-    let is_written = tokio::select! { () = &mut writing => true, () = reading => false };
-    // This drops the outbox, so nothing more is queued.
+    let is_written = tokio::select! { _ = &mut writing => true, () = reading => false };
     workers.close_stream(client);
+    outbox.close();
     if !is_written {
         // A client may close its side and still wait for responses. If it does not read them, they are lost.
         let _ = timeout(FLUSH_TIMEOUT, writing).await;

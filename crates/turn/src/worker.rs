@@ -56,7 +56,7 @@ pub struct Worker {
 struct State {
     server: Server,
     relays: Relays,
-    streams: HashMap<u64, Outbox>,
+    streams: HashMap<u64, Arc<Outbox>>,
     last_stream: u64,
 }
 
@@ -84,7 +84,7 @@ pub struct Sockets<'a> {
     shared: &'a Shared,
     worker: &'a Worker,
     relays: &'a mut Relays,
-    streams: &'a mut HashMap<u64, Outbox>,
+    streams: &'a mut HashMap<u64, Arc<Outbox>>,
     outgoing: &'a mut Outgoing,
 }
 
@@ -185,7 +185,7 @@ impl Workers {
     }
 
     /// Registers a new TCP or TLS connection.
-    pub fn open_stream(&self, address: SocketAddr, transport: Transport, outbox: Outbox) -> Client {
+    pub fn open_stream(&self, address: SocketAddr, transport: Transport, outbox: Arc<Outbox>) -> Client {
         let mut state = self.stream_worker(address).state.lock();
         state.last_stream += 1;
         let stream = state.last_stream;
@@ -230,8 +230,8 @@ impl Sockets<'_> {
 
     /// Queues a message for a client over TCP or TLS, if its connection is still open.
     fn push_to_stream(&self, client: Client, message: Vec<u8>) {
-        if self.streams.get(&client.stream).is_some_and(|outbox| !outbox.push(message)) {
-            self.shared.drop_datagram(DropReason::SlowClient);
+        if let Some(outbox) = self.streams.get(&client.stream) {
+            outbox.push(message, || self.shared.drop_datagram(DropReason::SlowClient));
         }
     }
 }

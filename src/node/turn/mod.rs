@@ -6,15 +6,14 @@ mod public;
 mod taken_ports;
 
 use std::net::IpAddr;
-use std::num::NonZeroUsize;
 use std::sync::Arc;
-use std::thread::available_parallelism;
 
 pub use self::cluster::join;
 use self::credentials::Advertised;
 pub use self::public::can_allocate;
 use self::public::{Ips, PublicAddresses};
 use super::error::StartError;
+use super::memory;
 use waystation_cluster::membership::Resolver;
 use waystation_config::{Config, Secret, TurnServerConfig};
 use waystation_observe::metrics::Metrics;
@@ -127,7 +126,8 @@ fn settings(
         // The link is opened without a public address too, because one may come later.
         link: Some(link_settings(config, server, cluster_secret)?),
         tracked_addresses: config.limits.tracked_addresses,
-        workers: available_parallelism().unwrap_or(NonZeroUsize::MIN),
+        headroom: memory::caller_headroom(config),
+        workers: memory::turn_threads(config),
     })
 }
 

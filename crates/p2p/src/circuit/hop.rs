@@ -181,7 +181,7 @@ impl Circuits {
         }
         count(&metrics.circuits_opened, half.label());
         tracing::debug!("circuit opened: {source} -> {target} (through relay)");
-        let end = half.splice(stream, &limits, &metrics.circuit_bytes).await;
+        let end = half.splice(stream, &limits, self).await;
         end_metric.set(end.label());
         tracing::debug!("circuit closed: {source} -> {target}");
     }

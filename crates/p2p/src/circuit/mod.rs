@@ -9,8 +9,10 @@
 //! - `hop` and `stop` are the two protocols of the specification: `hop` handles the requests of peers, `stop` offers
 //!   circuits to their targets.
 //! - `reserve` grants and removes reservations, `quota` limits circuits, and `splice` copies their data.
+//! - `backlog` keeps the data that waits for slow readers within the memory.
 //! - `refusal` has the reasons to refuse either, and `span` traces the opening of a circuit.
 
+mod backlog;
 mod federation;
 mod hop;
 mod quota;
@@ -44,9 +46,10 @@ use super::addresses::Addresses;
 use super::context::Context;
 use super::streams::{Connection, ConnectionFuture};
 
+use backlog::Backlog;
 use federation::FederatedCircuits;
 use quota::{CircuitPermit, CircuitQuota, Endpoints, Origin};
-use refusal::Refused;
+use refusal::{CircuitRefusal, Refused};
 use reservations::Reservations;
 use splice::CircuitLimits;
 
@@ -71,6 +74,7 @@ struct Inner {
     addresses: Arc<Addresses>,
     reservations: Mutex<Reservations>,
     quota: CircuitQuota,
+    backlog: Backlog,
     requests: AddressLimiter,
     federation: FederatedCircuits,
     draining: AtomicBool,
@@ -82,6 +86,7 @@ impl Circuits {
     #[must_use]
     pub fn new(config: &Config, key: Keypair, addresses: Arc<Addresses>, context: Context) -> Self {
         let reservation_peers = config.reservation_peers.clone();
+        let total_bytes = config.memory.total_bytes.unwrap_or(usize::MAX);
         let (config, tracked) = (config.p2p.clone(), config.limits.tracked_addresses);
         Self {
             inner: Arc::new(Inner {
@@ -90,6 +95,7 @@ impl Circuits {
                 addresses,
                 reservations: Mutex::new(Reservations::new(&config)),
                 quota: CircuitQuota::new(context.metrics.p2p.circuits.clone()),
+                backlog: Backlog::new(move || waystation_platform::memory::spare(total_bytes)),
                 requests: AddressLimiter::per_minute(config.address_rate, tracked),
                 federation: FederatedCircuits::new(context.clone()),
                 trusted: config.trusted.iter().copied().collect(),
@@ -112,6 +118,8 @@ impl Circuits {
         let this = self.clone();
         self.inner.context.cluster.links.set_circuit_handler(Arc::new(self.clone()));
         self.inner.context.spawn_every(EXPIRY_INTERVAL, "circuit upkeep", move || this.remove_expired());
+        let inner = self.inner.clone();
+        self.inner.context.spawn_named("circuit backlog", async move { inner.backlog.shed().await });
         if let Some(file) = &self.inner.reservation_peers.file {
             let (this, mut changes) = (self.clone(), file.changes());
             self.inner.context.spawn(async move {
@@ -175,6 +183,9 @@ impl Circuits {
 
     /// Takes a permit for a circuit that is requested at `origin`.
     fn permit(&self, source: PeerId, target: PeerId, origin: Origin) -> Result<CircuitPermit, Refused> {
+        if !self.inner.backlog.has_room() {
+            return Err((Status::ResourceLimitExceeded, CircuitRefusal::Memory));
+        }
         let trusted = (self.inner.trusted.contains(&source), self.inner.trusted.contains(&target));
         let permit = self.inner.quota.acquire(&self.inner.config.load(), Endpoints { source, target, trusted, origin });
         permit.map_err(|limit| (Status::ResourceLimitExceeded, limit))

@@ -46,6 +46,7 @@ refusals! {
         AddressRate = "address_rate", "RELAY_P2P_ADDRESS_RATE_LIMIT";
         Draining = "draining";
         Full = "circuits", "RELAY_P2P_MAX_CIRCUITS";
+        Memory = "memory", "RELAY_MEMORY_BYTES";
         SourceFull = "source_circuits", "RELAY_P2P_PEER_MAX_CIRCUITS";
         TargetFull = "target_circuits", "RELAY_P2P_PEER_MAX_CIRCUITS";
         PairFull = "pair_circuits";

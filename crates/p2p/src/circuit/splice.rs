@@ -20,6 +20,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use waystation_config::P2pConfig;
 use waystation_wire::p2p::circuit::Limit;
 
+use super::backlog::Backlog;
 use super::throttle::Throttle;
 
 const READ_BYTES: usize = 64 << 10;
@@ -75,6 +76,8 @@ pub enum CircuitEnd {
     Stalled,
     /// It timed out because neither peer sent anything.
     Idle,
+    /// The node had no memory for the data that waited in it.
+    Memory,
 }
 
 impl CircuitEnd {
@@ -87,13 +90,20 @@ impl CircuitEnd {
             Self::ByteLimit => "bytes",
             Self::Stalled => "stuck",
             Self::Idle => "idle",
+            Self::Memory => "memory",
         }
     }
 }
 
 /// Copies data between `source` and `target` until both are closed or a limit is reached. Dropping the future resets
 /// both. `counter` counts the bytes as they are copied.
-pub async fn splice<A, B>(mut source: A, mut target: B, limits: &CircuitLimits, counter: &Counter) -> CircuitEnd
+pub async fn splice<A, B>(
+    mut source: A,
+    mut target: B,
+    limits: &CircuitLimits,
+    backlog: &Backlog,
+    counter: &Counter,
+) -> CircuitEnd
 where
     A: AsyncRead + AsyncWrite + Unpin,
     B: AsyncRead + AsyncWrite + Unpin,
@@ -101,13 +111,19 @@ where
     let mut forth = Direction::new(limits, counter);
     let mut back = Direction::new(limits, counter);
     let mut idle = IdleTimer::new();
+    let mut tracked = backlog.track();
     let copy = poll_fn(|cx| {
         let done = (forth.poll(cx, &mut source, &mut target)?, back.poll(cx, &mut target, &mut source)?);
         match done {
             (Poll::Ready(()), Poll::Ready(())) => Poll::Ready(Ok(())),
             _ => {
+                let is_throttled = forth.is_throttled() || back.is_throttled();
+                let is_backed_up = is_throttled || !forth.unwritten.is_empty() || !back.unwritten.is_empty();
+                if tracked.must_end(cx, is_backed_up, forth.copied + back.copied) {
+                    return Poll::Ready(Err(CircuitEnd::Memory));
+                }
                 let is_stalled = forth.is_stalled() || back.is_stalled();
-                let idle_timeout = limits.idle.filter(|_| !forth.is_throttled() && !back.is_throttled());
+                let idle_timeout = limits.idle.filter(|_| !is_throttled);
                 let timeout = idle_timeout.into_iter().chain(is_stalled.then_some(STALL_TIMEOUT)).min();
                 idle.poll(cx, timeout, forth.progress.wrapping_add(back.progress))
                     .map(|()| Err(if is_stalled { CircuitEnd::Stalled } else { CircuitEnd::Idle }))

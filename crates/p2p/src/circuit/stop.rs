@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use futures::{AsyncRead, AsyncWrite};
 use libp2p::{PeerId, Stream, StreamProtocol};
-use prometheus_client::metrics::counter::Counter;
 use tracing::Span;
 
 use crate::framing::{self, FrameError};
@@ -56,11 +55,12 @@ impl TargetHalf {
         self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
         limits: &CircuitLimits,
-        counter: &Counter,
+        circuits: &Circuits,
     ) -> CircuitEnd {
+        let (backlog, counter) = (&circuits.inner.backlog, &circuits.inner.context.metrics.p2p.circuit_bytes);
         match self {
-            Self::Local(half, _) => splice(stream, half, limits, counter).await,
-            Self::Node(half) | Self::Federation(half) => splice(stream, *half, limits, counter).await,
+            Self::Local(half, _) => splice(stream, half, limits, backlog, counter).await,
+            Self::Node(half) | Self::Federation(half) => splice(stream, *half, limits, backlog, counter).await,
         }
     }
 }
@@ -135,7 +135,7 @@ impl Circuits {
                     let metrics = &this.inner.context.metrics.p2p;
                     let _permit = permit;
                     let end_metric = EndMetric::new(metrics);
-                    end_metric.set(target.splice(source, &limits, &metrics.circuit_bytes).await.label());
+                    end_metric.set(target.splice(source, &limits, &this).await.label());
                 };
                 match connection {
                     Some(connection) => self.spawn_on(&connection, Box::pin(relay)),

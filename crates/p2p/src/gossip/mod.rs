@@ -104,7 +104,7 @@ impl Gossip {
             rates: GossipRateLimiter::new(gossip, config.limits.tracked_addresses),
             seen: SeenCache::new(),
             requested: SeenCache::new(),
-            large_rpcs: Semaphore::new(read::LARGE_RPCS_KIB),
+            large_rpcs: Semaphore::new(config.memory.part(16, read::LARGE_RPCS_BYTES) >> 10),
             pool: MessagePool::new(gossip.queue_kib.get() as usize, &metrics.p2p.gossip_waiting_bytes),
             connections,
             context,

@@ -25,12 +25,12 @@ use super::{Gossip, signature};
 /// Time-out for the rest of an RPC, once its first byte has arrived.
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// An RPC of at most this size is always read. A larger one needs a share of [`LARGE_RPCS_KIB`], and counts towards the
-/// peer's read limit once for each such size.
+/// An RPC of at most this size is always read. A larger one needs a share of [`LARGE_RPCS_BYTES`], and counts towards
+/// the peer's read limit once for each such size.
 const SMALL_RPC_BYTES: usize = 65 << 10;
 
-/// Memory for the large RPCs that all peers together are sending, in KiB.
-pub const LARGE_RPCS_KIB: usize = 64 << 10;
+/// Memory for the large RPCs that all peers together are sending, on a node with 1 GiB or more.
+pub const LARGE_RPCS_BYTES: usize = 64 << 20;
 
 /// Largest RPC that is skipped so that its stream can go on. js-libp2p sends messages of any size, and reads 4 MiB.
 const MAX_SKIPPED_BYTES: usize = 64 << 20;

@@ -21,6 +21,7 @@ use crate::refusal::ConnectionRefusal;
 use waystation_domain::address::AddressKey;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::refusals::Refusal as _;
+use waystation_platform::memory::Headroom;
 use waystation_platform::time;
 use waystation_security::admission::{Admission, Connections, Permit, Refusal};
 use waystation_security::blocklist::Blocklist;
@@ -40,6 +41,8 @@ const MAX_ADDRESS_HANDSHAKES: usize = 64;
 pub struct ConnectionLimits {
     /// Limits of the whole relay and of each address.
     pub admission: Arc<Admission>,
+    /// The check of memory.
+    pub headroom: Option<Headroom>,
     /// Maximum number of connections of one peer.
     pub per_peer: usize,
     /// The blocks of operators.
@@ -108,6 +111,9 @@ impl Behaviour {
         let address = ip_of(remote).map(AddressKey::from);
         if address.is_some_and(|address| self.limits.admission.request(address).is_err()) {
             return Err(self.refuse(ConnectionRefusal::AddressRate, address));
+        }
+        if self.limits.headroom.is_some_and(|headroom| !headroom.admits(self.permits.len())) {
+            return Err(self.refuse(ConnectionRefusal::Memory, address));
         }
         let permit = self.limits.admission.connection(address).map_err(|refusal| match refusal {
             Refusal::Full => self.refuse(ConnectionRefusal::Full, address),
@@ -245,6 +251,7 @@ mod tests {
             tracked_addresses: 9,
         });
         let limits = ConnectionLimits {
+            headroom: None,
             admission: admission.into(),
             per_peer: 9,
             blocklist: Arc::default(),

@@ -235,6 +235,7 @@ fn settings() -> TurnSettings {
         link: None,
         // With this many, no two addresses share a budget by chance.
         tracked_addresses: usize::MAX,
+        headroom: None,
         workers: NonZeroUsize::MIN,
     }
 }

@@ -17,8 +17,8 @@ type Pipe = Compat<DuplexStream>;
 fn circuit(limits: CircuitLimits, pipe: usize) -> (Pipe, Pipe, tokio::task::JoinHandle<(CircuitEnd, u64)>) {
     let ((source, relay_source), (target, relay_target)) = (tokio::io::duplex(pipe), tokio::io::duplex(pipe));
     let spliced = tokio::spawn(async move {
-        let counter = Counter::default();
-        let end = splice(relay_source.compat(), relay_target.compat(), &limits, &counter).await;
+        let (counter, backlog) = (Counter::default(), Backlog::new(|| usize::MAX));
+        let end = splice(relay_source.compat(), relay_target.compat(), &limits, &backlog, &counter).await;
         (end, counter.get())
     });
     (source.compat(), target.compat(), spliced)
