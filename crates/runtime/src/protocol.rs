@@ -49,6 +49,17 @@ pub enum Step {
     Close(u16, &'static str),
 }
 
+/// How a node that is short of time treats a message. See [`throttle`](super::throttle).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// The message completes something, and never waits.
+    Completes,
+    /// It is new work, which waits for as long as it takes.
+    Deferrable,
+    /// It is new work, and its client can be told to retry.
+    Refusable,
+}
+
 /// A time in which a protocol needs no ticks. It also ends when anything is read or written.
 pub struct Rest {
     /// The time until the protocol's next time-out.
@@ -61,6 +72,18 @@ pub struct Rest {
 pub trait Protocol: Send {
     /// Handles a message.
     fn on_message(&mut self, message: Incoming<'_>) -> Step;
+
+    /// Classifies the message that is handled next. This is called only while the node is short of time.
+    fn priority(&mut self, message: Incoming<'_>) -> Priority {
+        let _ = message;
+        Priority::Completes
+    }
+
+    /// Like [`Self::on_message`], but refuses the message if it is [`Priority::Refusable`].
+    fn on_excess(&mut self, message: Incoming<'_>, retry_after: Duration) -> Step {
+        let _ = retry_after;
+        self.on_message(message)
+    }
 
     /// Called about once a second unless the protocol rests, so that it can check its time-outs.
     fn on_tick(&mut self) -> Step {
