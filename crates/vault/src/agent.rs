@@ -10,14 +10,14 @@ use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
 use waystation_platform::time;
 use waystation_runtime::outbox::Outbox;
-use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
 use waystation_security::subject::Subject;
 use waystation_wire::dcp::envelope::{RecordId, Unchecked};
 use waystation_wire::dcp::frame::{self, Frame};
 use waystation_wire::dcp::{session, usual};
 
 use super::record::{NewRequest, Submitter};
-use super::refusal::Refusal;
+use super::refusal::{Refusal, whole_seconds};
 use super::service::VaultService;
 use super::session_mode::{AgentSession, reason};
 use super::span;
@@ -158,6 +158,31 @@ impl Protocol for AgentProtocol {
         Step::Continue
     }
 
+    fn priority(&mut self, message: Incoming<'_>) -> Priority {
+        if message.text().and_then(usual::Request::parse).is_some() {
+            return Priority::Refusable;
+        }
+        match Frame::parse(message.bytes()).map(|frame| frame.kind).as_deref() {
+            Some("request") => Priority::Refusable,
+            Some("heartbeat") => Priority::Completes,
+            _ => Priority::Deferrable,
+        }
+    }
+
+    fn on_excess(&mut self, message: Incoming<'_>, retry_after: Duration) -> Step {
+        let envelope = message.text().and_then(usual::Request::parse).map(|request| request.envelope).or_else(|| {
+            let frame = Frame::parse(message.bytes()).filter(|frame| frame.kind == "request")?;
+            Unchecked::parse(frame.payload?.get().as_bytes())
+        });
+        let Some(request) = envelope.and_then(|envelope| envelope.request_id()) else {
+            return self.on_message(message);
+        };
+        self.has_new_request = true;
+        let text = format!("The relay is overloaded. Try again in {} seconds.", whole_seconds(retry_after));
+        self.send_error("RELAY_RATE_LIMITED", &text, Some(&request));
+        Step::Continue
+    }
+
     fn on_tick(&mut self) -> Step {
         self.session.expire_pair();
         let has_new_request = std::mem::take(&mut self.has_new_request);
@@ -186,5 +211,39 @@ impl Drop for AgentProtocol {
     fn drop(&mut self) {
         self.session.close(reason::AGENT_GONE);
         self.vaults.context.metrics.vault.agent_sockets.dec();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::task::{Context, Poll, Waker};
+    use waystation_runtime::outbox::{Next, Outgoing};
+
+    #[tokio::test]
+    async fn an_overloaded_node_refuses_only_requests_and_says_when_to_retry() {
+        let (service, outbox) = (VaultService::alone(), Outbox::new(1 << 20));
+        let mut agent = AgentProtocol::new(service.clone(), [127, 0, 0, 1].into(), None, outbox.clone());
+        let usual = concat!(
+            r#"{"type":"request","payload":{"version":"1","vault_id":"v","request_id":"r","action_type":"read","#,
+            r#""encrypted_payload":"q","expires_at":"2026-01-02T03:09:06.000Z"},"timestamp":"t"}"#
+        );
+        let refusal = r#"LIMITED","message":"The relay is overloaded. Try again in 2 seconds.","request_id":"r""#;
+        for (message, priority, expected) in [
+            (usual, Priority::Refusable, refusal),
+            (&usual.replace(',', ", "), Priority::Refusable, refusal),
+            (r#"{"type":"request","payload":{}}"#, Priority::Refusable, "Missing version"),
+            (r#"{"type":"heartbeat"}"#, Priority::Completes, "heartbeat"),
+            ("?", Priority::Deferrable, "Invalid message format"),
+        ] {
+            assert_eq!(agent.priority(Incoming::Text(message)), priority);
+            agent.on_excess(Incoming::Text(message), Duration::from_millis(1500));
+            let next = outbox.poll_next(&mut Context::from_waker(Waker::noop()));
+            assert!(
+                matches!(&next, Poll::Ready(Next::Write(Outgoing::Text(text))) if text.contains(expected)),
+                "{next:?}"
+            );
+        }
+        assert_eq!(service.tracked_vaults(), 0);
     }
 }

@@ -1,5 +1,7 @@
 //! The protocol of a vault's socket, `/ws`: registration, heartbeats, answers.
 
+mod responses;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,12 +12,11 @@ use tokio_tungstenite::tungstenite::Utf8Bytes;
 use waystation_cluster::claims::ClaimError;
 use waystation_domain::address::AddressKey;
 use waystation_domain::clock::Millis;
-use waystation_domain::ids::{RequestId, VaultId};
+use waystation_domain::ids::VaultId;
 use waystation_observe::log_limiter;
 use waystation_platform::time;
-use waystation_runtime::budget::Direction;
 use waystation_runtime::outbox::Outbox;
-use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
 use waystation_security::admission::ClientPermit;
 use waystation_security::blocklist::BLOCKED;
 use waystation_security::limiter::DigestKey;
@@ -30,7 +31,7 @@ use waystation_wire::dcp::usual;
 use super::refusal::Limit;
 use super::service::{Parts, VaultService};
 use super::session_mode::VaultRegistration;
-use super::state::{AnswerVerdict, Context, VaultState};
+use super::state::{Context, VaultState};
 use super::waiter::RESTART;
 
 /// How long a vault may take to answer before it is sent to another node, where it gets the request again. A vault
@@ -137,6 +138,10 @@ impl Protocol for VaultProtocol {
             }
         }
         Step::Continue
+    }
+
+    fn priority(&mut self, _: Incoming<'_>) -> Priority {
+        if self.in_use() { Priority::Completes } else { Priority::Deferrable }
     }
 
     fn on_transfer(&mut self) {
@@ -284,89 +289,6 @@ impl VaultSocket {
         }
     }
 
-    fn response(self: &Arc<Self>, payload: &str) -> Step {
-        let fields = Fields::parse(payload.as_bytes());
-        let request = fields.as_ref().and_then(|fields| fields.text("request_id"));
-        let content = fields.as_ref().and_then(|fields| fields.raw("encrypted_payload"));
-        let (Some(request), Some(_)) = (request, content.filter(|content| is_truthy(content.get()))) else {
-            self.send_error("RELAY_INVALID_ENVELOPE", "Invalid response envelope");
-            return Step::Continue;
-        };
-        self.answer(&request, payload)
-    }
-
-    /// Handles a valid response to the request of this id.
-    fn answer(self: &Arc<Self>, request: &str, payload: &str) -> Step {
-        let request = RequestId::from(request);
-        let now = time::now();
-        let answer = frame::write("response", payload, now);
-        let Some(vault) = self.vault.lock().clone() else {
-            self.acknowledge(&request, false, now);
-            return Step::Continue;
-        };
-        if self.parts.flow_control.try_pass(&vault, &request, answer.len()) {
-            return self.pass_on(vault, request, answer, now);
-        }
-        let (socket, permit) = (self.clone(), self.outbox.account().charge(Direction::Incoming, answer.len()));
-        Step::Wait(Box::pin(async move {
-            socket.parts.flow_control.reserve(&vault, &request, answer.len()).await;
-            if let Step::Wait(forwarding) = socket.pass_on(vault, request, answer, time::now()) {
-                forwarding.await;
-            }
-            drop(permit);
-        }))
-    }
-
-    /// Keeps an answer, sends it towards its agent, and acknowledges it.
-    fn pass_on(self: &Arc<Self>, vault: VaultId, request: RequestId, answer: Utf8Bytes, now: Millis) -> Step {
-        let handle = |state: &mut VaultState, context: &mut Context<'_>| {
-            state.is_registered(self.number).then(|| state.handle_vault_answer(&request, answer.clone(), context))
-        };
-        let vaults = &self.parts.vaults;
-        match vaults.get(vault.as_str()).and_then(|state| vaults.run(&state, now, handle)) {
-            Some(AnswerVerdict::Stored) => self.acknowledge(&request, true, now),
-            Some(AnswerVerdict::Stray) => {
-                self.acknowledge(&request, true, now);
-                self.parts.answers.forward_stray(vault, request, answer);
-            }
-            // Another key owns the vault's name now.
-            None => self.acknowledge(&request, false, now),
-            Some(AnswerVerdict::Unknown) if self.parts.context.is_alone() => self.acknowledge(&request, false, now),
-            Some(verdict) => {
-                let socket = self.clone();
-                return Step::Wait(Box::pin(async move {
-                    let is_stored = socket.parts.answers.route(&vault, &request, answer, verdict).await;
-                    socket.acknowledge(&request, is_stored, time::now());
-                }));
-            }
-        }
-        Step::Continue
-    }
-
-    /// Rejects a message above the operator's limit. If it answers a request, only that request ends. If the connection
-    /// were closed, the vault would get the request again, give the same answer, and lose the next connection too.
-    fn reject_oversized(&self, message: &[u8]) -> Step {
-        let response = Frame::parse(message).filter(|frame| frame.kind == "response").and_then(|frame| frame.payload);
-        let fields = response.and_then(|payload| Fields::parse(payload.get().as_bytes()));
-        let request = fields.as_ref().and_then(|fields| fields.text("request_id"));
-        let (Some(vault), Some(request)) = (self.registered(), request) else {
-            return Step::Close(1009, "message too big");
-        };
-        self.parts.context.metrics.refusal_log.log(&Limit::MessageSize, None);
-        let request = RequestId::from(&*request);
-        self.parts.vaults.with_known(vault.as_str(), |state, context| state.handle_oversized_answer(&request, context));
-        self.send_error("RELAY_INVALID_ENVELOPE", "Response too large");
-        Step::Continue
-    }
-
-    /// Tells the vault whether its answer is stored.
-    fn acknowledge(&self, request: &RequestId, is_stored: bool, now: Millis) {
-        match is_stored {
-            true => self.outbox.acknowledge(frame::stored(request.as_str(), now)).unwrap_or_default(),
-            false => self.send_error("RELAY_UNAUTHORIZED", "Not the owner of this request"),
-        }
-    }
-
     fn unregister(&self, payload: &str) {
         match self.registered() {
             Some(vault) if vault_named(payload).is_some_and(|named| named == vault.as_str()) => self.end_session(true),
@@ -445,11 +367,6 @@ fn close_if(is_evicted: bool) -> Step {
 
 fn vault_named(payload: &str) -> Option<String> {
     Some(Fields::parse(payload.as_bytes())?.text("vault_id")?.into_owned())
-}
-
-/// Whether JavaScript treats this JSON value as true.
-fn is_truthy(json: &str) -> bool {
-    !matches!(json, "null" | "false" | "0" | "\"\"" | "-0" | "0.0")
 }
 
 #[cfg(test)]
