@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::client::AgentClient;
 use super::counters::{Counters, Event};
-use super::frames::Head;
+use super::frames::{Head, error_of};
 use super::in_flight::{InFlight, REFILL_INTERVAL};
 use super::vault::reconnect_with_backoff;
 use waystation_client::error::ClientError;
@@ -80,6 +80,7 @@ impl Agent {
             },
             ("ack", _) => self.counters.count(Event::AgentAck),
             ("error", id) => {
+                self.in_flight.pause_if_overloaded(&error_of(text).1, Instant::now());
                 // Shipped agents fail all pending requests when an error names no request.
                 let ended = match id {
                     Some(id) => self.in_flight.remove(id).is_some().into(),

@@ -29,7 +29,7 @@ pub enum BenchCommand {
     /// Measure round trips between agents and vaults, with a fixed number in flight.
     ///
     /// Errors are counted by their code and the run goes on. The relay must be started with raised rate limits (see
-    /// `waystation bench --help`), or most requests end as RELAY_RATE_LIMITED.
+    /// `waystation bench --help`), or most requests end as RELAY_RATE_LIMITED. An overloaded relay gives that code too.
     Vault(VaultArgs),
     /// Measure memory per connection, with many vaults that only send heartbeats.
     ///

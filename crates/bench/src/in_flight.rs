@@ -13,6 +13,7 @@ pub(super) struct InFlight {
     sequence: u64,
     slots: Vec<Option<SentMessage>>,
     free: Vec<usize>,
+    paused_until: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -24,20 +25,27 @@ struct SentMessage {
 impl InFlight {
     /// Allows at most `limit` messages in flight, with ids that begin with `prefix`.
     pub(super) fn new(prefix: String, limit: usize) -> Self {
-        Self { prefix, sequence: 0, slots: vec![None; limit], free: (0..limit).rev().collect() }
+        Self { prefix, sequence: 0, slots: vec![None; limit], free: (0..limit).rev().collect(), paused_until: None }
     }
 
-    /// Returns the id for a message sent at `now`; `None` if the limit is reached.
+    /// Returns the id for a message sent at `now`; `None` if the limit is reached, or during a pause.
     ///
     /// The digits of the id are the slot and the sequence number, so an answer is matched without a search.
     pub(super) fn add(&mut self, now: Instant) -> Option<String> {
-        let slot = self.free.pop()?;
+        let slot = self.free.pop_if(|_| self.paused_until.is_none_or(|until| until <= now))?;
         self.sequence += 1;
         let sequence = self.sequence;
         if let Some(message) = self.slots.get_mut(slot) {
             *message = Some(SentMessage { sequence, sent: now });
         }
         Some(format!("{}{slot:04x}{sequence:012x}", self.prefix))
+    }
+
+    /// Pauses for the time in the message of an error frame, if that says that the relay is overloaded.
+    pub(super) fn pause_if_overloaded(&mut self, message: &str, now: Instant) {
+        let rest = message.strip_prefix("The relay is overloaded. Try again in ");
+        let seconds = rest.and_then(|rest| rest.strip_suffix(" seconds.")?.parse::<u16>().ok());
+        self.paused_until = self.paused_until.max(seconds.map(|seconds| now + Duration::from_secs(seconds.into())));
     }
 
     /// Removes the message `id` and returns when it was sent; `None` if it is not in flight.
@@ -104,5 +112,13 @@ mod tests {
         assert_eq!(in_flight.remove_before(Some(late)), 1);
         assert_eq!(in_flight.remove(&first), None);
         assert_eq!(in_flight.remove_all(), 1);
+    }
+
+    #[test]
+    fn nothing_is_sent_until_an_overloaded_relay_wants_it() {
+        let (mut in_flight, now) = (InFlight::new("p".into(), 2), Instant::now());
+        in_flight.pause_if_overloaded("The relay is overloaded. Try again in 3 seconds.", now);
+        in_flight.pause_if_overloaded("Message has expired", now);
+        assert_eq!([2999, 3000].map(|ms| in_flight.add(now + Duration::from_millis(ms)).is_some()), [false, true]);
     }
 }

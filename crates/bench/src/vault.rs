@@ -39,9 +39,14 @@ where
                 counters.count(Event::Reconnect);
                 return Some(fresh);
             }
-            Err(error) => counters.errors(error.code(), 1),
+            Err(error) => {
+                counters.errors(error.code(), 1);
+                pause = LAST_BACKOFF.min(pause * 2);
+                if let ClientError::Busy { retry_after, .. } = error {
+                    pause = pause.max(retry_after);
+                }
+            }
         }
-        pause = LAST_BACKOFF.min(pause * 2);
     }
 }
 
@@ -86,5 +91,19 @@ impl Vault {
                 _ => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reconnection_waits_for_as_long_as_the_relay_asks() {
+        let (retry_after, begun) = (2 * LAST_BACKOFF, tokio::time::Instant::now());
+        let mut refusal = Some(ClientError::Busy { status: 503.try_into().unwrap(), retry_after });
+        let connect = || std::future::ready(refusal.take().map_or(Ok(()), Err));
+        reconnect_with_backoff(&CancellationToken::new(), &Counters::default(), connect).await.unwrap();
+        assert!(begun.elapsed() >= retry_after);
     }
 }

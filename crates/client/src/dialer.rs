@@ -78,6 +78,8 @@ pub struct Dialer {
     has_connected: bool,
     /// The last warning about each node, which is not repeated until the client has made progress.
     warnings: Vec<String>,
+    /// The status with which each node has last refused a connection, and until when it wants no other.
+    busy: Vec<Option<(StatusCode, Instant)>>,
 }
 
 impl Dialer {
@@ -87,6 +89,7 @@ impl Dialer {
         let warnings = vec![String::new(); relay.urls.len()];
         let backoff = Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF);
         Self {
+            busy: vec![None; relay.urls.len()],
             relay: relay.into(),
             required: None,
             identity: identity.into(),
@@ -169,10 +172,17 @@ impl Dialer {
         }
     }
 
-    async fn open(&self, wishes: &Handshake<'_>) -> Result<Session, ClientError> {
+    async fn open(&mut self, wishes: &Handshake<'_>) -> Result<Session, ClientError> {
+        if let Some((status, until)) = self.busy[self.current].filter(|(_, until)| *until > Instant::now()) {
+            return Err(ClientError::Busy { status, retry_after: until - Instant::now() });
+        }
         let authorization = (self.relay.token)().map_err(ClientError::Token)?;
         let access = Access { outbound: self.relay.outbound.clone(), authorization };
-        let session = Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await?;
+        let session = Session::open(&self.relay.urls[self.current], &access, &self.identity, wishes.clone()).await;
+        if let Err(ClientError::Busy { status, retry_after }) = session {
+            self.busy[self.current] = Some((status, Instant::now() + retry_after));
+        }
+        let session = session?;
         let is_useful = self.required.is_none_or(|feature| session.terms.offers(feature));
         is_useful.then_some(session).ok_or_else(|| ClientError::Denied(reasons::OUTDATED_NODE.to_owned()))
     }
@@ -217,6 +227,7 @@ fn outlook_of(error: &ClientError, is_token_renewed: bool) -> Outlook {
         ClientError::Denied(reason) if reason.starts_with("token_") => Outlook::Unreachable,
         ClientError::ClosedWith { code: POLICY_VIOLATION, .. } => Outlook::Unreachable,
         ClientError::Denied(_) | ClientError::ClosedWith { .. } | ClientError::TimedOut { .. } => Outlook::Temporary,
+        ClientError::Busy { .. } => Outlook::Temporary,
         ClientError::WebSocket(error) => match &**error {
             tungstenite::Error::Http(response) if is_busy(response.status()) => Outlook::Temporary,
             _ => Outlook::Unreachable,
@@ -227,6 +238,8 @@ fn outlook_of(error: &ClientError, is_token_renewed: bool) -> Outlook {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
     use super::*;
 
     const RETRY_FOR: Duration = Duration::from_secs(60);
@@ -273,6 +286,34 @@ pub(crate) mod tests {
                 assert_eq!(dialer.lost(&ClientError::Protocol).is_err(), gives_up);
             }
             dialer.progressed();
+        }
+    }
+
+    #[tokio::test]
+    async fn a_node_is_left_alone_for_the_time_that_it_asks_for_up_to_a_limit() {
+        for (header, seconds) in [(100, 100), (u64::MAX, 300)] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let (mut dialer, wishes) = (failing(), Handshake::default());
+            let relay = Arc::get_mut(&mut dialer.relay).unwrap();
+            relay.urls = vec![format!("ws://{}", listener.local_addr().unwrap()).parse().unwrap()];
+            let no_token = std::mem::replace(&mut relay.token, Box::new(|| Ok(None)));
+            let refuse = async {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let response = format!("HTTP/1.1 503 Service Unavailable\r\nRetry-After: {header}\r\n\r\n");
+                stream.write_all(response.as_bytes()).await.unwrap();
+                stream.read_to_end(&mut Vec::new()).await.unwrap();
+            };
+            tokio::join!(dialer.open(&wishes), refuse).0.unwrap_err();
+
+            // From now on, each real attempt fails for lack of a token.
+            Arc::get_mut(&mut dialer.relay).unwrap().token = no_token;
+            tokio::time::pause();
+            let refused_at = Instant::now();
+            assert!(dialer.connect(&wishes).await.unwrap_err().to_string().contains("503"));
+            assert!(refused_at.elapsed() >= RETRY_FOR);
+            tokio::time::sleep_until(refused_at + Duration::from_secs(seconds)).await;
+            assert!(matches!(dialer.open(&wishes).await, Err(ClientError::Token(_))));
+            tokio::time::resume();
         }
     }
 }

@@ -2,11 +2,15 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use tokio_tungstenite::tungstenite;
 
 use super::reasons::{explain, explain_for_attachment};
 use waystation_crypto::noise::NoiseError;
+
+/// The longest wait that a `Retry-After` can ask for, in seconds.
+const MAX_RETRY_AFTER_SECS: u64 = 300;
 
 /// The client has given up on the relay. The error has the last failure of each node that was tried.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -81,6 +85,14 @@ pub enum ClientError {
     /// The WebSocket handshake failed, or the connection broke later.
     #[error("WebSocket: {0}")]
     WebSocket(Box<tungstenite::Error>),
+    /// The relay has refused the WebSocket for now.
+    #[error("WebSocket: HTTP error: {status}")]
+    Busy {
+        /// The status of the response.
+        status: http::StatusCode,
+        /// The time in its header `Retry-After`.
+        retry_after: Duration,
+    },
     /// The relay closed the connection.
     #[error("the relay closed the connection")]
     Closed,
@@ -127,9 +139,17 @@ impl From<tungstenite::Error> for ClientError {
     fn from(error: tungstenite::Error) -> Self {
         match error {
             tungstenite::Error::ConnectionClosed | tungstenite::Error::AlreadyClosed => Self::Closed,
+            tungstenite::Error::Http(response) if let Some(retry_after) = retry_after(&response) => {
+                Self::Busy { status: response.status(), retry_after }
+            }
             other => Self::WebSocket(Box::new(other)),
         }
     }
+}
+
+fn retry_after<T>(response: &http::Response<T>) -> Option<Duration> {
+    let seconds: u64 = response.headers().get(http::header::RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
+    matches!(response.status().as_u16(), 429 | 503).then(|| Duration::from_secs(seconds.min(MAX_RETRY_AFTER_SECS)))
 }
 
 impl ClientError {
@@ -142,7 +162,7 @@ impl ClientError {
             Self::Connect { .. } | Self::Tls(_) => "CONNECT_FAILED",
             Self::WebSocket(error) if matches!(**error, tungstenite::Error::Http(_)) => "HANDSHAKE_REFUSED",
             Self::WebSocket(_) | Self::Closed | Self::ClosedWith { .. } => "CONNECTION_LOST",
-            Self::Denied(_) | Self::Token(_) => "HANDSHAKE_REFUSED",
+            Self::Busy { .. } | Self::Denied(_) | Self::Token(_) => "HANDSHAKE_REFUSED",
             Self::Protocol => "UNREADABLE_FRAME",
             Self::Refused { code, .. } => code,
             Self::TimedOut { .. } => "NO_ANSWER",

@@ -326,7 +326,8 @@ impl Outbox {
         if !(is_full || retry_after.is_some()) || refused_for >= self.dialer.retry_for() {
             upload.fail(index, &cause);
         } else if reason == "rate_limited" {
-            if self.paced_until.replace(now + retry_after.unwrap_or_default()).is_none() {
+            let until = self.paced_until.unwrap_or(now).max(now + retry_after.unwrap_or_default());
+            if self.paced_until.replace(until).is_none() {
                 self.dialer.observer.warn(&format!("{cause}, so the rest is sent more slowly"));
             }
         } else if !std::mem::replace(&mut recipient.has_warned, true) {

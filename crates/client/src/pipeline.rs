@@ -44,6 +44,8 @@ pub(super) struct Pipeline {
     answered_at: VecDeque<Instant>,
     /// The time of the first refusal of the oldest request, and the time of its next attempt.
     refused: Option<(Instant, Instant)>,
+    /// The end of the wait after `rate_limited`, which also holds for the requests that follow one that is given up.
+    paused_until: Option<Instant>,
     backoff: Backoff,
     may_move_at: Instant,
 }
@@ -58,6 +60,7 @@ impl Pipeline {
             first_id: 0,
             answered_at: VecDeque::new(),
             refused: None,
+            paused_until: None,
             backoff: Backoff::new(FIRST_BACKOFF, LONGEST_BACKOFF),
             may_move_at: Instant::now(),
         }
@@ -106,7 +109,7 @@ impl Pipeline {
     /// retried for the time of `patience`. Without a request, this only keeps the connection alive. Cancel-safe.
     pub(super) async fn next(&mut self, patience: Duration) -> Result<Bytes, TransferError> {
         loop {
-            if let Some((_, retry_at)) = self.refused {
+            if let Some(retry_at) = self.refused.map(|(_, at)| at).max(self.paused_until) {
                 sleep_until(retry_at).await;
             }
             let span = self.session().await?.round_trip + QUEUEING;
@@ -164,6 +167,7 @@ impl Pipeline {
             self.dialer.move_on(&ClientError::Closed);
             (self.session, self.may_move_at) = (None, now + MOVE_INTERVAL);
         }
+        self.paused_until = retry_after.filter(|_| reason == "rate_limited").map(|wait| now + wait);
         let since = self.refused.map_or(now, |(since, _)| since);
         let may_pass = retry_after.is_some() || reasons::is_full(&reason);
         let error = TransferError::Refused { reason, may_pass };
@@ -180,5 +184,21 @@ impl Pipeline {
     fn rewind(&mut self) {
         self.first_id += std::mem::take(&mut self.sent);
         self.answered_at.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_to_retry_outlasts_a_request_that_is_given_up() {
+        let (mut pipeline, begun) = (Pipeline::new(crate::dialer::tests::failing()), Instant::now());
+        let wait = 3 * pipeline.dialer.retry_for();
+        let refusal = Refusal { reason: "rate_limited".to_owned(), retry_after: Some(wait) };
+        pipeline.schedule_retry(refusal, Duration::ZERO).unwrap_err();
+        pipeline.clear();
+        pipeline.next(Duration::ZERO).await.unwrap_err();
+        assert!(begun.elapsed() >= wait + pipeline.dialer.retry_for(), "it has dialed during the wait");
     }
 }

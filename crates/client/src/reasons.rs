@@ -13,7 +13,7 @@ pub fn explain(reason: &str) -> String {
         "keys_unavailable" => "the node cannot fetch the keys with which it checks tokens",
         "subject_rate" | "subject_connections" => "the token's user has reached a limit of the relay",
         "blocked" => "the relay's operator has blocked this key, user or address",
-        "rate_limited" => "the relay's rate limit is reached",
+        "rate_limited" => "the relay's rate limit is reached, or it is overloaded",
         "mailbox_full" => "the mailbox is full until the recipient fetches messages",
         "sender_share" => "your share of the mailbox is full until the recipient fetches messages",
         "node_full" => "the node has no room left",

@@ -71,7 +71,7 @@ impl Session {
         let client = MailboxClient::open(url, ConnectOptions::BUSY, access).await.map_err(with_reason)?;
         let (began, round_trip) = (Instant::now(), Duration::ZERO);
         let mut session = Self { client, terms: Terms::default(), round_trip, heartbeat: Heartbeat::DueAt(began) };
-        session.terms = in_time(OPEN_TIMEOUT, session.shake_hands(identity, wishes)).await?;
+        session.terms = session.shake_hands(identity, wishes).await?;
         session.round_trip = began.elapsed() / 2;
         session.heartbeat = Heartbeat::DueAt(Instant::now() + session.heartbeat_interval());
         Ok(session)
@@ -122,7 +122,8 @@ impl Session {
         self.client.close().await;
     }
 
-    /// Asks for a challenge and responds to it. A node that knows no challenges accepts the first proof.
+    /// Asks for a challenge and responds to it. A node that knows no challenges accepts the first proof. Each
+    /// answer has its own timeout, because an overloaded node delays each.
     async fn shake_hands(&mut self, identity: &Identity, wishes: Handshake<'_>) -> Result<Terms, ClientError> {
         let key = identity.signing_key();
         let client_id = identity.id().to_string().into();
@@ -130,11 +131,11 @@ impl Session {
         let handshake = Handshake { client_id, features: Extensions::ALL, suppress_presence: true, ..wishes };
         let proof = Proof::ask_for_challenge(key, rand::random(), time::now().0 / 1000);
         self.send("handshake", ClientPayload::Handshake(handshake.clone().with_proof(&proof)))?;
-        let mut reply = self.read().await?;
+        let mut reply = in_time(OPEN_TIMEOUT, self.read()).await?;
         if let Reply::Challenge(challenge) = reply {
             let signature = Some(hex::encode(Proof::sign_response(key, &challenge)).into());
             self.send("response", ClientPayload::Handshake(Handshake { signature, ..handshake }))?;
-            reply = self.read().await?;
+            reply = in_time(OPEN_TIMEOUT, self.read()).await?;
         }
         match reply {
             Reply::Welcome(terms) if terms.offers("answers") && terms.offers("raw") => Ok(terms),
