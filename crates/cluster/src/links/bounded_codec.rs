@@ -77,7 +77,7 @@ impl<U: Message + Default + Send + 'static, const READS: usize> Decoder for Boun
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        match decode(bytes, READS) {
+        match decode(bytes.copy_to_bytes(bytes.remaining()), READS) {
             Ok(message) => Ok(Some(message)),
             Err(malformed @ Undecoded::Malformed(_)) => Err(Status::internal(malformed.to_string())),
             Err(many @ Undecoded::TooMany(_)) => Err(Status::resource_exhausted(many.to_string())),

@@ -39,8 +39,11 @@ impl FrameBuffer for BytesMut {
             self.put_bytes(0, PREFIX_BYTES);
         }
         self.put_u8(FRAMES_KEY);
-        let encoded = frame.encode_length_delimited(self);
-        debug_assert!(encoded.is_ok(), "a growing buffer has room");
+        // A slice takes the single bytes of keys and numbers faster than a growing buffer.
+        let start = self.len();
+        self.resize(start + size - 1, 0);
+        let encoded = frame.encode_length_delimited(&mut &mut self[start..]);
+        debug_assert!(encoded.is_ok(), "the size is that of the frame");
     }
 
     fn take(&mut self) -> Self {
