@@ -8,13 +8,13 @@ use super::problems::store::StoreCheck;
 use super::record_count::RecordCounter;
 use super::start::Start;
 use super::stores::Stores;
-use super::{Node, StartError, database, settings};
+use super::{Node, StartError, database, memory, settings};
 use waystation_crypto::noise::Responder;
 use waystation_edge::admin::{self, AdminParts, Dismissals};
 use waystation_edge::auth::{Auth, SavedKeys};
 use waystation_edge::routes::{self, DeferredRoutes, MetricsAccess, ServiceGate, Services};
 use waystation_edge::tls::{Certificates, Tls, TlsServices};
-use waystation_edge::{Edge, EdgeSettings, Parts, accept};
+use waystation_edge::{Edge, EdgeSettings, Parts, accept, metrics_port};
 use waystation_observe::logs;
 use waystation_p2p::TurnCredentialsSettings;
 use waystation_security::admission::Admission;
@@ -42,10 +42,12 @@ impl Start<'_> {
         let edge = Edge::new(Parts {
             settings: EdgeSettings {
                 proxy_protocol: config.proxy_protocol.clients,
+                headroom: memory::client_headroom(config),
                 ..EdgeSettings::from(&config.limits)
             },
             admission: Arc::new(Admission::new(settings::admission(config))),
             budget: self.budget.clone(),
+            throttle: self.throttle.clone(),
             proxies: TrustedProxies {
                 networks: config.trusted_proxies.clone(),
                 header: config.client_ip_header.clone(),
@@ -58,7 +60,7 @@ impl Start<'_> {
         if let Some(listener) = for_metrics {
             let edge = Edge::new(settings::metrics_port(supervisor));
             supervisor
-                .spawn("metrics port", accept::run(edge, listener, None, metrics_routes.router(), closing.clone()));
+                .spawn("metrics port", metrics_port::run(edge, listener, metrics_routes.router(), closing.clone()));
         }
         let tls = Tls::default();
         let serve = |listener, tls| accept::run(edge.clone(), listener, tls, public_routes.router(), closing.clone());

@@ -9,6 +9,7 @@ use waystation_edge::{EdgeSettings, Parts};
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Budget;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_runtime::throttle::Throttle;
 use waystation_security::admission::{Admission, AdmissionLimits};
 use waystation_security::cluster_secret::{ClusterSecret, SecretError};
 use waystation_security::proxies::TrustedProxies;
@@ -63,6 +64,7 @@ pub fn metrics_port(supervisor: &Supervisor) -> Parts {
         settings: EdgeSettings::default(),
         admission: Arc::new(Admission::new(limits)),
         budget: Budget::unlimited(),
+        throttle: Throttle::default(),
         proxies: TrustedProxies::default(),
         metrics: Metrics::new(),
         supervisor: supervisor.clone(),

@@ -44,6 +44,7 @@ use waystation_runtime::listener::TlsPort;
 use waystation_runtime::readiness::Readiness;
 use waystation_runtime::rounds::Rounds;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_runtime::throttle::Throttle;
 use waystation_security::cluster_secret::ClusterSecret;
 use waystation_security::seal::Seal;
 use waystation_security::tls::ClusterTls;
@@ -58,6 +59,7 @@ pub struct Start<'a> {
     pub supervisor: Supervisor,
     pub metrics: Arc<Metrics>,
     pub budget: Budget,
+    pub throttle: Throttle,
     pub compactions: Arc<Rounds>,
     pub joining: JoinPhase,
     pub closing: CancellationToken,
@@ -82,12 +84,17 @@ impl<'a> Start<'a> {
         metrics.node.set_build(config.cluster.cluster_id.to_string(), config.cluster.region.to_string());
         let budget = config.memory.transit_bytes.map_or_else(Budget::unlimited, |bytes| Budget::new(bytes, &metrics));
         supervisor.spawn_until_stopped("memory budget", budget.clone().run());
+        let throttle = Throttle::new(budget.limit(), metrics.clone());
+        if config.overload_control {
+            supervisor.spawn_until_stopped("throttle", throttle.clone().run());
+        }
         Self {
             config,
             settings: settings.clone(),
             supervisor,
             metrics,
             budget,
+            throttle,
             compactions: Arc::default(),
             joining: JoinPhase::default(),
             closing: CancellationToken::new(),
@@ -257,6 +264,7 @@ impl<'a> Start<'a> {
             records: stores.records.clone(),
             noise,
             budget: self.budget.clone(),
+            throttle: self.throttle.clone(),
             admission: edge.admission.clone(),
             cluster: cluster.clone(),
             metrics: self.metrics.clone(),

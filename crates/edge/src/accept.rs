@@ -30,6 +30,7 @@ use super::libp2p_peers::Handover;
 use super::paths::tidy_path;
 use super::refusal::Refused;
 use super::refuse::Rejecter;
+use super::throttling::{self, HANDSHAKE_COST};
 use super::tls::{self, Opened, Tls};
 use waystation_domain::address::AddressKey;
 use waystation_observe::metrics::count;
@@ -102,6 +103,10 @@ pub fn run(
 fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     let edge = &port.edge;
     edge.metrics.edge.accepted.inc();
+    if edge.settings.headroom.is_some_and(|headroom| !headroom.admits(edge.admission.connections())) {
+        edge.metrics.work.failed(Work::Connections, "the node's memory is nearly full");
+        return port.rejecter.reject(edge, stream, address, Refusal::Full);
+    }
     let proxy = edge.proxies.contains(address.ip());
     let key = (!proxy).then(|| AddressKey::from(address.ip()));
     let permit = match edge.admission.connection(key) {
@@ -161,6 +166,8 @@ fn certain(edge: &Edge, source: SocketAddr, client: &ClientConnection) -> Socket
 /// Returns a connection of the TLS port if it speaks HTTP. One that speaks TURN counts towards that server's limits from
 /// now on, and no longer towards those of this port.
 async fn open_tls(port: &Port, tls: &Tls, stream: TcpStream, client: SocketAddr) -> Option<(Socket, Option<Handover>)> {
+    // A refusal just closes the connection, because an answer would need the handshake.
+    throttling::start(&port.edge, client.ip().into(), None, HANDSHAKE_COST).await.ok()?;
     let stopped = async {
         port.stop.cancelled().await;
         tokio::time::sleep(LAST_HANDSHAKE_TIMEOUT).await;

@@ -5,12 +5,14 @@ use std::sync::Arc;
 
 use http::{Extensions, HeaderMap, Request};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::Edge;
 use waystation_domain::address::AddressKey;
 use waystation_observe::metrics::Counted;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Account;
+use waystation_runtime::throttle::Rate;
 use waystation_security::admission::{Connections, Permit};
 use waystation_security::subject::Subject;
 
@@ -20,8 +22,8 @@ use waystation_security::subject::Subject;
 #[derive(Clone)]
 pub struct ClientConnection {
     address: SocketAddr,
-    /// Counts the connection in the metrics, and holds its permit.
-    counted: Arc<(Counted, Mutex<Permit>)>,
+    /// Counts the connection in the metrics, and holds its permit and its load.
+    counted: Arc<(Counted, Mutex<Permit>, Mutex<Rate>)>,
     /// The client's own permit, if a proxy has named one client for the whole connection, and that is no proxy itself.
     client_permit: Option<Arc<Permit>>,
 }
@@ -29,7 +31,7 @@ pub struct ClientConnection {
 impl ClientConnection {
     pub(super) fn new(address: SocketAddr, permit: Permit, metrics: &Metrics) -> Self {
         let counted = Counted::new(&metrics.edge.connections);
-        Self { address, counted: Arc::new((counted, Mutex::new(permit))), client_permit: None }
+        Self { address, counted: Arc::new((counted, Mutex::new(permit), Mutex::default())), client_permit: None }
     }
 
     /// Returns the same connection with the address of the client that a trusted proxy has named, and its permit.
@@ -41,6 +43,11 @@ impl ClientConnection {
     pub(super) fn leave_address(&mut self) {
         self.counted.1.lock().keep_only(&Connections::All);
         self.client_permit.take();
+    }
+
+    /// Counts a request that has to wait for the throttle, and returns the rate of such requests.
+    pub(super) fn add_load(&self, cost: f32, now: Instant) -> f32 {
+        self.counted.2.lock().add(cost, now)
     }
 
     /// Returns the other end of the TCP connection: a client, or a proxy.

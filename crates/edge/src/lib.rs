@@ -8,10 +8,10 @@
 //! |---|---|
 //! | [`accept`], [`tls`], `libp2p_peers`, `refuse` | accepts or refuses a connection, and finds out what it is for |
 //! | [`routes`], [`paths`], [`cors`], [`body`] | the HTTP routes, and reading their requests |
-//! | [`auth`], [`client`], [`rate`], `blocked` | who a client is, and whether it is admitted |
+//! | [`auth`], [`client`], [`rate`], `blocked`, `throttling` | who a client is, and whether it is admitted |
 //! | [`upgrade`], [`socket`], `wire`, `frames`, `timeouts` | a WebSocket, from its handshake to its end |
 //! | [`errors`], `problem`, `refusal` | the responses and reasons for a refusal |
-//! | [`admin`] | the gRPC API for operators |
+//! | [`admin`], [`metrics_port`] | the gRPC API for operators, and the thread for probes and scrapes |
 
 pub mod accept;
 pub mod admin;
@@ -24,6 +24,7 @@ pub mod errors;
 mod frames;
 mod hangup;
 mod libp2p_peers;
+pub mod metrics_port;
 pub mod paths;
 mod problem;
 pub mod rate;
@@ -32,6 +33,7 @@ mod refuse;
 pub mod routes;
 pub mod settings;
 pub mod socket;
+mod throttling;
 mod timeouts;
 pub mod tls;
 pub mod upgrade;
@@ -54,6 +56,7 @@ use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Budget;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_runtime::throttle::Throttle;
 use waystation_security::admission::Admission;
 use waystation_security::blocklist::Blocklist;
 use waystation_security::proxies::TrustedProxies;
@@ -87,6 +90,8 @@ pub struct Parts {
     pub admission: Arc<Admission>,
     /// The memory for bytes in transit.
     pub budget: Budget,
+    /// The limit on new work.
+    pub throttle: Throttle,
     /// Proxies that are trusted to report the client's address.
     pub proxies: TrustedProxies,
     /// Metrics.

@@ -13,6 +13,7 @@ refusals! {
         TooBig = "too_big", "RELAY_MAX_MESSAGE_SIZE";
         MetricsToken = "metrics_token", "RELAY_METRICS_TOKEN", "RELAY_METRICS_TOKEN_FILE";
         Blocked = "blocked";
+        Overloaded = "overloaded";
         ServiceDisabled = "service_disabled", "RELAY_SERVICES";
     }
 }

@@ -4,6 +4,7 @@ use std::num::NonZeroU32;
 use std::time::Duration;
 
 use waystation_config::Limits;
+use waystation_platform::memory::Headroom;
 use waystation_security::proxy_protocol::Policy;
 
 /// All limits of a connection. The defaults suit the shipped clients.
@@ -48,6 +49,8 @@ pub struct EdgeSettings {
     pub drain_timeout: Duration,
     /// Whether connections of trusted proxies begin with a header of the PROXY protocol.
     pub proxy_protocol: Policy,
+    /// Refuses connections while the memory is nearly full.
+    pub headroom: Option<Headroom>,
 }
 
 impl Default for EdgeSettings {
@@ -72,6 +75,7 @@ impl Default for EdgeSettings {
             tick: Duration::from_secs(1),
             drain_timeout: Duration::from_secs(30),
             proxy_protocol: Policy::Optional,
+            headroom: None,
         }
     }
 }

@@ -1,11 +1,12 @@
 //! The task of one WebSocket: a single poll loop that writes the messages of the outbox, reads messages as fast as the
 //! protocol accepts them, and checks the time-outs.
 //!
-//! Back-pressure: reading stops while the protocol waits for something, and while the client is slow to read. Writing
+//! Back-pressure: reading stops while the protocol or a message waits, and while the client is slow to read. Writing
 //! never waits for reading. The task ends when the connection ends, for whichever reason.
 
 mod closing;
 mod memory;
+mod throttling;
 mod tick;
 mod ticker;
 
@@ -26,6 +27,7 @@ use super::frames::FrameQueue;
 use super::refusal::Closed;
 use super::timeouts::SocketTimeouts;
 use super::wire::{MessageLimits, Wire};
+use throttling::Throttled;
 use ticker::Ticker;
 use waystation_observe::metrics::Counted;
 use waystation_observe::metrics::count;
@@ -58,6 +60,7 @@ pub struct Socket {
     outbox: Outbox,
     protocol: Box<dyn Protocol>,
     waiting: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    throttled: Option<Box<Throttled>>,
     limiter: Option<ConnectionLimiter>,
     /// The rate of `limiter`.
     rate: Option<NonZeroU32>,
@@ -130,6 +133,7 @@ impl Socket {
             outbox,
             protocol,
             waiting: None,
+            throttled: None,
             limiter: None,
             rate: None,
             ticker,
@@ -158,6 +162,7 @@ impl Socket {
         let mut more = true;
         self.outbox.unregister_waker();
         loop {
+            self.poll_held(context, now);
             self.protocol.proceed(context);
             let drained = self.write(context, now)?;
             match self.phase {
@@ -173,6 +178,9 @@ impl Socket {
             // served. So what they queue need not wake it.
             self.outbox.unregister_waker();
             more = self.read(&mut budget, now)? && budget > 0;
+            if !more {
+                self.end_refusals(budget > 0 && !self.wire.is_queued());
+            }
             if budget == 0 {
                 context.waker().wake_by_ref();
             }
@@ -248,9 +256,9 @@ impl Socket {
         Ok(())
     }
 
-    /// Returns whether to read more: not while the protocol or a large message waits, or the client is slow to read.
+    /// Returns whether to read more: not while the protocol or a message waits, or the client is slow to read.
     fn may_read(&mut self, context: &mut Context<'_>, now: Instant, drained: bool) -> bool {
-        if self.wire.awaits_budget() {
+        if self.is_held() || self.wire.awaits_budget() {
             self.timeouts.reading_paused(now);
             return false;
         }
@@ -321,17 +329,12 @@ impl Socket {
             self.begin_close(1008, "rate limit", Phase::Closing, now)?;
             return Ok(false);
         }
-        let incoming = match &message {
-            Message::Text(text) => Incoming::Text(text),
-            Message::Binary(bytes) => Incoming::Binary(bytes),
-            Message::Ping(_) => {
-                self.protocol.on_ping();
-                // The pong must not wait for the next read, which may be held back.
-                self.control(WebSocketContext::flush)?;
-                return Ok(true);
-            }
-            _ => return Ok(true),
-        };
+        if message.is_ping() {
+            self.protocol.on_ping();
+            // The pong must not wait for the next read, which may be held back.
+            self.control(WebSocketContext::flush)?;
+        }
+        let Some(incoming) = incoming(&message) else { return Ok(true) };
         if incoming.bytes().len() > self.protocol.message_limit(self.edge.settings.max_message_size) {
             self.cause = Some(Closed::TooBig);
             self.begin_close(1009, "message too big", Phase::Closing, now)?;
@@ -339,8 +342,7 @@ impl Socket {
         }
         self.timeouts.received_message(now);
         self.traffic.received += incoming.bytes().len() as u64;
-        let step = self.protocol.on_message(incoming);
-        Ok(self.apply(step))
+        Ok(self.throttle(message, now))
     }
 
     /// Carries out the protocol's step. Returns true if the next message may be read at once.
@@ -368,6 +370,15 @@ impl Socket {
             edge.queued_bytes.inc_by(waiting - *queued);
             *queued = waiting;
         }
+    }
+}
+
+/// Returns `None` for a control frame.
+fn incoming(message: &Message) -> Option<Incoming<'_>> {
+    match message {
+        Message::Text(text) => Some(Incoming::Text(text)),
+        Message::Binary(bytes) => Some(Incoming::Binary(bytes)),
+        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod clock;
 mod connections;
+mod overload;
 mod websocket;
 
 use std::net::SocketAddr;
@@ -29,7 +30,8 @@ use clock::Clock;
 use waystation_observe::metrics::Reason;
 use waystation_runtime::budget::Budget;
 use waystation_runtime::outbox::Outbox;
-use waystation_runtime::protocol::{Incoming, Protocol, Step};
+use waystation_runtime::protocol::{Incoming, Priority, Protocol, Step};
+use waystation_runtime::throttle::Throttle;
 use waystation_security::admission::AdmissionLimits;
 
 type Client = WebSocketStream<MaybeTlsStream<TcpStream>>;
@@ -68,6 +70,15 @@ impl Protocol for Echo {
                 Step::Continue
             }
         }
+    }
+
+    fn priority(&mut self, message: Incoming<'_>) -> Priority {
+        if message == Incoming::Text("ack") { Priority::Completes } else { Priority::Refusable }
+    }
+
+    fn on_excess(&mut self, message: Incoming<'_>, _: Duration) -> Step {
+        let is_new = self.priority(message) == Priority::Refusable;
+        self.on_message(if is_new { Incoming::Text("refused") } else { message })
     }
 
     fn proceed(&mut self, context: &mut Context<'_>) {
@@ -136,12 +147,14 @@ fn quick() -> EdgeSettings {
 }
 
 fn edge(settings: EdgeSettings, limits: AdmissionLimits, trusted: &[&str]) -> Edge {
+    let metrics = Metrics::new();
     Edge::new(Parts {
         settings,
         admission: std::sync::Arc::new(Admission::new(limits)),
         budget: Budget::unlimited(),
+        throttle: Throttle::new(usize::MAX, metrics.clone()),
         proxies: TrustedProxies { networks: trusted.iter().map(|net| net.parse().unwrap()).collect(), header: None },
-        metrics: Metrics::new(),
+        metrics,
         supervisor: Supervisor::new(),
     })
 }
@@ -158,6 +171,8 @@ async fn serve(settings: EdgeSettings, limits: AdmissionLimits, trusted: &[&str]
         .route("/ws", get(ws))
         .route("/body", post(read_body))
         .route("/limited", post(read_body).layer(from_fn_with_state(edge.clone(), rate::requests_per_address)))
+        .route("/relay/respond", post(read_body))
+        .layer(from_fn_with_state(edge.clone(), throttling::new_work))
         .route("/health", get(|| async { "ok" }))
         .route("/ready", get(|| async { "ready" }))
         .route("/unavailable", post(|| async { http::StatusCode::SERVICE_UNAVAILABLE }))

@@ -44,6 +44,8 @@ pub(super) struct Wire<S = Socket> {
     /// Bytes from the socket that tungstenite has not read yet.
     unread: Bytes,
     received: u64,
+    /// Whether a read has taken all that the socket had.
+    has_caught_up: bool,
     /// The bytes of the current frame that tungstenite has not read yet.
     frame_left: usize,
     /// The length so far of a fragmented message, until its last fragment begins.
@@ -80,6 +82,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
             control,
             unread,
             received: 0,
+            has_caught_up: false,
             frame_left: 0,
             fragmented: None,
             has_interrupted: false,
@@ -102,6 +105,11 @@ impl<S: AsyncRead + Unpin> Wire<S> {
     /// Returns the number of bytes read from the socket so far.
     pub(super) fn received(&self) -> u64 {
         self.received
+    }
+
+    /// Returns whether a read has emptied the socket since the last call.
+    pub(super) fn take_caught_up(&mut self) -> bool {
+        std::mem::take(&mut self.has_caught_up)
     }
 
     /// Whether tungstenite has received only whole messages, so that its buffer holds no partial one.
@@ -207,6 +215,7 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         }
         let count = into.filled().len() - before;
         self.received += count as u64;
+        self.has_caught_up |= into.remaining() > 0;
         Ok(count)
     }
 }

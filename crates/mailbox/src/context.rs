@@ -22,6 +22,7 @@ use waystation_platform::time;
 use waystation_runtime::alarm::Alarm;
 use waystation_runtime::budget::Budget;
 use waystation_runtime::supervisor::Supervisor;
+use waystation_runtime::throttle::Throttle;
 use waystation_store::{MAX_BODY_BYTES, Moment, StoreError};
 use waystation_wire::vauchi::extensions;
 
@@ -36,6 +37,7 @@ pub struct Context {
     pub limits: Limits,
     pub terms: ArcSwap<Terms>,
     pub budget: Budget,
+    pub throttle: Throttle,
     /// Whether `RELAY_SERVICES` has mailboxes.
     is_enabled: bool,
     pub cluster: Cluster,
@@ -77,6 +79,7 @@ impl Context {
     pub fn new(
         config: &Config,
         budget: Budget,
+        throttle: Throttle,
         cluster: Cluster,
         metrics: Arc<Metrics>,
         supervisor: Supervisor,
@@ -86,6 +89,7 @@ impl Context {
             limits: config.limits.clone(),
             terms: ArcSwap::from_pointee(Terms::from(config)),
             budget,
+            throttle,
             is_enabled: config.services.has(Service::Mailbox),
             cluster,
             metrics,
@@ -213,18 +217,24 @@ pub mod tests {
     use waystation_domain::principal::Principal;
     use waystation_store::Records;
 
+    /// The context of a node of this cluster, with the default settings.
+    pub fn context_in(cluster: Cluster, metrics: Arc<Metrics>, supervisor: Supervisor) -> Context {
+        let config = Config::from_pairs([]).unwrap();
+        Context::new(&config, Budget::unlimited(), Throttle::default(), cluster, metrics, supervisor)
+    }
+
     /// The context of a node that is alone, with the default settings.
     pub fn context(records: Arc<dyn Records>) -> Context {
         let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
         let cluster = Cluster::alone(records, &metrics, &supervisor);
-        Context::new(&Config::from_pairs([]).unwrap(), Budget::unlimited(), cluster, metrics, supervisor)
+        context_in(cluster, metrics, supervisor)
     }
 
     /// The context of a node that sees no other, and has the store `database`.
     pub fn sharing(node: &str, records: Arc<dyn Records>) -> Context {
         let (metrics, supervisor) = (Metrics::new(), Supervisor::new());
         let cluster = Cluster::alone_as(Member::test(node, 1).sharing("database"), records, &metrics, &supervisor);
-        Context::new(&Config::from_pairs([]).unwrap(), Budget::unlimited(), cluster, metrics, supervisor)
+        context_in(cluster, metrics, supervisor)
     }
 
     /// Binds a name to a key in the store of a lone node, replacing any younger binding.

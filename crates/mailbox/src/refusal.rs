@@ -94,6 +94,7 @@ refusals! {
         SubjectQuota = "subject_quota", "RELAY_SUBJECT_MAX_STORAGE_BYTES";
         DiskFull = "disk_full";
         StoreFailed = "store";
+        Overloaded = "overloaded";
         /// No node could say which key owns the session's name.
         AccessUnknown = "access_unknown";
         /// A store has not confirmed a purge, and the purge cannot be recorded for later because there are too many
@@ -164,6 +165,7 @@ impl From<BlobRefusal> for Reason {
             Why::PushEndpoint => Self::EndpointRefused,
             Why::PushKeyUnknown | Why::NoAnswer => Self::Unavailable,
             Why::NotFound => Self::NotFound,
+            Why::Overloaded => Self::RateLimited,
             Why::TooManyRefused => Self::TooManyRefused,
             Why::Size | Why::RevocationSize | Why::ProofSize | Why::Recipients | Why::AttachmentSize => Self::TooLarge,
             Why::AttachmentsOff => Self::Unsupported,

@@ -36,6 +36,7 @@ use waystation_runtime::outbox::Outbox;
 use waystation_runtime::rounds::Round;
 use waystation_runtime::session_info::{self, PageQuery, SessionInfo};
 use waystation_runtime::supervisor::Supervisor;
+use waystation_runtime::throttle::Throttle;
 use waystation_security::admission::Admission;
 use waystation_security::subject::Subject;
 use waystation_store::{Mailboxes, Moment, Record, Records, StoreError, UsageCursor};
@@ -51,6 +52,8 @@ pub struct MailboxParts {
     pub noise: Responder,
     /// The memory for bytes in transit.
     pub budget: Budget,
+    /// The limit on new work.
+    pub throttle: Throttle,
     /// The limits on the connections of each address.
     pub admission: Arc<Admission>,
     /// This cluster: links to other nodes, claims and replicated records.
@@ -82,8 +85,8 @@ impl MailboxService {
     /// Creates the service; [`MailboxService::start`] starts its background tasks.
     #[must_use]
     pub fn new(config: &Config, parts: MailboxParts) -> Self {
-        let MailboxParts { store, records, noise, budget, admission, cluster, metrics, supervisor } = parts;
-        let parts = Parts::new(Context::new(config, budget, cluster, metrics, supervisor), &store, &records);
+        let MailboxParts { store, records, noise, budget, throttle, admission, cluster, metrics, supervisor } = parts;
+        let parts = Parts::new(Context::new(config, budget, throttle, cluster, metrics, supervisor), &store, &records);
         let context = parts.context.clone();
         let access = AccessControl::new(&parts);
         let push = WebPush::new(config, &parts);

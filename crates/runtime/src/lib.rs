@@ -7,7 +7,7 @@
 //! | [`listener`], [`bind_error`], [`loopback`] | opening ports and accepting connections |
 //! | [`protocol`], [`websocket`], [`session_info`] | the interface between a connection and its service |
 //! | [`outbox`], [`ack_delay`], [`pace`] | the send queue of a connection, and the timeouts of transfers |
-//! | [`budget`] | the memory for messages in transit |
+//! | [`budget`], [`throttle`] | the memory for messages in transit, and the limit on new work |
 
 pub mod ack_delay;
 pub mod alarm;
@@ -25,4 +25,5 @@ pub mod rounds;
 pub mod session_info;
 pub mod slot;
 pub mod supervisor;
+pub mod throttle;
 pub mod websocket;

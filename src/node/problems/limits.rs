@@ -14,6 +14,7 @@ const SHARED: &[SettingId] = &[
     SettingId::of("RELAY_FAIR_SHARING"),
     SettingId::of("RELAY_ADDRESS_MAX_CONNECTIONS"),
     SettingId::of("RELAY_ADDRESS_RATE_LIMIT"),
+    SettingId::of("RELAY_MEMORY_BYTES"),
     SettingId::of("RELAY_VAULT_RECORDS_BYTES"),
     SettingId::of("RELAY_P2P_MAX_CONNECTIONS"),
     SettingId::of("RELAY_P2P_ADDRESS_MAX_CONNECTIONS"),

@@ -16,7 +16,7 @@ use waystation_domain::spelling::bearer;
 use waystation_observe::refusals::Refusal;
 use waystation_platform::time;
 use waystation_runtime::outbox::Outbox;
-use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
 use waystation_security::limiter::DigestKey;
 use waystation_security::quota::Permit;
 use waystation_security::subject::Subject;
@@ -149,6 +149,17 @@ impl Protocol for Guarded {
         match message.text().and_then(bearer) {
             Some(token) => Step::Wait(Box::pin(self.grant.clone().renew(token.to_owned(), self.outbox.clone()))),
             None => self.if_admitted(|inner| inner.on_message(message)),
+        }
+    }
+
+    fn priority(&mut self, message: Incoming<'_>) -> Priority {
+        if message.text().and_then(bearer).is_some() { Priority::Completes } else { self.inner.priority(message) }
+    }
+
+    fn on_excess(&mut self, message: Incoming<'_>, retry_after: Duration) -> Step {
+        match message.text().and_then(bearer) {
+            Some(_) => self.on_message(message),
+            None => self.if_admitted(|inner| inner.on_excess(message, retry_after)),
         }
     }
 

@@ -22,7 +22,7 @@ use axum::routing::{get, post};
 use super::auth::Auth;
 use super::blocked;
 use super::cors::{self, Cors};
-use super::{Edge, errors, rate};
+use super::{Edge, errors, rate, throttling};
 use waystation_config::Service;
 use waystation_federation::Federation;
 use waystation_mailbox::MailboxService;
@@ -101,6 +101,7 @@ pub fn public(services: Services, origins: Vec<String>) -> Router {
         .merge(admitting(Service::Mailbox, "/v1/mailboxes/{id}", post(mailbox_post::store)))
         .merge(turn_credentials::routes(&services))
         .fallback(mailbox::socket)
+        .layer(from_fn_with_state(services.edge.clone(), throttling::new_work))
         .layer(from_fn_with_state(services.edge.clone(), blocked::refuse_networks))
         .layer(from_fn_with_state(joining, health::await_joining))
         .merge(health::routes())

@@ -11,7 +11,7 @@ use super::websocket::{self, Client};
 use super::{ServiceGate, Services, welcome};
 use waystation_config::Service;
 use waystation_mailbox::{MailboxProtocol, MailboxService, OVERSIZE_FACTOR};
-use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
 use waystation_vault::{AgentProtocol, Role, VaultProtocol, VaultService};
 
 /// The start of a libp2p peer's first message. The TLS port has passed peers on before, unless libp2p is disabled.
@@ -94,6 +94,17 @@ impl Protocol for RootProtocol {
             Err(step) => return step,
         }
         self.on_message(message)
+    }
+
+    fn priority(&mut self, message: Incoming<'_>) -> Priority {
+        if let Self::Chosen(protocol) = self { protocol.priority(message) } else { Priority::Deferrable }
+    }
+
+    fn on_excess(&mut self, message: Incoming<'_>, retry_after: Duration) -> Step {
+        match self {
+            Self::Chosen(protocol) => protocol.on_excess(message, retry_after),
+            Self::Undecided(_) => self.on_message(message),
+        }
     }
 
     fn proceed(&mut self, context: &mut Context<'_>) {

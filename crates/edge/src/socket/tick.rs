@@ -31,10 +31,10 @@ impl Socket {
         if self.is_hogging_memory(now) {
             return Err(Ended(Some("stalled")));
         }
-        let awaits_budget = self.wire.is_queued();
+        let is_queued = self.wire.is_queued() || self.is_held();
         self.timeouts.check_sending(now, || has_unsent(tcp_of(&self.wire.stream)));
         if self.phase == Phase::Open {
-            if awaits_budget || self.timeouts.is_transferring() {
+            if is_queued || self.timeouts.is_transferring() {
                 self.protocol.on_transfer();
             }
             if self.edge.blocks().is_some_and(|blocks| blocks.has_address(self.address)) {
@@ -43,7 +43,7 @@ impl Socket {
             if self.edge.is_stopping() {
                 self.outbox.close(1012, "service restart");
             }
-            if self.waiting.is_none() {
+            if self.waiting.is_none() && !self.is_held() {
                 let step = self.protocol.on_tick();
                 if !self.apply(step) {
                     context.waker().wake_by_ref();
@@ -51,7 +51,7 @@ impl Socket {
             }
         }
         // A client that is slow to read is not idle: its messages may wait until it has read more.
-        let in_use = awaits_budget || self.waiting.is_some() || !self.frames.is_empty() || self.protocol.in_use();
+        let in_use = is_queued || self.waiting.is_some() || !self.frames.is_empty() || self.protocol.in_use();
         match self.timeouts.due(now, &self.edge.settings, in_use) {
             Due::Nothing => {}
             Due::Cut(reason) => return Err(Ended((self.phase == Phase::Open).then_some(reason))),
@@ -61,7 +61,7 @@ impl Socket {
                 context.waker().wake_by_ref();
             }
         }
-        let rest = self.rest(now, in_use).filter(|_| !awaits_budget && self.wire.stall().is_none());
+        let rest = self.rest(now, in_use).filter(|_| !self.wire.is_queued() && self.wire.stall().is_none());
         self.ticker.schedule(context, self.edge.settings.tick, now, rest);
         Ok(())
     }

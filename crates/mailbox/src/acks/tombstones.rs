@@ -253,22 +253,14 @@ mod tests {
     use crate::context::Context;
     use crate::parts::Parts;
     use waystation_cluster::Cluster;
-    use waystation_config::Config;
     use waystation_observe::metrics::Metrics;
-    use waystation_runtime::budget::Budget;
     use waystation_runtime::supervisor::Supervisor;
     use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
 
     #[tokio::test]
     async fn a_look_up_does_not_spend_its_retries_on_a_silent_node() {
         let (cluster, silent) = Cluster::with_silent_node().await;
-        let context = Context::new(
-            &Config::from_pairs([]).unwrap(),
-            Budget::unlimited(),
-            cluster,
-            Metrics::new(),
-            Supervisor::new(),
-        );
+        let context = crate::context::tests::context_in(cluster, Metrics::new(), Supervisor::new());
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
         let Parts { acks, .. } = Parts::new(context, &blobs, &records);

@@ -41,7 +41,7 @@ impl RefusalBudget {
 
 impl Request<'_> {
     /// Answers without further work, after all earlier requests have been answered.
-    fn answer(self, outcome: Outcome) {
+    pub(super) fn answer(self, outcome: Outcome) {
         self.run(false, std::future::ready(outcome));
     }
 
@@ -78,7 +78,8 @@ impl Connections {
         why: FrameRefusal,
     ) {
         let id = if session.wants_answers() { Salvaged::from_frame(frame).message_id } else { "".into() };
-        self.ignore(Request { session, pipeline, id: id_to_echo(&id), bytes: 0 }, why);
+        let throttle = &self.context.throttle;
+        self.ignore(Request { session, pipeline, throttle, id: id_to_echo(&id), bytes: 0 }, why);
     }
 
     /// Runs a request that only the mailbox's owner may make, with no other beside it. `work` may return the frame of

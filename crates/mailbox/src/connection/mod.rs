@@ -10,6 +10,7 @@ mod device_sync;
 mod handshake;
 mod mailbox_shares;
 mod multicast;
+mod overload;
 mod post;
 mod purge;
 mod push;
@@ -24,6 +25,7 @@ use std::net::IpAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::task::{self, Poll};
+use std::time::Duration;
 
 use futures::{FutureExt, StreamExt};
 use tokio::sync::RwLock;
@@ -47,9 +49,10 @@ use super::{MAX_NAME_BYTES, OVERSIZE_FACTOR};
 use waystation_crypto::ed25519::PublicKey;
 use waystation_crypto::noise::Responder;
 use waystation_domain::mailbox::MailboxKey;
-use waystation_runtime::budget::{Direction, SMALL_BYTES, step_of};
+use waystation_runtime::budget::{Direction, SMALL_BYTES};
 use waystation_runtime::outbox::Outbox;
-use waystation_runtime::protocol::{Incoming, Protocol, Rest, Step};
+use waystation_runtime::protocol::{Incoming, Priority, Protocol, Rest, Step};
+use waystation_runtime::throttle::Throttle;
 use waystation_security::admission::{Admission, ClientPermit};
 use waystation_security::blocklist::BLOCKED;
 use waystation_security::quota::Quota;
@@ -70,6 +73,8 @@ pub struct MailboxProtocol {
     address: IpAddr,
     subject: Option<Subject>,
     channel: Channel,
+    /// The next frame, if it had to be decrypted to learn its priority. Noise decrypts each message only once.
+    decrypted: Option<Vec<u8>>,
     opened: Instant,
     greeted: bool,
     /// The challenge to which the next frame must respond.
@@ -117,6 +122,7 @@ impl MailboxProtocol {
             address,
             subject,
             channel,
+            decrypted: None,
             opened,
             greeted: false,
             challenge: None,
@@ -126,33 +132,39 @@ impl MailboxProtocol {
             permit: None,
         }
     }
-}
 
-impl Protocol for MailboxProtocol {
-    fn on_message(&mut self, message: Incoming<'_>) -> Step {
+    /// Handles a message. With `retry_after`, it is refused if it is new work.
+    fn receive(&mut self, message: Incoming<'_>, retry_after: Option<Duration>) -> Step {
         let Some(session) = self.session.get() else {
             return if self.greeted { Step::Continue } else { self.handshake(message) };
         };
         if self.shared.is_blocked(session.who.key) {
             return Step::Close(BLOCKED.0, BLOCKED.1);
         }
-        let frame = match message {
-            Incoming::Binary(message) => self.channel.receive(message).ok_or(FrameRefusal::Undecryptable),
-            Incoming::Text(_) => Err(FrameRefusal::Text),
+        let frame = match (self.decrypted.take(), message) {
+            (Some(frame), _) => Ok(frame.into()),
+            (None, Incoming::Binary(message)) => self.channel.receive(message).ok_or(FrameRefusal::Undecryptable),
+            (None, Incoming::Text(_)) => Err(FrameRefusal::Text),
         };
         match frame {
-            Ok(frame) => self.shared.handle(session, &mut self.pipeline, &frame),
+            Ok(frame) => self.shared.handle(session, &mut self.pipeline, &frame, retry_after),
             Err(why) => self.shared.ignore_frame(session, &mut self.pipeline, &[], why),
         }
-        // Stop reading while the node's memory budget is exhausted and this connection's requests, however small each
-        // is, add up to a large amount.
-        let must_yield =
-            self.pipeline.bytes() > SMALL_BYTES && self.shared.context.budget.spare(Direction::Incoming) == 0;
-        if self.pipeline.has_room() && !must_yield {
-            Step::Continue
-        } else {
-            Step::Wait(Box::pin(self.pipeline.wait_for_room()))
-        }
+        if self.pipeline.has_room() { Step::Continue } else { Step::Wait(Box::pin(self.pipeline.wait_for_room())) }
+    }
+}
+
+impl Protocol for MailboxProtocol {
+    fn on_message(&mut self, message: Incoming<'_>) -> Step {
+        self.receive(message, None)
+    }
+
+    fn priority(&mut self, message: Incoming<'_>) -> Priority {
+        self.priority_of(message)
+    }
+
+    fn on_excess(&mut self, message: Incoming<'_>, retry_after: Duration) -> Step {
+        self.receive(message, Some(retry_after))
     }
 
     fn proceed(&mut self, context: &mut task::Context<'_>) {
@@ -230,6 +242,7 @@ impl Drop for MailboxProtocol {
 struct Request<'a> {
     session: &'a Arc<Session>,
     pipeline: &'a mut Pipeline,
+    throttle: &'a Throttle,
     id: &'a str,
     /// Length of its frame.
     bytes: usize,
@@ -246,8 +259,9 @@ impl Request<'_> {
     fn run(self, exclusive: bool, work: impl Future<Output = Outcome> + Send + 'static) {
         let account = self.session.channel.outbox.account();
         // The store makes a second copy of the contents.
-        let charge = account.charge(Direction::Incoming, 2 * step_of(self.pipeline.bytes(), self.bytes));
-        self.pipeline.push(exclusive, self.bytes, work.inspect(move |_| drop(charge)));
+        let (large, small) = if self.bytes > SMALL_BYTES { (2 * self.bytes, 0) } else { (0, 2 * self.bytes) };
+        let memory = (account.charge(Direction::Incoming, large), self.throttle.begin(size_of_val(&work) + small));
+        self.pipeline.push(exclusive, self.bytes, work.inspect(move |_| drop(memory)));
     }
 }
 
@@ -289,7 +303,13 @@ impl Connections {
 
     /// Decodes a frame and adds its request to the connection's pipeline. The pipeline later yields the request's
     /// outcome, which goes to [`Self::answer`].
-    fn handle(self: &Arc<Self>, session: &Arc<Session>, pipeline: &mut Pipeline, frame: &[u8]) {
+    fn handle(
+        self: &Arc<Self>,
+        session: &Arc<Session>,
+        pipeline: &mut Pipeline,
+        frame: &[u8],
+        retry_after: Option<Duration>,
+    ) {
         session.touch();
         self.context.metrics.mailbox.received.inc();
         let message = match self.decode(session, frame) {
@@ -299,11 +319,16 @@ impl Connections {
         if acks::confirms_acks(&message.payload) {
             pipeline.wait_for_background();
         }
-        let mut request = Request { session, pipeline, id: &message.message_id, bytes: frame.len() };
+        let (throttle, is_new) = (&self.context.throttle, !overload::completes(&message.payload));
+        pipeline.one_at_a_time = if is_new { throttle.is_full() } else { throttle.is_overdrawn() };
+        let mut request = Request { session, pipeline, throttle, id: &message.message_id, bytes: frame.len() };
         let chained = match &message.payload {
             ClientPayload::EncryptedUpdate(update) => request.chain(&update.recipient_id, update.chain),
             _ => None,
         };
+        if is_new && let Some(wait) = retry_after.or_else(|| self.lacks_memory(&request, &message.payload)) {
+            return self.shed(request, &message.payload, wait);
+        }
         if let Err(limited) = self.rates.check(session, &message.payload) {
             return request.drop_with(limited);
         }

@@ -20,9 +20,6 @@ use waystation_wire::vauchi::payload::{EncryptedUpdate, MulticastUpdate};
 /// A copy is assembled only when the earlier copies that are still in progress add up to at most this many bytes.
 const EXPANSION_BYTES: usize = 256 << 10;
 
-/// The memory that a copy occupies before it is assembled, rounded up.
-const WAITING_BYTES: usize = 2048;
-
 impl Connections {
     /// Checks a multicast and its rate limits, and adds one request for each recipient to the connection's pipeline.
     pub(super) fn multicast(self: &Arc<Self>, mut request: Request<'_>, update: &MulticastUpdate<'_>) {
@@ -43,13 +40,14 @@ impl Connections {
             Ok(permits) => permits.get() as usize,
             Err(limited) => return request.drop_with(limited),
         };
-        let Request { session, pipeline, bytes, .. } = request;
+        let Request { session, pipeline, throttle, bytes, .. } = request;
+        throttle.charge(recipients.len() - 1);
         for (number, ((to, chained), prefix)) in (1..).zip(recipients.iter().zip(chains).zip(prefixes)) {
             // The frame stays in memory until the last copy is assembled, so the pipeline counts its size with a late
             // copy. That is the last of the first `permits` copies, because the rate limit may still refuse any after
             // it, and a refused copy would release the memory at once.
-            let bytes = WAITING_BYTES + if number == permits { bytes } else { 0 };
-            let request = Request { session, pipeline, id: &to.message_id, bytes };
+            let bytes = if number == permits { bytes } else { 0 };
+            let request = Request { session, pipeline, throttle, id: &to.message_id, bytes };
             if number > permits
                 && let Err(limited) = self.rates.check_copy(session)
             {
@@ -79,11 +77,13 @@ impl Connections {
             let bytes = prefix.len() + upload.blob.body.len();
             turn.prepare(turn.wait_behind(EXPANSION_BYTES / bytes.max(1))).await;
             // The size is charged twice, because the store duplicates the contents in memory while it writes them.
-            let _charge = session.channel.outbox.account().charge(Direction::Incoming, 2 * bytes);
+            let charge = session.channel.outbox.account().charge(Direction::Incoming, 2 * bytes);
             upload.blob.body = [prefix, upload.blob.body].concat().into();
+            let storing = Box::pin(this.store_in_turn(&session, upload, turn));
+            let _unfinished = this.context.throttle.begin(size_of_val(&*storing) + 2 * bytes - charge.bytes());
             // A refused copy does not count against the refusal limit. It has already counted against the message rate,
             // and a sender must not be disconnected because many members of its group have full mailboxes.
-            Outcome { is_charged: false, ..Box::pin(this.store_in_turn(&session, upload, turn)).await }
+            Outcome { is_charged: false, ..storing.await }
         });
     }
 }

@@ -92,7 +92,16 @@ mod tests {
         session.grant(if kind == MailboxKind::Blobs { MailboxKind::Devices } else { MailboxKind::Blobs });
         decide(&session, kind);
         let purge = PurgeRequest { include_device_sync: true, include_recovery_proofs: false, recovery_key_hash: None };
-        connections.purge(Request { session: &session, pipeline: &mut pipeline, id: "p", bytes: 1 }, purge);
+        connections.purge(
+            Request {
+                session: &session,
+                pipeline: &mut pipeline,
+                throttle: &connections.context.throttle,
+                id: "p",
+                bytes: 1,
+            },
+            purge,
+        );
         let frame = pipeline.next().await.unwrap().answer.unwrap();
         serde_json::from_slice::<Value>(&frame[4..]).unwrap()["payload"].take()
     }

@@ -76,7 +76,7 @@ fn blob(mailbox: MailboxKey, id: &str) -> NewBlob {
 }
 
 /// An empty store in memory.
-fn memory() -> (Arc<dyn Mailboxes>, Arc<dyn Records>) {
+pub fn memory() -> (Arc<dyn Mailboxes>, Arc<dyn Records>) {
     (Arc::new(MemoryMailboxes::new()), Arc::new(MemoryRecords::new(1 << 20)))
 }
 
@@ -134,7 +134,13 @@ async fn a_client_may_fill_the_mailbox_of_its_device_alone() {
     let (connections, sender, mut pipeline) = (connections(&parts), session("sender"), Pipeline::default());
     sender.grant(MailboxKind::Devices);
     for version in 0..5_u64 {
-        let request = Request { session: &sender, pipeline: &mut pipeline, id: &version.to_string(), bytes: 1 };
+        let request = Request {
+            session: &sender,
+            pipeline: &mut pipeline,
+            throttle: &connections.context.throttle,
+            id: &version.to_string(),
+            bytes: 1,
+        };
         connections.device_message(request, device_message(version, Bytes::new()));
     }
     while pipeline.next().await.is_some() {}
@@ -155,7 +161,17 @@ async fn receipts_follow_the_answer_although_the_recipient_finds_the_blob_before
             ciphertext: Bytes::new(),
             ..Default::default()
         };
-        connections.update(Request { session: &sender, pipeline: &mut pipeline, id, bytes: 1 }, update, None);
+        connections.update(
+            Request {
+                session: &sender,
+                pipeline: &mut pipeline,
+                throttle: &connections.context.throttle,
+                id,
+                bytes: 1,
+            },
+            update,
+            None,
+        );
     }
     let (first, second) = (pipeline.next().await.unwrap(), pipeline.next().await.unwrap());
 
@@ -248,7 +264,13 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
             sender.grant(MailboxKind::Devices);
         }
         let (id, content) = (number.to_string(), Bytes::from(vec![number as u8]));
-        let request = Request { session: &sender, pipeline: &mut pipeline, id: &id, bytes: 1 };
+        let request = Request {
+            session: &sender,
+            pipeline: &mut pipeline,
+            throttle: &connections.context.throttle,
+            id: &id,
+            bytes: 1,
+        };
         if *to_device {
             connections.device_message(request, device_message(0, content));
         } else {
@@ -286,7 +308,7 @@ async fn exchange(blobs: &[(bool, usize)], decided: usize, delays: Vec<usize>) {
 }
 
 /// A session of one of the client's devices. Senders get no receipts from it.
-fn session(device: &str) -> Arc<Session> {
+pub fn session(device: &str) -> Arc<Session> {
     let handshake = Handshake { suppress_presence: true, ..Handshake::plain("client", Some(device)) };
     let who = Identity::new(&handshake, None, Ipv4Addr::LOCALHOST.into());
     Arc::new(Session::new(0, who, Channel::plain(Outbox::new(1 << 20))))

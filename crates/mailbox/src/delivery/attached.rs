@@ -104,7 +104,7 @@ impl Delivery {
     fn is_still_deliverable(&self, to: Recipient<'_>, batch: &[(Holder, StoredBlob)]) -> bool {
         let now = time::now();
         let is_readable = |holder| holder == Holder::Here || self.nodes.readable_holder(to.session, holder).is_some();
-        batch.iter().all(|(holder, blob)| is_fresh(blob.position.id, now) && is_readable(*holder))
+        batch.iter().all(|(holder, blob)| is_fresh(blob.position.id, now, self.max_age()) && is_readable(*holder))
             && !self.purges.may_be_recent(&to.mailbox)
     }
 }

@@ -20,6 +20,10 @@ use waystation_store::{MAX_MESSAGES, StoreError, StoredBlob};
 /// asked before it is delivered. Blobs that came since the connection began are delivered without that delay.
 const OLD: Duration = Duration::from_secs(1);
 
+/// The same age on a node that is behind with its work, where asking about late blobs would make all others later.
+/// Purges count as recent for longer than this.
+const OLD_WHEN_BEHIND: Duration = Duration::from_secs(3);
+
 /// How the delivery marks of a batch are sent to other holders. A mark tells a holder that a blob has reached the
 /// client, so that the holder sends the receipt `Delivered`.
 pub(super) enum Marks {
@@ -33,6 +37,11 @@ pub(super) enum Marks {
 }
 
 impl Delivery {
+    /// Returns for how long a new blob needs no questions to other nodes.
+    pub(super) fn max_age(&self) -> Duration {
+        if self.context.throttle.is_behind() { OLD_WHEN_BEHIND } else { OLD }
+    }
+
     /// Looks up tombstones and other copies of the blobs in the batch that may have been acknowledged on another
     /// connection.
     pub(super) async fn known_messages(
@@ -40,8 +49,9 @@ impl Delivery {
         to: Recipient<'_>,
         batch: &[(Holder, StoredBlob)],
     ) -> Result<KnownMessages, StoreError> {
-        let now = time::now();
-        let old = batch.iter().map(|(_, blob)| blob.position.id).filter(|id| is_old(*id, to.session.opened, now));
+        let (now, max_age) = (time::now(), self.max_age());
+        let old =
+            batch.iter().map(|(_, blob)| blob.position.id).filter(|id| is_old(*id, to.session.opened, now, max_age));
         let old: Vec<_> = old.map(BlobId::message).collect();
         // A node that is alone looks up the tombstones that others have left here.
         if old.is_empty() { Ok(KnownMessages::default()) } else { self.acks.look_up(to.mailbox, old).await }
@@ -229,15 +239,15 @@ impl Delivery {
 }
 
 /// Whether a blob's message may have been acknowledged elsewhere: it was stored before the connection or in its first
-/// second, or has waited for over a second. A blob whose time is over a second ahead counts too: its node's clock
+/// second, or has waited beyond `max_age`. A blob whose time is over a second ahead counts too: its node's clock
 /// differs, so its age is unknown.
-fn is_old(id: BlobId, opened: Millis, now: Millis) -> bool {
-    id.time() <= opened.plus(OLD) || !is_fresh(id, now)
+fn is_old(id: BlobId, opened: Millis, now: Millis, max_age: Duration) -> bool {
+    id.time() <= opened.plus(OLD) || !is_fresh(id, now, max_age)
 }
 
-/// Whether a blob's timestamp, which comes from its holder's clock, is within a second of this node's time.
-pub(super) fn is_fresh(id: BlobId, now: Millis) -> bool {
-    now.since(id.time()) <= OLD && id.time().since(now) <= OLD
+/// Whether a blob's timestamp, which comes from its holder's clock, is neither too old nor over a second ahead.
+pub(super) fn is_fresh(id: BlobId, now: Millis, max_age: Duration) -> bool {
+    now.since(id.time()) <= max_age && id.time().since(now) <= OLD
 }
 
 #[cfg(test)]
@@ -249,9 +259,10 @@ mod tests {
     fn acknowledgments_are_looked_up_for_blobs_that_are_old_or_from_a_wrong_clock() {
         let id = |millis: u64| BlobId::new(Stamp::new(millis << 12).unwrap(), MessageKey::of("s", "r", "m"));
         let (opened, now) = (Millis(0), Millis(1_000_000));
-        let old = [998_999, 999_000, 1_001_000, 1_001_001].map(|at| is_old(id(at), opened, now));
+        let old = [998_999, 999_000, 1_001_000, 1_001_001].map(|at| is_old(id(at), opened, now, OLD));
         assert_eq!(old, [true, false, false, true]);
+        assert_eq!([996_999, 997_000].map(|at| is_old(id(at), opened, now, OLD_WHEN_BEHIND)), [true, false]);
         let opened = Millis(998_500);
-        assert_eq!([999_499, 999_500, 999_501].map(|at| is_old(id(at), opened, now)), [true, true, false]);
+        assert_eq!([999_499, 999_500, 999_501].map(|at| is_old(id(at), opened, now, OLD)), [true, true, false]);
     }
 }

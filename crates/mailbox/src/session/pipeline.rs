@@ -145,6 +145,8 @@ pub struct Pipeline {
     is_full: Option<Arc<AtomicBool>>,
     /// `None` until the first blob.
     order: Option<Arc<Order>>,
+    /// Is set while the node has too many unfinished requests.
+    pub one_at_a_time: bool,
     pub background: Background,
     pub chains: Chains,
 }
@@ -152,7 +154,7 @@ pub struct Pipeline {
 impl Pipeline {
     /// Adds a request whose frame has this many bytes. It starts when the pipeline is polled.
     pub fn push(&mut self, exclusive: bool, bytes: usize, work: impl Future<Output = Outcome> + Send + 'static) {
-        let work = Box::pin(async move { (work.await, bytes) });
+        let work = Box::pin(work.map(move |outcome| (outcome, bytes)));
         self.jobs += 1;
         self.bytes += bytes;
         self.queue.push_back(Job { exclusive, work });
@@ -176,13 +178,8 @@ impl Pipeline {
         Turn { number: order.ended.load(Ordering::Relaxed) + self.jobs, order }
     }
 
-    /// Returns the total size of the frames of all unfinished requests.
-    pub fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     pub fn has_room(&self) -> bool {
-        self.jobs < WINDOW && self.bytes < WINDOW_BYTES
+        self.jobs < (if self.one_at_a_time { 1 } else { WINDOW }) && self.bytes < WINDOW_BYTES
     }
 
     /// Waits until the pipeline, which is full, has room. To be polled after the pipeline, which wakes the task.

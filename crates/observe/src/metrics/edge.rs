@@ -10,6 +10,7 @@ metrics! {
     tls_handshakes: Counter = "edge_tls_handshakes", "TLS handshakes completed at the TLS port";
     connections: Gauge = "edge_connections", "TCP connections open now";
     websockets: Gauge = "edge_websockets", "WebSockets open now";
+    throttled: Gauge = "edge_throttled", "Clients whose new work waits because the node is short of CPU time";
     refused: Family<Reason, Counter> = "edge_refused", "Connections and requests rejected, by reason";
     closed: Family<Reason, Counter> = "edge_closed", "WebSockets closed by this node, by reason";
     received_bytes: Counter = "edge_received_bytes", "Bytes of WebSocket messages received";

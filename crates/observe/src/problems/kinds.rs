@@ -92,6 +92,10 @@ kinds! {
     ServiceFailing = "service_failing", AT_ONCE.with_warning(),
         "Fix the cause of the error shown here. Earlier errors are in the node's log. The problem clears once the \
          operation succeeds again.";
+    /// Clients keep bringing more work than the node can finish.
+    Overloaded = "overloaded", Rules { outlasts: Some(REFUSAL_MEMORY), ..AT_ONCE }.with_warning(),
+        "Give the node more CPU time or a faster store, or add nodes. If a few clients cause the load, lower \
+         RELAY_RATE_LIMIT or RELAY_ADDRESS_RATE_LIMIT, which needs no restart. See docs/incidents.md.";
     /// The blobs are near their quota.
     StorageFull = "storage_full", AT_ONCE,
         "See who fills the store with `waystation admin senders`. Raise RELAY_MAX_STORAGE_BYTES if the disk has room, \

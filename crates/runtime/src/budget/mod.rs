@@ -44,7 +44,7 @@ pub struct Budget(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     ledger: Mutex<Ledger>,
-    /// The gauges of the bytes queued on links. Reading these saves each frame from locking the ledger.
+    /// The gauges of the bytes on links and in unfinished requests, which save each frame from locking the ledger.
     links: Vec<Gauge>,
     metrics: TransitMetrics,
     hasher: RandomState,
@@ -77,8 +77,9 @@ impl Budget {
     /// Returns a budget of `limit` bytes. A task must [run](Self::run) it.
     #[must_use]
     pub fn new(limit: usize, metrics: &Metrics) -> Self {
-        let links = [&metrics.cluster.link_queued_bytes, &metrics.federation.queued_bytes, &metrics.transit.page_bytes];
-        Self::with(limit, links.into_iter().cloned().collect(), metrics.transit.clone())
+        let Metrics { cluster, federation, transit, .. } = metrics;
+        let links = [&cluster.link_queued_bytes, &federation.queued_bytes, &transit.page_bytes, &transit.request_bytes];
+        Self::with(limit, links.into_iter().cloned().collect(), transit.clone())
     }
 
     /// Returns a budget for which nobody ever waits.
@@ -161,6 +162,10 @@ impl Account {
     #[must_use]
     pub fn budget(&self) -> &Budget {
         &self.budget
+    }
+
+    pub(crate) fn user(&self) -> u64 {
+        self.user
     }
 
     /// Charges bytes that are in memory already.
