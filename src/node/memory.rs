@@ -88,7 +88,7 @@ pub fn caller_headroom(config: &Config) -> Option<Headroom> {
 
 /// Returns the number of TURN's threads. The sockets of each may hold 16 MiB.
 pub fn turn_threads(config: &Config) -> NonZeroUsize {
-    threads(total_bytes(config) / (128 * MIB))
+    threads(available_parallelism().ok(), total_bytes(config) / (128 * MIB))
 }
 
 /// Returns the runtime for a node's process. Each thread has a stack, buffers, and a cache of the allocator.
@@ -96,7 +96,7 @@ pub fn runtime(config: &Config) -> Builder {
     let total = total_bytes(config);
     let mut builder = Builder::new_multi_thread();
     if !config.sources.environment.contains_key("TOKIO_WORKER_THREADS") {
-        builder.worker_threads(threads(total / (64 * MIB)).get());
+        builder.worker_threads(threads(available_parallelism().ok(), total / (64 * MIB)).get());
     }
     // Look-ups at a silent name server hold dozens of these threads, and must leave some to the store.
     builder.max_blocking_threads((total / (2 * MIB)).clamp(96, 512));
@@ -104,8 +104,8 @@ pub fn runtime(config: &Config) -> Builder {
 }
 
 /// Returns one thread for each core, as far as they are `affordable`. Every node can afford two.
-fn threads(affordable: usize) -> NonZeroUsize {
-    available_parallelism().ok().min(NonZeroUsize::new(affordable.max(2))).unwrap_or(NonZeroUsize::MIN)
+fn threads(cores: Option<NonZeroUsize>, affordable: usize) -> NonZeroUsize {
+    cores.min(NonZeroUsize::new(affordable.max(2))).unwrap_or(NonZeroUsize::MIN)
 }
 
 /// Has connections and circuits keep to a limit that is lowered while the node runs, and asks for a restart.
@@ -143,5 +143,37 @@ mod tests {
         let set =
             [("RELAY_MEMORY_BYTES", "256MiB"), ("RELAY_TRANSIT_BYTES", "1GiB"), ("RELAY_ROCKSDB_CACHE_BYTES", "32MiB")];
         assert_eq!(sizes(&set), [1024, 32, 16, 32]);
+    }
+
+    #[test]
+    fn the_limits_of_all_services_follow_the_memory_unless_they_are_set() {
+        let of = |memory, (name, value)| {
+            sized(&Config::from_pairs([("RELAY_MEMORY_BYTES", memory), (name, value)]).unwrap())
+        };
+        let limits = |Config { limits, p2p, turn, .. }: Config| {
+            let (allocations, gossip) = (turn.server.unwrap().allocations, p2p.gossip.queue_kib.get() as usize >> 10);
+            [limits.max_connections, p2p.max_connections, p2p.max_circuits, allocations, gossip]
+        };
+        let (other, chosen) = (("RELAY_REGION", "eu"), ("RELAY_MAX_CONNECTIONS", "100000"));
+        assert_eq!(limits(of("1GiB", other)), [100_000, 10_000, 10_000, 10_000, 64]);
+        assert_eq!(limits(of("128MiB", other)), [13_107, 3_276, 5_461, 5_461, 8]);
+        assert_eq!(limits(of("128MiB", chosen))[0], 100_000);
+        assert!(client_headroom(&of("128MiB", chosen)).is_none());
+    }
+
+    #[test]
+    fn a_reload_finds_no_change_in_limits_that_open_files_have_lowered() {
+        let loaded = Config::from_pairs([("RELAY_MEMORY_BYTES", "128MiB")]).unwrap();
+        let mut started = loaded.clone();
+        (started.limits.max_connections, started.p2p.max_connections) = (50_000, 100);
+        let started = sized(&started);
+        assert_eq!((started.limits.max_connections, started.p2p.max_connections), (13_107, 100));
+        assert_eq!(started.shown, sized(&loaded).shown);
+    }
+
+    #[test]
+    fn threads_follow_the_cores_as_far_as_the_memory_allows() {
+        let on = |cores, affordable| threads(NonZeroUsize::new(cores), affordable).get();
+        assert_eq!([on(64, 4), on(64, 0), on(3, 4), on(1, 4), on(0, 4)], [4, 2, 3, 1, 1]);
     }
 }

@@ -83,7 +83,8 @@ pub fn swarm(
     });
     let noise_or_tls = NoiseOrTls::new(noise::Config::new(key)?, tls::Config::new(key).map_err(tls_error)?);
     let connections = own_ports.or_transport(shared_port).or_transport(dialled_websockets);
-    let connections = connections.map(|connection, _| Filtered::new(connection, ReadAhead::default()));
+    let total_bytes = memory.total_bytes.unwrap_or(usize::MAX);
+    let connections = connections.map(move |connection, _| Filtered::new(connection, ReadAhead::new(total_bytes)));
     let over_tcp = connections.upgrade(Version::V1Lazy).authenticate(noise_or_tls).multiplex(yamux(memory));
     let behaviour = Boxed(Behaviour {
         streams: streams::Behaviour::new(limits, protocols.supported(), Arc::new(protocols)),
@@ -120,8 +121,8 @@ fn tls_error(error: impl Display) -> SwarmError {
 
 fn yamux(memory: &MemoryConfig) -> Yamux {
     let mut config = yamux::Config::default();
-    // libp2p has no other way to set the growth, which is 1 GiB minus 256 KiB for each stream that is allowed. Far fewer
-    // streams are ever served.
+    // libp2p has no other way to set the growth, which is 1 GiB minus 256 KiB for each stream that is allowed. Far
+    // fewer streams are ever served.
     config.set_max_num_streams(((1 << 30) - memory.part(32, YAMUX_GROWTH_BYTES)) / (256 << 10));
     Yamux(config)
 }

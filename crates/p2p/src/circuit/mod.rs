@@ -87,6 +87,8 @@ impl Circuits {
     pub fn new(config: &Config, key: Keypair, addresses: Arc<Addresses>, context: Context) -> Self {
         let reservation_peers = config.reservation_peers.clone();
         let total_bytes = config.memory.total_bytes.unwrap_or(usize::MAX);
+        let backlog = Backlog::new(move || waystation_platform::memory::spare(total_bytes));
+        backlog.configure(config);
         let (config, tracked) = (config.p2p.clone(), config.limits.tracked_addresses);
         Self {
             inner: Arc::new(Inner {
@@ -95,7 +97,7 @@ impl Circuits {
                 addresses,
                 reservations: Mutex::new(Reservations::new(&config)),
                 quota: CircuitQuota::new(context.metrics.p2p.circuits.clone()),
-                backlog: Backlog::new(move || waystation_platform::memory::spare(total_bytes)),
+                backlog,
                 requests: AddressLimiter::per_minute(config.address_rate, tracked),
                 federation: FederatedCircuits::new(context.clone()),
                 trusted: config.trusted.iter().copied().collect(),
@@ -109,6 +111,7 @@ impl Circuits {
     /// Applies reloaded limits.
     pub fn reconfigure(&self, config: &Config) {
         self.inner.config.store(Arc::new(config.p2p.clone()));
+        self.inner.backlog.configure(config);
         self.inner.requests.set_rate(config.p2p.address_rate);
         self.inner.reservations.lock().set_limits(&config.p2p);
     }
@@ -183,11 +186,10 @@ impl Circuits {
 
     /// Takes a permit for a circuit that is requested at `origin`.
     fn permit(&self, source: PeerId, target: PeerId, origin: Origin) -> Result<CircuitPermit, Refused> {
-        if !self.inner.backlog.has_room() {
-            return Err((Status::ResourceLimitExceeded, CircuitRefusal::Memory));
-        }
         let trusted = (self.inner.trusted.contains(&source), self.inner.trusted.contains(&target));
         let permit = self.inner.quota.acquire(&self.inner.config.load(), Endpoints { source, target, trusted, origin });
+        let fitting = |permit: CircuitPermit| self.inner.backlog.admit(&permit.alive).then_some(permit);
+        let permit = permit.and_then(|permit| fitting(permit).ok_or(CircuitRefusal::Memory));
         permit.map_err(|limit| (Status::ResourceLimitExceeded, limit))
     }
 

@@ -1,5 +1,7 @@
 //! Limits the number of open circuits: in all, of each peer, and from each address.
 
+use std::sync::Arc;
+
 use libp2p::PeerId;
 use prometheus_client::metrics::gauge::Gauge;
 
@@ -107,7 +109,7 @@ impl CircuitQuota {
         }
         let permit = self.open.take(1, limits)?;
         self.gauge.inc();
-        Ok(CircuitPermit { _permit: permit, gauge: self.gauge.clone() })
+        Ok(CircuitPermit { _permit: permit, gauge: self.gauge.clone(), alive: Arc::default() })
     }
 
     /// Number of open circuits from and to this peer.
@@ -128,6 +130,8 @@ impl CircuitQuota {
 pub struct CircuitPermit {
     _permit: Permit<Key>,
     gauge: Gauge,
+    /// Tells the backlog that the circuit is still open.
+    pub alive: Arc<()>,
 }
 
 impl Drop for CircuitPermit {
