@@ -90,6 +90,9 @@ containers:
       preStop:
         sleep: {seconds: {{ . }}}
     {{- end }}
+    {{- /* A node sizes its caches and threads when it starts. */}}
+    resizePolicy:
+      - {resourceName: memory, restartPolicy: RestartContainer}
     {{- with .Values.resources }}
     resources: {{- toYaml . | nindent 6 }}
     {{- end }}
