@@ -9,7 +9,7 @@ import { invalid } from "./arguments.js";
 import { relayError, type Report, WaystationError } from "./errors.js";
 import { Lru } from "./lru.js";
 import type { Connection } from "./relay/connection.js";
-import type { Answer } from "./relay/protocol.js";
+import { type Answer, retryTime } from "./relay/protocol.js";
 import { Requester } from "./relay/requester.js";
 import type { RefusedSender, Verdict } from "./types.js";
 
@@ -22,6 +22,7 @@ export class RefusedSenders {
   /** What the relay has been told about each sender. */
   #told = new Lru<Verdict>(MAX_REMEMBERED);
   #connection?: Connection;
+  #pausedUntil = 0;
   #minute = { since: -Infinity, requests: 0 };
 
   constructor(closed: AbortSignal, private readonly report: Report) {
@@ -73,6 +74,7 @@ export class RefusedSenders {
     void connection.ask(request).then((answer) => {
       if (answer?.type !== "refusal" || (answer.reason === "not_found" && !verdict)) return;
       this.#told.set(sender, told);
+      this.#pausedUntil = Math.max(this.#pausedUntil, retryTime(answer));
       if (answer.reason === "too_many_refused") this.report(relayError(answer.reason));
     });
   }
@@ -81,8 +83,8 @@ export class RefusedSenders {
   async review(verdictOn: (sender: string) => Verdict): Promise<void> {
     const connection = this.#connection;
     if (!connection?.offer.canRefuse || !connection.offer.hasPush) return;
-    const answer = await connection.ask({ type: "ListRefusedSenders" });
-    const entries = (answer?.type === "success" && answer.senders) || [];
+    // If the relay keeps refusing, the next review makes up for this one.
+    const entries = await this.list().catch(() => []);
     for (const { sender, isMuted } of entries) {
       // Allowing a sender removes all its entries, so one that is refused too is left alone.
       if (!sender || !isMuted || entries.some((entry) => entry.sender === sender && !entry.isMuted)) continue;
@@ -94,7 +96,7 @@ export class RefusedSenders {
   #mayAsk(): boolean {
     const now = performance.now();
     if (now - this.#minute.since >= 60_000) this.#minute = { since: now, requests: 0 };
-    return this.#minute.requests++ < REQUESTS_PER_MINUTE;
+    return now >= this.#pausedUntil && this.#minute.requests++ < REQUESTS_PER_MINUTE;
   }
 
   /** Resolves with `undefined` if the relay knows no such blob or entry. */

@@ -2,6 +2,7 @@
 
 import { relayError, WaystationError } from "../errors.js";
 import { count, members, text } from "../json.js";
+import { RetryTimes } from "../relay/retry-times.js";
 import { within } from "../time.js";
 import type { TurnCredentials } from "../types.js";
 import { redact, type Token } from "./jwt.js";
@@ -10,8 +11,10 @@ import { concernsToken, type Tokens } from "./tokens.js";
 const PATH = "/v1/turn-credentials";
 
 type Outcome = TurnCredentials | WaystationError;
+type Fetch = (url: string, headers?: Record<string, string>) => Promise<Response>;
 
 export class Turn {
+  readonly #retryTimes = new RetryTimes();
   #asking?: Promise<TurnCredentials>;
 
   constructor(
@@ -42,10 +45,17 @@ export class Turn {
   }
 
   async #ask(url: string): Promise<Outcome> {
+    if (this.#retryTimes.waitMs(url) > 0) return new WaystationError("unavailable", `${url} has asked for a pause`);
     const token = await this.tokens.current();
     const request = new AbortController();
+    const fetchFrom: Fetch = async (target, headers) => {
+      if (this.#retryTimes.waitMs(url) > 0) throw new Error("it has asked for a pause");
+      const response = await fetch(target, { headers, signal: request.signal, redirect: "manual" });
+      if (response.status === 503) this.#retryTimes.note(url, response.headers.get("Retry-After"));
+      return response;
+    };
     try {
-      const outcome = await within(this.timeoutMs, find(url, token, request.signal), this.closed);
+      const outcome = await within(this.timeoutMs, find(url, token, fetchFrom), this.closed);
       return outcome === "timeout" ? new WaystationError("unresponsive", url) : outcome;
     } finally {
       request.abort();
@@ -57,13 +67,13 @@ export class Turn {
  * Asks below the WebSocket's path, which may be the prefix of a proxy. A node takes WebSockets at any path, though, so
  * the route may be further up. Another application may be there too, so the token follows only if a relay asks for it.
  */
-async function find(url: string, token: Token | undefined, signal: AbortSignal): Promise<Outcome> {
+async function find(url: string, token: Token | undefined, fetchFrom: Fetch): Promise<Outcome> {
   const [scheme, , ...parts] = url.replace(/^ws/, "http").replace(/\/*(\?.*)?$/, "").split("/");
   const base = (): string => `${scheme}//${parts.join("/")}`;
-  const outcome = await get(base(), token, signal);
+  const outcome = await get(base(), token, fetchFrom);
   while (!isFromRelay(outcome) && parts.length > 1) {
     parts.pop();
-    if (isFromRelay(await get(base(), undefined, signal))) return get(base(), token, signal);
+    if (isFromRelay(await get(base(), undefined, fetchFrom))) return get(base(), token, fetchFrom);
   }
   return outcome;
 }
@@ -72,11 +82,11 @@ function isFromRelay(outcome: Outcome): boolean {
   return !(outcome instanceof WaystationError && ["disconnected", "refused"].includes(outcome.reason));
 }
 
-async function get(url: string, token: Token | undefined, signal: AbortSignal): Promise<Outcome> {
+async function get(url: string, token: Token | undefined, fetchFrom: Fetch): Promise<Outcome> {
   const headers = token && { Authorization: `Bearer ${token.text}` };
   let response: Response;
   try {
-    response = await fetch(url + PATH, { headers, signal, redirect: "manual" });
+    response = await fetchFrom(url + PATH, headers);
   } catch (cause) {
     return new WaystationError("disconnected", `${url}: ${redact(cause)}`);
   }

@@ -7,7 +7,7 @@ import { relayError, type Report, WaystationError } from "../errors.js";
 import { Pacer } from "../outbox/pacer.js";
 import type { Connection } from "../relay/connection.js";
 import type { Dialer, DialerEvents } from "../relay/dialer.js";
-import { type Answer, isTemporary, type Limits, type Offer, QUOTA_OVERHEAD } from "../relay/protocol.js";
+import { type Answer, isTemporary, type Limits, type Offer, QUOTA_OVERHEAD, retryTime } from "../relay/protocol.js";
 import { lacksRoom, Moves, pauseAfterWaste, roomQuery } from "../relay/room.js";
 import { backoff, deferred, type Timer } from "../time.js";
 import type { Task } from "./task.js";
@@ -50,6 +50,7 @@ export class Channel {
   /** Resolves with the obstacle, if any, after each attempt to connect, and rejects if no further one is made. */
   #dialed = deferred<WaystationError | undefined>();
   #users = 0;
+  #pausedUntil = 0;
   #idle?: Timer;
 
   constructor(
@@ -72,7 +73,7 @@ export class Channel {
       while (pacer.readyAt > performance.now()) await task.pause(pacer.readyAt - performance.now());
       pacer.sent(performance.now());
       const bytes = data?.length ?? answerBytes;
-      const exchange = async () => (task.error ? undefined : connection.ask(payload, data, bytes));
+      const exchange = () => this.#exchange(task, () => connection.ask(payload, data, bytes));
       const answer = await (bytes ? session[data ? "up" : "down"].carry(bytes, exchange) : exchange());
       if (answer?.type === "refusal") pacer.refused(performance.now());
       return { session, answer };
@@ -125,6 +126,16 @@ export class Channel {
     this.#outdated.clear();
     this.#dialed.reject(error);
     this.#dialed = deferred();
+  }
+
+  /** The wait after `rate_limited` holds for all requests, also for those that have queued meanwhile. */
+  async #exchange(task: Task, ask: () => Promise<Answer | undefined>): Promise<Answer | undefined> {
+    while (!task.error && this.#pausedUntil > performance.now()) {
+      await task.pause(this.#pausedUntil - performance.now()).catch(() => {});
+    }
+    const answer = task.error ? undefined : await ask();
+    this.#pausedUntil = Math.max(this.#pausedUntil, retryTime(answer));
+    return answer;
   }
 
   async #use<T>(task: Task, work: (session: Session) => T | Promise<T>): Promise<T> {

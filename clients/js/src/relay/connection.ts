@@ -60,7 +60,7 @@ export class Connection {
   ) {
     this.#socket = socket;
     this.#socket.binaryType = "arraybuffer";
-    this.#socket.onopen = () => this.#send(this.#newId(), handshake());
+    this.#socket.onopen = () => this.#greet();
     this.#socket.onmessage = ({ data }) => this.#receive(data);
     this.#socket.onerror = (event) => {
       // Browsers keep the cause from the page.
@@ -111,6 +111,14 @@ export class Connection {
     destroySocket(this.#socket);
     for (const request of this.#requests.splice(0)) request.resolve(request.answers);
     this.events.ended(error, serverTimeMs);
+  }
+
+  /** Each step of the handshake has its own timeout, because an overloaded node delays each. */
+  #greet(challenge?: string): void {
+    if (this.hasEnded) return;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.end(new WaystationError("unresponsive", this.url)), this.watchdog.baseMs);
+    this.#send(this.#newId(), this.handshake(challenge));
   }
 
   #newId(): string {
@@ -168,7 +176,7 @@ export class Connection {
     if (frame.type === "refusal") return this.end(relayError(frame.reason), frame.serverTimeMs);
     if (frame.type === "challenge" && !this.#hasResponded) {
       this.#hasResponded = true;
-      this.#send(this.#newId(), this.handshake(frame.challenge));
+      this.#greet(frame.challenge);
     }
     if (frame.type !== "handshake") return;
     if (!frame.hasFeatures) return this.end(new WaystationError("outdated_node", this.url));

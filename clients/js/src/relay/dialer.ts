@@ -10,6 +10,7 @@ import type { RelayClock } from "./clock.js";
 import { Connection, type ConnectionEvents } from "./connection.js";
 import { firstHandshake, type Preferences, response } from "./handshake.js";
 import { Parts } from "./parts.js";
+import { RetryTimes } from "./retry-times.js";
 import type { OpenSocket } from "./socket.js";
 import { Watchdog } from "./watchdog.js";
 
@@ -36,6 +37,7 @@ export interface DialerEvents extends Omit<ConnectionEvents, "ended"> {
 export class Dialer {
   readonly #watchdogs = new Map<string, Watchdog>();
   readonly #parts = new Parts();
+  readonly #retryTimes = new RetryTimes();
   #openSocket!: OpenSocket;
   #connection?: Connection;
   #renewal?: Renewal;
@@ -75,7 +77,7 @@ export class Dialer {
   }
 
   readonly #skipBackoff = (): void => {
-    if (this.#timer !== undefined) this.#dial();
+    if (this.#timer !== undefined && this.#retryTimes.waitMs(this.url) === 0) this.#dial();
   };
 
   #dial(): void {
@@ -96,7 +98,11 @@ export class Dialer {
     const watchdog = this.#watchdogs.get(this.url) ?? new Watchdog(this.answerTimeoutMs);
     this.#watchdogs.set(this.url, watchdog);
     try {
-      const socket = this.#openSocket(this.url, token?.text);
+      const socket = this.#openSocket(this.url, token?.text, (status, retryAfter) => {
+        this.#retryTimes.note(this.url, retryAfter);
+        const detail = `${this.url}: Unexpected server response: ${status}`;
+        this.#connection?.end(new WaystationError("disconnected", detail));
+      });
       this.#connection = new Connection(this.url, socket, prove, watchdog, this.#parts, {
         ...this.events,
         connected: (connection, limits) => {
@@ -136,9 +142,12 @@ export class Dialer {
     this.#connectedAt = Infinity;
     const atOnce = !isPermanent && AT_ONCE.includes(error.reason) && this.#skippedBackoffs++ <= this.urls.length;
     if (!atOnce || !SAME_NODE.includes(error.reason)) this.#turn++;
+    // A node that has asked for a pause is passed over, unless the count of permanent failures needs its answer.
+    const waits = this.urls.map((url) => this.#retryTimes.waitMs(url));
+    while (!isPermanent && waits[this.#turn % waits.length]! > Math.min(...waits)) this.#turn++;
     // The pause grows only after all nodes have had their turn.
     const pauseMs = atOnce ? 0 : backoff(Math.floor(this.#failures++ / this.urls.length), LONGEST_BACKOFF_MS);
-    this.#timer = setTimeout(() => this.#dial(), pauseMs);
+    this.#timer = setTimeout(() => this.#dial(), this.#retryTimes.waitMs(this.url) + pauseMs);
     this.events.disconnected(error, this.url);
   }
 }

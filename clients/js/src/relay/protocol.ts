@@ -6,7 +6,7 @@ import { count, members, text } from "../json.js";
 import type { RefusedSender } from "../types.js";
 
 export const FEATURES = ["answers", "raw"];
-const LONGEST_RETRY_AFTER_MS = 300_000;
+export const LONGEST_RETRY_AFTER_MS = 300_000;
 const TEMPORARY = ["node_full", "unavailable", "rate_limited", "mailbox_full", "sender_share"];
 
 /** A chunk counts against quotas with this many bytes beyond its data. The relay adds 512 to each blob. */
@@ -79,6 +79,12 @@ export type Incoming =
 
 export function isTemporary({ reason, retryAfterMs }: Refusal): boolean {
   return retryAfterMs !== undefined || TEMPORARY.includes(reason);
+}
+
+/** Returns the time until which the node wants no further request, or zero. */
+export function retryTime(answer?: Answer): number {
+  const isLimited = answer?.type === "refusal" && answer.reason === "rate_limited";
+  return isLimited ? performance.now() + (answer.retryAfterMs ?? 0) : 0;
 }
 
 export function encodeRequest(id: string, payload: object, data?: Uint8Array): Uint8Array {

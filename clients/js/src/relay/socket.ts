@@ -3,7 +3,9 @@
 import { WaystationError } from "../errors.js";
 import type { SocketClass } from "../types.js";
 
-export type OpenSocket = (url: string, token?: string) => WebSocket;
+/** Must end the socket. Only `ws` calls it, because the standard class hides the response to a refused upgrade. */
+type OnRefused = (status?: number, retryAfter?: string) => void;
+export type OpenSocket = (url: string, token?: string, onRefused?: OnRefused) => WebSocket;
 
 /** Imports `ws` only under Node, so that a page needs neither the package nor a bundler. Rejects with `platform`. */
 export async function loadSockets(given?: SocketClass): Promise<OpenSocket> {
@@ -30,8 +32,13 @@ async function loadWs(): Promise<OpenSocket> {
   for (const name of switches) env[name] = "1";
   try {
     const { WebSocket: Socket } = await import("ws");
-    return (url, token) => {
-      return new Socket(url, token ? { headers: { Authorization: `Bearer ${token}` } } : {}) as unknown as WebSocket;
+    return (url, token, onRefused) => {
+      const socket = new Socket(url, token ? { headers: { Authorization: `Bearer ${token}` } } : {});
+      // Bun's replacement for ws lacks this event, and warns of a listener.
+      if (onRefused && !globalThis.process.versions.bun) {
+        socket.on("unexpected-response", (_, { statusCode, headers }) => onRefused(statusCode, headers["retry-after"]));
+      }
+      return socket as unknown as WebSocket;
     };
   } finally {
     for (const name of switches) delete env[name];
