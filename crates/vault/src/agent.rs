@@ -85,7 +85,7 @@ impl AgentProtocol {
             waiter: Waiter::Socket(PendingRequest::new(&self.socket)),
             span: span::request(),
         };
-        self.vaults.submit_at(&envelope.vault_id, new, now);
+        self.vaults.submit(&envelope.vault_id, new, now);
     }
 
     /// Charges one request to the subject of the agent's token, or else to its address.

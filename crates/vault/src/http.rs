@@ -110,7 +110,7 @@ impl VaultService {
             span: span::request(),
         };
         let accepting = async {
-            vaults.submit(vault.as_str(), new);
+            vaults.submit(vault.as_str(), new, now);
             outcome.await.ok()
         };
         // Once the node's tasks stop, nothing looks for vaults any more.

@@ -86,12 +86,7 @@ impl Vaults {
 
     /// Submits an agent's request to the state machine of its vault. A lone node that has disconnected its vaults
     /// refuses new ones, because it is about to end and can hand them over to nobody.
-    pub fn submit(self: &Arc<Self>, vault: &str, new: NewRequest) {
-        self.submit_at(vault, new, time::now());
-    }
-
-    /// Like [`Vaults::submit`], for a caller that has just read the wall clock.
-    pub fn submit_at(self: &Arc<Self>, vault: &str, mut new: NewRequest, now: Millis) {
+    pub fn submit(self: &Arc<Self>, vault: &str, mut new: NewRequest, now: Millis) {
         let Some(state) = self.get(vault).or_else(|| self.has_room_for(vault).then(|| self.get_or_create(vault)))
         else {
             self.context.metrics.vault.error(Refusal::Full.code());
