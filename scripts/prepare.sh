@@ -132,6 +132,9 @@ fi
 # jemalloc's Makefile would also compile an archive that Rust does not link, scan every file for its headers, and write
 # debug information for every macro.
 export MAKEFLAGS="${MAKEFLAGS:-} STATIC_LIBS=lib/libjemalloc_pic.a CC_MM= EXTRA_CFLAGS=-g0"
+# jemalloc would make four arenas for each core of the machine, however small the node, and each keeps freed memory for
+# a while. MALLOC_CONF still overrides this at run time.
+export JEMALLOC_SYS_WITH_MALLOC_CONF=${JEMALLOC_SYS_WITH_MALLOC_CONF:-narenas:8}
 # Huge pages spare rustc millions of page faults. The relay has the same allocator and would obey this variable too, so
 # it is only set for commands that run nothing but compilers.
 case "$(uname -s) $* " in
