@@ -36,6 +36,12 @@ def services_select_nodes_only(values: Path) -> None:
         assert not any(selector.items() <= other.items() for other in others), f"{selector} selects the pod of a test"
 
 
+def resizing_the_memory_restarts_a_node() -> None:
+    objects = helm.rendered("helm 4", CHART / "ci" / "monitoring-values.yaml")
+    node = helm.find(objects, "StatefulSet", "relay-waystation")["spec"]["template"]["spec"]["containers"][0]
+    assert node["resizePolicy"] == [{"resourceName": "memory", "restartPolicy": "RestartContainer"}]
+
+
 def long_drains_raise_no_alert() -> None:
     for option, seconds, wait in [
         ("--set", "3600", "65m"),
@@ -139,6 +145,7 @@ CHECKS = [
     Check("port 443 of the Service leads to the TLS port", port_443_leads_to_the_tls_port),
     Check("nodes with one peer id share the Service", nodes_with_one_peer_id_share_the_service),
     Check("the enabled services are listed", enabled_services_are_listed),
+    Check("resizing the memory restarts a node", resizing_the_memory_restarts_a_node),
     Check("the chart names no setting that there is not", settings_exist),
     Check("settings that the chart fixes are refused", fixed_settings_are_refused),
     *(
