@@ -47,7 +47,15 @@ class Phone:
 
     async def put(self, to: str, contents: bytes) -> str:
         """Returns "Stored", or the reason of the refusal."""
-        self._send("EncryptedUpdate", contents, recipient_id=to, sender_id=self.name)
+        return (await self.put_many(to, contents, 1))[0]
+
+    async def put_many(self, to: str, contents: bytes, count: int) -> list[str]:
+        """Sends all blobs before it reads the first answer."""
+        for _ in range(count):
+            self._send("EncryptedUpdate", contents, recipient_id=to, sender_id=self.name)
+        return [await self._answer() for _ in range(count)]
+
+    async def _answer(self) -> str:
         while (answer := await self._next("Acknowledgment"))["status"] not in ("Stored", "Failed"):
             pass
         return str(answer.get("reason", answer["status"]))

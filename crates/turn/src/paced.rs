@@ -64,3 +64,28 @@ impl AsyncRead for Paced {
         Pin::new(&mut self.socket).poll_read(cx, buffer)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use tokio::io::AsyncWriteExt;
+    use tokio::net::{TcpListener, TcpStream};
+    use tokio::task::unconstrained;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn little_waits_in_the_kernel_and_writing_goes_on_once_the_client_reads() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let mut paced = Paced::new(Socket::Left(listener.accept().await.unwrap().0));
+        let mut written = paced.write(&[0]).await.unwrap();
+        while let Some(bytes) = unconstrained(paced.write(&[0; 1200])).now_or_never() {
+            written += bytes.unwrap();
+        }
+        let unsent = written as u64 - rustix::io::ioctl_fionread(&client).unwrap();
+        assert!(unsent <= u64::from(MAX_UNSENT_BYTES), "{unsent}");
+        tokio::spawn(async move { tokio::io::copy(&mut client, &mut tokio::io::sink()).await });
+        paced.write_all(&[0]).await.unwrap();
+    }
+}

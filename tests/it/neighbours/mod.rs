@@ -5,6 +5,7 @@ mod erasure;
 mod incidents;
 mod memory;
 mod shares;
+mod sizes;
 
 use std::net::IpAddr;
 

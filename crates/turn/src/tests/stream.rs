@@ -38,3 +38,12 @@ async fn a_client_without_an_allocation_is_cut_at_the_deadline_or_a_minute_after
         assert_eq!(begun.elapsed(), Duration::from_secs(seconds));
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_reads_no_responses_is_not_read_either() {
+    let (shared, address) = (Node::new().shared, User::new("alice", 1).client.address);
+    let workers = Workers::new(shared.clone(), [([None, None], None)]).unwrap();
+    let (requests, (_client, server)) = (request(BINDING, &[]).finish().repeat(1000), tokio::io::duplex(1));
+    serve_stream(&workers, tokio::io::join(&requests[..], server), address, Transport::Tcp, Instant::now()).await;
+    assert_eq!(shared.metrics.turn.bindings.get(), 65);
+}
