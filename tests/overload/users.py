@@ -12,7 +12,7 @@ from load import BINARY, TEXT, Client
 
 # A blob ends with the number of its message, and has 256 bytes with it.
 NUMBER_BYTES, RANDOM_BYTES = 8, 248
-PAYLOAD = b'"version":"1","encrypted_payload":"%s"' % b64encode(randbytes(192))
+PAYLOAD = b'"encrypted_payload":"%s"' % b64encode(randbytes(192))
 KEY = Key()
 
 
@@ -26,13 +26,19 @@ def timestamp(second: int) -> bytes:
     return datetime.fromtimestamp(second, UTC).strftime("%FT%T.000Z").encode()
 
 
+def dcp_frame(kind: bytes, members: bytes) -> bytes:
+    """The members, and their order, are those of DCP's own clients."""
+    return b'{"type":"%s","payload":{"version":"1",%s},"timestamp":"%s"}' % (kind, members, timestamp(int(time.time())))
+
+
 def request(number: bytes, to: Client) -> bytes:
-    form = b'{"type":"request","payload":{"request_id":"%s","vault_id":"%s","action_type":"read","expires_at":"%s",%s}}'
-    return form % (number, to.name, timestamp(int(time.time()) + 300), PAYLOAD)
+    form = b'"vault_id":"%s","request_id":"%s","action_type":"read",%s,"expires_at":"%s"'
+    return dcp_frame(b"request", form % (to.name, number, PAYLOAD, timestamp(int(time.time()) + 300)))
 
 
 def response(asked: bytes) -> bytes:
-    return b'{"type":"response","payload":{"request_id":"%s",%s}}' % (field(asked, b"request_id"), PAYLOAD)
+    form = b'"request_id":"%s",%s,"timestamp":"%s"'
+    return dcp_frame(b"response", form % (field(asked, b"request_id"), PAYLOAD, timestamp(int(time.time()))))
 
 
 class Mailbox(Client):
