@@ -12,7 +12,7 @@ use waystation_domain::address::AddressKey;
 use waystation_observe::metrics::Counted;
 use waystation_observe::metrics::Metrics;
 use waystation_runtime::budget::Account;
-use waystation_runtime::throttle::Rate;
+use waystation_runtime::throttle::Load;
 use waystation_security::admission::{Connections, Permit};
 use waystation_security::subject::Subject;
 
@@ -23,7 +23,7 @@ use waystation_security::subject::Subject;
 pub struct ClientConnection {
     address: SocketAddr,
     /// Counts the connection in the metrics, and holds its permit and its load.
-    counted: Arc<(Counted, Mutex<Permit>, Mutex<Rate>)>,
+    counted: Arc<(Counted, Mutex<Permit>, Mutex<Load>)>,
     /// The client's own permit, if a proxy has named one client for the whole connection, and that is no proxy itself.
     client_permit: Option<Arc<Permit>>,
 }
@@ -45,7 +45,7 @@ impl ClientConnection {
         self.client_permit.take();
     }
 
-    /// Counts a request that has to wait for the throttle, and returns the rate of such requests.
+    /// Counts a request that has to wait for the throttle, and returns the connection's load.
     pub(super) fn add_load(&self, cost: f32, now: Instant) -> f32 {
         self.counted.2.lock().add(cost, now)
     }

@@ -179,7 +179,7 @@ impl Socket {
             self.outbox.unregister_waker();
             more = self.read(&mut budget, now)? && budget > 0;
             if !more {
-                self.end_refusals(budget > 0 && !self.wire.is_queued());
+                self.end_batch(budget > 0 && !self.wire.is_queued());
             }
             if budget == 0 {
                 context.waker().wake_by_ref();

@@ -107,6 +107,10 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         self.received
     }
 
+    pub(super) fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
     /// Returns whether a read has emptied the socket since the last call.
     pub(super) fn take_caught_up(&mut self) -> bool {
         std::mem::take(&mut self.has_caught_up)

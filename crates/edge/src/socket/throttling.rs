@@ -13,67 +13,83 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::{Phase, Socket, incoming};
 use waystation_runtime::budget::{Direction, Permit};
+use waystation_runtime::listener::tcp_of;
 use waystation_runtime::protocol::Priority;
-use waystation_runtime::throttle::{Claim, Rate, Verdict, cost_of};
+use waystation_runtime::throttle::{Claim, Load, Verdict, cost_of};
 
-/// How much heavier a client counts if its next message is there as soon as one has passed. The node cannot see the
-/// rate of a client that it does not read.
-const BACKLOG_FACTOR: f32 = 4.0;
+/// The least load of a client that goes on sending while it waits. The node cannot count the messages that it does not
+/// read, so all clients would look light when an overload begins.
+const BACKLOG_LOAD: f32 = 4.0;
 
 /// The state of a connection that has had to wait.
 #[derive(Default)]
 pub(super) struct Throttled {
-    load: Rate,
-    held: Option<(Message, BoxFuture<'static, Verdict>, Permit)>,
+    load: Load,
+    held: Option<Held>,
     /// Since when the messages that come next have been waiting.
     behind_since: Option<Instant>,
-    /// Is set while the backlog is being refused.
+    /// The credit that is left for these messages.
+    credit: usize,
+    /// Is set while they are being refused.
     retry_after: Option<Duration>,
+}
+
+struct Held {
+    message: Message,
+    claim: Claim,
+    verdict: BoxFuture<'static, Verdict>,
+    _memory: Permit,
 }
 
 impl Socket {
     /// Passes a message to the protocol, now or later. Returns false if no further message may be read for now.
     pub(super) fn throttle(&mut self, message: Message, now: Instant) -> bool {
         let Some(incoming) = incoming(&message) else { return true };
-        let cost = cost_of(message.len());
+        let (throttle, cost) = (&self.edge.throttle, cost_of(message.len()));
         if let Some(throttled) = &mut self.throttled {
             if self.wire.take_caught_up() {
                 throttled.behind_since.iter_mut().for_each(|since| *since = now);
             }
-            if throttled.retry_after.is_some() {
+            if throttled.retry_after.is_some() || throttled.credit >= cost {
+                throttled.credit = throttled.credit.saturating_sub(cost);
                 throttled.load.add(cost as f32, now);
                 return self.pass_on(&message);
             }
         }
-        let priority =
-            if self.edge.throttle.try_start(cost) { Priority::Completes } else { self.protocol.priority(incoming) };
+        let priority = if throttle.try_start(cost) { Priority::Completes } else { self.protocol.priority(incoming) };
         if priority == Priority::Completes {
             return self.pass_on(&message);
         }
-        let throttled = self.throttled.get_or_insert_default();
-        let claim = Claim {
-            cost,
-            load: throttled.load.add(cost as f32, now) * throttled.behind_since.map_or(1.0, |_| BACKLOG_FACTOR),
-            since: *throttled.behind_since.get_or_insert(now),
-            is_refusable: priority == Priority::Refusable,
-        };
-        let account = self.outbox.account();
-        let memory = account.charge(Direction::Incoming, message.len());
-        throttled.held = Some((message, self.edge.throttle.wait(account, claim).boxed(), memory));
+        let (throttled, account) = (self.throttled.get_or_insert_default(), self.outbox.account());
+        let (load, since) = (throttled.load.add(cost as f32, now), *throttled.behind_since.get_or_insert(now));
+        let is_refusable = priority == Priority::Refusable;
+        let claim = Claim { cost: cost.max(throttle.batch_for(load)), load, since, is_refusable };
+        let _memory = account.charge(Direction::Incoming, message.len());
+        throttled.held = Some(Held { message, claim, verdict: throttle.wait(account, claim).boxed(), _memory });
         false
     }
 
     /// Passes the held message on, if its verdict has come.
     pub(super) fn poll_held(&mut self, context: &mut Context<'_>, now: Instant) {
-        let Some(Throttled { held, retry_after, .. }) = self.throttled.as_deref_mut() else { return };
-        let Some((_, verdict, _)) = held else { return };
+        let Some(throttled) = self.throttled.as_deref_mut() else { return };
+        let Some(Held { message, claim, verdict, .. }) = &mut throttled.held else { return };
         self.timeouts.reading_paused(now);
-        let Poll::Ready(verdict) = verdict.poll_unpin(context) else { return };
-        if let Verdict::Refuse(time) = verdict {
-            *retry_after = Some(time);
+        match verdict.poll_unpin(context) {
+            Poll::Ready(Verdict::Start) => throttled.credit = claim.cost - cost_of(message.len()),
+            Poll::Ready(Verdict::Refuse(time)) => throttled.retry_after = Some(time),
+            Poll::Pending => {
+                let mut has_more =
+                    || self.wire.has_unread() || tcp_of(&self.wire.stream).poll_read_ready(context).is_ready();
+                if claim.load < BACKLOG_LOAD && has_more() {
+                    claim.load = throttled.load.add(BACKLOG_LOAD, now);
+                    *verdict = self.edge.throttle.wait(self.outbox.account(), *claim).boxed();
+                    context.waker().wake_by_ref();
+                }
+                return;
+            }
         }
-        if let Some((message, ..)) = held.take().filter(|_| self.phase == Phase::Open) {
-            self.pass_on(&message);
+        if let Some(held) = throttled.held.take().filter(|_| self.phase == Phase::Open) {
+            self.pass_on(&held.message);
         }
     }
 
@@ -82,9 +98,9 @@ impl Socket {
     }
 
     /// Has the next message ask the throttle again. `is_drained` says that all of the client's messages are read.
-    pub(super) fn end_refusals(&mut self, is_drained: bool) {
+    pub(super) fn end_batch(&mut self, is_drained: bool) {
         if let Some(throttled) = &mut self.throttled {
-            throttled.retry_after = None;
+            (throttled.credit, throttled.retry_after) = (0, None);
             throttled.behind_since.take_if(|_| is_drained);
         }
     }

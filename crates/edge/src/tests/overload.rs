@@ -90,6 +90,26 @@ async fn a_lasting_crowd_is_refused_and_its_acknowledgments_are_handled() {
     expect(&mut clients[0], &["again"]).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_single_message_passes_the_backlogs_of_clients_that_came_before_it() {
+    let (_clock, server) = serve_with_clock(EdgeSettings::default()).await;
+    let mut clients = futures::future::join_all((0..20).map(|_| server.connect())).await;
+    let (throttle, metrics) = (&server.edge.throttle, &server.edge.metrics.edge);
+    let mut running = Box::pin(throttle.clone().run());
+    assert!(poll!(&mut running).is_pending());
+    while throttle.try_start(1) {}
+    for (number, client) in (1..).zip(&mut clients) {
+        send_all(client, if number < 20 { &["a", "b"] } else { &["c"] }).await;
+        clock::until(|| metrics.received_bytes.get() == number).await;
+    }
+    // These turns have credit for fewer than half of the clients.
+    for _ in 0..3 {
+        assert!(poll!(&mut running).is_pending());
+    }
+    expect(&mut clients[19], &["c"]).await;
+    assert!(metrics.sent_bytes.get() < 10);
+}
+
 #[tokio::test]
 async fn the_metrics_port_answers_while_the_workers_are_busy() {
     let (listener, stop) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), CancellationToken::new());

@@ -250,7 +250,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::context::Context;
+    use crate::context::tests::context_in;
     use crate::parts::Parts;
     use waystation_cluster::Cluster;
     use waystation_observe::metrics::Metrics;
@@ -260,7 +260,7 @@ mod tests {
     #[tokio::test]
     async fn a_look_up_does_not_spend_its_retries_on_a_silent_node() {
         let (cluster, silent) = Cluster::with_silent_node().await;
-        let context = crate::context::tests::context_in(cluster, Metrics::new(), Supervisor::new());
+        let context = context_in(cluster, Metrics::new(), Supervisor::new());
         let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
         let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
         let Parts { acks, .. } = Parts::new(context, &blobs, &records);

@@ -36,13 +36,16 @@ use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::Kind;
 
 pub use queue::{Claim, Verdict};
-pub use rate::Rate;
+pub use rate::{Load, Rate};
 
 /// How long a turn takes on a node that has more work than time. A message between two nodes needs about ten turns.
 const TURN: Duration = Duration::from_millis(25);
 
 /// The least credit of a turn.
 const MIN_CREDIT: i64 = 4;
+
+/// The most credit that a connection claims at once for short messages.
+const MAX_BATCH: i64 = 32;
 
 /// The credit while the throttle does not run.
 const UNLIMITED: i64 = i64::MAX / 2;
@@ -147,6 +150,13 @@ impl Throttle {
         futures::FutureExt::map(verdict, |verdict| verdict.unwrap_or(Verdict::Start))
     }
 
+    /// Returns the credit that a connection of this [`Load`] should claim, so that the messages which pile up during
+    /// its wait can share their system calls. That is never much more than a turn has.
+    #[must_use]
+    pub fn batch_for(&self, load: f32) -> usize {
+        (load as i64 / 4).min(MAX_BATCH).min(4 * self.0.low_credit.load(Relaxed)) as usize
+    }
+
     /// Whether the last turn has left clients waiting.
     #[must_use]
     pub fn is_behind(&self) -> bool {
@@ -176,7 +186,7 @@ impl Throttle {
     /// dropped.
     pub async fn run(self) {
         let Running(inner) = &Running(&self.0);
-        let (mut started, mut finished, mut issued) = (Rate::default(), Rate::default(), MIN_CREDIT);
+        let (mut started, mut finished, mut issued) = (Rate::<1>::default(), Rate::<1>::default(), MIN_CREDIT);
         inner.credit.store(issued, Relaxed);
         loop {
             if !self.is_behind() && inner.credit.load(Relaxed) > inner.low_credit.load(Relaxed) {

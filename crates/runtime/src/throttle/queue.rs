@@ -12,7 +12,7 @@ use waystation_domain::key_counts::KeyCounts;
 pub(super) const MAX_WAIT: Duration = Duration::from_secs(2);
 
 /// A node is overloaded once [`CROWD`] clients have been waiting for this long. A shorter burst is only slowed.
-pub(super) const MAX_BURST: Duration = Duration::from_secs(5);
+pub(super) const MAX_BURST: Duration = Duration::from_secs(3);
 
 /// Fewer clients than this are never refused. They are served in almost every turn, and TCP slows them down.
 pub(super) const CROWD: usize = 16;
@@ -25,7 +25,7 @@ const CALM: Duration = Duration::from_secs(2);
 pub struct Claim {
     /// The credit that it needs.
     pub cost: usize,
-    /// How much its connection has been sending, in credit per second.
+    /// The [`Load`](super::Load) of its connection.
     pub load: f32,
     /// Since when it has been waiting, perhaps in its socket.
     pub since: Instant,
@@ -44,17 +44,17 @@ pub enum Verdict {
 
 struct Waiter {
     user: u64,
-    /// The lowest rank goes first.
-    rank: u64,
+    /// The lowest rank goes first. It is the logarithm of the load, so that similar senders take turns.
+    rank: u32,
     claim: Claim,
     verdict: oneshot::Sender<Verdict>,
 }
 
-/// A connection has one waiter at most. The keys of both maps end with the waiter's number.
+/// A connection waits for one verdict at a time. The keys of both maps end with the waiter's number.
 #[derive(Default)]
 pub(super) struct Queue {
     by_age: BTreeMap<(Instant, u64), Waiter>,
-    by_rank: BTreeMap<(u64, u64), Instant>,
+    by_rank: BTreeMap<(u32, u64), Instant>,
     of_user: KeyCounts<u64>,
     last_number: u64,
     /// When a crowd was first and last seen in the current burst.
@@ -69,7 +69,7 @@ impl Queue {
     pub fn push(&mut self, user: u64, claim: Claim, verdict: oneshot::Sender<Verdict>) {
         self.of_user.add(user, 1);
         // A user does not become light by spreading its load over many connections.
-        let rank = (claim.load * self.of_user.get(&user) as f32) as u64;
+        let rank = (claim.load * self.of_user.get(&user) as f32).log2() as u32;
         self.insert(Waiter { user, rank, claim, verdict });
     }
 
@@ -79,7 +79,7 @@ impl Queue {
             && let Some(((_, number), since)) = self.by_rank.pop_first()
             && let Some(waiter) = self.by_age.remove(&(since, number))
         {
-            credit -= waiter.claim.cost as i64;
+            credit -= if waiter.verdict.is_closed() { 0 } else { waiter.claim.cost as i64 };
             self.end(waiter, Verdict::Start);
         }
         credit
@@ -98,7 +98,8 @@ impl Queue {
                 // The times differ, so that the clients do not all return together.
                 self.end(waiter, Verdict::Refuse(Duration::from_millis(rand::random_range(1000..=5000))));
             } else {
-                self.insert(Waiter { rank: waiter.rank / 2, claim: Claim { since: now, ..waiter.claim }, ..waiter });
+                let rank = waiter.rank.saturating_sub(1);
+                self.insert(Waiter { rank, claim: Claim { since: now, ..waiter.claim }, ..waiter });
             }
         }
     }

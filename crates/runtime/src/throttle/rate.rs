@@ -2,14 +2,18 @@
 
 use tokio::time::Instant;
 
-/// A sum that decays exponentially, with a time constant of one second. A steady flow brings it to its rate per second.
+/// A sum that decays exponentially. A steady flow brings it to what flows in `SECONDS`.
 #[derive(Debug, Default)]
-pub struct Rate(Option<(f32, Instant)>);
+pub struct Rate<const SECONDS: u8>(Option<(f32, Instant)>);
 
-impl Rate {
-    /// Adds an amount, and returns the new rate.
+/// The credit that a connection has asked for in about ten seconds, while the node was short of it.
+pub type Load = Rate<10>;
+
+impl<const SECONDS: u8> Rate<SECONDS> {
+    /// Adds an amount, and returns the new sum.
     pub fn add(&mut self, amount: f32, now: Instant) -> f32 {
-        let left = self.0.map_or(0.0, |(sum, at)| sum * (-now.duration_since(at).as_secs_f32()).exp());
+        let decay = |since| (-now.duration_since(since).as_secs_f32() / f32::from(SECONDS)).exp();
+        let left = self.0.map_or(0.0, |(sum, at)| sum * decay(at));
         self.0.insert((left + amount, now)).0
     }
 }

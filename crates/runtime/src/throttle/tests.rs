@@ -25,9 +25,9 @@ async fn a_light_client_passes_a_heavy_one_and_a_user_with_many_connections() {
     let mut heavy = push(&mut queue, 1, claim(50.0));
     let mut spread: Vec<_> = (0..40).map(|_| push(&mut queue, 2, claim(1.0))).collect();
     let mut light = push(&mut queue, 3, claim(2.0));
-    assert_eq!(queue.start(3), 0);
+    assert_eq!(queue.start(4), 0);
     assert_eq!(light.try_recv(), Ok(Verdict::Start));
-    assert!(heavy.try_recv().is_err() && spread[2].try_recv().is_err());
+    assert!(heavy.try_recv().is_err() && spread[3].try_recv().is_err());
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,7 +52,7 @@ async fn old_work_is_refused_in_an_overload_and_moves_forward_otherwise() {
     assert_eq!(queue.len(), 2);
     queue.expire(9, true, start + 2 * MAX_WAIT);
     assert!(matches!(refusable.try_recv(), Ok(Verdict::Refuse(wait)) if wait >= SECOND));
-    drop(push(&mut queue, 3, claim(3.0)));
+    let _lighter = push(&mut queue, 3, claim(4.0));
     queue.start(1);
     assert_eq!(patient.try_recv(), Ok(Verdict::Start));
 }

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::connection::tests::{connections, memory, session};
-use crate::context::Context;
 use crate::context::tests::context;
 use crate::parts::Parts;
 use crate::session::Channel;
@@ -19,7 +18,8 @@ const BUDGET: usize = 16 << 20;
 
 fn connection(answers: bool) -> MailboxProtocol {
     let (blobs, records) = memory();
-    let context = Context { throttle: Throttle::new(BUDGET, Metrics::new()), ..context(records.clone()) };
+    let mut context = context(records.clone());
+    context.throttle = Throttle::new(BUDGET, Metrics::new());
     let mut session = Arc::into_inner(session("phone")).unwrap();
     session.channel.extensions.answers = answers;
     let shared = connections(&Parts::new(context, &blobs, &records));
