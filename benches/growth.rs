@@ -5,6 +5,8 @@
 //! the same time is subtracted. Packets are counted in a network namespace of the benchmark's own, if `unshare` and `ip`
 //! can make one.
 //!
+//! Nodes start ten at a time. A line for each wave says how long it took to settle, and what all nodes then use.
+//!
 //! Then a node joins two that have 100,000 key bindings, and one joins two that have a million.
 //!
 //! `cargo bench --bench growth` takes five minutes.

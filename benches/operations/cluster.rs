@@ -4,11 +4,12 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
-use std::thread::sleep;
+use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use libp2p::Multiaddr;
+use waystation::bench::process::usage;
 
 use crate::calls::server::SECRET;
 use crate::servers::{Server, local};
@@ -24,6 +25,12 @@ const PORTS: Range<u16> = 20_000..30_000;
 /// The first relayed port of TURN, and how many each node has.
 const FIRST_RELAYED: usize = 10_000;
 const RELAYED_PORTS: usize = 50;
+
+/// Nodes that start at the same moment.
+const WAVE: usize = 10;
+
+/// Time for which the CPU time of the nodes is measured after each wave.
+const SAMPLE: Duration = Duration::from_secs(3);
 
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -65,17 +72,57 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the nodes, and waits until they have settled.
+    /// Starts the nodes in waves, and waits after each until all have settled.
     pub fn start(binary: &Path, count: usize) -> anyhow::Result<Self> {
         let mut cluster = Self::default();
-        (0..count).try_for_each(|_| cluster.add_node(binary, None))?;
-        cluster.await_settled()?;
+        for first in (0..count).step_by(WAVE) {
+            let starts = (first..count.min(first + WAVE)).map(|number| cluster.prepare_node(binary, number, None));
+            let (starts, begun) = (starts.collect::<anyhow::Result<Vec<_>>>()?, Instant::now());
+            let threads: Vec<_> = starts.into_iter().map(thread::spawn).collect();
+            // All threads are joined before an error is returned, so that no node is left running.
+            let nodes: Vec<_> = threads.into_iter().map(thread::JoinHandle::join).collect();
+            for node in nodes {
+                cluster.nodes.push(node.ok().context("the start of a node has panicked")??);
+            }
+            let settled = cluster.await_settled();
+            cluster.print_wave(begun.elapsed())?;
+            settled?;
+        }
         Ok(cluster)
+    }
+
+    /// Prints what the nodes use, which shows the resource that ends the growth.
+    fn print_wave(&self, waited: Duration) -> anyhow::Result<()> {
+        let read = || self.nodes.iter().map(|node| usage(node.server.child.id())).collect::<Result<Vec<_>, _>>();
+        let (begun, before) = (Instant::now(), read()?);
+        sleep(SAMPLE);
+        let (seconds, after, count) = (begun.elapsed().as_secs_f64(), read()?, self.nodes.len());
+        let [before_cpu, cpu] = [&before, &after].map(|all| all.iter().map(|one| one.cpu.as_secs_f64()).sum::<f64>());
+        println!(
+            "{count} nodes after {waited:.1?}: {:.0} of {} links, {cpu:.1} s of CPU so far, now {:.2} cores and {} MiB",
+            self.sum("waystation_links_up").unwrap_or(f64::NAN),
+            count * (count - 1),
+            (cpu - before_cpu) / seconds,
+            after.iter().map(|one| one.resident_bytes).sum::<u64>() >> 20,
+        );
+        Ok(())
     }
 
     /// Starts one more node, on this data directory or on one of its own.
     pub fn add_node(&mut self, binary: &Path, directory: Option<&Path>) -> anyhow::Result<()> {
-        let (number, seed, last_port) = (self.nodes.len(), self.seed, self.last_port);
+        let start = self.prepare_node(binary, self.nodes.len(), directory)?;
+        self.nodes.push(start()?);
+        Ok(())
+    }
+
+    /// Assigns ports to a node, and returns the function that starts it.
+    fn prepare_node(
+        &mut self,
+        binary: &Path,
+        number: usize,
+        directory: Option<&Path>,
+    ) -> anyhow::Result<impl FnOnce() -> anyhow::Result<Node> + use<>> {
+        let (seed, last_port) = (self.seed, self.last_port);
         let mut ports = PORTS.filter(|port| *port > last_port && is_free(*port));
         let mut port = || ports.next().context("no port is free");
         let [public, grpc, gossip, p2p, turn] = [port()?, port()?, port()?, port()?, port()?];
@@ -97,9 +144,8 @@ impl Cluster {
             program.env("RELAY_DATA_DIR", directory);
         }
         (self.seed, self.last_port) = (seed.or(Some(gossip)), turn);
-        let server = Server::run("a node", program, public)?;
-        self.nodes.push(Node { server, p2p: p2p.parse()?, turn: (Ipv4Addr::LOCALHOST, turn).into() });
-        Ok(())
+        let (p2p, turn) = (p2p.parse()?, (Ipv4Addr::LOCALHOST, turn).into());
+        Ok(move || Ok(Node { server: Server::run("a node", program, public)?, p2p, turn }))
     }
 
     /// Whether all links are up, and no node has to ask others than the owners of a key.

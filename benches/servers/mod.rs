@@ -80,6 +80,7 @@ impl Server {
 
     fn metrics(&self) -> io::Result<String> {
         let mut stream = TcpStream::connect(self.address.trim_start_matches("ws://"))?;
+        stream.set_read_timeout(Some(START_TIMEOUT))?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
         io::read_to_string(stream)
     }
