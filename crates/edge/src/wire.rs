@@ -107,8 +107,21 @@ impl<S: AsyncRead + Unpin> Wire<S> {
         self.received
     }
 
-    pub(super) fn has_unread(&self) -> bool {
-        !self.unread.is_empty()
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.unread.len()
+    }
+
+    /// Reads from the socket without passing anything on, and keeps no more than one read could. Returns whether there
+    /// were any bytes. If the connection has failed, the next read finds it closed.
+    pub(super) fn read_ahead(&mut self) -> bool {
+        SCRATCH.with_borrow_mut(|scratch| {
+            let mut read = ReadBuf::new(&mut scratch[self.unread.len().min(SCRATCH_BYTES)..]);
+            let has_read = read.remaining() > 0 && self.read_socket(&mut read).is_ok_and(|count| count > 0);
+            if has_read {
+                self.unread = [&self.unread, read.filled()].concat().into();
+            }
+            has_read
+        })
     }
 
     /// Returns whether a read has emptied the socket since the last call.

@@ -1,6 +1,6 @@
 //! Holds a WebSocket's message back while the node's [throttle](waystation_runtime::throttle) has no credit for it.
 //!
-//! Nothing more is read meanwhile, which slows the sender down. If the message is refused in the end, so is the new
+//! Little more is read meanwhile, which slows the sender down. If the message is refused in the end, so is the new
 //! work that has piled up behind it, and the acknowledgments in between are handled.
 
 use std::task::{Context, Poll};
@@ -12,14 +12,17 @@ use tokio::time::Instant;
 use tokio_tungstenite::tungstenite::Message;
 
 use super::{Phase, Socket, incoming};
+use crate::wire::Wire;
 use waystation_runtime::budget::{Direction, Permit};
-use waystation_runtime::listener::tcp_of;
 use waystation_runtime::protocol::Priority;
 use waystation_runtime::throttle::{Claim, Load, Verdict, cost_of};
 
-/// The least load of a client that goes on sending while it waits. The node cannot count the messages that it does not
-/// read, so all clients would look light when an overload begins.
-const BACKLOG_LOAD: f32 = 4.0;
+/// While a client waits, the node reads ahead until the client's load reaches this. Otherwise all clients would look
+/// light when an overload begins.
+const HEAVY_LOAD: f32 = 8.0;
+
+/// The part of a client's [`Load`] that piles up during a long wait.
+const PILED_UP: f32 = 0.25;
 
 /// The state of a connection that has had to wait.
 #[derive(Default)]
@@ -36,6 +39,8 @@ pub(super) struct Throttled {
 
 struct Held {
     message: Message,
+    /// The load without the messages behind this one.
+    own_load: f32,
     claim: Claim,
     verdict: BoxFuture<'static, Verdict>,
     _memory: Permit,
@@ -61,29 +66,34 @@ impl Socket {
             return self.pass_on(&message);
         }
         let (throttled, account) = (self.throttled.get_or_insert_default(), self.outbox.account());
-        let (load, since) = (throttled.load.add(cost as f32, now), *throttled.behind_since.get_or_insert(now));
-        let is_refusable = priority == Priority::Refusable;
-        let claim = Claim { cost: cost.max(throttle.batch_for(load)), load, since, is_refusable };
+        let (own_load, backlog) = (throttled.load.add(cost as f32, now), backlog(&self.wire, &message));
+        // Messages that start together share their system calls.
+        let batch = throttle.max_batch().min(cost + backlog.max(PILED_UP * own_load) as usize);
+        let (since, is_refusable) = (*throttled.behind_since.get_or_insert(now), priority == Priority::Refusable);
+        let claim = Claim { cost: cost.max(batch), load: own_load + backlog, since, is_refusable };
         let _memory = account.charge(Direction::Incoming, message.len());
-        throttled.held = Some(Held { message, claim, verdict: throttle.wait(account, claim).boxed(), _memory });
+        let verdict = throttle.wait(account, claim).boxed();
+        throttled.held = Some(Held { message, own_load, claim, verdict, _memory });
         false
     }
 
     /// Passes the held message on, if its verdict has come.
     pub(super) fn poll_held(&mut self, context: &mut Context<'_>, now: Instant) {
         let Some(throttled) = self.throttled.as_deref_mut() else { return };
-        let Some(Held { message, claim, verdict, .. }) = &mut throttled.held else { return };
+        let Some(Held { message, own_load, claim, verdict, .. }) = &mut throttled.held else { return };
         self.timeouts.reading_paused(now);
         match verdict.poll_unpin(context) {
             Poll::Ready(Verdict::Start) => throttled.credit = claim.cost - cost_of(message.len()),
             Poll::Ready(Verdict::Refuse(time)) => throttled.retry_after = Some(time),
             Poll::Pending => {
-                let mut has_more =
-                    || self.wire.has_unread() || tcp_of(&self.wire.stream).poll_read_ready(context).is_ready();
-                if claim.load < BACKLOG_LOAD && has_more() {
-                    claim.load = throttled.load.add(BACKLOG_LOAD, now);
-                    *verdict = self.edge.throttle.wait(self.outbox.account(), *claim).boxed();
-                    context.waker().wake_by_ref();
+                while claim.load < HEAVY_LOAD && self.wire.read_ahead() {
+                    let load = *own_load + backlog(&self.wire, message);
+                    // The queue tells loads apart by their logarithm.
+                    if load.log2().floor() > claim.load.log2().floor() {
+                        claim.load = load;
+                        *verdict = self.edge.throttle.wait(self.outbox.account(), *claim).boxed();
+                        context.waker().wake_by_ref();
+                    }
                 }
                 return;
             }
@@ -116,4 +126,9 @@ impl Socket {
         };
         self.apply(step)
     }
+}
+
+/// Estimates how many messages have been read from the socket behind this one.
+fn backlog(wire: &Wire, message: &Message) -> f32 {
+    wire.unread_bytes() as f32 / message.len().max(1) as f32
 }

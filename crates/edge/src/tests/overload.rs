@@ -99,15 +99,20 @@ async fn a_single_message_passes_the_backlogs_of_clients_that_came_before_it() {
     assert!(poll!(&mut running).is_pending());
     while throttle.try_start(1) {}
     for (number, client) in (1..).zip(&mut clients) {
-        send_all(client, if number < 20 { &["a", "b"] } else { &["c"] }).await;
+        send_all(client, &["a"]).await;
         clock::until(|| metrics.received_bytes.get() == number).await;
+        if number < 20 {
+            send_all(client, &["b"]).await;
+        }
     }
     // These turns have credit for fewer than half of the clients.
     for _ in 0..3 {
         assert!(poll!(&mut running).is_pending());
     }
-    expect(&mut clients[19], &["c"]).await;
+    expect(&mut clients[19], &["a"]).await;
     assert!(metrics.sent_bytes.get() < 10);
+    drop(running);
+    expect(&mut clients[0], &["a", "b"]).await;
 }
 
 #[tokio::test]

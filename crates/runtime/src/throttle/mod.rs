@@ -39,10 +39,10 @@ pub use queue::{Claim, Verdict};
 pub use rate::{Load, Rate};
 
 /// How long a turn takes on a node that has more work than time. A message between two nodes needs about ten turns.
-const TURN: Duration = Duration::from_millis(25);
+const TURN: Duration = Duration::from_millis(40);
 
 /// The least credit of a turn.
-const MIN_CREDIT: i64 = 4;
+const MIN_CREDIT: i64 = 2;
 
 /// The most credit that a connection claims at once for short messages.
 const MAX_BATCH: i64 = 32;
@@ -150,11 +150,10 @@ impl Throttle {
         futures::FutureExt::map(verdict, |verdict| verdict.unwrap_or(Verdict::Start))
     }
 
-    /// Returns the credit that a connection of this [`Load`] should claim, so that the messages which pile up during
-    /// its wait can share their system calls. That is never much more than a turn has.
+    /// Returns the most credit that a connection should claim for several messages: about that of two turns.
     #[must_use]
-    pub fn batch_for(&self, load: f32) -> usize {
-        (load as i64 / 4).min(MAX_BATCH).min(4 * self.0.low_credit.load(Relaxed)) as usize
+    pub fn max_batch(&self) -> usize {
+        MAX_BATCH.min(4 * self.0.low_credit.load(Relaxed)) as usize
     }
 
     /// Whether the last turn has left clients waiting.
