@@ -149,6 +149,14 @@ fn second_port(node: &TestNode) -> SocketAddr {
 }
 
 #[tokio::test]
+async fn the_second_port_counts_the_tasks_of_the_node_and_not_its_own() {
+    let node = TestNode::start(&[SECOND_PORT]).await;
+    let metrics = get(second_port(&node), "/metrics").await.text;
+    let tasks = metrics.lines().find_map(|line| line.strip_prefix("waystation_runtime_tasks ")).unwrap();
+    assert!(tasks.parse::<u32>().unwrap() > 10, "{tasks}");
+}
+
+#[tokio::test]
 async fn the_second_port_is_opened_only_if_it_is_configured() {
     let node = TestNode::start(&[]).await;
     assert_eq!(node.node().figures, None);
