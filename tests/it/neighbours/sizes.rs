@@ -46,8 +46,11 @@ async fn new_circuits_are_limited_over_every_transport_and_between_nodes() {
     live_nodes_are([small.public, large.public], 2).await;
     let (target, sources) = (TestPeer::start(), [(); 32].map(|()| TestPeer::start()));
     target.reserve(&quic).await.unwrap();
+    // Peers close a circuit that has no stream for ten seconds.
+    let mut streams = Vec::new();
     for (source, relay) in sources.iter().zip([&quic, &websocket].into_iter().cycle()) {
         source.dial_through(relay, target.id).await.unwrap();
+        streams.push(source.stream(target.id).await);
     }
     for relay in [&quic, &websocket] {
         let error = TestPeer::start().dial_through(relay, target.id).await.unwrap_err();

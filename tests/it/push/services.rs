@@ -76,7 +76,8 @@ async fn a_push_is_repeated_after_a_failure_and_not_before_retry_after() {
 async fn a_service_that_hangs_holds_up_no_blob_and_no_other_service() {
     let mut setup = Setup::new().await;
     let mut hanging = HttpsServer::start(&setup.authority, "127.0.0.4").await;
-    let node = TestNode::start(&setup.with(&[])).await;
+    // On a slow machine, 80 handshakes at once are an overload, and these clients do not retry.
+    let node = TestNode::start(&setup.with(&[("RELAY_OVERLOAD_CONTROL", "false")])).await;
     setup.subscribe(&node, 0).await;
     let url = hanging.url("/");
     join_all((1..=80).map(|seed| subscribe_at(&node, seed, &url))).await;

@@ -99,6 +99,7 @@ async fn a_single_message_passes_the_backlogs_of_clients_that_came_before_it() {
     assert!(poll!(&mut running).is_pending());
     while throttle.try_start(1) {}
     for (number, client) in (1..).zip(&mut clients) {
+        client.get_ref().get_ref().set_nodelay(true).unwrap();
         send_all(client, &["a"]).await;
         clock::until(|| metrics.received_bytes.get() == number).await;
         if number < 20 {
