@@ -21,6 +21,9 @@ use waystation_runtime::throttle::{Claim, Load, Verdict, cost_of};
 /// light when an overload begins.
 const HEAVY_LOAD: f32 = 8.0;
 
+/// The most that one message adds to the load of its client, or a single photo would be refused at every attempt.
+const MAX_WEIGHT: usize = 3;
+
 /// The part of a client's [`Load`] that piles up during a long wait.
 const PILED_UP: f32 = 0.25;
 
@@ -51,13 +54,14 @@ impl Socket {
     pub(super) fn throttle(&mut self, message: Message, now: Instant) -> bool {
         let Some(incoming) = incoming(&message) else { return true };
         let (throttle, cost) = (&self.edge.throttle, cost_of(message.len()));
+        let weight = cost.min(MAX_WEIGHT) as f32;
         if let Some(throttled) = &mut self.throttled {
             if self.wire.take_caught_up() {
                 throttled.behind_since.iter_mut().for_each(|since| *since = now);
             }
             if throttled.retry_after.is_some() || throttled.credit >= cost {
                 throttled.credit = throttled.credit.saturating_sub(cost);
-                throttled.load.add(cost as f32, now);
+                throttled.load.add(weight, now);
                 return self.pass_on(&message);
             }
         }
@@ -66,7 +70,7 @@ impl Socket {
             return self.pass_on(&message);
         }
         let (throttled, account) = (self.throttled.get_or_insert_default(), self.outbox.account());
-        let (own_load, backlog) = (throttled.load.add(cost as f32, now), backlog(&self.wire, &message));
+        let (own_load, backlog) = (throttled.load.add(weight, now), backlog(&self.wire, &message));
         // Messages that start together share their system calls.
         let batch = throttle.max_batch().min(cost + backlog.max(PILED_UP * own_load) as usize);
         let (since, is_refusable) = (*throttled.behind_since.get_or_insert(now), priority == Priority::Refusable);

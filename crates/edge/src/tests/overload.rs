@@ -91,27 +91,28 @@ async fn a_lasting_crowd_is_refused_and_its_acknowledgments_are_handled() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_single_message_passes_the_backlogs_of_clients_that_came_before_it() {
+async fn a_single_photo_passes_the_backlogs_of_clients_that_came_before_it() {
     let (_clock, server) = serve_with_clock(EdgeSettings::default()).await;
     let mut clients = futures::future::join_all((0..20).map(|_| server.connect())).await;
     let (throttle, metrics) = (&server.edge.throttle, &server.edge.metrics.edge);
     let mut running = Box::pin(throttle.clone().run());
     assert!(poll!(&mut running).is_pending());
     while throttle.try_start(1) {}
+    let (mut light, photo) = (clients.pop().unwrap(), "x".repeat(60_000));
     for (number, client) in (1..).zip(&mut clients) {
         client.get_ref().get_ref().set_nodelay(true).unwrap();
         send_all(client, &["a"]).await;
         clock::until(|| metrics.received_bytes.get() == number).await;
-        if number < 20 {
-            send_all(client, &["b"]).await;
-        }
+        send_all(client, &["b"; 16]).await;
     }
+    send_all(&mut light, &[&photo]).await;
+    clock::until(|| metrics.received_bytes.get() > 60_000).await;
     // These turns have credit for fewer than half of the clients.
     for _ in 0..3 {
         assert!(poll!(&mut running).is_pending());
     }
-    expect(&mut clients[19], &["a"]).await;
-    assert!(metrics.sent_bytes.get() < 10);
+    expect(&mut light, &[&photo]).await;
+    assert!(metrics.sent_bytes.get() < 60_010);
     drop(running);
     expect(&mut clients[0], &["a", "b"]).await;
 }
