@@ -2,7 +2,7 @@
 //!
 //! All tasks share the runtime's queue, and a delivery needs several *turns* of that queue where a store needs one. If
 //! every client could add work in every turn, the turns would grow until nothing is delivered. The throttle therefore
-//! hands out *credit* for new work once in each turn, as much as the node has recently handled in [`TURN`]. A node with
+//! hands out *credit* for new work once in each turn, as much as the node has recently handled in 40 ms. A node with
 //! time to spare turns at once, so this limits no rate. It keeps the turns short for everything that needs no credit:
 //! deliveries, acknowledgments, responses, links and heartbeats.
 //!
