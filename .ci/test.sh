@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-mkdir -p "$work"/{.ci,bin,scripts}
+mkdir -p "$work"/{.ci,bin,scripts/tools}
 cp .ci/run .ci/runner.sh "$work/.ci/"
 # A stand-in ends with the exit code CODE if its command line begins with BROKEN.
 cat >"$work/stand-in" <<'END'
@@ -16,7 +16,7 @@ case "${0##*/} $*" in "${BROKEN:-nothing}"*) exit "${CODE:-1}" ;; esac
 END
 chmod +x "$work/stand-in"
 for program in .ci/test.sh bin/{cargo,curl,make,nft,python3,qemu-x86_64,tar,unshare} \
-    scripts/{features,lint,prepare,smoke,version}.sh; do
+    scripts/{features,lint,prepare,smoke,tools/nats,version}.sh; do
     ln -s "$work/stand-in" "$work/$program"
 done
 # At the lowest priority, even a stand-in is slow on a busy machine.
