@@ -105,7 +105,7 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
     edge.metrics.edge.accepted.inc();
     if edge.settings.headroom.is_some_and(|headroom| !headroom.admits(edge.admission.connections())) {
         edge.metrics.work.failed(Work::Connections, "the node's memory is nearly full");
-        return port.rejecter.reject(edge, stream, address, Refusal::Full);
+        return port.rejecter.reject(edge, stream, address, Refused::Memory);
     }
     let proxy = edge.proxies.contains(address.ip());
     let key = (!proxy).then(|| AddressKey::from(address.ip()));
@@ -115,7 +115,7 @@ fn admit(port: &Arc<Port>, stream: TcpStream, address: SocketAddr) {
             if refusal == Refusal::Full {
                 edge.metrics.work.failed(Work::Connections, "the node has as many as RELAY_MAX_CONNECTIONS allows");
             }
-            return port.rejecter.reject(edge, stream, address, refusal);
+            return port.rejecter.reject(edge, stream, address, refusal.into());
         }
     };
     edge.metrics.work.served(Work::Connections);
@@ -205,7 +205,7 @@ async fn read_proxy_header(
             match permit.transpose() {
                 Ok(permit) => Some((stream, connection.with_client(client, permit))),
                 Err(refusal) => {
-                    rejecter.reject(edge, stream, client, refusal);
+                    rejecter.reject(edge, stream, client, refusal.into());
                     None
                 }
             }

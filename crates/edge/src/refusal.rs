@@ -1,11 +1,13 @@
 //! Why the public port refuses a connection or a request, and why it closes a WebSocket.
 
 use waystation_observe::refusals;
+use waystation_security::admission::Refusal;
 
 refusals! {
     /// Why a connection or an HTTP request is refused.
     pub(super) enum Refused {
         Connections = "connections", "RELAY_MAX_CONNECTIONS";
+        Memory = "memory", "RELAY_MEMORY_BYTES";
         AddressConnections = "address_connections", "RELAY_ADDRESS_MAX_CONNECTIONS";
         /// A trusted proxy has sent no header to a port that requires one, or one to a port that takes none.
         ProxyPolicy = "proxy_policy", "RELAY_PROXY_PROTOCOL";
@@ -15,6 +17,15 @@ refusals! {
         Blocked = "blocked";
         Overloaded = "overloaded";
         ServiceDisabled = "service_disabled", "RELAY_SERVICES";
+    }
+}
+
+impl From<Refusal> for Refused {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::Full => Self::Connections,
+            Refusal::AddressFull => Self::AddressConnections,
+        }
     }
 }
 

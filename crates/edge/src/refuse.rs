@@ -19,7 +19,6 @@ use tower::Service;
 
 use super::Edge;
 use super::refusal::Refused;
-use waystation_security::admission::Refusal;
 use waystation_security::proxy_protocol::{self, Policy};
 
 /// Most rejected connections that get a response at one time; further ones are just closed.
@@ -54,10 +53,10 @@ impl Rejecter {
     }
 
     /// Counts the rejection. Responds unless too many rejected connections are getting a response.
-    pub(super) fn reject(&self, edge: &Edge, mut stream: TcpStream, from: SocketAddr, refusal: Refusal) {
-        let (reason, response) = match refusal {
-            Refusal::Full => (Refused::Connections, response!("503 Service Unavailable")),
-            Refusal::AddressFull => (Refused::AddressConnections, response!("429 Too Many Requests")),
+    pub(super) fn reject(&self, edge: &Edge, mut stream: TcpStream, from: SocketAddr, reason: Refused) {
+        let response = match reason {
+            Refused::AddressConnections => response!("429 Too Many Requests"),
+            _ => response!("503 Service Unavailable"),
         };
         let Ok(permit) = self.permits.clone().try_acquire_owned() else {
             return edge.refuse(reason, from.ip());
@@ -74,7 +73,7 @@ impl Rejecter {
                         .await
                         .map_err(io::Error::other)?;
                 }
-                read_probe(&mut stream, &mut head, refusal).await
+                read_probe(&mut stream, &mut head, reason).await
             };
             let probe = tokio::time::timeout(ANSWER_TIMEOUT, probe).await;
             // A response that is lost changes nothing for the node.
@@ -83,7 +82,7 @@ impl Rejecter {
             } else {
                 shared.refuse(reason, from.ip());
                 if !head.is_empty() {
-                    if refusal == Refusal::AddressFull && is_forwarded(&head) {
+                    if reason == Refused::AddressConnections && is_forwarded(&head) {
                         shared.warn_unnamed_proxy(from.ip());
                     }
                     answer(stream, response).await;
@@ -99,7 +98,7 @@ impl Rejecter {
 async fn read_probe(
     stream: &mut (impl AsyncRead + Unpin),
     head: &mut Vec<u8>,
-    refusal: Refusal,
+    reason: Refused,
 ) -> io::Result<Option<&'static str>> {
     while !head.contains(&b'\n') && head.len() < MAX_HEAD_BYTES {
         if stream.read_buf(head).await? == 0 {
@@ -112,19 +111,19 @@ async fn read_probe(
     let path = words.next().and_then(|target| target.split('?').next());
     // Without a third word, the path may be cut off.
     let is_complete = words.next().is_some() && matches!(method, Some("GET" | "HEAD"));
-    Ok(path.filter(|_| is_complete).and_then(|path| probe_path(path, refusal)))
+    Ok(path.filter(|_| is_complete).and_then(|path| probe_path(path, reason)))
 }
 
 /// Returns the path of a probe without the slashes that proxies add, or `None` if a rejected connection gets no answer
 /// to it.
-fn probe_path(path: &str, refusal: Refusal) -> Option<&'static str> {
+fn probe_path(path: &str, reason: Refused) -> Option<&'static str> {
     let mut names = path.split('/').filter(|name| !name.is_empty());
     match (names.next()?, names.next()) {
         // An orchestrator restarts nodes that do not answer these.
         ("health", None) => Some("/health"),
         ("up", None) => Some("/up"),
         // A full node is not ready, but one that refuses only this address may be.
-        ("ready", None) if refusal == Refusal::AddressFull => Some("/ready"),
+        ("ready", None) if reason == Refused::AddressConnections => Some("/ready"),
         _ => None,
     }
 }
@@ -173,7 +172,7 @@ mod tests {
             for cut in 1..request.len() {
                 let (first, second) = request.as_bytes().split_at(cut);
                 let (mut packets, mut head) = (first.chain(second), Vec::new());
-                assert_eq!(read_probe(&mut packets, &mut head, Refusal::Full).await.unwrap(), expected, "{cut}");
+                assert_eq!(read_probe(&mut packets, &mut head, Refused::Connections).await.unwrap(), expected, "{cut}");
                 packets.read_to_end(&mut head).await.unwrap();
                 assert_eq!(head, request.as_bytes(), "nothing is lost");
             }

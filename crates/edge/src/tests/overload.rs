@@ -41,6 +41,18 @@ async fn expect(client: &mut Client, texts: &[&str]) {
     }
 }
 
+fn refused(server: &Server, reason: &'static str) -> u64 {
+    server.edge.metrics.edge.refused.get_or_create(&Reason { reason }).get()
+}
+
+/// Connects to a new TLS port of the server, which has no certificate yet.
+async fn connect_to_tls_port(Server { edge, stop, .. }: &Server) -> TcpStream {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(accept::run(edge.clone(), listener, Some(tls::Tls::default()), Router::new(), stop.clone()));
+    TcpStream::connect(address).await.unwrap()
+}
+
 fn post_to(path: &str) -> String {
     let headers = "Host: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: 2";
     format!("POST {path} HTTP/1.1\r\n{headers}\r\n\r\n{{}}")
@@ -69,11 +81,12 @@ async fn a_lasting_crowd_is_refused_and_its_acknowledgments_are_handled() {
     let busy = exhaust(&server.edge).await;
     poster.write_all(post_to("/body").as_bytes()).await.unwrap();
     let newcomer = tokio::spawn(connect_async(format!("ws://{}/ws", server.address)));
-    until_waiting(&clock, &server, 2).await;
+    let mut with_tls = connect_to_tls_port(&server).await;
+    until_waiting(&clock, &server, 3).await;
     for client in &mut clients {
         send_all(client, &["new", "ack", "new"]).await;
     }
-    until_waiting(&clock, &server, 22).await;
+    until_waiting(&clock, &server, 23).await;
     assert!(!server.edge.metrics.problems.has(Kind::Overloaded));
     clock.pass(Duration::from_secs(8)).await;
     assert!(server.edge.metrics.problems.has(Kind::Overloaded));
@@ -82,6 +95,8 @@ async fn a_lasting_crowd_is_refused_and_its_acknowledgments_are_handled() {
     poster.read_to_string(&mut response).await.unwrap();
     assert!(response.starts_with("HTTP/1.1 503") && response.contains("retry-after: "), "{response}");
     assert!(newcomer.await.unwrap().unwrap_err().to_string().contains("503"));
+    assert_eq!(with_tls.read(&mut [0]).await.unwrap(), 0);
+    assert_eq!(refused(&server, "overloaded"), 3);
     for client in &mut clients {
         expect(client, &["refused", "ack", "refused"]).await;
     }
@@ -139,5 +154,6 @@ async fn connections_beyond_the_assured_ones_are_refused_while_the_memory_is_ful
     let server = serve(EdgeSettings { headroom: Some(headroom), ..quick() }, limits(), &[]).await;
     let _assured = server.connect().await;
     assert!(server.get("/ws").await.starts_with("HTTP/1.1 503"));
+    assert_eq!(["memory", "connections"].map(|reason| refused(&server, reason)), [1, 0]);
     assert!(server.get("/health").await.starts_with("HTTP/1.1 200"));
 }
