@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use tokio::net::TcpListener;
-use tokio::runtime::Handle;
 
 use super::problems::store::StoreCheck;
 use super::record_count::RecordCounter;
@@ -110,7 +109,6 @@ impl Start<'_> {
             readiness: node.readiness.clone(),
             noise_public_key: noise.key().public_text().into(),
             metrics_access: MetricsAccess { public: config.metrics.public, token: config.metrics.token.clone() },
-            workers: Handle::current(),
         };
         if let Some(auth) = services.auth.clone() {
             self.settings.follow(move |config| config.auth.iter().for_each(|limits| auth.reconfigure(limits)));

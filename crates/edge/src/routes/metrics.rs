@@ -74,8 +74,6 @@ async fn metrics(State(services): State<Services>, Query(query): Query<MetricsQu
         response.headers_mut().insert(VARY, http::HeaderValue::from_static("accept"));
         return response;
     }
-    // The metrics count the tasks of the current runtime.
-    let _workers = services.workers.enter();
     let text = services.edge.metrics.prometheus() + &dcp_text(&services, &pairing);
     ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"), (VARY, "accept")], text).into_response()
 }

@@ -18,7 +18,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response_with_state};
 use axum::routing::{get, post};
-use tokio::runtime::Handle;
 
 use super::auth::Auth;
 use super::blocked;
@@ -62,8 +61,6 @@ pub struct Services {
     pub noise_public_key: Arc<str>,
     /// Access to the metrics.
     pub metrics_access: MetricsAccess,
-    /// The runtime of the services. The metrics port runs on another.
-    pub workers: Handle,
 }
 
 impl Services {

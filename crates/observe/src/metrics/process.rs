@@ -13,6 +13,7 @@ use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use rustix::process::{Resource, getrlimit};
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use waystation_platform::usage::{OPEN_FILES, Usage, boot_time};
@@ -25,11 +26,13 @@ const LIST_INTERVAL: Duration = Duration::from_secs(10);
 struct Process {
     /// The number of open files when they were last listed, and when that was.
     listed: Mutex<Option<(u64, Instant)>>,
+    /// The runtime of the services. A scrape may run on another, that of the metrics port.
+    runtime: Option<Handle>,
 }
 
 /// Adds the collector, which reads the values whenever `registry` is encoded.
 pub(super) fn register(registry: &mut Registry) {
-    registry.register_collector(Box::new(Process::default()));
+    registry.register_collector(Box::new(Process { runtime: Handle::try_current().ok(), ..Process::default() }));
 }
 
 impl Process {
@@ -73,7 +76,7 @@ impl Collector for Process {
             write("process_threads", "Threads", &gauge(now.threads))?;
             write("process_open_fds", "Open files, connections included", &gauge(open_files))?;
         }
-        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+        if let Some(runtime) = &self.runtime {
             let tasks = gauge(runtime.metrics().num_alive_tasks() as u64);
             write("waystation_runtime_tasks", "Asynchronous tasks that have not ended", &tasks)?;
         }
