@@ -1,6 +1,7 @@
 use std::pin::pin;
 
-use futures::{FutureExt, poll};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt, poll};
 use tokio::time::advance;
 
 use super::queue::{CROWD, MAX_BURST, MAX_WAIT};
@@ -61,7 +62,8 @@ async fn old_work_is_refused_in_an_overload_and_moves_forward_otherwise() {
 async fn turns_keep_their_length_whatever_a_request_costs() {
     let throttle = Throttle::default();
     let mut running = pin!(throttle.clone().run());
-    for cost in [100, 2000, 500].map(Duration::from_micros) {
+    for (micros, batches) in [(100, 32..=32), (4000, 16..=20), (2000, 32..=32), (500, 32..=32)] {
+        let cost = Duration::from_micros(micros);
         let (end, mut turn) = (Instant::now() + 10 * SECOND, Duration::ZERO);
         while Instant::now() < end {
             assert!(poll!(&mut running).is_pending());
@@ -72,7 +74,40 @@ async fn turns_keep_their_length_whatever_a_request_costs() {
             }
         }
         assert!(turn.abs_diff(TURN) <= TURN / 5, "{cost:?}: {turn:?}");
+        assert!(batches.contains(&throttle.max_batch()), "{cost:?}: {}", throttle.max_batch());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_waits_for_queued_tasks_but_not_for_ever() {
+    let (runtime, mut turn) = (Handle::current(), pin!(end_of_turn()));
+    // Only tasks from another thread enter the shared queue.
+    std::thread::spawn(move || (0..10_000).for_each(|_| drop(runtime.spawn(async {})))).join().unwrap();
+    for _ in 0..2 {
+        assert!(poll!(&mut turn).is_pending());
+        advance(MAX_TURN / 2).await;
+    }
+    assert!(poll!(&mut turn).is_ready());
+    assert!(Handle::current().metrics().global_queue_depth() > MAX_QUEUED_TASKS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn refusing_a_long_backlog_postpones_the_next_refusal() {
+    let (throttle, account) = (Throttle::default(), Budget::unlimited().account(()));
+    let mut running = pin!(throttle.clone().run());
+    assert!(poll!(&mut running).is_pending() && throttle.try_start(1000));
+    let mut waiting: FuturesUnordered<_> = (0..3 * CROWD).map(|_| throttle.wait(&account, claim(1.0))).collect();
+    let mut refused_in = async |turns| {
+        for _ in 0..turns {
+            advance(SECOND).await;
+            assert!(poll!(&mut running).is_pending());
+        }
+        let verdicts = std::iter::from_fn(|| waiting.next().now_or_never().flatten());
+        verdicts.filter(|verdict| matches!(verdict, Verdict::Refuse(_))).count()
+    };
+    assert!(refused_in(10).await > 0);
+    throttle.charge_refusal((6 * MIN_CREDIT * REFUSALS_PER_CREDIT) as usize);
+    assert_eq!([refused_in(5).await, refused_in(1).await], [0, 1]);
 }
 
 #[tokio::test(start_paused = true)]
