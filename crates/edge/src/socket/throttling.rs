@@ -15,7 +15,7 @@ use super::{Phase, Socket, incoming};
 use crate::wire::Wire;
 use waystation_runtime::budget::{Direction, Permit};
 use waystation_runtime::protocol::Priority;
-use waystation_runtime::throttle::{Claim, Load, Verdict, cost_of};
+use waystation_runtime::throttle::{Claim, Load, Verdict, cost_of, rank_of};
 
 /// While a client waits, the node reads ahead until the client's load reaches this. Otherwise all clients would look
 /// light when an overload begins.
@@ -92,8 +92,7 @@ impl Socket {
             Poll::Pending => {
                 while claim.load < HEAVY_LOAD && self.wire.read_ahead() {
                     let load = *own_load + backlog(&self.wire, message);
-                    // The queue tells loads apart by their logarithm.
-                    if load.log2().floor() > claim.load.log2().floor() {
+                    if rank_of(load) > rank_of(claim.load) {
                         claim.load = load;
                         *verdict = self.edge.throttle.wait(self.outbox.account(), *claim).boxed();
                         context.waker().wake_by_ref();

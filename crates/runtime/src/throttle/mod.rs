@@ -35,7 +35,7 @@ use queue::Queue;
 use waystation_observe::metrics::Metrics;
 use waystation_observe::problems::Kind;
 
-pub use queue::{Claim, Verdict};
+pub use queue::{Claim, Verdict, rank_of};
 pub use rate::{Load, Rate};
 
 /// How long a turn takes on a node that has more work than time. A message between two nodes needs about ten turns.

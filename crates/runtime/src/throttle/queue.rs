@@ -33,6 +33,12 @@ pub struct Claim {
     pub is_refusable: bool,
 }
 
+/// Returns the rank of a load. The lowest goes first. It is a logarithm, so that similar senders take turns.
+#[must_use]
+pub fn rank_of(load: f32) -> u32 {
+    load.log2() as u32
+}
+
 /// The end of a wait for credit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
@@ -44,7 +50,6 @@ pub enum Verdict {
 
 struct Waiter {
     user: u64,
-    /// The lowest rank goes first. It is the logarithm of the load, so that similar senders take turns.
     rank: u32,
     claim: Claim,
     verdict: oneshot::Sender<Verdict>,
@@ -69,7 +74,7 @@ impl Queue {
     pub fn push(&mut self, user: u64, claim: Claim, verdict: oneshot::Sender<Verdict>) {
         self.of_user.add(user, 1);
         // A user does not become light by spreading its load over many connections.
-        let rank = (claim.load * self.of_user.get(&user) as f32).log2() as u32;
+        let rank = rank_of(claim.load * self.of_user.get(&user) as f32);
         self.insert(Waiter { user, rank, claim, verdict });
     }
 
