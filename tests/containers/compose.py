@@ -37,9 +37,9 @@ async def execute(node, *command):
     return await docker("exec", container.strip(), *command)
 
 
-async def ready(*names, seconds=READY_SECONDS):
+async def ready(*names):
     """Waits until these nodes take clients."""
-    await asyncio.gather(*(until(lambda name=name: is_ready(NODES[name]), seconds, f"{name} is ready")
+    await asyncio.gather(*(until(lambda name=name: is_ready(NODES[name]), READY_SECONDS, f"{name} is ready")
                            for name in names))
 
 

@@ -10,8 +10,6 @@ from nodes import fixed
 from vauchi import Client, new_mailbox
 
 PROFILE = ("--env-file", ROOT / "deploy/compose/postgres.env")
-# Before they are ready, the nodes also create their schemas and move their data.
-MOVE_SECONDS = 60
 # The profile's image cannot be pulled everywhere, so this machine's PostgreSQL does what that image does at its start.
 SYSTEM = ("/usr", "/bin", "/lib", "/lib64", "/etc/passwd")
 START = """
@@ -44,7 +42,7 @@ async def check():
 
     await _start_database()
     await compose(*PROFILE, "up", "--detach", *NODES)
-    await ready(*NODES, seconds=MOVE_SECONDS)
+    await ready(*NODES)
 
     lost = [name for region in (EU, US) for name in list(region)[1:]]
     await compose(*PROFILE, "kill", *lost)
