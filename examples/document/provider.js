@@ -31,6 +31,8 @@ export function share (doc, devices, options, save) {
         // A handler that throws is retried, and would hold up this sender for ever.
         return console.warn('Dropped a malformed update:', error)
       }
+      // Yjs has no event for an update that must wait for an earlier one, so the tabs get it as it came.
+      tellTabs(data)
       // The relay deletes the update when this handler returns.
       await save(data)
     }
@@ -46,15 +48,19 @@ export function share (doc, devices, options, save) {
     }
   }
 
+  /** @param {Uint8Array} update */
+  function tellTabs (update) {
+    if (client.state.status !== 'closed') tabs.postMessage({ update })
+  }
+
   /** @param {unknown} error */
   function report (error) {
     if (client.state.status !== 'closed') console.warn('An update was not saved or sent:', error)
   }
 
   doc.on('update', (update, origin) => {
-    if (origin === tabs) return
-    if (client.state.status !== 'closed') tabs.postMessage({ update })
-    if (origin === client) return
+    if (origin === tabs || origin === client) return
+    tellTabs(update)
     Promise.all([save(update), publish(others.filter((id) => !behind.has(id)), update)]).catch(report)
   })
   tabs.onmessage = ({ data: { update, isNew } }) => {

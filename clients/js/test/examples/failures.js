@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Identity, memoryStore } from "waystation-client";
+import { connect, Identity, memoryStore } from "waystation-client";
 import { share } from "../../../../examples/document/provider.js";
 import { join } from "../../../../examples/mls/member.js";
 import * as mls from "../../../../examples/node_modules/ts-mls/dist/src/index.js";
@@ -83,4 +83,28 @@ test("two tabs with one store show what either of them, or another device, has t
   await until(() => texts.every(({ length }) => length === 45));
   texts.push(start(identities[1], { store }));
   await until(() => texts.every((text) => `${text}` === `${texts[0]}`));
+});
+
+test("both tabs show an update that reached one of them before the update on which it builds", async (t) => {
+  const [node, store] = [await startNode(t), shared(memoryStore())];
+  const [docs, saved] = [[new Y.Doc(), new Y.Doc()], []];
+  for (const doc of docs) {
+    const options = { urls: node.url, identity: identities[1], store };
+    const client = share(doc, ids.slice(0, 2), options, () => saved.push(doc));
+    t.after(() => client.close());
+  }
+  // New tabs exchange their whole documents, which would hide a lost update, so the test lets them finish.
+  docs[1].getText("title").insert(0, "x");
+  await until(() => docs[0].getText("title").length === 1);
+
+  const [author, updates] = [new Y.Doc(), []];
+  author.on("update", (update) => updates.push(update));
+  for (const letter of "ba") author.getText().insert(0, letter);
+  const sender = connect({ urls: node.url, identity: identities[0] });
+  t.after(() => sender.close());
+  saved.length = 0;
+  await sender.send(ids[1], updates[1]);
+  const receiver = await until(() => saved[0]);
+  Y.applyUpdate(docs.find((doc) => doc !== receiver), updates[0]);
+  await until(() => docs.every((doc) => `${doc.getText()}` === "ab"));
 });
