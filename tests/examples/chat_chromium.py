@@ -22,6 +22,10 @@ RING_MS = 60_000
 KEEP_LAST_PEER = """window.RTCPeerConnection = class extends RTCPeerConnection {
     constructor(...options) { super(...options); window.peer = this; }
 }"""
+# Chromium can keep a registration waiting behind its check for updates, so a page with a worker must not depend on it.
+STALL_LATER_REGISTRATIONS = """if (navigator.serviceWorker?.controller) {
+    navigator.serviceWorker.register = () => new Promise(() => {});
+}"""
 # Returns the TURN server in use, once sound has arrived and pictures have been decoded.
 MEDIA_ROUTE = """async () => {
     const stats = await peer.getStats();
@@ -296,6 +300,7 @@ def check(report: Report, work: Path, alice: str, bob: str) -> None:
         context.set_default_timeout(TIMEOUT_SECONDS * 1000)
         context.grant_permissions(["notifications", "camera", "microphone"])
         context.add_init_script(KEEP_LAST_PEER)
+        context.add_init_script(STALL_LATER_REGISTRATIONS)
         chat = Conversation(context, work, alice, bob)
         for step in (
             chat.messages_cross_two_nodes_and_stay_text,

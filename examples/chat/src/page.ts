@@ -55,7 +55,8 @@ async function receiveAndNotify(directory: Directory, message: Message): Promise
 
 async function setUpNotifications(client: Client): Promise<void> {
   if (!("serviceWorker" in navigator && "PushManager" in window)) return;
-  await navigator.serviceWorker.register("worker.js");
+  // On a later visit this can queue behind the browser's slow check for updates, while the worker is ready at once.
+  void navigator.serviceWorker.register("worker.js");
   const registration = await navigator.serviceWorker.ready;
   const bell = element("bell");
 
