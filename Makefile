@@ -17,6 +17,7 @@ NEMESIS_LOAD ?= protocol
 NEMESIS_SEED ?= 1
 NEMESIS_SECONDS ?= 60
 NEMESIS_FAULTS ?= all
+DISASTER_SEEDS ?= 1 2 3 4 5 6 7 8 9 10
 BENCH_SECONDS ?= 300
 ATTACHMENT_MB ?= 2000
 SOAK_STORE ?= rocksdb
@@ -148,11 +149,19 @@ release-test: ## test the release steps against a local registry (needs root)
 	$(PREPARE) --only-paths tests/release/run.sh
 
 ##@ Long tests and benchmarks
-.PHONY: nemesis soak crowd overload torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
+.PHONY: nemesis disasters soak crowd overload torture failovers evacuation moves upgrade client-upgrade push-burst image-test fuzz bench client-bench attachment-bench
 
 nemesis: ## test a cluster under partitions and crashes (see tests/nemesis/README.md)
 	NEMESIS_SETUP=$(NEMESIS_SETUP) NEMESIS_LOAD=$(NEMESIS_LOAD) $(PREPARE) --only-paths scripts/nemesis.sh \
 		--seed $(NEMESIS_SEED) --seconds $(NEMESIS_SECONDS) --faults $(NEMESIS_FAULTS) $(NEMESIS_OPTIONS)
+
+disasters: $(addprefix disaster-,$(DISASTER_SEEDS)) ## test five regions as they are rebuilt and restored (DISASTER_SEEDS)
+
+# Each seed is a target, so that -j runs several at once. Every fifth has a region with PostgreSQL.
+disaster-%: $(if $(BINARY),,build)
+	NEMESIS_SETUP=federation$(if $(filter %0 %5,$*),-postgres) $(PREPARE) --only-paths sh -c \
+		'BINARY=$${BINARY:-$$CARGO_TARGET_DIR/release/waystation} exec scripts/nemesis.sh --seed $* --regions 5 --loss 1 \
+		--faults disasters,kill,regions_isolate --seconds 0 --every-fault --rate 10 --churners 1 $(NEMESIS_OPTIONS)'
 
 soak: $(if $(BINARY),,build) ## test for leaks under an hour of load (see tests/soak/README.md)
 	SOAK_STORE=$(SOAK_STORE) $(PREPARE) --only-paths scripts/soak.sh --seconds $(SOAK_SECONDS) $(SOAK_OPTIONS)

@@ -15,7 +15,7 @@ import checks
 from history import History
 from load import Load
 from load.library import UNFIT_FAULTS, Traffic, running_clients
-from testbed import health, schedule
+from testbed import disasters, health, schedule
 from testbed.network import enter_private_namespaces
 from testbed.setups import SETUPS, Plan, fewest_nodes, running_testbed
 from timing import SPREAD_SECONDS
@@ -37,9 +37,12 @@ def argument_parser():
     add("--seed", type=int, default=1, help="fixes the faults and their lengths, and not the timing of the clients")
     add("--seconds", type=int, default=60, help="the time in which faults begin")
     add("--faults", default="all", help="names of faults or their groups, with commas between them")
+    add("--every-fault", action="store_true", help="go on after that time until each of these faults has come")
     add("--overlap", action="store_true", help="run a fault of the network and one of a node at the same time")
     add("--skew", type=int, default=0, help="seconds by which the clock of one node is ahead; negative for behind")
-    add("--nodes", type=int, help="5 by default, and 7 in a federation")
+    add("--nodes", type=int, help="5 by default, and 7 to 9 in a federation")
+    add("--regions", type=int, choices=(3, 4, 5), default=Plan.regions, help="the size of a federation")
+    add("--loss", type=float, default=Plan.loss, help="percent of the packets that the lines between regions lose")
     add("--mbit", type=float, default=Plan.mbit, help="Mbit/s in each direction of a line between regions")
     add("--rate", type=int, default=40, help="blobs a second")
     add("--churners", type=int, default=2, help="clients that store, purge and look without a pause")
@@ -55,7 +58,7 @@ def argument_parser():
 
 def plan_of(options):
     """Raises `ValueError` if the options do not fit together."""
-    fewest = fewest_nodes(options.setup)
+    fewest = fewest_nodes(options.setup, options.regions)
     nodes = options.nodes or max(5, fewest)
     if nodes < fewest:
         raise ValueError(f"the set-up {options.setup} needs {fewest} nodes or more")
@@ -65,12 +68,15 @@ def plan_of(options):
         raise ValueError(f"the set-up {options.setup} needs --postgres-programs")
     if not options.mbit > 0:
         raise ValueError("--mbit must be above 0")
+    if not 0 <= options.loss < 100:
+        raise ValueError("--loss must be at least 0 and below 100")
     settings = dict(pair.split("=", 1) for pair in options.env)
     if options.load == "library":
         # Expired notices count as blobs until they are swept, and the run waits for empty stores.
         settings.setdefault("RELAY_CLEANUP_INTERVAL", "10")
     old_binary, programs = options.old_binary, options.postgres_programs
-    return Plan(options.binary, options.setup, nodes, options.skew, old_binary, programs, settings, options.mbit)
+    lines = {"mbit": options.mbit, "regions": options.regions, "loss": options.loss}
+    return Plan(options.binary, options.setup, nodes, options.skew, old_binary, programs, settings, **lines)
 
 
 def faults_of(options):
@@ -95,10 +101,15 @@ def exercise(testbed, faults, options):
     time.sleep(2)
     usage_before = health.measure_usage(testbed.nodes, 5)
     load.start()
-    # In a federation, the first fault is to meet names that have only just become established.
-    time.sleep(3 * SPREAD_SECONDS if testbed.is_federation else 2)
+    time.sleep(2)
+    if testbed.is_federation:
+        if "restore" in faults:
+            disasters.back_up(testbed)
+        load.outdate_backup()
+        # The first fault is to meet names that have only just become established.
+        time.sleep(2 * SPREAD_SECONDS)
 
-    schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap)
+    schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap, options.every_fault)
 
     calm_until = time.monotonic() + testbed.settle + CALM_SECONDS
     health.heal(testbed)
@@ -112,7 +123,7 @@ def exercise(testbed, faults, options):
 def exercise_library(testbed, faults, options):
     with running_clients(testbed, Traffic(options.messages, options.files, options.seconds)) as clients:
         time.sleep(2)
-        schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap)
+        schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap, options.every_fault)
         calm_from = time.monotonic() + testbed.settle
         health.heal(testbed)
         clients.finish()

@@ -31,6 +31,12 @@ class Lines(unittest.TestCase):
             self.router.send(packet(EU_1, US), 0)
         self.assertAlmostEqual(len(self.router.take_arrived(10)), 100, delta=1)
 
+    def test_a_lossy_line_drops_its_share(self) -> None:
+        self.router.configure({EU_1: "eu", US: "us"}, [(["eu", "us"], 0.2, 1)], loss=2)
+        for second in range(5000):
+            self.router.send(packet(EU_1, US), second)
+        self.assertAlmostEqual(len(self.router.take_arrived(5001)), 4900, delta=30)
+
 
 if __name__ == "__main__":
     unittest.main()

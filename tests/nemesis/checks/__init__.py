@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 
-from checks import library, mailboxes, names, nodes, outages, regions, requests
+from checks import erasures, library, mailboxes, names, nodes, outages, regions, requests
 from checks.admissions import admission
 from checks.run import Finding, Run
 
@@ -15,7 +15,7 @@ ENOUGH = 10
 def judge(run):
     """Lists the findings by their title and the reason that admits them. That reason is None for a violation."""
     ownership = regions if run.is_federation else names
-    areas = (library, nodes) if run.uses_library else (mailboxes, ownership, requests, nodes, outages)
+    areas = (library, nodes) if run.uses_library else (mailboxes, erasures, ownership, requests, nodes, outages)
     findings = [finding for area in areas for finding in area.check(run)]
     if not run.uses_library and min(len(run.of[kind]) for kind in ESSENTIAL) < ENOUGH:
         findings.append(Finding("the run did too little to mean anything", _counts(run)))
@@ -40,7 +40,7 @@ def report(events, tolerated=(), examples=2):
             print("   ", finding.text)
     print(library.summary(run) if run.uses_library else _counts(run))
     if run.is_federation and not run.uses_library:
-        print(regions.summary(run))
+        print(*erasures.summary(run), regions.summary(run), sep="\n")
     if run.has_two_databases and not run.uses_library:
         print(outages.summary(run))
     return violations

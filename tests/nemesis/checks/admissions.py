@@ -16,7 +16,7 @@ BETWEEN_STORES = {
     "purged blob came back/fault": "blobs of a store may come until it has heard of the purge",
     "young vault name taken by a second key/fault": "a name bound in a split may have two keys until it heals",
     "message overtaken while its node was out of reach": "later messages do not wait for a node that the sender left",
-    "purge lost with its disk": "the only store that knew of the purge was wiped",
+    "purge lost with its disk": "the only store that knew of the purge was wiped or restored",
 }
 # A finding has one of these titles only under the conditions in `ownership.py`.
 BETWEEN_CLUSTERS = {
@@ -24,7 +24,7 @@ BETWEEN_CLUSTERS = {
     ownership.NOT_COPIED: "with the old release, an unreachable region counts as one without the key",
     ownership.OLD_CONFLICT: "conflicts from before two regions compared their bindings stay as they are",
     ownership.WRONG_CLOCK: "a wrong clock decides which of two bindings is older",
-    ownership.WIPED: "the only store that had the binding was wiped",
+    ownership.WIPED: "the only store that had the binding was wiped or restored",
     "blob stayed with the second key": "where a name has two keys, neither may read or delete the other's mail",
 }
 WITH_WRONG_CLOCK = {

@@ -5,19 +5,30 @@ from collections import defaultdict
 from typing import NamedTuple
 
 from checks.ownership import Ownership
-from checks.run import Finding
+from checks.run import Finding, Run
 from history import group_by
 
 
 class Purge(NamedTuple):
-    """`answered` is infinite for a purge without an answer."""
+    """`answered` is infinite for a purge without an answer. An erasure `is_confirmed` if every region has it."""
 
     node: str
     asked: float
     answered: float
+    verb: str
+    is_confirmed: bool
 
     def __str__(self):
-        return f"purged at {self.node} {self.asked:.2f}-{self.answered:.2f}"
+        return f"{self.verb} at {self.node} {self.asked:.2f}-{self.answered:.2f}"
+
+
+def purges_by_mailbox(run: Run) -> dict[str, list[Purge]]:
+    answers, purges = {event["session"]: event for event in run.of["purged"]}, defaultdict(list)
+    for event in run.of["purge"]:
+        answer = answers.get(event["session"], {"t": math.inf})
+        verb, is_confirmed = "erased" if event.get("role") == "operator" else "purged", bool(answer.get("is_confirmed"))
+        purges[event["box"]].append(Purge(event["node"], event["t"], answer["t"], verb, is_confirmed))
+    return purges
 
 
 def check(run):
@@ -37,10 +48,7 @@ class Blobs:
         self.stored = {blob: events[0] for blob, events in group_by("blob", run.of["stored"]).items()}
         self._failed = {event["blob"] for event in run.of["failed"]}
         self._acked = {blob: event for event in reversed(run.of["acked"]) for blob in event["blobs"]}
-        answers = {event["session"]: event["t"] for event in run.of["purged"]}
-        self._purges = defaultdict(list)
-        for event in run.of["purge"]:
-            self._purges[event["box"]].append(Purge(event["node"], event["t"], answers.get(event["session"], math.inf)))
+        self._purges = purges_by_mailbox(run)
         self._ownership = Ownership(run) if run.is_federation else None
         self._connected_to_the_end = {event["box"]: event["opened"] for event in run.of["close"] if event["is_last"]}
         self._first_delivery = {}
@@ -94,7 +102,7 @@ class Blobs:
         here = [
             one
             for one in purges
-            if one.node in run.sharers(delivery["node"]) and not run.was_wiped(one.node, one.asked, delivery["t"])
+            if one.node in run.sharers(delivery["node"]) and not run.forgot(one.node, one.answered, delivery["t"])
         ]
         # The old node is to blame for its purges only if no other node has answered one.
         purgers = {purge.node for purge in purges}
@@ -111,9 +119,10 @@ class Blobs:
             yield self._finding("purged blob came back", delivery, purges[-1], blamed)
 
     def _is_lost_with_its_disk(self, purge, delivery):
-        """Whether a fault kept the purge from spreading, and its node was wiped before that fault had settled."""
+        """Whether a fault kept the purge from spreading, and its node lost it before that fault had settled."""
         faults = self._run.faults_between(purge.asked, purge.answered)
-        return bool(faults) and self._run.was_wiped(purge.node, purge.asked, min(self._due(purge.asked), delivery["t"]))
+        till = min(self._run.settled_by(purge.asked), delivery["t"])
+        return bool(faults) and self._run.forgot(purge.node, purge.answered, till)
 
     def _check_order(self, delivery):
         """Only the first delivery of a blob that was sent once has a place in its sender's order."""
@@ -142,9 +151,12 @@ class Blobs:
     def _check_missing(self, stored, text):
         """A purge may take whatever was sent before its answer, and a wipe whatever may have been on that disk."""
         run, sent, purges = self._run, self._sends[stored["blob"]][0]["t"], self._purges[stored["box"]]
-        may_have_moved = any(event["t"] > stored["t"] for event in run.of["evacuated"])
-        holders = run.cluster_of if may_have_moved else [stored["node"]]
+        moves = [event for event in run.of["evacuated"] if event["t"] > stored["t"]]
+        holders = run.cluster_of if moves else [stored["node"]]
         if any(purge.answered >= sent for purge in purges) or any(run.was_wiped(node, sent) for node in holders):
+            return
+        # An evacuation writes the blob anew, on a node whose backup lacks it.
+        if any(run.lost_in_disaster(stored["node"], write["t"]) for write in (stored, *moves)):
             return
         if stored["box"].startswith("once") and purges:
             served_by = (stored["node"], purges[-1].node)
@@ -160,17 +172,9 @@ class Blobs:
         return bool(self._ownership and box.endswith("-token") and self._ownership.lasting_excuse(box, region))
 
     def _check_promptness(self, stored, delivery, text):
-        since, due = self._connected_to_the_end.get(stored["box"]), self._due(stored["t"])
+        since, due = self._connected_to_the_end.get(stored["box"]), self._run.settled_by(stored["t"])
         if delivery["t"] > self._run.first_last_visit and since is not None:
             yield Finding("blob not delivered to a connected recipient", f"{text}; connected since {since:.1f}")
         elif delivery["t"] > due:
             detail = f"came at {delivery['t']:.1f} at {delivery['node']}, due at {due:.1f}"
             yield Finding("blob late for a connected recipient", f"{text}, {detail}")
-
-    def _due(self, since):
-        """The end of the first stretch without faults that is long enough for everything to settle."""
-        due = since + self._run.settle
-        for fault in self._run.faults:
-            if fault.began <= due:
-                due = max(due, fault.over + self._run.settle)
-        return due

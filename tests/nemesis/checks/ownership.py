@@ -7,7 +7,7 @@ import math
 from collections import defaultdict
 from typing import Any
 
-from checks.run import Run
+from checks.run import Fault, Run
 from clients.dcp import REFUSED
 from timing import SPREAD_SECONDS
 
@@ -58,7 +58,7 @@ class Ownership:
             # The nodes of a healthy cluster ask each other, and those of a database share their bindings.
             is_young = since < self._spread_by(homes[region]["t"])
             return YOUNG if is_young and has_fault and region != run.database_cluster else None
-        if since < self._spread_by(self._first_binding(name)["t"]):
+        if since < self._established_by(self._first_binding(name)):
             return YOUNG
         return NOT_COPIED if has_fault and self._lacks_copy(name, region, since, till) else None
 
@@ -78,7 +78,7 @@ class Ownership:
         run, name, since = self._run, squat["name"], squat["opened"]
         excuse = self._passing_excuse(name, self._region(squat), since, squat["t"])
         regions = set(run.cluster_of.values())
-        if self._was_wiped_while_young(name, squat["t"]):
+        if self._was_wiped_while_young(name, squat["t"]) or self._met_disaster_while_young(name):
             cause = WIPED
         elif excuse == YOUNG and run.skew:
             cause = WRONG_CLOCK
@@ -98,9 +98,21 @@ class Ownership:
         ends = [fault.over + run.settle for fault in run.faults_between(binding["t"], binding["t"])]
         return bool(ends) and run.was_wiped(binding["node"], binding["t"], min(till, max(ends)))
 
-    def _spread_by(self, since: float) -> float:
+    def _met_disaster_while_young(self, name: str) -> bool:
+        """Whether the owner's region lost the binding before it must have been copied to any other."""
+        run, binding = self._run, self._first_binding(name)
+        faults = [fault for fault in run.faults if fault.concerns({self._region(binding)})]
+        return run.lost_in_disaster(binding["node"], binding["t"], self._spread_by(binding["t"], faults))
+
+    def _established_by(self, binding: Event) -> float:
+        """A region that is down in a disaster delays no binding of the others, because it must ask when it returns."""
+        copied, home = binding["t"] + SPREAD_SECONDS, {self._region(binding)}
+        faults = [fault for fault in self._run.faults if fault.concerns(home) or fault.replaced < copied]
+        return copied if self._spread_by(binding["t"], faults) == copied else self._spread_by(binding["t"])
+
+    def _spread_by(self, since: float, faults: list[Fault] | None = None) -> float:
         """The end of the first stretch that is free of faults and their effects, and long enough to copy a binding."""
-        for fault in self._run.faults:
+        for fault in self._run.faults if faults is None else faults:
             if fault.began <= since + SPREAD_SECONDS:
                 since = max(since, fault.over + self._run.settle)
         return since + SPREAD_SECONDS

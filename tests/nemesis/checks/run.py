@@ -8,12 +8,25 @@ from history import group_by
 from timing import settle_seconds
 
 PLANNED = {"join", "leave", "grow"}
+DISASTERS = {"rebuild", "restore"}
 
 
 class Fault(NamedTuple):
+    """A disaster has a `region`, whose stores were `replaced` with ones that have only what was there at `backup`."""
+
     name: str
     began: float
     over: float
+    region: str | None = None
+    replaced: float = math.inf
+    backup: float = -math.inf
+
+    def concerns(self, regions: set[str] | None) -> bool:
+        """A disaster does not disturb other regions among themselves. Any other fault may."""
+        return not regions or not self.region or self.region in regions
+
+    def loses(self, written: float, till: float) -> bool:
+        return self.backup < written < self.replaced < till
 
 
 @dataclass
@@ -50,9 +63,25 @@ class Run:
         self.database_of = {event["node"]: event.get("database") for event in self.of["node"]}
         ends = {event["number"]: event["t"] for event in self.of["fault-over"]}
         faults = [Fault(event["fault"], event["t"], ends.get(event["number"], math.inf)) for event in self.of["fault"]]
-        self.faults = [fault for fault in faults if fault.name != "none"]
+        self.faults = [self._with_region(fault) for fault in faults if fault.name != "none"]
+        self.disasters = [fault for fault in self.faults if fault.region]
         visits = [event["t"] for event in self.of["last-visit"]] or [math.inf]
         self.first_last_visit, self.second_last_visit = visits[0], visits[-1]
+
+    def _with_region(self, fault: Fault) -> Fault:
+        for event in self.of["region-replaced"]:
+            if fault.name in DISASTERS and fault.began <= event["t"] <= fault.over:
+                backup = self.of["backup"][0]["t"] if fault.name == "restore" else -math.inf
+                return fault._replace(region=event["region"], replaced=event["t"], backup=backup)
+        return fault
+
+    def settled_by(self, since: float, regions: set[str] | None = None) -> float:
+        """The end of the first stretch without faults that is long enough for these regions, or all, to settle."""
+        due = since + self.settle
+        for fault in self.faults:
+            if fault.began <= due and fault.concerns(regions):
+                due = max(due, fault.over + self.settle)
+        return due
 
     def faults_between(self, since, till, aftermath=None):
         """The faults in effect in this time, or up to `aftermath` seconds before it. That is `settle` by default."""
@@ -72,6 +101,13 @@ class Run:
         """Whether the node lost its store in this time. A node of a database has none to lose."""
         wipes = [] if self.uses_database(node) else self.of["wiped"]
         return any(wipe["node"] == node and since < wipe["t"] < till for wipe in wipes)
+
+    def lost_in_disaster(self, node: str, written: float, till: float = math.inf) -> bool:
+        return any(fault.region == self.cluster_of[node] and fault.loses(written, till) for fault in self.disasters)
+
+    def forgot(self, node: str, written: float, till: float = math.inf) -> bool:
+        """Whether a wipe or a disaster before `till` took what the node had written at that time."""
+        return self.was_wiped(node, written, till) or self.lost_in_disaster(node, written, till)
 
     def finding(self, kind, since, till, text, served_by=()):
         """A finding about this time, which says what the faults were doing."""

@@ -23,7 +23,7 @@ COMMANDS = {
     "chromium": [sys.executable, str(PROGRAMS / "in_chromium.py")],
 }
 # A wipe loses messages by design, and nodes that leave could be all that a client knows.
-UNFIT_FAULTS = {"wipe", "leave"}
+UNFIT_FAULTS = {"wipe", "leave", "rebuild", "restore"}
 FILE_BYTES = 20_000_000
 START_SECONDS = 60
 STOP_SECONDS = 20

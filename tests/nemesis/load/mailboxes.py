@@ -6,6 +6,7 @@
 | purge           | acknowledges nothing, and purges again and again |
 | once            | purges once, between two blobs                   |
 | keep            | has proven its key, and reads only at the end    |
+| erase           | is erased or purges, as `erasures.py` describes  |
 """
 
 import itertools
@@ -14,6 +15,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
+from checks.run import Run
 from clients.mailbox import new_name
 from history import group_by
 from load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob
@@ -45,6 +47,8 @@ class MailboxLoad:
         self._travellers = self._busy[:2] if testbed.is_federation else []
         # `RivalLoad` adds the mailboxes that it binds during the run.
         self.bound_later = []
+        # `ErasureLoad` adds its users.
+        self.to_be_erased = []
 
     def prepare(self, rng):
         """Proves the keys, and puts a blob for each kept mailbox on each node."""
@@ -176,7 +180,7 @@ class MailboxLoad:
 
     def visit_all(self, rng):
         """Visits each mailbox twice: all that is left must come at the first visit, and nothing at the second."""
-        boxes = self._busy + self.kept + self._churned + self._purged_once + self.bound_later
+        boxes = self._busy + self.kept + self._churned + self._purged_once + self.bound_later + self.to_be_erased
         for due in (self._undelivered(boxes), [set()] * len(boxes)):
             self._history.note("last-visit")
             # Another region may have given a token away, which is for the checks of names to judge.
@@ -186,8 +190,10 @@ class MailboxLoad:
 
     def _undelivered(self, boxes):
         """For each mailbox, the blobs that are worth waiting for: those stored since its last purge, and never read."""
+        run = Run(self._history.events)
+        lost = {event["blob"] for event in run.of["stored"] if run.lost_in_disaster(event["node"], event["t"])}
         events = group_by("box", [event for event in self._history.events if "box" in event])
-        return [_undelivered_blobs(events[box.label]) for box in boxes]
+        return [_undelivered_blobs(events[box.label]) - lost for box in boxes]
 
     def _last_visit(self, node, box, due):
         is_contested = self._testbed.is_federation and box.has_token

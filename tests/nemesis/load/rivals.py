@@ -12,7 +12,7 @@ from random import Random
 from clients.keys import Key
 from clients.mailbox import MailboxClient
 from load.mailboxes import MailboxLoad
-from load.sessions import Mailbox, Reader, Sender, new_blob, note_claim
+from load.sessions import Mailbox, NotOwnerError, Reader, Sender, new_blob, note_claim
 from load.workers import Workers
 from testbed.node import Node
 from testbed.setups import Testbed
@@ -26,6 +26,7 @@ class RivalLoad:
     def __init__(self, testbed: Testbed, workers: Workers, mailboxes: MailboxLoad) -> None:
         self._testbed, self._history, self._workers = testbed, testbed.history, workers
         self._established, self._new = mailboxes.kept, mailboxes.bound_later
+        self._not_backed_up: list[Mailbox] = []
         self._key = Key()
         self._places = threading.Semaphore(LINGERING_SESSIONS)
         self._watched: set[tuple[Mailbox, str]] = set()
@@ -34,6 +35,29 @@ class RivalLoad:
         self._workers.while_sending(self._intrude)
         self._workers.while_sending(self._race_for_new_name)
         self._workers.while_sending(self._travel)
+
+    def bind_after_backup(self, rng: Random) -> None:
+        """Binds a name in each region that no backup has, and that is established before the first fault."""
+        for number, region in enumerate(self._testbed.clusters):
+            box, home = Mailbox("keep", True, has_token=number % 3 < 2), self._testbed.pick(rng, region)
+            with Reader(self._history, home, box, seconds=15) as owner:
+                owner.note_bound()
+            self._store(home, box)
+            self._new.append(box)
+            self._not_backed_up.append(box)
+
+    def claim_at(self, rng: Random, node: Node) -> bool:
+        with suppress(NotOwnerError):
+            self._stay_if_let_in(node, self._likely_forgotten(rng))
+        return True
+
+    def read_without_proof_at(self, rng: Random, node: Node) -> bool:
+        """Stores a blob first, because a rebuilt region has none that it could give away."""
+        box = self._likely_forgotten(rng)
+        self._store(node, box)
+        with Reader(self._history, node, box, role="stranger") as stranger:
+            stranger.read(0.5)
+        return True
 
     def send_last_blobs(self, rng: Random) -> None:
         """Stores a blob next to each stranger who is still connected. After the healing, none may get it."""
@@ -51,6 +75,9 @@ class RivalLoad:
 
         boxes, regions = self._established + self._new, self._testbed.clusters
         self._workers.each(claim, [(self._testbed.pick(rng, region), box) for box in boxes for region in regions])
+
+    def _likely_forgotten(self, rng: Random) -> Mailbox:
+        return rng.choice(self._not_backed_up if rng.random() < 0.7 else self._established + self._new)
 
     def _intrude(self, rng: Random) -> None:
         youngest = self._new[-4:]

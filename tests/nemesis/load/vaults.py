@@ -5,10 +5,11 @@ import threading
 import time
 from random import Random
 
-from clients.dcp import ACCEPTED, Agent, Vault
+from clients.dcp import ACCEPTED, REFUSED, Agent, Vault
 from clients.keys import Key
 from load.travel import journey
 from load.workers import unique_number
+from testbed.node import Node
 
 AGENTS = 3
 # So many sessions of the second key stay open at a time after they got a name.
@@ -25,6 +26,7 @@ class VaultLoad:
         # These vaults stay connected and get requests. The idle ones only bind their names.
         self._serving = [(f"vault-{n}", Key()) for n in range(4)]
         self._idle = [(f"name-{n}", Key()) for n in range(16)]
+        self._not_backed_up = []
         self._second_key = Key()
         self._places = threading.Semaphore(LINGERING_SESSIONS)
         self._travellers = self._serving[:2] if testbed.is_federation else []
@@ -44,6 +46,20 @@ class VaultLoad:
             self._workers.while_sending(self._ask)
         self._workers.while_sending(self._bind_new_name)
         self._workers.while_sending(self._squat)
+
+    def bind_after_backup(self, rng: Random) -> None:
+        """Binds a name in each region that no backup has, and that is established before the first fault."""
+        for cluster in self._testbed.clusters:
+            name, key = f"name-of-{cluster}", Key()
+            if not self._bind(self._testbed.pick(rng, cluster), name, key, 15):
+                raise RuntimeError(f"{name} was not bound before the first fault")
+            self._idle.append((name, key))
+            self._not_backed_up.append((name, key))
+
+    def squat_at(self, rng: Random, node: Node) -> bool:
+        name, _ = rng.choice(self._not_backed_up if rng.random() < 0.7 else self._idle)
+        with self._register("squat", node, name, self._second_key, 5) as vault:
+            return vault.answer in (ACCEPTED, REFUSED)
 
     def register_all(self, rng):
         def register(name: str, key: Key, cluster: str) -> None:

@@ -18,8 +18,9 @@ class Database:
 
     def __init__(self, programs: Path, machine: Machine, folder: Path, log: Path) -> None:
         self.name, self.ip = machine.name, machine.ip
-        url = f"postgres://relay@{self.ip}/postgres"
-        self.settings = {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": url}
+        self._url = f"postgres://relay@{self.ip}/postgres"
+        self.settings = {"RELAY_STORAGE_BACKEND": "postgres", "RELAY_POSTGRES_URL": self._url}
+        self._dump, self._was_emptied = folder / "old.dump", False
         self._programs, self._machine, self._log = programs, machine, log
         self._server: subprocess.Popen[bytes] | None = None
         as_user, data = _give_to_ordinary_user(folder), folder / "data"
@@ -44,6 +45,35 @@ class Database:
         if self._server:
             self._server.send_signal(signal.SIGQUIT)
             self._server.wait()
+
+    def back_up(self) -> None:
+        run(self._programs / "pg_dump", "--format=custom", "--schema=waystation", f"--file={self._dump}", self._url)
+
+    def restore(self, binary: Path) -> None:
+        """Nodes that have used another store since the dump accept this one only if it is reassigned."""
+        self._end_sessions()
+        options = ["--clean", "--if-exists", "--no-owner", "--no-privileges", "--single-transaction"]
+        run(self._programs / "pg_restore", *options, f"--dbname={self._url}", self._dump)
+        self._apply_schema(binary, *(["--reassign"] if self._was_emptied else []))
+        self._was_emptied = False
+
+    def empty(self, binary: Path) -> None:
+        self._end_sessions()
+        self._execute("DROP SCHEMA waystation CASCADE;")
+        self._apply_schema(binary, "--reassign")
+        self._was_emptied = True
+
+    def _end_sessions(self) -> None:
+        """The session of a node that was killed during a cut may still hold locks."""
+        others = "client_addr IS NOT NULL AND pid <> pg_backend_pid()"
+        self._execute(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE {others};")
+
+    def _apply_schema(self, binary: Path, *options: str) -> None:
+        command = [str(binary), "postgres-schema", "--role", "relay", *options]
+        self._execute(subprocess.check_output(command, env=ENVIRONMENT, text=True))
+
+    def _execute(self, sql: str) -> None:
+        run(self._programs / "psql", "-v", "ON_ERROR_STOP=1", self._url, lines=["SET client_min_messages=error;", sql])
 
 
 @contextmanager

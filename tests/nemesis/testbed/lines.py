@@ -14,15 +14,24 @@ from pathlib import Path
 from testbed.network import ROUTER, Machine, Network
 from testbed.system import ENVIRONMENT, run
 
-REGIONS = ["eu", "us", "ap"]
-ROUND_TRIP_SECONDS = {frozenset({"eu", "us"}): 0.08, frozenset({"us", "ap"}): 0.15, frozenset({"eu", "ap"}): 0.3}
+ROUND_TRIP_SECONDS = {
+    frozenset({one, other}): seconds
+    for one, others in {
+        "us": {"eu": 0.08},
+        "ap": {"eu": 0.3, "us": 0.15},
+        "sa": {"eu": 0.2, "us": 0.12, "ap": 0.3},
+        "af": {"eu": 0.15, "us": 0.22, "ap": 0.25, "sa": 0.3},
+    }.items()
+    for other, seconds in others.items()
+}
 DEVICE = "lines"
 
 
 class Lines:
-    """One line for each pair of regions, with `mbit` Mbit/s in each direction."""
+    """One line for each pair of regions, with `mbit` Mbit/s in each direction, that loses `loss` percent."""
 
-    def __init__(self, network: Network, mbit: float) -> None:
+    def __init__(self, network: Network, mbit: float, loss: float) -> None:
+        self._loss = loss
         self._machine = network.add_machine(ROUTER)
         self._mbit = dict.fromkeys(ROUND_TRIP_SECONDS, mbit)
         self._region_of: dict[Machine, str] = {}
@@ -86,7 +95,7 @@ class Lines:
     def _configure(self) -> None:
         regions = {machine.ip: region for machine, region in self._region_of.items()}
         lines = [(list(line), seconds, self._mbit[line]) for line, seconds in ROUND_TRIP_SECONDS.items()]
-        print(json.dumps({"regions": regions, "lines": lines}), file=self._router.stdin, flush=True)
+        print(json.dumps({"regions": regions, "lines": lines, "loss": self._loss}), file=self._router.stdin, flush=True)
         assert self._router.stdout
         if not self._router.stdout.readline():
             raise RuntimeError("the router between the regions has ended")

@@ -14,9 +14,13 @@ LOSS_PERCENT = 20
 CONGESTED_MBIT = 0.1
 
 
+def _clusters_of(testbed: Testbed, fewest: int) -> list[str]:
+    return [cluster for cluster in testbed.clusters if len(testbed.members(cluster)) >= fewest]
+
+
 def _cluster(testbed, rng, among=None):
     """The members of one cluster, in the order in which a cut takes them."""
-    return testbed.victims(rng, rng.choice(among or testbed.clusters))
+    return testbed.victims(rng, rng.choice(among or _clusters_of(testbed, 2)))
 
 
 def _split(nodes, size):
@@ -53,8 +57,7 @@ def isolate(testbed, rng):
 
 def bridge(testbed, rng):
     """Two sides cannot reach each other, and both reach one node in the middle."""
-    large = [cluster for cluster in testbed.clusters if len(testbed.members(cluster)) >= SMALLEST_CLUSTER]
-    nodes = _cluster(testbed, rng, large)
+    nodes = _cluster(testbed, rng, _clusters_of(testbed, SMALLEST_CLUSTER))
     return _cut(testbed, *_split(nodes[1:], len(nodes) // 2))
 
 
@@ -137,7 +140,7 @@ def _region_and_rest(testbed: Testbed, rng: Random) -> tuple[list[Node], list[No
 
 
 def regions(testbed, rng):
-    """One line falls silent. The regions at its ends still reach the third."""
+    """One line falls silent. The regions at its ends still reach the others."""
     return _cut(testbed, *_two_regions(testbed, rng))
 
 
@@ -168,4 +171,4 @@ def regions_oneway(testbed, rng):
 def regions_some(testbed, rng):
     """Some nodes of one region cannot reach another region."""
     these, those = _two_regions(testbed, rng)
-    return _cut(testbed, rng.sample(these, rng.randint(1, len(these) - 1)), those)
+    return _cut(testbed, rng.sample(these, rng.randint(1, max(1, len(these) - 1))), those)

@@ -5,7 +5,7 @@ import shutil
 import socket
 import subprocess
 
-from testbed.system import ENVIRONMENT
+from testbed.system import ENVIRONMENT, run
 
 CLIENT_PORT = 8080
 GOSSIP_PORT = 7401
@@ -39,7 +39,7 @@ class Node:
         self.log = folder / f"{self.name}.log"
         self.process = None
         self._inside = machine.inside
-        self._data = folder / self.name
+        self._data, self._backup = folder / self.name, folder / f"{self.name}-backup"
         own = {"RELAY_NODE_ID": self.name, "RELAY_ADVERTISE_HOST": self.ip, "RELAY_DATA_DIR": str(self._data)}
         self.settings = SETTINGS | own | (database.settings if database else {}) | settings
 
@@ -77,6 +77,19 @@ class Node:
 
     def wipe(self):
         shutil.rmtree(self._data)
+
+    def back_up(self) -> None:
+        code, text = self.admin("backup", "old")
+        if code:
+            raise RuntimeError(f"{self} made no backup: {text}")
+        shutil.copytree(self._data / "backups" / "old", self._backup)
+
+    def restore(self) -> None:
+        """A node that joined after the backup has none, and returns empty."""
+        if self._backup.exists():
+            run(self.binary, "restore", self._backup, "--data-dir", self._data)
+        else:
+            self.wipe()
 
     def output(self):
         return self.log.read_text(errors="replace") if self.log.exists() else ""

@@ -10,17 +10,18 @@ from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 from random import Random
 
-from testbed.setups import Testbed
+from testbed.setups import Testbed, fewest_nodes
 from testbed.system import comes_true
 
 MOST_NODES = 7
-MOST_FEDERATED_NODES = 9
+# A federation grows by so many nodes beyond its smallest size.
+SPARE_FEDERATED_NODES = 2
 READY_SECONDS = 30
 # A starting node tries to reach its database for so long, and then exits.
 DATABASE_PATIENCE_SECONDS = 30
 
 
-def _bring_up(testbed, nodes, pause=0):
+def bring_up(testbed, nodes, pause=0):
     """Starts nodes in turn, and waits until they are ready. Those that give up on the database start again."""
     began = time.monotonic()
     for node in nodes:
@@ -29,7 +30,7 @@ def _bring_up(testbed, nodes, pause=0):
     seconds = READY_SECONDS + (DATABASE_PATIENCE_SECONDS if testbed.databases else 0)
     comes_true(lambda: all(node.is_ready() or not node.runs() for node in nodes), seconds)
     if testbed.databases and time.monotonic() > began + DATABASE_PATIENCE_SECONDS:
-        _bring_up(testbed, [node for node in nodes if not node.runs()])
+        bring_up(testbed, [node for node in nodes if not node.runs()])
 
 
 @contextmanager
@@ -38,7 +39,7 @@ def _killed(testbed, nodes):
         for node in nodes:
             node.kill()
         yield str(nodes)
-        _bring_up(testbed, nodes)
+        bring_up(testbed, nodes)
 
 
 def kill(testbed, rng):
@@ -69,7 +70,7 @@ def drain(testbed, rng):
     with testbed.out_of_reach([node]):
         _stop(testbed, node)
         yield node.name
-        _bring_up(testbed, [node])
+        bring_up(testbed, [node])
 
 
 def _stop(testbed, node):
@@ -87,7 +88,7 @@ def _rolled(testbed: Testbed, binary: Path) -> Iterator[str]:
         with testbed.out_of_reach([node]):
             _stop(testbed, node)
             node.binary = binary
-            _bring_up(testbed, [node])
+            bring_up(testbed, [node])
 
 
 def roll_up(testbed: Testbed) -> AbstractContextManager[str]:
@@ -108,14 +109,15 @@ def blackout(testbed, rng):
         for node in nodes:
             node.kill()
         yield f"{nodes}, back in this order"
-        _bring_up(testbed, nodes, pause=3)
+        bring_up(testbed, nodes, pause=3)
 
 
 @contextmanager
 def _joined(testbed, rng, count):
-    count = min(count, (MOST_FEDERATED_NODES if testbed.is_federation else MOST_NODES) - len(testbed.nodes))
+    most_federated = fewest_nodes(testbed.plan.setup, testbed.plan.regions) + SPARE_FEDERATED_NODES
+    count = min(count, (most_federated if testbed.is_federation else MOST_NODES) - len(testbed.nodes))
     nodes = [testbed.add_node(rng.choice(testbed.clusters)) for _ in range(count)]
-    _bring_up(testbed, nodes)
+    bring_up(testbed, nodes)
     yield str(nodes)
 
 
@@ -151,7 +153,7 @@ def _evacuate(testbed, node):
     if code == 0:
         testbed.remove_node(node)
     else:
-        _bring_up(testbed, [node])
+        bring_up(testbed, [node])
 
 
 @contextmanager

@@ -9,6 +9,7 @@ import fcntl
 import heapq
 import json
 import os
+import random
 import select
 import socket
 import struct
@@ -29,9 +30,14 @@ class Router:
         # Each direction of a line sends one packet at a time, whichever connection that belongs to.
         self._busy_until: dict[tuple[str, str], float] = defaultdict(float)
         self._under_way: list[tuple[float, bytes]] = []
+        self._loss, self._rng = 0.0, random.Random(0)
 
-    def configure(self, regions: dict[str, str], lines: list[tuple[list[str], float, float]]) -> None:
-        """A line has its two regions, the seconds of a round trip, and the Mbit/s of each direction."""
+    def configure(self, regions: dict[str, str], lines: list[tuple[list[str], float, float]], loss: float = 0) -> None:
+        """A line has its two regions, the seconds of a round trip, and the Mbit/s of each direction.
+
+        All lines lose `loss` percent of their packets.
+        """
+        self._loss = loss
         self._region_of = {socket.inet_aton(ip): region for ip, region in regions.items()}
         self._shapes = {frozenset(ends): (round_trip, mbit) for ends, round_trip, mbit in lines}
 
@@ -43,7 +49,8 @@ class Router:
             return
         round_trip, mbit = shape
         sent = self._busy_until[direction] = max(now, self._busy_until[direction]) + len(packet) * 8e-6 / mbit
-        heapq.heappush(self._under_way, (sent + round_trip / 2, packet))
+        if self._rng.random() * 100 >= self._loss:
+            heapq.heappush(self._under_way, (sent + round_trip / 2, packet))
 
     def take_arrived(self, now: float) -> list[bytes]:
         packets = []

@@ -1,6 +1,7 @@
 """The names of the faults, and the order and lengths that a seed gives them."""
 
 import itertools
+import math
 import random
 import threading
 import time
@@ -8,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from history import History
-from testbed import network_faults, node_faults, outages
+from testbed import disasters, network_faults, node_faults, outages
 from testbed.setups import DATABASE_CLUSTERS, FEDERATIONS, TWO_DATABASES, Testbed
 from timing import SPREAD_SECONDS
 
@@ -18,12 +19,13 @@ OUTAGES = ["database_silent", "database_crash", "database_crash_both"]
 REGIONS = ["regions", "regions_isolate", "regions_reset", "regions_congested", "regions_oneway", "regions_some"]
 PROCESS = ["kill", "kill2", "pause", "drain", "blackout"]
 MEMBERS = ["join", "leave"]
+DISASTERS = ["rebuild", "restore"]
 CUTS = NETWORK + DATABASE + OUTAGES + REGIONS
 
 LENGTHS = [1, 2.5, 4, 6, 9, 13, 19]
 PAUSES = [0.3, 1, 2, 4, 7]
 # Nothing more happens while these last, so they are kept short.
-LONGEST = {"join": 0, "leave": 0, "grow": 0, "blackout": 2.5}
+LONGEST = {"join": 0, "leave": 0, "grow": 0, "blackout": 2.5, "rebuild": 9, "restore": 9}
 
 Turn = tuple[str, float, float, random.Random]
 
@@ -33,9 +35,9 @@ def fault_names(words, setup):
     database = DATABASE + ([*OUTAGES, "kill_users"] if setup == TWO_DATABASES else [])
     own = (database if setup in DATABASE_CLUSTERS else []) + (REGIONS if setup in FEDERATIONS else [])
     # The set-up's own cuts are listed twice, so that a short run has some.
-    everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"]
+    everything = NETWORK + own * 2 + PROCESS + MEMBERS + ["wipe"] + (DISASTERS if setup in FEDERATIONS else [])
     groups = {"network": NETWORK, "database": database, "between": REGIONS, "process": PROCESS, "members": MEMBERS}
-    groups["all"] = everything
+    groups |= {"disasters": DISASTERS, "all": everything}
     # With PostgreSQL, a data directory holds no blob that sabotage could delete.
     known = {*everything, "grow", "none", *([] if setup in ("postgres", TWO_DATABASES) else ["sabotage"])}
     names = [name for word in words for name in groups.get(word, [word])]
@@ -44,31 +46,41 @@ def fault_names(words, setup):
     return names
 
 
-def inflict(testbed, names, seed, seconds, overlap=False):
+def inflict(testbed, names, seed, seconds, overlap=False, every_fault=False):
     """Begins faults for so many seconds, and returns when the last is over.
 
     With `overlap`, the faults of the network and those of nodes run side by side. A region of the old release is
-    upgraded after a third of the time, and rolled back after another.
+    upgraded after a third of the time, and rolled back after another. With `every_fault`, the last part goes on until
+    each fault has come.
     """
     cuts, others = [name for name in names if name in CUTS], [name for name in names if name not in CUTS]
     lanes = [lane for lane in (cuts, others) if lane] if overlap else [names]
     turns, numbers = [_turns(lane, seed) for lane in lanes], itertools.count()
     rolls = ["roll_up", "roll_back"] if testbed.old_cluster else []
     share = seconds / (len(rolls) + 1)
-    _run_lanes(testbed, turns, share, numbers)
     for name in rolls:
+        _run_lanes(testbed, turns, numbers, share, set())
         with _recorded(testbed.history, name, next(numbers)), getattr(node_faults, name)(testbed) as description:
             testbed.history.say(f"{name} {description}")
         if name == "roll_up":
             # Only after this pause can the checks demand that names are safe in the upgraded region.
             time.sleep(testbed.settle + SPREAD_SECONDS + 1)
-        _run_lanes(testbed, turns, share, numbers)
+    _run_lanes(testbed, turns, numbers, share, set(names) if every_fault else set())
 
 
-def _run_lanes(testbed: Testbed, lanes: list[Iterator[Turn]], seconds: float, numbers: Iterator[int]) -> None:
+def _run_lanes(
+    testbed: Testbed, lanes: list[Iterator[Turn]], numbers: Iterator[int], seconds: float, required: set[str]
+) -> None:
     deadline = time.monotonic() + seconds
+
+    def seconds_left() -> float:
+        begun = {event["fault"] for event in testbed.history.events if event["is"] == "fault"}
+        # A lane that has failed brings no more faults, so the others must not wait for them.
+        is_waiting = required - begun and all(thread.is_alive() or not thread.ident for thread in threads)
+        return math.inf if is_waiting else deadline - time.monotonic()
+
     threads = [
-        threading.Thread(target=_run_lane, args=(testbed, turns, deadline, numbers), daemon=True) for turns in lanes
+        threading.Thread(target=_run_lane, args=(testbed, turns, seconds_left, numbers), daemon=True) for turns in lanes
     ]
     for thread in threads:
         thread.start()
@@ -85,15 +97,16 @@ def _turns(names, seed):
             yield name, length, rng.choice(PAUSES), random.Random(rng.random())
 
 
-def _run_lane(testbed, turns, deadline, numbers):
+def _run_lane(testbed, turns, seconds_left, numbers):
     history = testbed.history
-    while time.monotonic() < deadline:
+    while seconds_left() > 0:
         name, length, pause, rng = next(turns)
-        fault = getattr(outages if name in OUTAGES else network_faults if name in CUTS else node_faults, name)
+        modules = ((OUTAGES, outages), (CUTS, network_faults), (DISASTERS, disasters))
+        fault = getattr(next((module for names, module in modules if name in names), node_faults), name)
         with _recorded(history, name, next(numbers)), fault(testbed, rng) as description:
             history.say(f"{name} {description}")
             time.sleep(length)
-        time.sleep(max(0, min(pause, deadline - time.monotonic())))
+        time.sleep(max(0, min(pause, seconds_left())))
 
 
 @contextmanager

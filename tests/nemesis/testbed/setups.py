@@ -4,6 +4,7 @@ import secrets
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Callable
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +12,7 @@ from random import Random
 
 from testbed.clock import skewed_clock
 from testbed.database import Database, running_database
-from testbed.lines import REGIONS, Lines
+from testbed.lines import Lines
 from testbed.network import Network
 from testbed.node import Node
 from testbed.system import comes_true
@@ -26,15 +27,15 @@ OLD_CLUSTERS = {"federation-mixed": "us"}
 FEDERATION_PORT = 7402
 # Some faults need a node between two others.
 SMALLEST_CLUSTER = 3
-# One region of that size is enough, and spares a small machine two nodes.
-SMALLEST_REGIONS = dict(zip(REGIONS, (SMALLEST_CLUSTER, 2, 2), strict=True))
+# One region of that size is enough, and spares a small machine many nodes. A single node has no seeds to wait for.
+SMALLEST_REGIONS = {"eu": SMALLEST_CLUSTER, "us": 2, "ap": 2, "sa": 1, "af": 1}
 # A database needs a second node to serve its blobs when the first fails.
 NODES_PER_DATABASE = 2
 
 
-def fewest_nodes(setup: str) -> int:
+def fewest_nodes(setup: str, regions: int) -> int:
     if setup in FEDERATIONS:
-        return sum(SMALLEST_REGIONS.values())
+        return sum(list(SMALLEST_REGIONS.values())[:regions])
     return 2 * NODES_PER_DATABASE if setup == TWO_DATABASES else SMALLEST_CLUSTER
 
 
@@ -50,6 +51,8 @@ class Plan:
     postgres_programs: Path | None = None
     settings: dict = field(default_factory=dict)
     mbit: float = 10
+    regions: int = 3
+    loss: float = 0
 
     def has_known_faults(self) -> bool:
         """Whether the old binary is from before 0.3.0. The checks excuse nothing that a later release does."""
@@ -64,7 +67,7 @@ class Testbed:
         self.plan, self.history = plan, history
         self.network = Network(folder)
         self.is_federation = plan.setup in FEDERATIONS
-        self.clusters = REGIONS if self.is_federation else ["main"]
+        self.clusters = list(SMALLEST_REGIONS)[: plan.regions] if self.is_federation else ["main"]
         self.database_cluster, self.old_cluster = DATABASE_CLUSTERS.get(plan.setup), OLD_CLUSTERS.get(plan.setup)
         # A node that joins a cluster runs this binary.
         self.binaries = {name: plan.old_binary if name == self.old_cluster else plan.binary for name in self.clusters}
@@ -77,6 +80,8 @@ class Testbed:
         self.must_serve = []
         # A load with few clients enters the node of each here, so that the faults do not miss them.
         self.in_use = {}
+        # A load may set this, to have its clients at a node from the moment it starts.
+        self.on_start: Callable[[Node], None] = lambda _: None
         self.databases: list[Database] = []
         self.lines = self.old_node = self.skewed_node = None
         self._folder = folder
@@ -137,7 +142,9 @@ class Testbed:
         node.wipe()
 
     def start(self, node):
+        self.history.note("started", node=node.name, is_old=node.binary == self.plan.old_binary)
         node.start(seeds=self.members(node.cluster))
+        self.on_start(node)
 
     def becomes_whole(self, seconds):
         """Waits until every node is ready, settled, and linked to all that it should be."""
@@ -173,7 +180,7 @@ class Testbed:
             self.databases.append(cleanup.enter_context(running_database(self.plan.postgres_programs, machine, log)))
 
     def _federate(self, cleanup: ExitStack) -> None:
-        self.lines = Lines(self.network, self.plan.mbit)
+        self.lines = Lines(self.network, self.plan.mbit, self.plan.loss)
         cleanup.callback(self.lines.close)
         secret = secrets.token_hex(32)
         for cluster in self.clusters:
@@ -187,8 +194,12 @@ class Testbed:
             }
 
     def _add_first_nodes(self):
-        for number in range(self.plan.nodes):
-            self.add_node(self.clusters[number * len(self.clusters) // self.plan.nodes])
+        sizes = {cluster: SMALLEST_REGIONS.get(cluster, 0) for cluster in self.clusters}
+        while sum(sizes.values()) < self.plan.nodes:
+            sizes[min(sizes, key=sizes.get)] += 1
+        for cluster, size in sizes.items():
+            for _ in range(size):
+                self.add_node(cluster)
         if self.plan.setup == "mixed":
             self.old_node = self.nodes[0]
             self.old_node.binary = self.plan.old_binary
