@@ -1,8 +1,10 @@
-//! The cost of crossing from one region to another, in three parts:
+//! The cost of crossing from one region to another, in five parts:
 //!
 //! * `cpu` compares requests between regions with requests between two nodes of a cluster, without any distance.
 //! * `distance` counts the round trips of requests, blobs and backlogs on a delayed line, beside NATS gateways.
 //! * `bindings` has a new region copy many key bindings over a narrow line while clients are served.
+//! * `loss` carries photos, live blobs and requests over real TCP that loses packets.
+//! * `history` times a blob after a break, with many old purges and idle clients.
 //!
 //! `cargo bench --bench region`. These variables change what it does:
 //!
@@ -15,7 +17,11 @@
 //! | `REGION_BENCH_TRIP_MS=300` | sets the round trip of the line, in place of 150 ms |
 //! | `REGION_BENCH_MBIT=50` | sets its rate, in place of 100 Mbit/s in `distance` and 10 in `bindings` |
 //! | `REGION_BENCH_BINDINGS=5000` | copies this many bindings in place of 100,000 |
-//! | `REGION_BENCH_BINARY=old` | measures this binary in `distance` and `bindings`, in place of the one just built |
+//! | `REGION_BENCH_BINARY=old` | measures this binary in place of the one just built, except in `cpu` |
+//! | `REGION_BENCH_LOSS=2` | loses this percentage of the packets in `loss`, in place of 1 |
+//! | `REGION_BENCH_BBR=refused` | makes the kernel refuse BBR in `loss` |
+//! | `REGION_BENCH_RECIPIENTS=1` | sends the live blobs of `loss` to this many recipients, in place of 20 |
+//! | `REGION_BENCH_PURGES=1000`, `REGION_BENCH_CLIENTS=50` | set the old purges and idle clients of `history` |
 
 mod bindings;
 #[allow(dead_code, reason = "this benchmark uses only the clients and the NATS server")]
@@ -33,9 +39,17 @@ enum Part {
     Cpu,
     Distance,
     Bindings,
+    Loss,
+    History,
 }
 
-const PARTS: [(&str, Part); 3] = [("cpu", Part::Cpu), ("distance", Part::Distance), ("bindings", Part::Bindings)];
+const PARTS: [(&str, Part); 5] = [
+    ("cpu", Part::Cpu),
+    ("distance", Part::Distance),
+    ("bindings", Part::Bindings),
+    ("loss", Part::Loss),
+    ("history", Part::History),
+];
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -47,6 +61,8 @@ async fn main() -> anyhow::Result<()> {
         match part {
             Part::Cpu => compare_cpu().await?,
             Part::Distance => distance::table::measure().await?,
+            Part::History => distance::history::measure().await?,
+            Part::Loss => distance::loss::measure().await?,
             Part::Bindings => distance::new_region::measure().await?,
         }
         println!();

@@ -1,10 +1,12 @@
 //! Benchmarks of two single-node regions, joined by a `line` with high latency and limited bandwidth. Clients reach
 //! their own region's node without delay.
 //!
-//! `regions` starts the servers, and `work` contains the clients' workloads. `table` and `new_region` are the
+//! `regions` starts the servers, and `work` contains the clients' workloads. The other modules are the
 //! measurements.
 
+pub mod history;
 mod line;
+pub mod loss;
 pub mod new_region;
 mod regions;
 pub mod table;

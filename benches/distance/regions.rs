@@ -61,26 +61,33 @@ impl Regions {
 }
 
 /// The settings that the relays at both ends of a line share.
-pub struct Relays<'a> {
-    line: &'a Line,
+pub struct Relays {
+    ends: [String; 2],
+    entrances: [String; 2],
     secret: String,
 }
 
-impl<'a> Relays<'a> {
-    pub fn on(line: &'a Line) -> Self {
-        Self { line, secret: hex::encode(rand::random::<[u8; 32]>()) }
+impl Relays {
+    pub fn on(line: &Line) -> Self {
+        Self::at(line.ends.map(local), line.entrances.map(local))
+    }
+
+    /// Relays that listen at `ends`, and are called at `entrances`.
+    pub fn at(ends: [String; 2], entrances: [String; 2]) -> Self {
+        Self { ends, entrances, secret: hex::encode(rand::random::<[u8; 32]>()) }
     }
 
     /// Starts the relay at one end, with this data directory or an empty one.
     pub fn start(&self, end: usize, directory: Option<&Path>) -> anyhow::Result<Server> {
         let binary = env::var_os("REGION_BENCH_BINARY").unwrap_or_else(|| env!("CARGO_BIN_EXE_waystation").into());
-        let (own, other) = (local(self.line.ends[end]), format!("https://{}", local(self.line.entrances[1 - end])));
+        let (own, other) = (&self.ends[end], format!("https://{}", self.entrances[1 - end]));
         let mut settings = vec![
             ("RELAY_REGION", NAMES[end]),
             ("RELAY_FEDERATION_ENABLED", "true"),
             ("RELAY_FEDERATION_SECRET", self.secret.as_str()),
             ("RELAY_FEDERATION_ADDR", own.as_str()),
             ("RELAY_FEDERATION_PEERS", other.as_str()),
+            ("RELAY_ADDRESS_MAX_CONNECTIONS", "10000"),
             ("RELAY_TURN_ENABLED", "false"),
             ("RELAY_LOG_LEVEL", "error"),
         ];

@@ -10,13 +10,14 @@ use tokio::time::sleep;
 
 use super::line::Reading;
 use super::regions::{Regions, Side};
-use crate::brokers::client::{Client, Outbox, Pair, Protocol, Requester, unexpected};
+use crate::brokers::client::{Client, Outbox, Pair, Protocol, Requester, Socket, unexpected};
 use crate::brokers::messages::random_name;
 use crate::brokers::nats::jetstream::{self, Consumer};
 use crate::brokers::nats::protocol::{body, subscribe};
 use crate::brokers::relay::blobs::{self, Recipient, handshake_with_proof};
 use crate::brokers::websocket::BINARY;
 use crate::brokers::{nats, relay};
+use crate::servers::Server;
 
 /// The maximum number of unanswered blobs while a sender builds up a backlog.
 const WINDOW: usize = 50;
@@ -77,21 +78,9 @@ impl Regions {
         store(blobs::sender_to(&self.first, name, &key, bytes).await?, count).await?;
         self.rest().await;
 
-        let (mut recipient, mut received, meter) = (Recipient::new(name, bytes), 0, self.line.meter());
-        let mut socket = blobs::open(&self.second, "/", &handshake_with_proof(&key)).await?;
-        let read = |message: &[u8], outbox: &mut Outbox| -> anyhow::Result<usize> {
-            let has = |text: &str| memmem::find(message, text.as_bytes()).is_some();
-            if has(r#""type":"EncryptedUpdate""#) {
-                received += recipient.read(message, outbox)?;
-                return Ok(0);
-            }
-            let is_complete = has(r#""complete":true"#);
-            ensure!(is_complete || has("HandshakeAck"), unexpected(message));
-            Ok(usize::from(is_complete))
-        };
-        socket.exchange(read).await?;
+        let meter = self.line.meter();
+        let _open = fetch(&self.second, name, &key, count, bytes).await?;
         let reading = meter.read();
-        ensure!(received == count, "{received} of {count} blobs have come before CaughtUp");
         self.await_deletion().await?;
         Ok(reading)
     }
@@ -141,7 +130,32 @@ pub async fn pass(pair: &mut Pair, number: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn store(mut sender: Client<dyn Requester>, count: usize) -> anyhow::Result<()> {
+/// Connects a recipient, and reads and acknowledges its backlog up to `CaughtUp`.
+pub async fn fetch(
+    node: &Server,
+    name: &str,
+    key: &Ed25519KeyPair,
+    count: usize,
+    bytes: usize,
+) -> anyhow::Result<Socket> {
+    let (mut recipient, mut received) = (Recipient::new(name, bytes), 0);
+    let mut socket = blobs::open(node, "/", &handshake_with_proof(key)).await?;
+    let read = |message: &[u8], outbox: &mut Outbox| -> anyhow::Result<usize> {
+        let has = |text: &str| memmem::find(message, text.as_bytes()).is_some();
+        if has(r#""type":"EncryptedUpdate""#) {
+            received += recipient.read(message, outbox)?;
+            return Ok(0);
+        }
+        let is_complete = has(r#""complete":true"#);
+        ensure!(is_complete || has("HandshakeAck"), unexpected(message));
+        Ok(usize::from(is_complete))
+    };
+    socket.exchange(read).await?;
+    ensure!(received == count, "{received} of {count} blobs have come before CaughtUp");
+    Ok(socket)
+}
+
+pub async fn store(mut sender: Client<dyn Requester>, count: usize) -> anyhow::Result<()> {
     for start in (0..count).step_by(WINDOW) {
         let end = count.min(start + WINDOW);
         for number in start..end {
@@ -153,7 +167,7 @@ async fn store(mut sender: Client<dyn Requester>, count: usize) -> anyhow::Resul
 }
 
 /// Runs a client until it has completed its part of `count` operations.
-async fn complete<P: Protocol + ?Sized>((socket, protocol): &mut Client<P>, count: usize) -> anyhow::Result<()> {
+pub async fn complete<P: Protocol + ?Sized>((socket, protocol): &mut Client<P>, count: usize) -> anyhow::Result<()> {
     let mut done = 0;
     while done < count {
         done += socket.exchange(|message, outbox| protocol.read(message, outbox)).await?;

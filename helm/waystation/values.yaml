@@ -179,6 +179,8 @@ federation:
   enabled: false
   # -- Addresses of all regions, as `https://HOST:7402` or as `wss://HOST` of their ingresses. The list may include this region
   peers: []
+  # -- Names of certificates that may call without being in `peers`
+  callers: []
   # -- Secret with `federation-secret`, which must be the same in all regions
   existingSecret: ""
   # -- Accept `federation-secondary-secret` of the same Secret as well, [to replace the secret](#replace-a-secret)

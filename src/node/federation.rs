@@ -56,7 +56,7 @@ pub fn start(
     let compared = Config::clone(config);
     let settings = FederationSettings {
         instance,
-        roots: config.outbound_roots.clone(),
+        outbound: config.outbound(),
         agreements: Arc::new(move || agreements::current(&compared, &keys, &identity)),
         config: config.federation.clone(),
         auth: cluster_auth(&config.federation, &relay_id)?,
@@ -65,6 +65,7 @@ pub fn start(
         region: config.cluster.region.clone(),
         capacity: capacity(membership.clone()),
     };
+    supervisor.spawn_quiet_until_stopped(settings.auth.clone().publish_key(membership.clone()));
     Ok(Federation::start(settings, cluster, records, port, metrics, supervisor))
 }
 

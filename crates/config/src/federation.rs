@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::auth_values::texts;
+use super::check;
 use super::error::ConfigError;
 use super::federation_auth::FederationAuth;
 use super::parse;
@@ -19,6 +21,8 @@ pub struct FederationConfig {
     pub enabled: bool,
     /// The federated clusters to which this node opens links.
     pub peers: Vec<PeerUrl>,
+    /// The names or keys of certificates that are served although their cluster is not in `peers`; `*` means all.
+    pub callers: Vec<String>,
     /// The node's name towards other clusters; `None`: the node generates one and keeps it in the data folder.
     pub relay_id: Option<NodeId>,
     /// The address to which other clusters connect; port 0 picks a free port.
@@ -29,6 +33,8 @@ pub struct FederationConfig {
     pub proof: FederationAuth,
     /// A second secret that is accepted too, while the one in `proof` is replaced.
     pub secondary_secret: Option<Secret>,
+    /// The secret of the regions that accept each other's releases of names.
+    pub operator_secret: Option<Secret>,
     /// The URL at which clients reach this cluster, if other clusters may tell it to theirs.
     pub public_url: Option<String>,
     /// Time-out of a federated cluster's first answer, and of its silence on a link.
@@ -47,14 +53,17 @@ impl FederationConfig {
         proof: FederationAuth,
         secondary_secret: Option<Secret>,
     ) -> Result<Self, ConfigError> {
+        let (secret, file) = (&table::FEDERATION_OPERATOR_SECRET, &table::FEDERATION_OPERATOR_SECRET_FILE);
         Ok(Self {
             enabled: values.required(&table::FEDERATION_ENABLED, parse::boolean)?,
             peers: values.optional(&table::FEDERATION_PEERS, PeerUrl::parse_list)?.unwrap_or_default(),
+            callers: values.optional(&table::FEDERATION_CALLERS, |list| Some(texts(list)))?.unwrap_or_default(),
             relay_id: values.optional(&table::FEDERATION_RELAY_ID, parse::name)?,
             listen: values.address(&table::FEDERATION_ADDR)?,
             websocket: values.optional(&table::FEDERATION_WEBSOCKET, parse::boolean)?,
             proof,
             secondary_secret,
+            operator_secret: check::secret(values, secret, file)?,
             public_url: values.optional(&table::PUBLIC_URL, |text| parse::client_url(text).map(str::to_owned))?,
             peer_timeout: values.duration(&table::FEDERATION_PEER_TIMEOUT)?,
             capacity_interval: values.duration(&table::FEDERATION_CAPACITY_INTERVAL)?,

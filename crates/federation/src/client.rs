@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
 use http::uri::PathAndQuery;
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tonic::{Request, Status};
@@ -122,8 +123,13 @@ impl FederationClient for Federation {
         async move { Ok(timeout(within, circuit(&inner, &*cluster?, open)).await??) }.boxed()
     }
 
-    fn notify(&self, caller: Caller, about: &StoreId, body: Body) -> Result<(), LinkRefused> {
-        self.inner.inbound.get(caller).ok_or(LinkRefused::Gone)?.queue.push(0, wrap(Some(about), body))
+    fn notify(&self, caller: Caller, about: &StoreId, mut body: Body) -> Result<(), LinkRefused> {
+        let link = self.inner.inbound.get(caller).ok_or(LinkRefused::Gone)?;
+        // The caller then reads the blob as a page, on another connection.
+        if let Body::MailWaiting(waiting) = &mut body {
+            waiting.attached.take_if(|blob| link.queue.is_too_slow_for(blob.encoded_len()));
+        }
+        link.queue.push(0, wrap(Some(about), body))
     }
 
     fn reply(&self, caller: Caller, ask: u64, body: reply::Body) {
@@ -260,7 +266,7 @@ mod tests {
         let name = federation.all_clusters().remove(0);
         let cluster = federation.cluster(&name).unwrap();
         let (queue, _batches) = Queue::new(metrics);
-        cluster.up(queue, Address { url, route: Route::Direct }, Progress::default());
+        cluster.up(queue, Address { url, route: Route::default() }, Progress::default());
         let side = || SideChannel::of(&federation.inner, &cluster, Traffic::Offers).unwrap().progress;
         let before = side();
         assert!(side().is_same(&before));

@@ -1,5 +1,6 @@
 //! The state of a federated cluster that this node calls.
 
+use std::collections::HashMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use waystation_domain::clock::Millis;
 use waystation_domain::offload::StorageCapacity;
 use waystation_observe::metrics::{ClusterLabel, Metrics};
 use waystation_platform::time;
+use waystation_security::relay_certificate::KeyDigest;
 
 /// How long a cluster still counts as serving after its link has ended: another of its nodes may answer at once.
 const RECONNECT_GRACE: Duration = Duration::from_secs(5);
@@ -32,9 +34,11 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(5);
 pub struct FederatedCluster {
     pub name: ClusterName,
     pub url: PeerUrl,
-    /// Whether the URL is reached directly or by WebSocket, once one route has worked.
+    /// How the URL is reached, once one route has worked.
     pub route: OnceLock<Route>,
-    /// Notified when a URL that was set aside has to be called again.
+    /// The keys for which nodes at this URL have vouched, the latest first.
+    pub keys: Mutex<Vec<KeyDigest>>,
+    /// Notified when a URL that was set aside or is down should be called again.
     pub needed: Notify,
     /// Cancelled to end the link for good.
     pub ending: CancellationToken,
@@ -75,7 +79,7 @@ struct State {
     /// Cancelled, and replaced, when the link ends.
     broken: CancellationToken,
     /// The channel for each kind of traffic, once it was used.
-    channels: [Option<SideChannel>; 4],
+    channels: HashMap<Traffic, SideChannel>,
     report: Option<Arc<Report>>,
     hello: Option<Hello>,
     capacity: Option<Capacity>,
@@ -92,7 +96,7 @@ struct State {
 impl State {
     /// Drops everything that belongs to the link.
     fn unlink(&mut self) {
-        (self.queue, self.address, self.channels) = (None, None, Default::default());
+        (self.queue, self.address, self.channels) = (None, None, HashMap::new());
         std::mem::take(&mut self.broken).cancel();
     }
 }
@@ -110,12 +114,12 @@ impl FederatedCluster {
         let state = Mutex::new(State { since: time::now(), down_since: time::monotonic(), ..State::default() });
         let trust = Mutex::default();
         let pending_requests = PendingRequests::default();
-        let route = if url.path.is_some() { OnceLock::from(Route::WebSocket) } else { OnceLock::new() };
         let (pulls, needed) = (Pulls::default(), Notify::new());
         let this = Self {
             name,
             url,
-            route,
+            route: OnceLock::new(),
+            keys: Mutex::default(),
             needed,
             ending,
             ended,
@@ -186,6 +190,7 @@ impl FederatedCluster {
         self.change(|state| {
             if let Some(hello) = &mut state.hello {
                 hello.members.clone_from(&report.members);
+                hello.keys.clone_from(&report.keys);
             }
             state.report = Some(Arc::new(report));
         });
@@ -311,15 +316,14 @@ impl FederatedCluster {
     ) -> Result<SideChannel, LinkRefused> {
         let State { address, channels, .. } = &mut *self.state.lock();
         let address = address.as_ref().ok_or(LinkRefused::Gone)?;
-        Ok(channels[traffic as usize].get_or_insert_with(|| open(address)).clone())
+        Ok(channels.entry(traffic).or_insert_with(|| open(address)).clone())
     }
 
     /// Drops a side channel, so that the next call for its traffic opens a new connection, possibly to another node.
     /// Returns false if the channel has been replaced already.
     pub fn disconnect(&self, side: &SideChannel) -> bool {
-        self.state.lock().channels[side.traffic as usize]
-            .take_if(|used| used.progress.is_same(&side.progress))
-            .is_some()
+        let channels = &mut self.state.lock().channels;
+        channels.extract_if(|_, used| used.progress.is_same(&side.progress)).count() > 0
     }
 
     /// The last measured round trip; zero before the first.
@@ -383,7 +387,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_is_not_waited_for_once_its_link_has_ended() {
         let (cluster, (queue, _batches)) = (cluster(), Queue::new(Metrics::new()));
-        cluster.up(queue, Address { url: cluster.url.clone(), route: Route::Direct }, Progress::default());
+        cluster.up(queue, Address { url: cluster.url.clone(), route: Route::default() }, Progress::default());
         let mut answer = std::pin::pin!(cluster.ask(Body::Ping(Ping {}), Duration::from_secs(3600)));
         assert!(futures::poll!(&mut answer).is_pending());
         cluster.unlink();

@@ -1,12 +1,11 @@
 //! Connections to federated clusters.
 
 use std::io;
-use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::StatusCode;
-use rand::seq::SliceRandom;
-use tokio::net::{TcpStream, lookup_host};
+use http::{StatusCode, Uri};
+use tokio::net::TcpStream;
 use tokio::time;
 use tonic::Status;
 use tonic::body::Body;
@@ -17,8 +16,9 @@ use tower::{ServiceExt, service_fn};
 use super::transport::{Io, Transport};
 use super::{Inner, tunnel};
 use waystation_cluster::links::accept::TLS_TIMEOUT;
-use waystation_cluster::links::stream::{Origin, connect_any};
+use waystation_cluster::links::stream::Origin;
 use waystation_config::PeerUrl;
+use waystation_domain::causes::with_causes;
 use waystation_security::federation_tls::{PresentedCertificates, handshake_error_label};
 
 /// Time-out for TCP connections. A host that is down does not answer them, and has to be called again when it is back.
@@ -33,12 +33,12 @@ pub const STREAM_WINDOW: u32 = 8 << 20;
 pub const CONNECTION_WINDOW: u32 = STREAM_WINDOW;
 
 /// How a connection to a URL is made.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Route {
-    /// The URL is a federation port, which is reached by plain TCP.
-    Direct,
-    /// The URL is a client port, which is reached through a WebSocket tunnel.
-    WebSocket,
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Route {
+    /// Whether the URL is a client port, which is reached through a WebSocket tunnel, and not a federation port.
+    pub by_websocket: bool,
+    /// Whether the connection goes through `HTTPS_PROXY`.
+    pub by_proxy: bool,
 }
 
 /// A URL with the route by which it is reached.
@@ -52,7 +52,7 @@ pub struct Address {
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     #[error("no connection: {0}")]
-    Tcp(io::Error),
+    Tcp(String),
     #[error("no connection: {0}")]
     Tls(io::Error),
     #[error("no WebSocket: {0}")]
@@ -106,20 +106,42 @@ pub fn for_one_call(channel: Channel) -> BoxService<http::Request<Body>, http::R
 }
 
 pub async fn connect(inner: &Inner, Address { url, route }: &Address) -> Result<Transport, ConnectError> {
-    let tcp = connect_tcp(url).await.map_err(ConnectError::Tcp)?;
-    let origin = Origin { address: tcp.peer_addr().ok().map(|address| address.ip()), ..Origin::default() };
-    let secured = match route {
-        Route::Direct => secure(inner, url, tcp, origin).await,
-        Route::WebSocket => secure(inner, url, Box::pin(tunnel::open(inner, url, tcp)).await?, origin).await,
+    let (uri, mut outbound, mut origin) = (uri_of(url), inner.settings.outbound.clone(), Origin::default());
+    outbound.proxy.take_if(|_| !route.by_proxy);
+    let mut prepare = |tcp: &TcpStream| {
+        inner.use_bbr(tcp);
+        origin.address = tcp.peer_addr().ok().map(|address| address.ip());
+    };
+    let connecting = outbound.connect_to_cluster(uri.clone(), !route.by_websocket, TCP_TIMEOUT, &mut prepare);
+    let connected = time::timeout(TCP_TIMEOUT + TLS_TIMEOUT, Box::pin(connecting)).await;
+    let socket = connected
+        .unwrap_or_else(|late| Err(late.into()))
+        .map_err(|error| ConnectError::Tcp(outbound.explain(&uri, &with_causes(&*error))))?;
+    let secured = match route.by_websocket {
+        false => secure(inner, url, socket, origin).await,
+        true => secure(inner, url, Box::pin(tunnel::open(inner, url, socket)).await?, origin).await,
     };
     secured.map_err(ConnectError::Tls)
 }
 
-async fn connect_tcp(url: &PeerUrl) -> io::Result<TcpStream> {
-    let connecting = async { connect_in_any_order(lookup_host(&url.address).await?.collect()).await };
-    let tcp = time::timeout(TCP_TIMEOUT, connecting).await??;
-    tcp.set_nodelay(true)?;
-    Ok(tcp)
+/// The URL as the outgoing client takes it. It was parsed from such a one, so this cannot fail.
+pub fn uri_of(url: &PeerUrl) -> Uri {
+    url.to_string().parse().unwrap_or_default()
+}
+
+impl Inner {
+    /// Asks for BBR on an open connection, because before that the congestion control of a route would override it.
+    pub(super) fn use_bbr(&self, tcp: &TcpStream) {
+        let Err(error) = waystation_platform::use_bbr(tcp) else { return };
+        let is_local = tcp.peer_addr().is_ok_and(|peer| peer.ip().is_loopback());
+        if !is_local && !self.lacks_bbr.swap(true, Ordering::Relaxed) {
+            tracing::warn!(
+                %error,
+                "the kernel refuses BBR, so packet loss slows the links to other regions: on the host, load the module \
+                 tcp_bbr and add bbr to the sysctl net.ipv4.tcp_allowed_congestion_control"
+            );
+        }
+    }
 }
 
 /// Performs the mutual TLS handshake, unless federation runs without authentication.
@@ -134,22 +156,13 @@ async fn secure(inner: &Inner, url: &PeerUrl, bytes: impl Io, origin: Origin) ->
     Ok(Transport::new(stream, Origin { shown, ..origin }, None))
 }
 
-/// Connects to one of a cluster's addresses, in random order. A node may accept connections though it hangs, or its
-/// certificate has expired, and must not keep callers from the others.
-async fn connect_in_any_order(mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
-    addresses.shuffle(&mut rand::rng());
-    connect_any(&addresses).await
-}
-
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::net::Ipv4Addr;
 
     use hyper_util::rt::TokioIo;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::TcpListener;
-    use tonic::transport::Uri;
 
     use super::*;
     use crate::ClusterAuth;
@@ -168,7 +181,7 @@ mod tests {
         let federation = federation_with(ClusterAuth::Secret(tls), config, &Metrics::new());
         let hung = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let url = PeerUrl::parse(&format!("https://{}", hung.local_addr().unwrap())).unwrap();
-        let address = Address { url, route: Route::Direct };
+        let address = Address { url, route: Route::default() };
         let connected = time::timeout(Duration::from_secs(30), connect(&federation.inner, &address)).await.unwrap();
         assert!(matches!(connected, Err(ConnectError::Tls(error)) if error.kind() == io::ErrorKind::TimedOut));
     }
@@ -230,17 +243,5 @@ mod tests {
             () = calling => {}
             () = answering => panic!("the connection has ended"),
         }
-    }
-
-    #[tokio::test]
-    async fn a_node_that_accepts_connections_does_not_get_all_of_them() {
-        let listen = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-        let nodes = [listen().await.unwrap(), listen().await.unwrap()];
-        let addresses = nodes.each_ref().map(|node| node.local_addr().unwrap());
-        let mut called = BTreeSet::new();
-        for _ in 0..100 {
-            called.insert(connect_in_any_order(addresses.to_vec()).await.unwrap().peer_addr().unwrap());
-        }
-        assert_eq!(called, BTreeSet::from(addresses));
     }
 }

@@ -1,7 +1,7 @@
 //! Opens a link to a federated cluster: connects, exchanges hellos and authenticates the other side.
 //!
 //! A listed URL may lead to a federation port, which speaks gRPC directly, or to a client port, which needs a
-//! [WebSocket tunnel](super::tunnel). The direct route is tried first, and the route that works is remembered.
+//! [WebSocket tunnel](super::tunnel). All possible routes are tried, and the one that works is remembered.
 
 use std::io;
 use std::sync::Arc;
@@ -19,13 +19,15 @@ use tower::{ServiceExt, service_fn};
 use super::Inner;
 use super::auth::{Rejected, Side};
 use super::cluster::FederatedCluster;
-use super::connection::{Address, ConnectError, Route, connect, endpoint, for_one_call};
+use super::connection::{Address, ConnectError, Route, connect, endpoint, for_one_call, uri_of};
+use super::outbound::describe;
 use super::proto::{Batch, Hello};
 use super::queue::Queue;
 use super::read_limits::{Admission, BATCH_LIMIT, ClusterCodec, LimitedBody, OnTooLong};
 use super::transport::TransportInfo;
 use waystation_cluster::quota::Tenant;
 use waystation_config::PeerUrl;
+use waystation_security::relay_certificate::RelayCertificate;
 
 const LINK: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1.Federation/Link");
 
@@ -39,8 +41,8 @@ pub enum CallError {
     Connect(#[from] ConnectError),
     #[error("no connection")]
     Http2(#[from] tonic::transport::Error),
-    #[error("as a federation port: {0}; as a client port: {1}")]
-    Neither(Box<Self>, io::Error),
+    #[error("{0}")]
+    NoRoute(String),
     #[error("no answer in time")]
     TimedOut(#[from] time::error::Elapsed),
     #[error("refused: {}", .0.message())]
@@ -67,55 +69,62 @@ pub struct Dialled {
     pub tenant: Tenant,
 }
 
-/// Opens a link to the URL of `entry`. Until one route has worked, both the direct route and the WebSocket are tried.
+/// Opens a link to the URL of `entry`. Until one route has worked, each is tried until a relay answers.
 pub async fn dial(inner: &Arc<Inner>, entry: &FederatedCluster) -> Result<Dialled, CallError> {
-    let by = |route| open(inner, Address { url: entry.url.clone(), route });
-    let known = entry.route.get().copied();
-    let dialled = match by(known.unwrap_or(Route::Direct)).await {
-        Err(direct) if known.is_none() && may_be_client_port(inner, &entry.url, &direct) => {
-            by(Route::WebSocket).await.map_err(|error| match error {
-                CallError::Connect(ConnectError::Tcp(_)) => direct,
-                CallError::Connect(ConnectError::NoWebSocket(error)) => CallError::Neither(Box::new(direct), error),
-                error => error,
-            })
+    let mut failures = Vec::new();
+    for route in entry.route.get().map_or_else(|| routes(inner, &entry.url), |known| vec![*known]) {
+        // A port that accepts no TCP connection accepts no WebSocket either.
+        if let Some((Route { by_websocket: false, .. }, CallError::Connect(ConnectError::Tcp(_)))) = failures.last()
+            && route.by_websocket
+        {
+            continue;
         }
-        dialled => dialled,
-    };
-    let dialled = dialled.inspect_err(|error| count_refusal(inner, error))?;
-    entry.route.get_or_init(|| dialled.address.route);
-    Ok(dialled)
+        match open(inner, entry, route).await {
+            Ok(dialled) => {
+                entry.route.get_or_init(|| route);
+                return Ok(dialled);
+            }
+            Err(error) if is_from_relay(&error) => return Err(error),
+            Err(error) => failures.push((route, error)),
+        }
+    }
+    let texts = failures.iter().map(|(route, error)| {
+        if let CallError::Connect(error) = error {
+            error.count(inner);
+        }
+        let port = if route.by_websocket { "as a client port: " } else { "as a federation port: " };
+        format!("{}{}", if failures.len() > 1 { port } else { "" }, describe(error))
+    });
+    Err(CallError::NoRoute(texts.collect::<Vec<_>>().join("; ")))
 }
 
-/// Counts the failure as a refusal if this node has rejected the other side's certificate.
-fn count_refusal(inner: &Inner, error: &CallError) {
+/// The routes by which a URL may be reached. Those past the proxy remain, because many proxies allow only some hosts
+/// and ports.
+fn routes(inner: &Inner, url: &PeerUrl) -> Vec<Route> {
+    let has_proxy = inner.settings.outbound.has_proxy_for(&uri_of(url));
+    let may_be_client_port = inner.settings.auth.server().is_some() && !url.address.ends_with(FEDERATION_PORT);
+    let is_possible = |route: &Route| {
+        let fits = if url.path.is_some() { route.by_websocket } else { may_be_client_port || !route.by_websocket };
+        fits && (has_proxy || !route.by_proxy)
+    };
+    let all = [true, false].map(|by_proxy| [false, true].map(|by_websocket| Route { by_websocket, by_proxy }));
+    all.into_iter().flatten().filter(is_possible).collect()
+}
+
+/// Whether a relay has answered, so that another route would end in the same way. A proxy may refuse too, but only a
+/// status that was sent as such has metadata.
+fn is_from_relay(error: &CallError) -> bool {
     match error {
-        CallError::Connect(error) => error.count(inner),
-        CallError::Neither(direct, _) => count_refusal(inner, direct),
-        _ => {}
+        CallError::Refused(status) => {
+            matches!(status.code(), Code::PermissionDenied | Code::ResourceExhausted) && !status.metadata().is_empty()
+        }
+        _ => matches!(error, CallError::Rejected(_) | CallError::Connect(ConnectError::NotServed)),
     }
 }
 
-/// Whether this failure of the direct route could mean that the URL leads to a client port, so that the WebSocket route
-/// is worth trying.
-fn may_be_client_port(inner: &Inner, url: &PeerUrl, error: &CallError) -> bool {
-    let is_inconclusive = match error {
-        CallError::Connect(ConnectError::Tls(error)) => {
-            let tls = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
-            url.tls || matches!(tls, None | Some(rustls::Error::InvalidMessage(_)))
-        }
-        // The TLS handshake with a proxy succeeds if the federation's authority has also signed the proxy's
-        // certificate.
-        CallError::Refused(status) => {
-            url.tls && !matches!(status.code(), Code::PermissionDenied | Code::ResourceExhausted | Code::Unavailable)
-        }
-        CallError::Http2(_) | CallError::Closed | CallError::TimedOut(_) => url.tls,
-        _ => false,
-    };
-    is_inconclusive && inner.settings.auth.server().is_some() && !url.address.ends_with(FEDERATION_PORT)
-}
-
 /// Opens a link by one route.
-async fn open(inner: &Arc<Inner>, address: Address) -> Result<Dialled, CallError> {
+async fn open(inner: &Arc<Inner>, entry: &FederatedCluster, route: Route) -> Result<Dialled, CallError> {
+    let address = Address { url: entry.url.clone(), route };
     let timeout = inner.settings.config.peer_timeout;
     let stream = connect(inner, &address).await?;
     let transport = stream.info.clone();
@@ -140,11 +149,17 @@ async fn open(inner: &Arc<Inner>, address: Address) -> Result<Dialled, CallError
     let mut grpc = Grpc::new(channel).max_decoding_message_size(BATCH_LIMIT);
     grpc.ready().await?;
     let calling = grpc.streaming(Request::new(outgoing), LINK, ClusterCodec::<Batch, Batch>::default());
-    let mut answers = time::timeout(timeout, calling).await??.into_inner();
+    let answer = time::timeout(timeout, calling).await?;
+    let mut answers = answer.inspect_err(|refusal| entry.learn_keys(refusal.details()))?.into_inner();
     let first = time::timeout(timeout, answers.message()).await??;
     let hello = first.and_then(|batch| batch.hello).ok_or(CallError::Closed)?;
     let origin = &transport.origin;
     inner.admit(Side::Calling, &hello, &origin.shown, false).await?;
+    entry.learn_keys(&hello.keys);
+    // An older release vouches for nobody, but the node that has answered is certainly listed.
+    if let Some(certificate) = origin.shown.leaf().and_then(RelayCertificate::read) {
+        entry.learn_keys(&certificate.key.0);
+    }
     let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
     admission.admit(BATCH_LIMIT, &inner.inbound.reading, &tenant);
     queue.adapt_to(&hello);

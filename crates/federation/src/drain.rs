@@ -155,7 +155,7 @@ pub mod tests {
             region: "here".parse().unwrap(),
             auth,
             instance: String::new(),
-            roots: Arc::new(rustls::RootCertStore::empty()),
+            outbound: waystation_outbound::Outbound::direct(rustls::RootCertStore::empty()),
             agreements: Arc::new(Vec::new),
             capacity: Arc::new(Capacity::default),
         };

@@ -18,7 +18,7 @@ pub fn wrap(store: Option<&StoreId>, body: Body) -> frame::Body {
     frame::Body::Mail(Mail { node, frame: Some(body.into()) })
 }
 
-/// Whether a caller may send this frame about mailboxes, the owners of names, or its evacuation.
+/// Whether a caller may send this frame about mailboxes, the owners of names, its evacuation, or an operator's command.
 pub fn is_mailbox_request(body: &Body) -> bool {
     use Body::{MailAck, MailHolds, MailInterest, MailKnown, MailMark, MailPurge, MailSender, MoveRows, OwnersQuery};
     matches!(
@@ -32,6 +32,7 @@ pub fn is_mailbox_request(body: &Body) -> bool {
             | MailSender(_)
             | OwnersQuery(_)
             | MoveRows(_)
+            | Body::AdminQuery(_)
     )
 }
 

@@ -17,7 +17,7 @@ use waystation_cluster::quota::{Limits, Permit, Permits, Tenant};
 /// Links. A node has one to each address that it calls and, for a while, those that it has lost.
 const LINKS: Limits = Limits { tenant: 64, all: 256 };
 
-/// Connections: a link has up to five.
+/// Connections: a link has up to five. Clusters that spread their pages use some of what their links leave.
 const CONNECTIONS: Limits = Limits { tenant: 5 * LINKS.tenant, all: 5 * LINKS.all };
 
 /// Inbound circuits. With the data in flight on each (512 KiB), one tenant uses up to 256 MiB, and all together 512

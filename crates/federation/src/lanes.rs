@@ -17,7 +17,7 @@ use super::proto::{Frame, Piece};
 use waystation_cluster::links::{LinkRefused, QUEUE_BYTES};
 
 /// Frames up to this length are sent at once, unless others wait in their lane.
-const SMALL_BYTES: usize = 8 << 10;
+pub const SMALL_BYTES: usize = 8 << 10;
 
 /// Most bytes in a piece.
 pub const PIECE_BYTES: usize = 16 << 10;
@@ -36,6 +36,9 @@ const MAX_WINDOW: usize = 6 << 20;
 /// The window shrinks while queueing adds more than this to the round trip.
 const TARGET_DELAY: Duration = Duration::from_millis(100);
 
+/// How long a link counts as congested after it has fallen behind.
+const CONGESTION_MEMORY: Duration = Duration::from_secs(60);
+
 /// The frames that wait to be sent in pieces.
 pub struct Lanes {
     lanes: HashMap<u64, VecDeque<Waiting>>,
@@ -43,6 +46,7 @@ pub struct Lanes {
     /// Bytes that count towards [`WAITING_BYTES`].
     charged: usize,
     window: Window,
+    fell_behind: Option<Instant>,
     queued_bytes: Gauge,
 }
 
@@ -91,12 +95,21 @@ impl Lanes {
     /// Empty lanes. The bytes that wait in them are added to `queued_bytes`.
     pub fn new(queued_bytes: Gauge) -> Self {
         let window = Window { size: FIRST_WINDOW, in_flight: 0, sent: VecDeque::new(), base: Duration::ZERO };
-        Self { lanes: HashMap::new(), turns: VecDeque::new(), charged: 0, window, queued_bytes }
+        Self { lanes: HashMap::new(), turns: VecDeque::new(), charged: 0, window, fell_behind: None, queued_bytes }
     }
 
     /// Whether a frame must go through its lane, because it is large or earlier frames still wait in that lane.
     pub fn must_wait(&self, lane: u64, frame: &Frame) -> bool {
         self.lanes.contains_key(&lane) || frame.encoded_len() > SMALL_BYTES
+    }
+
+    /// Whether pieces have lately piled up behind one whose confirmation was overdue.
+    pub fn is_congested(&mut self) -> bool {
+        let Window { in_flight, sent, base, .. } = &self.window;
+        if *in_flight > MIN_WINDOW && sent.front().is_some_and(|(at, ..)| at.elapsed() > *base + 2 * TARGET_DELAY) {
+            self.fell_behind = Some(Instant::now());
+        }
+        self.fell_behind.is_some_and(|at| at.elapsed() < CONGESTION_MEMORY)
     }
 
     /// Adds a frame at the end of its lane.

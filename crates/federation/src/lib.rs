@@ -15,6 +15,7 @@
 //! | `client` | implements the services' API to other clusters |
 //! | **calls from other clusters** | |
 //! | `server` | the gRPC server that nodes of other clusters call |
+//! | `callers` | which certificates belong to listed clusters |
 //! | `inbound` | links from other clusters, and the quotas of each tenant |
 //! | `requests` | handles the frames of callers |
 //! | `offload` | stores the blobs of callers |
@@ -34,6 +35,7 @@
 //! | `trust_on_first_use` | pins the first key of each relay that no certificate names |
 
 mod auth;
+mod callers;
 mod client;
 mod cluster;
 mod clusters;
@@ -72,7 +74,6 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use rustls::RootCertStore;
 use tokio::net::TcpSocket;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -85,6 +86,7 @@ use waystation_domain::ids::{ClusterId, NodeId, Region};
 use waystation_domain::limits::MAX_PUBLIC_URL_BYTES;
 use waystation_observe::log_limiter::LogLimiter;
 use waystation_observe::metrics::{Metrics, count};
+use waystation_outbound::Outbound;
 use waystation_runtime::supervisor::Supervisor;
 use waystation_security::federation_tls::PresentedCertificates;
 use waystation_store::Records;
@@ -137,8 +139,8 @@ pub struct FederationSettings {
     pub region: Region,
     /// Distinguishes this cluster from others if its operator has not named it, and is empty otherwise.
     pub instance: String,
-    /// The root certificates for verifying the client ports of other clusters, or the proxies in front of them.
-    pub roots: Arc<RootCertStore>,
+    /// The proxy for calls to other clusters, and the authorities of their client ports.
+    pub outbound: Outbound,
     /// Returns the settings and keys on which other regions should agree.
     pub agreements: Arc<dyn Fn() -> Vec<Agreement> + Send + Sync>,
     /// How clusters authenticate to each other.
@@ -172,6 +174,8 @@ struct Inner {
     agreements: Mutex<Vec<Agreement>>,
     /// Whether a federated cluster has a link to a third cluster that this node does not list.
     lacks_links: AtomicBool,
+    /// Whether the kernel has refused BBR for a connection to another machine.
+    lacks_bbr: AtomicBool,
     log: Mutex<LogLimiter>,
     metrics: Arc<Metrics>,
     supervisor: Supervisor,
@@ -196,6 +200,7 @@ impl Federation {
             report: watch::channel(Report::default()).0,
             agreements: Mutex::default(),
             lacks_links: AtomicBool::new(false),
+            lacks_bbr: AtomicBool::new(false),
             settings,
             cluster: cluster.clone(),
             port: Mutex::new(Some(port)),
@@ -258,7 +263,7 @@ impl Inner {
     /// The hello for a link, which also lists this cluster's nodes and states this node's timeout.
     fn link_hello(&self) -> Hello {
         let timeout_ms = u32::try_from(self.settings.config.peer_timeout.as_millis()).unwrap_or_default();
-        Hello { members: self.members(), timeout_ms, ..self.hello() }
+        Hello { members: self.members(), keys: self.keys(), timeout_ms, ..self.hello() }
     }
 
     /// The timeout for HTTP/2 pings and for anything else that may be queued behind bulk data. It is the configured

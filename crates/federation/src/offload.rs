@@ -11,7 +11,6 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
 use super::Inner;
-use super::auth::Side;
 use super::progress::{Progress, TRANSFER_LIMIT};
 use super::proto::{Hello, OffloadPart};
 use super::transport::TransportInfo;
@@ -40,8 +39,8 @@ pub type Answers = ReceiverStream<Result<MailMoved, Status>>;
 pub fn answer(
     inner: &Arc<Inner>,
     permit: Permit,
-    hello: &Hello,
-    TransportInfo { origin, progress }: TransportInfo,
+    hello: Hello,
+    TransportInfo { origin, progress, .. }: TransportInfo,
     parts: Streaming<OffloadPart>,
 ) -> Answers {
     let (sender, receiver) = mpsc::channel(MAX_WAITING_ANSWERS);
@@ -52,7 +51,7 @@ pub fn answer(
             tokio::select! {
                 read = read(&inner, parts, &progress, &sender) => read,
                 never = show_progress(&progress, &sender), if takes_progress => match never {},
-                rejected = inner.invalidated(Side::Called, &shown) => Err(Status::permission_denied(rejected.detail)),
+                rejected = inner.dismissed(&hello, &shown) => Err(Status::permission_denied(rejected.detail)),
             }
         };
         if let Some(Err(status)) = stop.run_until_cancelled(read).await {

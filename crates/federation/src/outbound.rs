@@ -81,7 +81,11 @@ async fn keep_link(inner: &Arc<Inner>, cluster: &Arc<FederatedCluster>) -> Infal
             }
             cluster.failed(error);
         }
-        wait_to_retry(&mut retry_pace.backoff, &mut files).await;
+        tokio::select! {
+            () = wait_to_retry(&mut retry_pace.backoff, &mut files) => {}
+            // The shortest wait still holds, so that callers cannot make this node dial without a pause.
+            _ = futures::future::join(sleep(BACKOFF.0), cluster.needed.notified()) => {}
+        }
     }
 }
 
@@ -123,7 +127,7 @@ async fn wait_to_retry(backoff: &mut Backoff, files: &mut Changes) {
 const GENERIC_ERROR: &str = "transport error";
 
 /// An error with its causes; the outermost error says little.
-fn describe(error: &(dyn Error + 'static)) -> String {
+pub fn describe(error: &(dyn Error + 'static)) -> String {
     // A status repeats its message, and adds its code.
     let mut text =
         with_selected_causes(error, |cause| !cause.is::<tonic::Status>() && cause.to_string() != GENERIC_ERROR);
@@ -151,6 +155,7 @@ async fn call(
     let Dialled { hello, queue, mut answers, transport, tenant, .. } = link;
     let (relay, region) = (&hello.relay_id, &hello.region);
     tracing::info!(cluster = %cluster.name, via = %via.name, relay, region, "linked to a federated cluster");
+    cluster.pulls.adapt_to(&hello, inner.members().len());
     *since = Some(Instant::now());
     let _link = LinkUp::begin(inner, cluster);
     let receiving = async {
@@ -195,7 +200,7 @@ struct LinkUp<'a> {
 impl<'a> LinkUp<'a> {
     /// Begins now; ends when this is dropped.
     fn begin(inner: &'a Arc<Inner>, cluster: &'a FederatedCluster) -> Self {
-        SideChannel::open(inner, cluster, Traffic::Pulls);
+        SideChannel::open(inner, cluster, Traffic::Pulls(0));
         if cluster.is_current() {
             SideChannel::open(inner, cluster, Traffic::SmallPulls);
         }

@@ -30,6 +30,8 @@ impl Federation {
         let own_id = inner.settings.cluster.as_str();
         let callers = inner.inbound.caller_names().into_iter();
         let one_sided = callers.filter(|caller| !called.iter().any(|cluster| may_be(cluster.names(), caller, own_id)));
+        // Whoever allows callers by name has chosen not to call them.
+        let one_sided = one_sided.filter(|_| inner.settings.config.callers.is_empty());
         let describe = |Names { id, region, .. }| {
             let detail = format!(
                 "cluster {id} in region {region} calls this one, which does not call it: clients here get none of its \

@@ -10,7 +10,7 @@ use prost::Message;
 use tokio_util::sync::{CancellationToken, DropGuard, WaitForCancellationFutureOwned};
 
 use super::frames::{is_outcome, lane_of};
-use super::lanes::Lanes;
+use super::lanes::{Lanes, SMALL_BYTES};
 use super::proto::{Batch, Frame, Hello, frame::Body};
 use super::read_limits::BATCH_BYTES;
 use waystation_cluster::links::queue::{FrameBuffer, FrameQueue};
@@ -54,6 +54,7 @@ struct Pacing {
     lanes: Option<Lanes>,
     /// The number of received pieces whose confirmation has not been queued yet.
     unconfirmed: u32,
+    spreads_pages: bool,
 }
 
 impl Queue {
@@ -96,6 +97,17 @@ impl Queue {
     /// Sends large frames in pieces from now on, if the other side's hello shows that it can reassemble them.
     pub fn adapt_to(&self, hello: &Hello) {
         self.pacing.lock().lanes = hello.is_current().then(|| Lanes::new(self.metrics.federation.queued_bytes.clone()));
+    }
+
+    /// Records that the other side reads pages on several connections, which together carry more than this one.
+    pub fn expect_spread_pages(&self) {
+        self.pacing.lock().spreads_pages = true;
+    }
+
+    /// Whether a blob of this length should rather be read as a page.
+    pub fn is_too_slow_for(&self, length: usize) -> bool {
+        let mut pacing = self.pacing.lock();
+        pacing.spreads_pages && length > SMALL_BYTES && pacing.lanes.as_mut().is_some_and(Lanes::is_congested)
     }
 
     /// Sends a confirmation for pieces that this side has received.

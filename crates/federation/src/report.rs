@@ -50,6 +50,7 @@ impl Inner {
         });
         let report = Report {
             members: self.members(),
+            keys: self.keys(),
             identities: self.identities().into_iter().take(MAX_ENTRIES).collect(),
             linked: linked.take(MAX_ENTRIES).collect(),
             problems_left_out: u32::try_from(problems.len().saturating_sub(MAX_PROBLEMS)).unwrap_or(u32::MAX),
@@ -99,6 +100,7 @@ impl Inner {
             }
         }
         drop(deciding);
+        cluster.learn_keys(&report.keys);
         cluster.set_report(report);
         self.find_missing_links();
     }

@@ -9,7 +9,6 @@ use futures::future::try_join_all;
 use tonic::{Code, Streaming};
 
 use super::Inner;
-use super::auth::Side;
 use super::frames::{has_short_names, is_copy_request, is_mailbox_request, is_vault_request};
 use super::inbound::InboundLink;
 use super::proto::{Batch, Frame, Hello, Mail, Vault, frame};
@@ -32,7 +31,7 @@ pub async fn read(
     link: InboundLink,
     queue: Queue,
     hello: Hello,
-    TransportInfo { origin, progress }: TransportInfo,
+    TransportInfo { origin, progress, .. }: TransportInfo,
     mut batches: Streaming<Batch>,
 ) {
     let stop = inner.supervisor.token();
@@ -59,7 +58,7 @@ pub async fn read(
         never = inner.send_reports(&queue), if hello.is_current() => match never {},
         () = inner.report_capacity(&queue) => {}
         () = inner.disconnect_on_drain(&queue) => {}
-        _ = inner.invalidated(Side::Called, &origin.shown) => {}
+        _ = inner.dismissed(&hello, &origin.shown) => {}
         () = stop.cancelled() => {}
     }
     drop(link);

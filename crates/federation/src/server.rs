@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -88,6 +89,7 @@ pub async fn serve(inner: Arc<Inner>, listener: TcpListener) -> Result<(), tonic
     let admit = {
         let inner = inner.clone();
         move |from, stream: NodeStream| {
+            inner.use_bbr(stream.tcp());
             let tenant = inner.settings.auth.tenant(Some(from), &stream.shown());
             Ok(stream.with_permit(inner.inbound.connections.take(&tenant, 1).ok_or_else(accept::quota_exceeded)?))
         }
@@ -142,8 +144,13 @@ impl Federation for Service {
         let inner = &self.inner;
         let (requester, mut batches) = Requester::of(request);
         let hello = self.first(&requester, &mut batches).await?.and_then(|batch| batch.hello);
+        // The caller may belong to a listed cluster that has just come back, and that has yet to vouch for it.
+        inner.called().iter().filter(|cluster| !cluster.is_up()).for_each(|cluster| cluster.needed.notify_one());
         let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, false).await?;
-        let greeting = stream::iter([Batch { hello: Some(inner.link_hello()), frames: Vec::new() }]);
+        // A WebSocket usually comes through a proxy, whose own congestion control then governs the line.
+        let spread_pages = requester.is_tunnelled || inner.lacks_bbr.load(Ordering::Relaxed);
+        let greeting = Hello { spread_pages, ..inner.link_hello() };
+        let greeting = stream::iter([Batch { hello: Some(greeting), frames: Vec::new() }]);
         if inner.is_own(&hello) {
             return Ok(Response::new(greeting.map(Ok).boxed()));
         }
@@ -152,6 +159,9 @@ impl Federation for Service {
         }
         let (queue, outgoing) = Queue::new(inner.metrics.clone());
         queue.adapt_to(&hello);
+        if spread_pages {
+            queue.expect_spread_pages();
+        }
         let names = Names::of(&hello);
         let link =
             inner.inbound.register(tenant, names, &queue).ok_or_else(|| self.quota_exceeded("links", &tenant))?;
@@ -202,7 +212,7 @@ impl Federation for Service {
         let (hello, CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let permit = self.permit("offers", &self.inner.inbound.offers, &tenant)?;
         requester.admission.admit(OFFER_LIMIT, &self.inner.inbound.reading, &tenant);
-        Ok(Response::new(offload::answer(&self.inner, permit, &hello, requester.transport(), parts)))
+        Ok(Response::new(offload::answer(&self.inner, permit, hello, requester.transport(), parts)))
     }
 
     type CircuitStream = BoxStream<'static, Result<CircuitPart, Status>>;
@@ -210,7 +220,7 @@ impl Federation for Service {
     async fn circuit(&self, request: Request<Streaming<CircuitCall>>) -> Result<Response<Self::CircuitStream>, Status> {
         let (requester, mut calls) = Requester::of(request);
         let CircuitCall { hello, part } = self.first(&requester, &mut calls).await?.unwrap_or_default();
-        let (_, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
+        let (hello, relay @ CallingRelay(tenant, _)) = self.admit(hello, &requester, true).await?;
         let of_relay = self.relay_circuits.take_one(relay.clone(), RELAY_CIRCUITS);
         let of_relay = of_relay.ok_or_else(|| self.quota_exceeded("circuits", &tenant))?;
         let of_tenant = self.permit("circuits", &self.inner.inbound.circuits, &tenant)?;
@@ -225,7 +235,7 @@ impl Federation for Service {
         let outgoing = window.0.outgoing(parts).map(Ok).boxed();
         let incoming = calls.map(|call| Ok(call?.part.unwrap_or_default()));
         let inner = self.inner.clone();
-        let invalidated = async move { drop(inner.invalidated(Side::Called, &requester.origin.shown).await) };
+        let invalidated = async move { drop(inner.dismissed(&hello, &requester.origin.shown).await) };
         // Data that is still to be sent after a circuit has ended counts for its caller too, so the response keeps the
         // permit.
         let permit = Arc::new((of_relay, of_tenant));
@@ -251,6 +261,10 @@ impl Service {
         beside_link: bool,
     ) -> Result<(Hello, CallingRelay), Status> {
         let hello = hello.ok_or_else(|| Status::invalid_argument("no hello"))?;
+        // This comes first, so that a stranger's key is not trusted on first use. An own node only gets a hello.
+        if self.inner.check_hello(&hello).is_ok() && (beside_link || !self.inner.is_own(&hello)) {
+            self.inner.check_listed(&hello, &requester.origin.shown, beside_link)?;
+        }
         let admitted = self.inner.admit(Side::Called, &hello, &requester.origin.shown, beside_link).await;
         let relay = admitted.map_err(|rejected| Status::permission_denied(rejected.detail))?;
         let tenant = self.inner.settings.auth.tenant(requester.origin.address, &requester.origin.shown);
@@ -273,19 +287,20 @@ impl Service {
 struct Requester {
     origin: Origin,
     progress: Progress,
+    is_tunnelled: bool,
     admission: Admission,
 }
 
 impl Requester {
     fn of<T>(request: Request<T>) -> (Self, T) {
-        let TransportInfo { origin, progress } =
+        let TransportInfo { origin, progress, is_tunnelled } =
             request.extensions().get::<TransportInfo>().cloned().unwrap_or_default();
         let admission = request.extensions().get::<Admission>().cloned().unwrap_or_default();
-        (Self { origin, progress, admission }, request.into_inner())
+        (Self { origin, progress, is_tunnelled, admission }, request.into_inner())
     }
 
     fn transport(self) -> TransportInfo {
-        TransportInfo { origin: self.origin, progress: self.progress }
+        TransportInfo { origin: self.origin, progress: self.progress, is_tunnelled: self.is_tunnelled }
     }
 }
 

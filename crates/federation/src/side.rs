@@ -29,10 +29,10 @@ const PROBE: PathAndQuery = PathAndQuery::from_static("/waystation.federation.v1
 const PULLS_WINDOW: u32 = 256 << 20;
 
 /// A kind of traffic that has a side channel of its own.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Traffic {
-    /// Pages of mailboxes.
-    Pulls,
+    /// Pages of mailboxes, on the connection with this number. The main one has 0.
+    Pulls(usize),
     /// Small pages, while the connection for `Pulls` is busy.
     SmallPulls,
     /// Blobs that this cluster offloads to the other.
@@ -68,7 +68,7 @@ impl SideChannel {
 
     fn new(inner: Arc<Inner>, address: Address, traffic: Traffic) -> Self {
         let mut endpoint = endpoint(inner.bulk_timeout()).connect_timeout(inner.bulk_timeout());
-        if matches!(traffic, Traffic::Pulls) {
+        if matches!(traffic, Traffic::Pulls(_)) {
             endpoint = endpoint.initial_connection_window_size(PULLS_WINDOW);
         }
         let progress = Progress::default();

@@ -29,12 +29,14 @@ pub struct Transport {
 pub struct TransportInfo {
     pub origin: Origin,
     pub progress: Progress,
+    /// Whether the connection was accepted as a WebSocket.
+    pub is_tunnelled: bool,
 }
 
 impl Transport {
     /// Wraps a connection. `permit` is released when it closes.
     pub fn new(bytes: impl Io, origin: Origin, permit: Option<Permit>) -> Self {
-        Self { bytes: Box::new(bytes), info: TransportInfo { origin, progress: Progress::default() }, _permit: permit }
+        Self { bytes: Box::new(bytes), info: TransportInfo { origin, ..TransportInfo::default() }, _permit: permit }
     }
 }
 

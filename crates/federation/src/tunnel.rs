@@ -6,28 +6,25 @@
 
 use std::io;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::header::USER_AGENT;
 use http::{HeaderValue, StatusCode};
 use parking_lot::Mutex;
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use tokio_rustls::{TlsAcceptor, TlsConnector};
+use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::tungstenite::{self, client::IntoClientRequest};
 use tokio_util::compat::{Compat, FuturesAsyncReadCompatExt};
 
 use super::connection::ConnectError;
-use super::transport::Transport;
+use super::transport::{Io, Transport};
 use super::{Federation, Inner};
 use waystation_cluster::links::accept::{TLS_TIMEOUT, quota_exceeded};
 use waystation_cluster::links::stream::Origin;
 use waystation_cluster::quota::{Limits, Permits, Tenant};
 use waystation_config::PeerUrl;
-use waystation_runtime::listener::Socket;
+use waystation_runtime::listener::tcp_of;
 use waystation_runtime::websocket::WebSocket;
 use waystation_security::federation_tls::{PresentedCertificates, handshake_error_label};
 
@@ -85,14 +82,17 @@ async fn accept(inner: &Inner, socket: WebSocket, from: IpAddr) -> io::Result<()
     let origin = Origin { shown: PresentedCertificates::of(stream.get_ref().1), address: Some(from) };
     let tenant = inner.settings.auth.tenant(origin.address, &origin.shown);
     let permit = inner.inbound.connections.take(&tenant, 1).ok_or_else(quota_exceeded)?;
+    inner.use_bbr(tcp_of(stream.get_ref().0.get_ref().socket()));
+    let mut transport = Transport::new(stream, origin, Some(permit));
+    transport.info.is_tunnelled = true;
     // Sending fails only when the server has stopped.
-    drop(inner.tunnels.opened.send(Transport::new(stream, origin, Some(permit))).await);
+    drop(inner.tunnels.opened.send(transport).await);
     Ok(())
 }
 
 /// Opens a WebSocket on a connection to the client port of a cluster.
-pub async fn open(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<Compat<WebSocket>, ConnectError> {
-    let opened = timeout(TLS_TIMEOUT, handshake(inner, url, tcp)).await;
+pub async fn open<S: Io>(inner: &Inner, url: &PeerUrl, socket: S) -> Result<Compat<WebSocket<S>>, ConnectError> {
+    let opened = timeout(TLS_TIMEOUT, handshake(url, socket)).await;
     let opened = opened.map_err(|late| ConnectError::NoWebSocket(late.into()))?.map_err(|error| match error {
         tungstenite::Error::Http(response) if response.status() == StatusCode::NOT_FOUND => ConnectError::NotServed,
         tungstenite::Error::Http(response) => ConnectError::Http(response.status()),
@@ -106,15 +106,8 @@ pub async fn open(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<Compat
     Ok(opened?.compat())
 }
 
-async fn handshake(inner: &Inner, url: &PeerUrl, tcp: TcpStream) -> Result<WebSocket, tungstenite::Error> {
+async fn handshake<S: Io>(url: &PeerUrl, socket: S) -> Result<WebSocket<S>, tungstenite::Error> {
     let mut request = url.websocket().into_client_request()?;
     request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(waystation_outbound::USER_AGENT));
-    let socket = if url.tls {
-        let tls = waystation_outbound::tls(inner.settings.roots.clone()).map_err(io::Error::other)?;
-        let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
-        Socket::Right(Box::new(TlsConnector::from(Arc::new(tls)).connect(name, tcp).await?.into()))
-    } else {
-        Socket::Left(tcp)
-    };
     WebSocket::connect(request, socket).await
 }

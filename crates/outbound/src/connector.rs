@@ -24,6 +24,14 @@ const MAX_TUNNELS: usize = 4;
 /// A TCP connection, with TLS if it leads to an `https` proxy.
 type Stream = MaybeHttpsStream<TokioIo<TcpStream>>;
 
+/// The stream that carries `stream`, whether or not that has TLS.
+pub fn beneath<T>(stream: &MaybeHttpsStream<T>) -> &T {
+    match stream {
+        MaybeHttpsStream::Http(plain) => plain,
+        MaybeHttpsStream::Https(tls) => tls.inner().get_ref().0.inner(),
+    }
+}
+
 /// Connects to the addresses that its resolver allows.
 #[derive(Clone)]
 pub struct Connector {
@@ -34,7 +42,12 @@ pub struct Connector {
 }
 
 impl Connector {
-    pub(super) fn with_tls<C>(&self, inner: C) -> HttpsConnector<C> {
+    /// This connector, with TLS for `https` URLs.
+    pub(super) fn secured(&self) -> HttpsConnector<Self> {
+        self.with_tls(self.clone())
+    }
+
+    fn with_tls<C>(&self, inner: C) -> HttpsConnector<C> {
         let builder = HttpsConnectorBuilder::new().with_tls_config((*self.tls).clone());
         builder.https_or_http().enable_http1().wrap_connector(inner)
     }

@@ -24,15 +24,16 @@ use bytes::Bytes;
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, Request, Uri};
 use http_body_util::Full;
-use hyper_rustls::HttpsConnector;
+use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::client::legacy::{Client, ResponseFuture};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use rustls::crypto::aws_lc_rs;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
 use tower::{BoxError, ServiceExt};
 
-use connector::Connector;
+use connector::{Connector, beneath};
 pub use proxy::Proxy;
 pub use resolver::{Forbidden, Resolver, is_in_domain, is_loopback};
 use verifier::Verifier;
@@ -96,7 +97,7 @@ impl Outbound {
     /// # Errors
     /// Like [`Outbound::client`].
     pub fn restricted_client(&self, resolver: Resolver, connecting: Duration) -> Result<OutboundClient, rustls::Error> {
-        let connector = self.connector(resolver, connecting)?;
+        let connector = self.connector(resolver, connecting)?.secured();
         Ok(OutboundClient(Client::builder(TokioExecutor::new()).pool_timer(TokioTimer::new()).build(connector)))
     }
 
@@ -109,14 +110,39 @@ impl Outbound {
         authority: &str,
         connecting: Duration,
     ) -> Result<impl AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin + use<>, BoxError> {
-        let connector = self.connector(Resolver::unrestricted(), connecting)?;
+        let connector = self.connector(Resolver::unrestricted(), connecting)?.secured();
         Ok(TokioIo::new(connector.oneshot(format!("https://{authority}").parse()?).await?))
     }
 
-    fn connector(&self, resolver: Resolver, timeout: Duration) -> Result<HttpsConnector<Connector>, rustls::Error> {
-        let connector =
-            Connector { resolver, proxy: self.proxy.clone(), tls: tls(self.roots.clone())?.into(), timeout };
-        Ok(connector.with_tls(connector.clone()))
+    /// Connects to a node of the cluster at `url`, and passes the TCP socket to `prepare`. With `is_raw`, TLS is left
+    /// to the caller. The addresses are tried in random order, so that a node that hangs does not hide the others.
+    ///
+    /// # Errors
+    /// Like [`Outbound::connect_tls`].
+    pub async fn connect_to_cluster(
+        &self,
+        url: Uri,
+        is_raw: bool,
+        connecting: Duration,
+        prepare: &mut (dyn FnMut(&TcpStream) + Send),
+    ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, BoxError> {
+        let connector = self.connector(Resolver::shuffling(), connecting)?;
+        let stream = match is_raw {
+            true => MaybeHttpsStream::Http(connector.oneshot(url).await?),
+            false => connector.secured().oneshot(url).await?,
+        };
+        prepare(beneath(beneath(&stream)).inner());
+        Ok(TokioIo::new(stream))
+    }
+
+    /// Whether a call of this URL goes through the proxy.
+    #[must_use]
+    pub fn has_proxy_for(&self, url: &Uri) -> bool {
+        self.proxy.as_ref().is_some_and(|proxy| proxy.carries(url))
+    }
+
+    fn connector(&self, resolver: Resolver, timeout: Duration) -> Result<Connector, rustls::Error> {
+        Ok(Connector { resolver, proxy: self.proxy.clone(), tls: tls(self.roots.clone())?.into(), timeout })
     }
 
     /// Describes a failed call for the operator, and mentions the relevant settings. The URL's path is left out,
@@ -150,10 +176,7 @@ pub fn add_roots(roots: &mut RootCertStore, bundle: &Path) -> Result<(), String>
 }
 
 /// Returns the TLS settings for calls to servers whose certificates come from `roots`.
-///
-/// # Errors
-/// Like [`Outbound::client`].
-pub fn tls(roots: Arc<RootCertStore>) -> Result<ClientConfig, rustls::Error> {
+fn tls(roots: Arc<RootCertStore>) -> Result<ClientConfig, rustls::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let verifier = Arc::new(Verifier { roots, algorithms: provider.signature_verification_algorithms });
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use futures::future::BoxFuture;
 use hyper_util::client::legacy::connect::dns::Name;
 use ipnet::IpNet;
+use rand::seq::SliceRandom;
 use tokio::sync::Semaphore;
 use tower::BoxError;
 
@@ -40,6 +41,7 @@ pub struct Resolver {
     /// The domains whose names a proxy may resolve unchecked, or `None` for all hosts.
     trusted: Option<Arc<[String]>>,
     look_ups: Arc<Semaphore>,
+    shuffles: bool,
 }
 
 impl Resolver {
@@ -59,9 +61,14 @@ impl Resolver {
         Self::new(|_| true, None)
     }
 
+    /// Allows all addresses, and returns them in random order.
+    pub(super) fn shuffling() -> Self {
+        Self { shuffles: true, ..Self::unrestricted() }
+    }
+
     fn new(is_allowed: impl Fn(IpAddr) -> bool + Send + Sync + 'static, trusted: Option<&[String]>) -> Self {
         let look_ups = Arc::new(Semaphore::new(MAX_LOOK_UPS));
-        Self { is_allowed: Arc::new(is_allowed), trusted: trusted.map(Arc::from), look_ups }
+        Self { is_allowed: Arc::new(is_allowed), trusted: trusted.map(Arc::from), look_ups, shuffles: false }
     }
 
     /// Returns a resolver that allows only the non-public addresses among those that this resolver allows.
@@ -98,7 +105,14 @@ impl Resolver {
             (host, 0).to_socket_addrs()
         };
         let found = tokio::task::spawn_blocking(look_up).await??;
-        let allowed: Vec<_> = found.filter(|address| self.allows(address.ip())).collect();
+        self.select(found)
+    }
+
+    fn select(&self, found: impl Iterator<Item = SocketAddr>) -> Result<Vec<SocketAddr>, BoxError> {
+        let mut allowed: Vec<_> = found.filter(|address| self.allows(address.ip())).collect();
+        if self.shuffles {
+            allowed.shuffle(&mut rand::rng());
+        }
         if allowed.is_empty() { Err(Forbidden.into()) } else { Ok(allowed) }
     }
 }
@@ -139,6 +153,13 @@ pub fn is_loopback(host: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_that_accepts_connections_does_not_get_all_of_them() {
+        let nodes = [1, 2].map(|host| SocketAddr::from(([127, 0, 0, host], 0)));
+        let firsts: Vec<_> = (0..100).map(|_| Resolver::shuffling().select(nodes.into_iter()).unwrap()[0]).collect();
+        assert!(nodes.iter().all(|node| firsts.contains(node)));
+    }
 
     #[test]
     fn only_private_hosts_bypass_a_proxy_and_only_trusted_names_are_left_to_it() {

@@ -62,6 +62,12 @@ pub fn set_tcp_user_timeout(stream: &impl AsFd, timeout: Duration) -> io::Result
     SockRef::from(stream).set_tcp_user_timeout(Some(timeout))
 }
 
+/// Switches a TCP connection to the congestion control BBR, which does not slow down for each lost packet. Without
+/// privileges, this needs `bbr` in `net.ipv4.tcp_allowed_congestion_control`.
+pub fn use_bbr(stream: &impl AsFd) -> io::Result<()> {
+    SockRef::from(stream).set_tcp_congestion(b"bbr")
+}
+
 /// Limits the unsent bytes in a socket's kernel buffer to 64 KiB. Otherwise the kernel would keep megabytes for each
 /// slow reader, which the node cannot see but which count against a container's memory limit.
 pub fn limit_unsent(stream: &impl AsFd) -> io::Result<()> {

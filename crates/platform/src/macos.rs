@@ -47,6 +47,11 @@ pub fn set_tcp_user_timeout(_stream: &impl AsFd, _timeout: Duration) -> io::Resu
     Ok(())
 }
 
+/// Fails, because macOS lacks this congestion control.
+pub fn use_bbr(_stream: &impl AsFd) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 /// Not needed, because socket buffers do not count against a memory limit of the process on macOS.
 pub fn limit_unsent(_stream: &impl AsFd) -> io::Result<()> {
     Ok(())

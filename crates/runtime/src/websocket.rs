@@ -23,25 +23,31 @@ const MAX_WRITE_BYTES: usize = 65 << 10;
 const READ_BYTES: usize = 8 << 10;
 
 /// The client or server side of a WebSocket, as a byte stream. Message boundaries are ignored.
-pub struct WebSocket {
-    messages: Box<WebSocketStream<Socket>>,
+pub struct WebSocket<S = Socket> {
+    messages: Box<WebSocketStream<S>>,
     /// The part of the last message that has not been read.
     unread: Bytes,
 }
 
-impl WebSocket {
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> WebSocket<S> {
+    /// The connection that carries the WebSocket.
+    #[must_use]
+    pub fn socket(&self) -> &S {
+        WebSocketStream::get_ref(&self.messages)
+    }
+
     /// Opens a WebSocket on `socket`, as a client.
     ///
     /// # Errors
     /// The server has refused, or the connection has failed.
-    pub async fn connect(request: http::Request<()>, socket: Socket) -> Result<Self, Error> {
+    pub async fn connect(request: http::Request<()>, socket: S) -> Result<Self, Error> {
         let (messages, _) = client_async_with_config(request, socket, Some(config())).await?;
         Ok(Self { messages: Box::new(messages), unread: Bytes::new() })
     }
 
     /// Takes over a connection as the server, after its handshake has been answered. `read` holds any bytes that were
     /// already read beyond the handshake.
-    pub async fn after_handshake(socket: Socket, read: Vec<u8>) -> Self {
+    pub async fn after_handshake(socket: S, read: Vec<u8>) -> Self {
         let messages = WebSocketStream::from_partially_read(socket, read, Role::Server, Some(config())).await;
         Self { messages: Box::new(messages), unread: Bytes::new() }
     }
@@ -60,7 +66,7 @@ fn config() -> WebSocketConfig {
         .accept_unmasked_frames(true)
 }
 
-impl AsyncRead for WebSocket {
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> AsyncRead for WebSocket<S> {
     fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, out: &mut [u8]) -> Poll<io::Result<usize>> {
         while self.unread.is_empty() {
             // Even an empty slice of the last message refers to tungstenite's read buffer, which could then not be
@@ -78,7 +84,7 @@ impl AsyncRead for WebSocket {
     }
 }
 
-impl AsyncWrite for WebSocket {
+impl<S: tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin> AsyncWrite for WebSocket<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         ready!(self.messages.poll_ready_unpin(context)).map_err(io::Error::other)?;
         let bytes = &bytes[..bytes.len().min(MAX_WRITE_BYTES)];

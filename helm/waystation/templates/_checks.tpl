@@ -46,6 +46,7 @@ RELAY_CLUSTER_SECRET_FILE: set clusterSecret.existingSecret instead
 RELAY_DATA_DIR: it is always /data, see persistence
 RELAY_DRAIN_TIMEOUT_SECS: set drainTimeoutSeconds instead
 RELAY_FEDERATION_ADDR: set federation.enabled instead
+RELAY_FEDERATION_CALLERS: set federation.callers instead
 RELAY_FEDERATION_ENABLED: set federation.enabled instead
 RELAY_FEDERATION_PEERS: set federation.peers instead
 RELAY_FEDERATION_RELAY_ID: set federation.relayId instead

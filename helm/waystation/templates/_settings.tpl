@@ -114,6 +114,7 @@ RELAY_WEB_PUSH_KEY_FILE: /etc/waystation/web-push-key
 RELAY_FEDERATION_ENABLED: "true"
 RELAY_FEDERATION_ADDR: {{ printf "%s:7402" $host | quote }}
 RELAY_FEDERATION_PEERS: {{ include "waystation.text" .peers | quote }}
+RELAY_FEDERATION_CALLERS: {{ include "waystation.text" .callers | quote }}
 RELAY_FEDERATION_RELAY_ID: {{ .relayId | quote }}
 {{- if .existingSecret }}
 RELAY_FEDERATION_SECRET_FILE: /etc/waystation/federation-secret

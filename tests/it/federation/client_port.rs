@@ -2,6 +2,8 @@
 
 use std::net::SocketAddr;
 
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
 use waystation::config::Config;
 
 use crate::support::application::{Application, handshake};
@@ -10,7 +12,7 @@ use crate::support::metrics::{metric, metric_is};
 use crate::support::nginx::Nginx;
 use crate::support::tls::{Authority, TlsFiles};
 use crate::support::{
-    SEED, Socket, TestAgent, TestNode, TestVault, VAULT, as_settings, exchange, free_address, id, until,
+    SEED, Socket, TestAgent, TestNode, TestVault, VAULT, as_settings, exchange, free_address, http_proxy, id, until,
 };
 
 const WEBSOCKET: (&str, &str) = ("RELAY_FEDERATION_WEBSOCKET", "true");
@@ -107,8 +109,59 @@ async fn a_cluster_is_reached_at_its_tls_port_if_the_certificate_is_trusted() {
         node("eu", free_address(), &url, &[FEDERATION_SECRET, ("RELAY_OUTBOUND_CA_FILE", &authority.file())]).await;
     is_federated(&eu, 1).await;
     let ap = node("ap", free_address(), &url, &[FEDERATION_SECRET]).await;
-    let is_explained = |error: String| error.contains("as a client port: invalid peer certificate");
+    let is_explained = |error: String| {
+        error.split("as a client port: ").nth(1).is_some_and(|why| why.contains("invalid peer certificate"))
+    };
     until("the error has the cause", || other_cluster(&ap).last_error.is_some_and(is_explained)).await;
+}
+
+/// Starts a proxy that takes connections with and without TLS at one port, as Traefik does.
+async fn front(authority: &Authority, name: &str, node: SocketAddr) -> SocketAddr {
+    let (listener, tls) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), authority.acceptor(name));
+    let address = listener.local_addr().unwrap();
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let tls = tls.clone();
+            tokio::spawn(async move {
+                let (mut node, mut first) = (TcpStream::connect(node).await?, [0]);
+                client.peek(&mut first).await?;
+                match first {
+                    [0x16] => copy_bidirectional(&mut tls.accept(client).await?, &mut node).await,
+                    _ => copy_bidirectional(&mut client, &mut node).await,
+                }
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_cluster_is_reached_behind_a_plain_port_that_also_answers_tls() {
+    let us = node("us", free_address(), "", &[FEDERATION_SECRET, WEBSOCKET]).await;
+    let url = format!("ws://{}", front(&Authority::new(), "traefik.default", us.public).await);
+    is_federated(&node("eu", free_address(), &url, &[FEDERATION_SECRET]).await, 1).await;
+}
+
+#[tokio::test]
+async fn both_kinds_of_port_are_reached_through_the_outgoing_proxy_or_past_it() {
+    let (authority, closed) = (Authority::new(), free_address());
+    let us = node("us", free_address(), "", &[FEDERATION_SECRET, WEBSOCKET]).await;
+    let links = async |address: SocketAddr, proxy: &str, exceptions: &str| {
+        let roots = authority.file();
+        let more =
+            [FEDERATION_SECRET, ("RELAY_OUTBOUND_CA_FILE", &roots), ("HTTPS_PROXY", proxy), ("NO_PROXY", exceptions)];
+        is_federated(&node("eu", free_address(), &format!("wss://{address}"), &more).await, 1).await;
+    };
+    for port in [front(&authority, "127.0.0.1", us.public).await, us.node().federated.unwrap()] {
+        let (proxy, mut requests) = http_proxy::start(port).await;
+        links(port, &proxy, "127.0.0.0/8").await;
+        assert!(requests.is_empty());
+        links(closed, &proxy, "").await;
+        assert!(requests.recv().await.unwrap().starts_with(&format!("CONNECT {closed} ")));
+        // This proxy answers in the region's place, as one does that inspects TLS.
+        let (proxy, _requests) = http_proxy::start(front(&Authority::new(), "proxy", us.public).await).await;
+        links(port, &proxy, "").await;
+    }
 }
 
 #[tokio::test]

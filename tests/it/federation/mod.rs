@@ -1,7 +1,11 @@
 //! Federated clusters.
 
 mod busy; // clusters that refuse requests for the moment
+mod callers; // which certificates are served
+mod catch_up; // regions that restart, or are rebuilt or restored
 mod client_port; // links inside WebSockets
+mod commands; // blocks, purges of senders and releases of names
+mod congestion; // BBR, and several connections without it
 mod drain; // clusters and nodes that leave service
 mod failover; // links that break, and vaults that move
 mod hostile; // clusters that lie or flood
@@ -22,4 +26,5 @@ mod reports; // problems and settings of other regions
 mod rolling_restart; // rolling restarts of two clusters under load
 mod slow_lines; // progress, stalls, and small things that overtake large ones
 mod tls; // certificates
+mod upgrade; // a region of the last release
 mod vault; // requests between clusters

@@ -92,6 +92,15 @@ impl NodeStream {
         Self { bytes, _permit: None }
     }
 
+    /// The socket of the connection.
+    #[must_use]
+    pub fn tcp(&self) -> &TcpStream {
+        match &self.bytes {
+            Either::Left(tcp) => tcp.get_ref(),
+            Either::Right(tls) => tls.get_ref().0.get_ref(),
+        }
+    }
+
     /// Wraps a connection without TLS.
     #[must_use]
     pub fn plain(tcp: Tcp) -> Self {
@@ -125,11 +134,7 @@ impl Connected for NodeStream {
     type ConnectInfo = Origin;
 
     fn connect_info(&self) -> Origin {
-        let tcp = match &self.bytes {
-            Either::Left(tcp) => tcp,
-            Either::Right(tls) => tls.get_ref().0,
-        };
-        Origin { shown: self.shown(), address: tcp.get_ref().peer_addr().ok().map(|address| address.ip()) }
+        Origin { shown: self.shown(), address: self.tcp().peer_addr().ok().map(|address| address.ip()) }
     }
 }
 

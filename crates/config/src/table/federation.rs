@@ -19,6 +19,12 @@ settings! {
         "URLs of the federated clusters, each leading to a federation port or a client port. The list may include this \
          cluster",
     );
+    FEDERATION_CALLERS = Setting::new(
+        "RELAY_FEDERATION_CALLERS",
+        Kind::Texts,
+        "Names or keys of certificates that are served although RELAY_FEDERATION_PEERS lacks their cluster, or * for \
+         all",
+    );
     FEDERATION_ADDR = Setting::new(
         "RELAY_FEDERATION_ADDR",
         Kind::Address,
@@ -26,6 +32,12 @@ settings! {
     )
     .or("127.0.0.1:7402")
     .aliases(&[Alias::whole("RELAY_FEDERATION_MTLS_ADDR")]);
+    FEDERATION_CATCH_UP = Setting::new(
+        "RELAY_FEDERATION_CATCH_UP",
+        Kind::Boolean,
+        "Whether a starting node catches up with the listed regions before it serves",
+    )
+    .or("true");
     FEDERATION_WEBSOCKET = Setting::new(
         "RELAY_FEDERATION_WEBSOCKET",
         Kind::Boolean,
@@ -67,6 +79,13 @@ settings! {
         Kind::Path,
         "File with the second federation secret. The file may be empty",
     );
+    FEDERATION_OPERATOR_SECRET = Setting::new(
+        "RELAY_FEDERATION_OPERATOR_SECRET",
+        Kind::Secret,
+        "Secret of your own regions, by which they accept each other's releases of names",
+    );
+    FEDERATION_OPERATOR_SECRET_FILE =
+        Setting::new("RELAY_FEDERATION_OPERATOR_SECRET_FILE", Kind::Path, "File with the operator secret");
     FEDERATION_INSECURE = Setting::new(
         "RELAY_FEDERATION_INSECURE",
         choice(&["true", "false"]),

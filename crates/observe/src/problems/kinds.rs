@@ -154,7 +154,8 @@ kinds! {
     /// Nodes of another cluster are refused. The subject is the reason.
     FederationRefused = "federation_refused", REPEATED,
         "If you want to federate with that cluster, check that both sides have the same RELAY_FEDERATION_SECRET, or \
-         that its certificates are valid and match RELAY_FEDERATION_PINS.";
+         that its certificates are valid and match RELAY_FEDERATION_PINS. With certificates, it must also answer at a \
+         URL in RELAY_FEDERATION_PEERS, or be in RELAY_FEDERATION_CALLERS.";
     /// A cluster calls that this node does not call. The subject is its id and region.
     FederationOneSided = "federation_one_sided", LASTING.with_warning(),
         "Add the other cluster's URL to RELAY_FEDERATION_PEERS on all nodes of this cluster. To connect one node right \
