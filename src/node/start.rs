@@ -6,6 +6,7 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio_util::sync::CancellationToken;
 
 use super::agreements::ClientKeys;
+use super::catch_up::CatchUp;
 use super::compaction::Compaction;
 use super::evacuation::Evacuation;
 use super::live_settings::LiveSettings;
@@ -30,6 +31,7 @@ use waystation_cluster::replicated_records::PUSHES;
 use waystation_cluster::{Cluster, ClusterSettings};
 use waystation_config::Config;
 use waystation_crypto::noise::Responder;
+use waystation_domain::clock::Millis;
 use waystation_domain::ids::NodeRun;
 use waystation_edge::Edge;
 use waystation_edge::auth::Auth;
@@ -122,9 +124,7 @@ impl<'a> Start<'a> {
         let noise = noise_key::responder(config, &secret)?;
         let Gossiping { cluster, membership, cut, turn, turn_credentials } =
             self.gossip(me, ports.nodes, &stores, &secret, tls_port.as_ref()).await?;
-        if first_start == FirstStart::Whole || stores.disk.as_ref().is_some_and(|disk| disk.damage().is_some()) {
-            cluster.claims.distrust().await;
-        }
+        let is_empty = self.judge_store(&cluster, &stores, first_start).await;
         let certificates = self.start_certificates(&cluster, &membership, &secret).await?;
         if let Some((turn, certificates)) = turn.as_ref().zip(certificates.clone()) {
             turn.use_certificates(Box::new(move |name| Box::pin(certificates.clone().for_name(name))));
@@ -150,6 +150,12 @@ impl<'a> Start<'a> {
         let federate =
             |port| federation::start(self, &cluster, &membership, stores.records.clone(), port, &secret, keys);
         let federation = ports.federation.map(federate).transpose()?;
+        let catch_up = federation.clone().filter(|_| self.awaits_regions()).map(|federation| CatchUp {
+            cluster: cluster.clone(),
+            federation,
+            timeout: config.cluster.join_timeout,
+            is_empty,
+        });
 
         let drain = DrainState::default();
         let node = Node {
@@ -174,6 +180,7 @@ impl<'a> Start<'a> {
             closing: self.closing.clone(),
             joining: self.joining.clone(),
             join_timeout: (!config.cluster.seeds.is_empty()).then_some(config.cluster.join_timeout),
+            catch_up,
             drain_timeout: config.drain_timeout,
             move_in,
         };
@@ -187,6 +194,30 @@ impl<'a> Start<'a> {
         self.await_drain(&node, http.edge, &stores);
         self.serve_admin(&node, ports.admin, stores, certificates, dismissals);
         Ok(node)
+    }
+
+    fn awaits_regions(&self) -> bool {
+        let Config { federation, federation_catch_up, .. } = self.config;
+        *federation_catch_up && federation.enabled && !federation.peers.is_empty()
+    }
+
+    /// Tells the cluster what the store has to catch up with. Returns whether the store is empty.
+    async fn judge_store(&self, cluster: &Cluster, stores: &Stores, first_start: FirstStart) -> bool {
+        let is_damaged = stores.disk.as_ref().is_some_and(|disk| disk.damage().is_some());
+        let has_lost_data = match &stores.database {
+            Some(database) => database.is_restored() && self.awaits_regions(),
+            None => first_start == FirstStart::Whole || is_damaged,
+        };
+        if has_lost_data {
+            cluster.claims.distrust().await;
+        }
+        if !self.awaits_regions() {
+            return false;
+        }
+        let is_empty =
+            !has_lost_data && cluster.claims.is_new().await && stores.mailboxes.last_time().await == Ok(Millis(0));
+        cluster.copies.begin_catch_up(is_empty);
+        is_empty
     }
 
     async fn gossip(
@@ -222,6 +253,7 @@ impl<'a> Start<'a> {
         self.cluster.get_or_init(|| cluster.clone());
         metrics.node.set_store(cluster.store.to_string(), stores.backend());
         let records = cluster.records.clone();
+        config.federation.operator_secret.iter().for_each(|secret| records.blocks.set_operator_secret(secret.expose()));
         let is_loaded = records.load_blocks().await.is_ok();
         supervisor.spawn_until_stopped("blocks", async move { records.spread_blocks(is_loaded).await });
         if let Some(turn) = &turn {

@@ -142,8 +142,9 @@ impl Cluster {
         let links = Links::new(settings, services.clone(), metrics.clone(), supervisor.clone());
         let context = Context::new(view, links, metrics.clone());
         let presence = Presence::new(me.clone(), context.clone(), grace);
-        let claims = Claims::new(context.clone(), presence.clone(), records.clone(), supervisor.clone());
         let replicated = ReplicatedRecords::new(me.clone(), context.clone(), records.clone());
+        let blocks = replicated.blocks.clone();
+        let claims = Claims::new(context.clone(), presence.clone(), records.clone(), blocks, supervisor.clone());
         let federation = Arc::default();
         let copies = Copies::start(&context, &claims, &replicated, records.clone(), &federation, &supervisor);
         let Context { view, links, pauses, index, .. } = context;
@@ -263,6 +264,7 @@ impl Cluster {
         tokio::join!(
             self.keep_links(changes, linked, &replaced),
             self.claims.keep_up(views.clone()),
+            self.claims.apply_releases(&self.records),
             self.keep_owners(views, &replaced)
         );
     }

@@ -7,6 +7,7 @@
 mod blocks;
 mod filter;
 mod moves;
+mod releases;
 mod tags;
 
 use std::sync::Arc;
@@ -32,6 +33,7 @@ use crate::view::{Member, View};
 pub use blocks::{BLOCK, Blocks, MAX_BLOCKS};
 use filter::Filter;
 pub use filter::{PUSHES, REFUSED_SENDERS, SUBSCRIPTION};
+pub use releases::{MAX_RELEASES, Release};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::{NodeRun, StoreId};
 use waystation_domain::placement::KeyHash;
@@ -49,7 +51,7 @@ pub const PUSH_TOKENS: &str = "push_tokens";
 const BLANK_BYTES: usize = 2;
 
 /// The kinds of records that are [copied](super::copies) to federated clusters.
-pub(super) const COPIED: [&str; 3] = [SUBSCRIPTION, RECOVERY_PROOF, REFUSED_SENDERS];
+pub(super) const COPIED: [&str; 4] = [BLOCK, SUBSCRIPTION, RECOVERY_PROOF, REFUSED_SENDERS];
 
 /// Prefixes of the keys of records, and of their index by tag.
 const PREFIX: &str = RecordKind::Replicated.prefix();
@@ -361,7 +363,9 @@ impl ReplicatedRecords {
         let key = row(&record.kind, &record.id);
         let expires = Millis(record.expires_ms);
         self.filter.note(record);
-        self.blocks.note(record);
+        if self.blocks.note(record) {
+            self.copy_queues.add(|| Row::Replicated(record.clone()), None, time::now());
+        }
         loop {
             let known = self.records.get(&key, time::now()).await?;
             if known.as_ref().and_then(decode).is_some_and(|known| known.version >= record.version) {

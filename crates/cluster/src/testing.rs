@@ -25,7 +25,7 @@ pub struct FakeClient {
     /// Whether the link to the cluster is up. Otherwise it has just ended.
     pub(crate) is_linked: bool,
     /// The answers to the next requests. Further requests time out.
-    pub(crate) answers: Mutex<VecDeque<Result<reply::Body, AskError>>>,
+    pub answers: Mutex<VecDeque<Result<reply::Body, AskError>>>,
     /// Until when the last request is waited for.
     pub(crate) until: Mutex<Option<Instant>>,
 }

@@ -131,8 +131,8 @@ impl MailboxService {
             if let Some(push) = push {
                 push.start(joining);
             }
-            let purges = parts.purges.clone();
-            context.run("mailbox clock", async move { purges.watch_clock().await });
+            let (purges, nodes) = (parts.purges.clone(), parts.nodes.clone());
+            context.run("mailbox clock", async move { tokio::join!(purges.watch_clock(), nodes.watch_clocks()).0 });
             let purges = parts.purges.clone();
             context.cluster.claims.on_rebound(Arc::new(move |principal, _| purges.owner_changed(principal)));
             let access = access.clone();

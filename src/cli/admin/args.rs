@@ -148,7 +148,7 @@ pub(super) enum Call {
         #[arg(long, default_value_t = 20)]
         limit: u32,
     },
-    /// Block a key, a subject or a network on all nodes, and end its connections, pushes and calls.
+    /// Block a key, a subject or a network in all regions, and end its connections, pushes and calls.
     Block {
         #[command(flatten)]
         client: ClientArgs,
@@ -164,7 +164,7 @@ pub(super) enum Call {
         #[arg(long)]
         reveal_ids: bool,
     },
-    /// Delete the blobs that wait in a mailbox, or those of a sender, on all nodes.
+    /// Delete the blobs that wait in a mailbox, or those of a sender, in all regions.
     Purge {
         #[command(flatten)]
         which: PurgeArgs,
@@ -176,6 +176,17 @@ pub(super) enum Call {
     Erase {
         /// A public key, client id or routing token, or the id of a vault or libp2p peer
         id: String,
+    },
+    /// Take a name from its key, because the key is lost or another region has a different one.
+    Release {
+        /// A vault id, mailbox id or routing token
+        name: String,
+        /// What the name is, if it is bound as several of these
+        #[arg(long, value_parser = ["vault", "mailbox", "token"])]
+        kind: Option<String>,
+        /// The public key that gets the name [default: in a conflict the other region's, or else the first to use it]
+        #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        to: Option<String>,
     },
     /// Remove deleted and expired contents from the files of all nodes now.
     Compact,

@@ -1,5 +1,5 @@
 //! The commands of `waystation admin` for dealing with an abusive client: `senders` finds it, `block`, `unblock` and
-//! `blocks` manage bans, and `purge --sender` deletes its blobs.
+//! `blocks` manage bans, and `purge --sender` deletes its blobs. `release` takes a name from its key.
 
 use anyhow::bail;
 
@@ -7,7 +7,8 @@ use super::print::{ago, bytes, duration, flag};
 use super::{AdminCli, print_json, undone};
 use waystation_domain::clock::Millis;
 use waystation_edge::admin::proto::{
-    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, PurgeSenderRequest, UnblockRequest,
+    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, PurgeSenderRequest, ReleaseNameRequest,
+    UnblockRequest,
 };
 use waystation_platform::time;
 
@@ -53,6 +54,21 @@ impl AdminCli {
         self.list(&["block", "kind", "since", "lasts", "name"], &blocks, |block| {
             vec![block.hash.clone(), block.kind.clone(), ago(block.since_ms), remaining_time(block), block.name.clone()]
         })
+    }
+
+    pub(super) async fn release(
+        &mut self,
+        name: String,
+        kind: Option<String>,
+        to: Option<String>,
+    ) -> anyhow::Result<()> {
+        let request = ReleaseNameRequest { name, kind: kind.unwrap_or_default(), to: to.unwrap_or_default() };
+        let answer = self.client.release_name(request).await?.into_inner();
+        self.print(&answer, || match &*answer.owner {
+            "" => format!("released the {}; its next user gets whatever waits for it", answer.kind),
+            owner => format!("released the {}; it now belongs to the key {owner}", answer.kind),
+        })?;
+        undone::check_nodes(&answer.failures, "the old key may still own the name at these nodes and regions")
     }
 
     pub(super) async fn purge_sender(&mut self, sender: String, dry_run: bool) -> anyhow::Result<()> {

@@ -75,6 +75,7 @@ impl AdminCli {
             Call::Senders { reveal_ids, limit } => self.senders(reveal_ids, limit).await,
             Call::Block { client, duration } => self.block(client.target(), duration).await,
             Call::Unblock(client) => self.unblock(client.target()).await,
+            Call::Release { name, kind, to } => self.release(name, kind, to).await,
             Call::Blocks { reveal_ids } => self.blocks(reveal_ids).await,
             Call::Purge { which: PurgeArgs { sender: Some(sender), .. }, dry_run } => {
                 self.purge_sender(sender, dry_run).await

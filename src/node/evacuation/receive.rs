@@ -13,6 +13,7 @@ use waystation_cluster::claims::bindings;
 use waystation_cluster::links::RowHandler;
 use waystation_cluster::proto::row::Row;
 use waystation_cluster::proto::{Done, MoveRows, StoredRecord, reply};
+use waystation_cluster::replicated_records::BLOCK;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_platform::time;
 use waystation_store::{Record, StoreError};
@@ -39,8 +40,8 @@ impl Evacuation {
     /// Has the nodes of this cluster store the rows of a federated one.
     async fn place(&self, rows: Vec<Row>) -> Result<(), String> {
         let mut by_kind = BTreeMap::<Kind, Vec<Row>>::new();
-        for row in rows.into_iter().filter_map(rows::crossing) {
-            by_kind.entry(rows::kind_of(&row)).or_default().push(self.yielding(row));
+        for row in rows.into_iter().filter_map(rows::crossing).filter_map(|row| self.yielding(row)) {
+            by_kind.entry(rows::kind_of(&row)).or_default().push(row);
         }
         for (kind, rows) in by_kind {
             let (Some(rule), mut nodes) = (kind.rule(), self.nodes_in_service()) else { continue };
@@ -55,16 +56,21 @@ impl Evacuation {
     }
 
     /// Dates a row of another cluster so that it loses against any of this one: no cluster takes a name from its owner
-    /// in another.
-    fn yielding(&self, mut row: Row) -> Row {
+    /// in another. Returns `None` for a row that this cluster refuses.
+    fn yielding(&self, mut row: Row) -> Option<Row> {
+        let blocks = &self.cluster.records.blocks;
+        let is_void = |(name, old): (_, bindings::Binding)| blocks.is_void(&name, &old.key, old.bound_at);
         match &mut row {
+            // A new date would undo the release of a name, and an old version would lose the lifting of a block.
+            Row::Binding(bound) if bindings::bound_from(bound.clone()).is_some_and(is_void) => return None,
+            Row::Replicated(record) if record.kind == BLOCK => blocks.check(record).ok()?,
             // The older binding wins.
             Row::Binding(bound) => bound.bound_at = self.cluster.claims.next_epoch(Epoch::default()).0,
             // The larger version wins. The shift keeps the order of the other cluster's own versions.
             Row::Replicated(record) => record.version >>= COUNTER_BITS,
             Row::Record(_) | Row::Entry(_) => {}
         }
-        row
+        Some(row)
     }
 
     /// Merges rows into the store of this node. They are durable on success.

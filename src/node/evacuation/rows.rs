@@ -111,8 +111,6 @@ pub fn crossing(row: Row) -> Option<Row> {
         _ if kind_of(&row).rule().is_none_or(|rule| !rule.crosses) => None,
         // Each cluster decides for itself which relays it trusts, and knows what it has exchanged with them.
         Row::Replicated(record) if is_trust_record(&record.kind) || is_progress_record(&record.kind) => None,
-        // Whom to block is for the operator of each cluster to decide.
-        Row::Replicated(record) if record.kind == replicated_records::BLOCK => None,
         // Private keys stay in their cluster, even sealed ones.
         Row::Replicated(record) if record.kind == waystation_acme::RECORD_KIND => None,
         // Only this cluster knows the name of the destination, which has the blob and delivers it by itself.

@@ -64,3 +64,14 @@ async fn a_block_suspends_pushes_and_an_erasure_in_another_region_ends_them() {
     store(home, 1).await;
     setup.expect_no_push(home).await;
 }
+
+#[tokio::test]
+async fn the_release_of_a_name_ends_its_pushes() {
+    let setup = Setup::new().await;
+    let node = TestNode::start(&setup.with(&[])).await;
+    setup.subscribe(&node, 1).await;
+    printed(node.node().admin, &["release", &proven_id(1)]).await;
+    is_subscribed(&node, 1, false).await;
+    store(&node, 1).await;
+    setup.expect_no_push(&node).await;
+}

@@ -107,7 +107,8 @@ impl Claims {
                 return Err(error);
             }
         };
-        if winner != binding {
+        // A node that knows nothing of releases would answer with its void binding again, without end.
+        if winner != binding && !self.inner.bindings.is_void(&principal, &binding) {
             // The link counts the frames that it refuses, so the error needs no handling.
             let _ = self.inner.links.send(&from, Body::Bound(bound(&principal, &winner)));
         }

@@ -1,7 +1,8 @@
 //! Stores on disk which key owns which name.
 //!
 //! Of two bindings of one name the older wins, and of two with the same epoch the one with the smaller key. So every
-//! node decides alike, whichever it gets first.
+//! node decides alike, whichever it gets first. A binding that a [release](crate::replicated_records::Release) has made
+//! void counts as absent.
 
 use std::sync::Arc;
 
@@ -9,6 +10,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::convert;
 use crate::proto::{BindingFound, Bound};
+use crate::replicated_records::Blocks;
 use waystation_domain::clock::{Epoch, Millis};
 use waystation_domain::placement::KeyHash;
 use waystation_domain::principal::{Kind, Principal};
@@ -21,7 +23,7 @@ const PREFIX: &[u8] = RecordKind::Binding.prefix().as_bytes();
 const UNANNOUNCED: &[u8] = RecordKind::Unannounced.prefix().as_bytes();
 
 /// The key that owns a name.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Binding {
     /// The public key.
     pub key: Bytes,
@@ -40,7 +42,7 @@ impl Binding {
 /// Result of [`Bindings::merge`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Merged {
-    /// The binding that has won.
+    /// The binding that has won. Its key is empty if a void binding was offered for a free name.
     pub binding: Binding,
     /// The binding that the store had before.
     pub before: Option<Binding>,
@@ -83,14 +85,15 @@ impl Row {
 /// The bindings in this node's store.
 #[derive(Clone)]
 pub struct Bindings {
-    records: Arc<dyn Records>,
+    pub(super) records: Arc<dyn Records>,
+    pub(super) blocks: Arc<Blocks>,
 }
 
 impl Bindings {
     /// Keeps bindings in `records`.
     #[must_use]
     pub fn new(records: Arc<dyn Records>) -> Self {
-        Self { records }
+        Self { records, blocks: Arc::default() }
     }
 
     /// Whether the disk has room for one more binding.
@@ -105,7 +108,32 @@ impl Bindings {
     /// When the store fails.
     pub async fn get(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
         let found = self.records.get(&row(PREFIX, principal), time::now()).await?;
-        Ok(found.and_then(|record| decode(&record.value)))
+        Ok(self.in_effect(principal, found.and_then(|record| decode(&record.value))))
+    }
+
+    /// The binding that a name has after its release, if any, when the store has `stored`.
+    fn in_effect(&self, principal: &Principal, stored: Option<Binding>) -> Option<Binding> {
+        let Some(release) = self.blocks.release(principal) else { return stored };
+        let kept = stored.filter(|stored| !release.voids(&stored.key, stored.bound_at));
+        kept.or(Some(Binding { key: release.terms.next_key, bound_at: release.at }).filter(|next| !next.key.is_empty()))
+    }
+
+    pub(super) fn is_void(&self, principal: &Principal, binding: &Binding) -> bool {
+        self.blocks.is_void(principal, &binding.key, binding.bound_at)
+    }
+
+    /// Makes the row of a released name say what is in effect, for comparisons and for a rollback of the relay.
+    /// Returns whether the row was outdated.
+    pub(super) async fn rewrite(&self, principal: &Principal) -> Result<bool, StoreError> {
+        let key = row(PREFIX, principal);
+        let expected = self.records.get(&key, time::now()).await?.map(|record| record.value);
+        let wanted = self.in_effect(principal, expected.as_ref().and_then(decode)).as_ref().map(encode);
+        if wanted == expected {
+            return Ok(false);
+        }
+        // An expired record stands for a deletion, which could not spare a binding that was made meanwhile.
+        let record = wanted.map_or(Record::until(Bytes::new(), Millis(1)), Record::lasting);
+        self.records.apply(vec![Write::PutIf { key, expected, record }], time::now()).await.map(|_| true)
     }
 
     /// Binds a name unless it is bound, whatever the epochs: another node of this store may have bound it a moment ago,
@@ -128,7 +156,7 @@ impl Bindings {
         }
         match self.get(principal).await? {
             Some(known) => Ok(known),
-            // The row cannot be decoded.
+            // The row is void, or cannot be decoded.
             None => Ok(self.merge(principal, new).await?.binding),
         }
     }
@@ -171,11 +199,11 @@ impl Bindings {
         let key = row(PREFIX, principal);
         loop {
             let known = self.records.get(&key, time::now()).await?;
-            let binding = known.as_ref().and_then(|record| decode(&record.value));
-            if let Some(binding) = &binding
-                && (!offered.beats(binding) || (binding.key != offered.key && is_spared(binding)))
-            {
-                return Ok(Merged { binding: binding.clone(), before: Some(binding.clone()) });
+            let binding = self.in_effect(principal, known.as_ref().and_then(|record| decode(&record.value)));
+            let stays = |own: &Binding| !offered.beats(own) || (own.key != offered.key && is_spared(own));
+            if self.is_void(principal, &offered) || binding.as_ref().is_some_and(stays) {
+                let binding = binding.unwrap_or_default();
+                return Ok(Merged { before: Some(binding.clone()), binding });
             }
             let write = Write::PutIf {
                 key: key.clone(),

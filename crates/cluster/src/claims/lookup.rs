@@ -72,7 +72,10 @@ impl Claims {
     }
 
     /// Like [`Claims::key_here`], but returns the whole binding, including its epoch.
-    pub(crate) async fn binding_here(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn binding_here(&self, principal: &Principal) -> Result<Option<Binding>, StoreError> {
         self.inner.bindings.get(principal).await
     }
 
@@ -162,9 +165,13 @@ impl Claims {
     pub(super) async fn ask_all(&self, nodes: impl Iterator<Item = &Member>, body: &Body) -> Replies {
         let mut answers = self.inner.links.ask_each(nodes, body, NODE_TIMEOUT);
         let mut replies = Replies::default();
+        let name = if let Body::BindingQuery(query) = body { query.principal.as_ref() } else { None };
+        let release = convert::principal_from(name).and_then(|name| self.inner.bindings.blocks.release(&name));
+        let is_void =
+            |found: &BindingFound| release.as_ref().is_some_and(|it| it.voids(&found.key, Epoch(found.bound_at)));
         while let Some((node, answer)) = answers.next().await {
             match answer {
-                Ok(reply::Body::Binding(found)) if !found.key.is_empty() => {
+                Ok(reply::Body::Binding(found)) if !found.key.is_empty() && !is_void(&found) => {
                     let found = Binding { key: found.key, bound_at: Epoch(found.bound_at) };
                     replies.best = replies.best.filter(|best| best.beats(&found)).or(Some(found));
                     replies.with_binding.push(node);

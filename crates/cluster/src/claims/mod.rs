@@ -2,7 +2,7 @@
 //! *claim* is a client's attempt to use a name, and a *binding* is the stored fact that the name belongs to a key.
 //!
 //! The answer "no key owns this name" must be right whichever nodes can be reached, so every store keeps every binding.
-//! Bindings are never deleted, and the older of two bindings for one name wins, so stores can merge them in any order.
+//! The older of two bindings for one name wins, unless an operator has released it, so stores can merge in any order.
 //!
 //! The first of a name's two owner nodes creates the binding. Before the client gets its reply, the binding is durable
 //! on both owner nodes and on the client's node, or on a third node if the client's node is itself an owner node. It
@@ -20,6 +20,7 @@
 //! | `catch_up`, `compare` | anti-entropy: chooses an upstream node, and makes the two stores equal |
 //! | `catch_up_state` | remembers whether this store has ever caught up with its cluster |
 //! | `hand_over` | sends nodes of older releases the bindings for which they are owner nodes |
+//! | `release` | takes a name from its key, at an operator's command |
 //! | `moves` | imports bindings from a former store and from evacuated nodes |
 
 mod announce;
@@ -33,6 +34,7 @@ mod lookup;
 mod moves;
 mod neighbours;
 mod owner;
+mod release;
 mod spread;
 
 use std::sync::atomic::AtomicBool;
@@ -51,6 +53,7 @@ use crate::index::Index;
 use crate::links::Links;
 use crate::pauses::Pauses;
 use crate::presence::Presence;
+use crate::replicated_records::Blocks;
 use crate::resync::Resync;
 use crate::view::View;
 use waystation_domain::clock::{Epoch, HybridClock};
@@ -81,7 +84,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most names that this node binds at once. Other claims are retried.
 const MAX_BINDS: usize = 4_096;
 
-/// Callback for a name whose key may have changed. It receives the name and the key that owns the name now.
+/// Callback for a name whose key may have changed. It receives the name and its key, which is empty if it is free.
 pub type Rebound = dyn Fn(&Principal, &Bytes) + Send + Sync;
 
 /// A node's part in name claims. Clones share it.
@@ -133,7 +136,13 @@ struct Inner {
 impl Claims {
     /// Keeps bindings in `records`.
     #[must_use]
-    pub(super) fn new(context: Context, presence: Presence, records: Arc<dyn Records>, supervisor: Supervisor) -> Self {
+    pub(super) fn new(
+        context: Context,
+        presence: Presence,
+        records: Arc<dyn Records>,
+        blocks: Arc<Blocks>,
+        supervisor: Supervisor,
+    ) -> Self {
         let Context { view, links, pauses, index, copy_queues, metrics } = context;
         let first = view.borrow().clone();
         let inner = Inner {
@@ -143,7 +152,7 @@ impl Claims {
             pauses,
             index,
             presence,
-            bindings: Bindings::new(records.clone()),
+            bindings: Bindings { records: records.clone(), blocks },
             catch_up_state: CatchUpState::new(records),
             clock: Mutex::default(),
             rebound: RwLock::default(),

@@ -11,7 +11,7 @@ use crate::convert;
 use crate::index::Topic;
 use crate::proto::claim_verdict::Outcome;
 use crate::proto::{self, ClaimVerdict, frame::Body};
-use waystation_domain::clock::{Epoch, Millis};
+use waystation_domain::clock::Millis;
 use waystation_domain::principal::{Kind, Principal};
 use waystation_store::StoreError;
 
@@ -88,7 +88,7 @@ impl Claims {
     /// the binding that wins.
     async fn bind(&self, principal: &Principal, key: Bytes) -> Result<Binding, StoreError> {
         self.inner.catch_up_state.before_write().await?;
-        let offered = Binding { key, bound_at: self.next_epoch(Epoch::default()) };
+        let offered = Binding { key, bound_at: self.epoch_after_release(principal) };
         let created = self.inner.bindings.create(principal, offered, self.inner.is_store_shared).await;
         // A write that has failed may be durable all the same.
         let binding = created.inspect_err(|_| self.announce_missed())?;

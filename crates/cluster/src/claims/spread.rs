@@ -88,6 +88,9 @@ impl Claims {
             self.fall_behind();
             self.inner.copy_queues.add_gap();
         })?;
+        if merged.binding.key.is_empty() {
+            return Ok(merged);
+        }
         if merged.is_news() {
             self.inner.metrics.cluster.bindings_received.inc();
             self.pass_on(principal, &merged.binding, from);

@@ -17,8 +17,9 @@ use waystation_domain::principal::Principal;
 /// listed.
 const MAX_CONFLICTS: usize = 10_000;
 
-/// Backoff (first and longest delay) for resending the bindings in conflict to the other cluster.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(600));
+/// Backoff (first and longest delay) for resending the bindings in conflict to the other cluster. The longest delay
+/// applies for each hundred names, so that a few conflicts end soon after a release, and many cause little traffic.
+const BACKOFF: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(4));
 
 /// The conflicts with one cluster.
 #[derive(Default)]
@@ -58,7 +59,8 @@ impl Conflicts {
         if self.due().is_none_or(|due| due > now) {
             return Vec::new();
         }
-        (self.due, self.delay) = (Some(now + self.delay), (2 * self.delay).min(BACKOFF.1));
+        let longest = BACKOFF.1 * u32::try_from(self.names.len().div_ceil(100)).unwrap_or(u32::MAX);
+        (self.due, self.delay) = (Some(now + self.delay), (2 * self.delay).min(longest));
         self.names.iter().cloned().collect()
     }
 }

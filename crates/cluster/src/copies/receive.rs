@@ -1,7 +1,7 @@
 //! Receives the rows that a federated cluster copies to this one, validates them, and merges them into the store.
 //!
-//! Only rows that a client could have created are accepted. Where this cluster has a different row that wins, it
-//! *keeps* its own row and returns it in the reply, so that the sender can merge it in turn.
+//! Only rows that a client or an operator could have created are accepted. Where this cluster has a different row that
+//! wins, it *keeps* its own row and returns it in the reply, so that the sender can merge it in turn.
 
 use std::sync::Arc;
 
@@ -10,12 +10,13 @@ use futures::future::join_all;
 use prost::Message;
 use tokio::time::Instant;
 
+use super::compare::compares_purges;
 use super::{BATCH_BYTES, BATCH_ROWS, Copies, NOT_LISTED};
 use crate::claims::bindings::{Binding, bound, bound_from};
 use crate::federation_api::{Caller, ClusterName};
 use crate::links::pending_requests;
 use crate::proto::{self, Bound, CopyRows, RowsCopied, SharedRecord, frame::Body, reply, row::Row};
-use crate::replicated_records::{COPIED, RECOVERY_PROOF};
+use crate::replicated_records::{BLOCK, COPIED, RECOVERY_PROOF};
 use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 use waystation_domain::mailbox::MailboxKey;
 use waystation_domain::principal::{Kind, Principal};
@@ -39,6 +40,7 @@ impl Copies {
         let _permit = self.answers.acquire().await;
         let cluster = client.caller_identity(caller).and_then(|identity| self.federation.cluster_with(&identity));
         let reply = match (cluster, request) {
+            (_, Body::CompareRows(page)) if compares_purges(&page) => self.answer_compare(caller, page).await,
             // The caller may belong to a listed cluster whose identity is not known yet, so let it retry.
             (None, _) if client.all_clusters().iter().any(|listed| client.identity(listed).is_none()) => {
                 Ok(pending_requests::busy())
@@ -101,18 +103,25 @@ impl Copies {
         let Some((name, offered)) = check_binding(offered) else { return Ok(self.skip()) };
         let own = self.claims.learn_from_cluster(&name, offered.clone(), from, watermark).await?;
         let remote = self.remote(from);
-        if own.key == offered.key {
+        // The key is empty if the name was released here, and is still free.
+        if own.key.is_empty() || own.key == offered.key {
             remote.conflicts.lock().remove(&name);
         } else if remote.conflicts.lock().insert(&name, Instant::now()) {
             self.queues.open(from).has_news.notify_one();
         } else {
             self.metrics.drop_one("federation", "conflicts");
         }
-        Ok((own != offered).then(|| Row::Binding(bound(&name, &own))))
+        Ok((own != offered && !own.key.is_empty()).then(|| Row::Binding(bound(&name, &own))))
     }
 
     /// Stores a record if its version is newer. Otherwise returns this cluster's record if it differs.
     async fn merge_record(&self, from: &ClusterName, offered: SharedRecord) -> Result<Option<Row>, StoreError> {
+        if offered.kind == BLOCK {
+            return match self.records.blocks.check(&offered) {
+                Ok(()) => self.records.merge(&offered).await.map(|()| None),
+                Err(_) => Ok(self.skip()),
+            };
+        }
         let Some((id, offered)) = check_record(offered, time::now()) else { return Ok(self.skip()) };
         // The other key's records must not replace those of the key which owns the mailbox in this cluster.
         if offered.kind != RECOVERY_PROOF && self.is_mailbox_in_conflict(&MailboxKey(id)) {

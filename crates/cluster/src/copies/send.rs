@@ -29,10 +29,10 @@ use waystation_platform::backoff::Backoff;
 use waystation_store::StoreError;
 
 /// Timeout for a cluster to compare or store some rows.
-const TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Backoff for repeating a request that the cluster has not confirmed, and for restarting after a store error.
-const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
+pub(super) const BACKOFF: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(2));
 
 /// Delay after a batch, so that further rows accumulate for the next one.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
@@ -52,8 +52,8 @@ pub(super) struct Sender {
     pub copies: Arc<Copies>,
     pub queue: Arc<CopyQueue>,
     client: Arc<dyn FederationClient>,
-    cluster: ClusterName,
-    remote: Arc<RemoteCluster>,
+    pub cluster: ClusterName,
+    pub remote: Arc<RemoteCluster>,
     batches: Semaphore,
 }
 
@@ -79,7 +79,7 @@ impl Copies {
         let comparisons = async {
             sender.await_own_bindings().await;
             sender.copies.load_progress(&sender.cluster).await?;
-            sender.close_gaps().await
+            tokio::try_join!(sender.fetch_missed(), sender.close_gaps())
         };
         let Err(error) = tokio::try_join!(sender.send_new_rows(), comparisons);
         if let Some(left_out) = log_limiter::once_a_minute("copy rows") {
@@ -158,7 +158,10 @@ impl Sender {
         let mut rows = self.queue.take_new();
         let conflicts = self.remote.conflicts.lock().take_due(Instant::now());
         for name in conflicts {
-            rows.extend(self.copies.claims.binding_here(&name).await?.map(|own| Row::Binding(bound(&name, &own))));
+            match self.copies.claims.binding_here(&name).await? {
+                Some(own) => rows.push(Row::Binding(bound(&name, &own))),
+                None => self.remote.conflicts.lock().remove(&name),
+            }
         }
         if !rows.is_empty() {
             self.send(rows).await?;
@@ -200,7 +203,7 @@ impl Sender {
 
     /// Merges the rows that the other cluster has kept. They come from the address that the operator has listed, so
     /// they may replace bindings that are later than the watermark.
-    async fn merge_kept(&self, rows: Vec<Row>) -> Result<(), StoreError> {
+    pub async fn merge_kept(&self, rows: Vec<Row>) -> Result<(), StoreError> {
         self.await_own_bindings().await;
         let watermark = self.copies.watermark(&self.cluster).await?;
         let (copies, cluster, (sender, merged)) = (self.copies.clone(), self.cluster.clone(), oneshot::channel());

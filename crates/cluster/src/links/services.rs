@@ -58,6 +58,9 @@ pub trait RowHandler: Send + Sync {
 pub trait AdminHandler: Send + Sync {
     /// Returns this node's answer.
     fn answer(self: Arc<Self>, query: AdminQuery) -> BoxFuture<'static, reply::Body>;
+
+    /// Carries out the command of a federated cluster on all nodes. `is_listed` says whether this node calls it.
+    fn answer_cluster(self: Arc<Self>, query: AdminQuery, is_listed: bool) -> BoxFuture<'static, reply::Body>;
 }
 
 /// Handler for the erasure of a libp2p peer.

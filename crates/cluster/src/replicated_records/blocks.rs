@@ -3,22 +3,25 @@
 //!
 //! Each node sends every version that is new to it to all other nodes, and sends all its blocks to a node that joins. A
 //! block therefore gets around a broken link, and reaches a node that was down. Nodes of older releases store blocks
-//! but do not enforce them.
+//! but do not enforce them. Blocks are also [copied](crate::copies) to federated clusters.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::hash::Hash;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 
+use aws_lc_rs::hmac;
 use futures::future::{join_all, try_join_all};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use prost::Message;
 use tokio::sync::watch;
 
-use super::{NODE_TIMEOUT, PAGE, ReplicatedRecords};
+use super::{NODE_TIMEOUT, PAGE, Release, ReplicatedRecords};
 use crate::proto::frame::Body;
 use crate::proto::{SharedRecord, StoreShared, StoredBlock};
-use waystation_domain::clock::Millis;
+use waystation_domain::clock::{Epoch, MAX_CLOCK_LEAD, Millis};
 use waystation_domain::ids::NodeRun;
+use waystation_domain::principal::Principal;
 use waystation_platform::time;
 use waystation_security::blocklist::{Blocklist, Target};
 use waystation_store::StoreError;
@@ -34,18 +37,25 @@ pub const MAX_BLOCKS: usize = 20_000;
 const TOMBSTONE_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
 
 /// The duration of a block without an end.
-const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
+pub(super) const FOR_EVER: Duration = Duration::from_secs(36_500 * 86_400);
 
 /// Delay before blocks are resent to a node that has not confirmed them, or are loaded again after a store error.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The blocks that this node knows.
+/// Largest record that is accepted from another cluster. The longest subject has about half this size.
+const MAX_RECORD_BYTES: usize = 1 << 10;
+
+/// The newest record of each target or name, with the sequence number of the change that stored it.
+type Known<K> = HashMap<K, (u64, SharedRecord)>;
+
+/// The blocks and the [releases](Release) of names that this node knows.
 #[derive(Default)]
 pub struct Blocks {
     /// The blocks that are in effect.
     pub list: Arc<Blocklist>,
-    /// The newest record of each target, with the sequence number of the change that stored it.
-    known: Mutex<HashMap<Target, (u64, SharedRecord)>>,
+    known: Mutex<Known<Target>>,
+    pub(super) releases: RwLock<Known<Principal>>,
+    pub(super) operator_key: OnceLock<hmac::Key>,
     changes: watch::Sender<u64>,
 }
 
@@ -85,20 +95,53 @@ impl Blocks {
         })
     }
 
-    /// Puts a record into effect if it is a newer version of a block. This works even if the store does not.
-    pub(super) fn note(&self, record: &SharedRecord) {
+    /// Checks a block or a release that a federated cluster has sent.
+    ///
+    /// # Errors
+    /// Why it is refused, in words for that cluster's operator.
+    pub fn check(&self, record: &SharedRecord) -> Result<(), &'static str> {
+        const MALFORMED: &str = "the record is malformed";
+        if record.kind != BLOCK || !record.tag.is_empty() || record.encoded_len() > MAX_RECORD_BYTES {
+            return Err(MALFORMED);
+        }
+        if Epoch(record.version).time() > time::now().plus(MAX_CLOCK_LEAD) {
+            return Err("its clock is over an hour behind");
+        }
+        if let Some(release) = Release::of(record) {
+            let refusal = "the regions share no RELAY_FEDERATION_OPERATOR_SECRET, so release the name there too";
+            return self.is_authentic(record, &release.terms).then_some(()).ok_or(refusal);
+        }
+        let is_block = StoredBlock::decode(record.value.clone()).is_ok();
+        let target = Target::parse(&record.id).filter(|target| is_block && target.to_string() == record.id);
+        let (target, known) = (target.ok_or(MALFORMED)?, self.known.lock());
+        (known.len() < MAX_BLOCKS || known.contains_key(&target)).then_some(()).ok_or("its list of blocks is full")
+    }
+
+    /// Puts a record into effect if it is a newer version of a block or a release, and returns whether it is. This
+    /// works even if the store does not.
+    pub(super) fn note(&self, record: &SharedRecord) -> bool {
         if record.kind == BLOCK
             && record.expires_ms > time::now().0
             && let Some(target) = Target::parse(&record.id)
             && let Ok(block) = StoredBlock::decode(record.value.clone())
         {
-            let mut known = self.known.lock();
-            if known.get(&target).is_none_or(|(_, known)| known.version < record.version) {
-                self.list.set(target, UNIX_EPOCH + Duration::from_millis(end(&block).0));
-                self.changes.send_modify(|number| *number += 1);
-                known.insert(target, (*self.changes.borrow(), record.clone()));
-            }
+            let enforce = || self.list.set(target, UNIX_EPOCH + Duration::from_millis(end(&block).0));
+            return self.insert(&mut self.known.lock(), target, record, enforce);
         }
+        Release::of(record).is_some_and(|release| self.insert(&mut self.releases.write(), release.name, record, || ()))
+    }
+
+    /// If a record is newer than the known one, calls `enforce`, and then reports the change.
+    fn insert<K: Eq + Hash>(&self, all: &mut Known<K>, key: K, record: &SharedRecord, enforce: impl Fn()) -> bool {
+        let is_newer = all.get(&key).is_none_or(|(_, known)| known.version < record.version);
+        if is_newer {
+            enforce();
+            self.changes.send_modify(|number| *number += 1);
+            // The value is copied, so that the record does not keep a whole frame in memory.
+            let record = SharedRecord { value: record.value.to_vec().into(), ..record.clone() };
+            all.insert(key, (*self.changes.borrow(), record));
+        }
+        is_newer
     }
 
     fn forget_expired(&self) {
@@ -119,7 +162,7 @@ impl ReplicatedRecords {
     /// # Errors
     /// When the store fails.
     pub async fn load_blocks(&self) -> Result<(), StoreError> {
-        self.for_each_here(BLOCK, |record| self.blocks.note(&record)).await
+        self.for_each_here(BLOCK, |record| _ = self.blocks.note(&record)).await
     }
 
     /// Keeps sending each other node the blocks that it has not confirmed, and never returns. Unless `is_loaded` is
@@ -147,9 +190,10 @@ impl ReplicatedRecords {
 
     /// Sends a node all changes with a sequence number above `after`. Returns whether the node has confirmed them all.
     async fn send_blocks(&self, to: &NodeRun, after: u64) -> bool {
-        let newer: Vec<_> = self.blocks.known.lock().values().filter(|(number, _)| *number > after).cloned().collect();
+        let mut newer = self.blocks.releases_after(after);
+        newer.extend(self.blocks.known.lock().values().filter(|(at, _)| *at > after).map(|(_, block)| block.clone()));
         for page in newer.chunks(PAGE) {
-            let bodies = page.iter().map(|(_, record)| Body::StoreShared(StoreShared { record: Some(record.clone()) }));
+            let bodies = page.iter().map(|record| Body::StoreShared(StoreShared { record: Some(record.clone()) }));
             if try_join_all(bodies.map(|body| self.links.ask(to, body, NODE_TIMEOUT))).await.is_err() {
                 return false;
             }
@@ -168,8 +212,16 @@ mod tests {
         let (blocks, digest) = (Blocks::default(), |number: usize| DigestKey((number as u128).to_be_bytes()));
         let block = StoredBlock { since_ms: time::now().0, ..StoredBlock::default() };
         let first = blocks.record(Target::Digest(digest(0)), &block).unwrap();
-        (0..MAX_BLOCKS)
-            .for_each(|number| blocks.note(&SharedRecord { id: hex::encode(digest(number).0), ..first.clone() }));
+        let numbered = |number| SharedRecord { id: hex::encode(digest(number).0), ..first.clone() };
+        assert!((0..MAX_BLOCKS).all(|number| blocks.note(&numbered(number))));
+        let long = StoredBlock { name: "a".repeat(MAX_RECORD_BYTES), ..block.clone() }.encode_to_vec().into();
+        let refused = [
+            numbered(MAX_BLOCKS),
+            SharedRecord { value: long, ..numbered(0) },
+            SharedRecord { version: u64::MAX, ..numbered(0) },
+            SharedRecord { kind: "relay-key".into(), ..numbered(0) },
+        ];
+        assert!(blocks.check(&first).is_ok() && refused.iter().all(|record| blocks.check(record).is_err()));
         assert!(blocks.record(Target::Digest(digest(MAX_BLOCKS)), &block).is_none());
         blocks.note(&blocks.record(Target::Digest(digest(0)), &StoredBlock { until_ms: Some(0), ..block }).unwrap());
         blocks.note(&first);

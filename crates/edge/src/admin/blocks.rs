@@ -1,5 +1,5 @@
 //! Implements the admin calls that add, lift and list *blocks*, by which an operator bans a key, a subject or a
-//! network. Each change is a replicated record, which is sent to all nodes before the call returns.
+//! network. Each change is a replicated record, which is sent to all nodes and regions before the call returns.
 
 use std::cmp::Reverse;
 
@@ -48,13 +48,13 @@ impl Service {
         blocks.into_iter().map(|(target, block)| info(target, block, reveal)).collect()
     }
 
-    /// Sends a new version of a target's block to all nodes, and returns the nodes that have not confirmed it.
+    /// Sends a new version of a target's block to all nodes and regions, and returns those that have not confirmed it.
     async fn replace_block(&self, target: Target, block: &StoredBlock) -> Result<Vec<NodeFailure>, Status> {
         let full = || {
             Status::resource_exhausted(format!("{MAX_BLOCKS} blocks are in force, or were lifted in the last 90 days"))
         };
         let record = self.parts.cluster.records.blocks.record(target, block).ok_or_else(full)?;
-        Ok(self.ask_all::<()>(Request::Block, &record).await.1)
+        Ok(self.store_everywhere(Request::Block, &record).await)
     }
 }
 

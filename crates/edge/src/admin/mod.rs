@@ -8,6 +8,7 @@
 //! | `sessions`, `allocations` | the same of calls that list and end what clients have |
 //! | `nodes`, `vitals` | the same of calls that ask other nodes, and this node's answers to theirs |
 //! | `senders`, `blocks`, `erase`, `compact` | the same of calls for incidents and erasure, which act on all nodes |
+//! | `release`, `regions` | releases a name; passes commands to federated clusters, and carries out theirs |
 //! | `client` | reads the keys, subjects and networks that operators name |
 //! | `watch` | streams the changes of a list |
 //! | `proto`, `names` | the generated messages; their enumerations as words |
@@ -32,6 +33,8 @@ mod nodes;
 mod offload;
 mod problems;
 pub mod proto;
+mod regions;
+mod release;
 mod senders;
 mod service;
 mod sessions;

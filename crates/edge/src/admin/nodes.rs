@@ -27,9 +27,9 @@ const METRICS_TIMEOUT: Duration = Duration::from_secs(1);
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Timeout for any other query. Long work is done in steps of about a second.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 
-const UNKNOWN_QUERY: &str = "only a later release knows this query";
+pub(super) const UNKNOWN_QUERY: &str = "only a later release knows this query";
 
 impl Service {
     /// Returns the metrics of all live nodes.
@@ -127,7 +127,7 @@ impl Service {
                 Request::Compact(step) => self.compact_step(Message::decode(step)?).await?.encode_to_vec(),
                 Request::ListSenders(request) => self.own_senders(&Message::decode(request)?).await.encode_to_vec(),
                 Request::PurgeSender(step) => self.purge_step(Message::decode(step)?).await?.encode_to_vec(),
-                Request::Block(record) => {
+                Request::Block(record) | Request::Release(record) => {
                     self.parts.cluster.records.merge(&Message::decode(record)?).await.map(|()| Vec::new())?
                 }
                 Request::ReloadConfig(_) => {
@@ -164,19 +164,24 @@ impl AdminHandler for Service {
     fn answer(self: Arc<Self>, query: AdminQuery) -> BoxFuture<'static, reply::Body> {
         Box::pin(async move {
             let Some(request) = query.request else { return reply::Body::Failed(UNKNOWN_QUERY.to_owned()) };
-            match self.answer_here(request).await {
-                Ok(answer) => reply::Body::AdminAnswer(answer.into()),
-                Err(error) => reply::Body::Failed(error.to_string()),
-            }
+            to_reply(self.answer_here(request).await)
         })
+    }
+
+    fn answer_cluster(self: Arc<Self>, query: AdminQuery, is_listed: bool) -> BoxFuture<'static, reply::Body> {
+        Box::pin(async move { to_reply(self.answer_region(query.request, is_listed).await) })
     }
 }
 
-fn query(kind: fn(Bytes) -> Request, request: &impl Message) -> Body {
+fn to_reply(answer: anyhow::Result<Vec<u8>>) -> reply::Body {
+    answer.map_or_else(|error| reply::Body::Failed(error.to_string()), |answer| reply::Body::AdminAnswer(answer.into()))
+}
+
+pub(super) fn query(kind: fn(Bytes) -> Request, request: &impl Message) -> Body {
     Body::AdminQuery(AdminQuery { request: Some(kind(request.encode_to_vec().into())) })
 }
 
-fn decode<M: Message + Default>(reply: reply::Body) -> Result<M, AskError> {
+pub(super) fn decode<M: Message + Default>(reply: reply::Body) -> Result<M, AskError> {
     match reply {
         reply::Body::AdminAnswer(answer) => M::decode(answer).map_err(|error| AskError::Failed(error.to_string())),
         _ => Err(AskError::Failed("its reply is of another kind".to_owned())),

@@ -1,20 +1,26 @@
 //! Implements the admin calls that list the cluster's heaviest senders and delete the blobs of one sender.
 //!
-//! The list adds up the answers of all nodes. The deletion runs on one node of each store, in *steps* that each cover
-//! one page and return a cursor, so that no request between nodes takes long.
+//! The list adds up the answers of all nodes. The deletion runs on one node of each store of each region, in *steps*
+//! that each cover one page and return a cursor, so that no request between nodes takes long.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
 
+use anyhow::{Context, anyhow};
 use bytes::Bytes;
 use futures::future::join_all;
 use futures::{Stream, StreamExt};
+use prost::Message;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_stream::wrappers::WatchStream;
 use tonic::Status;
 
 use super::proto::{ListSendersRequest, ListSendersResponse, NodeFailure, PurgeSenderProgress, Sender};
+use super::regions::{describe, failure};
 use super::service::Service;
+use waystation_cluster::federation_api::ClusterName;
 use waystation_cluster::proto::PurgeSenderStep;
 use waystation_cluster::proto::admin_query::Request;
 use waystation_cluster::view::Member;
@@ -30,6 +36,16 @@ const MAX_SENDERS: u32 = 1000;
 
 /// Most senders that one purge finds at an address, so that a step stays small.
 const MAX_SENDERS_AT_ADDRESS: usize = 32_768;
+
+/// Most stores of a federated cluster, and the longest time for each, so that it cannot keep a purge going for ever.
+const MAX_STORES: usize = 1024;
+const MAX_TIME: Duration = Duration::from_secs(3600);
+
+/// A store to purge, given by one of its nodes.
+enum Store<'a> {
+    Own(&'a Member),
+    Federated(&'a ClusterName, String),
+}
 
 /// Adds up what the nodes report about each sender.
 #[derive(Default)]
@@ -128,36 +144,70 @@ impl Service {
         let (this, view) = (self.this.clone(), self.parts.cluster.nodes());
         self.parts.supervisor.spawn_quiet_until_stopped(async move {
             let Some(this) = this.upgrade() else { return };
-            first.others = this.senders_at(&first, &progress).await;
-            let nodes = view.mine().into_iter().chain(view.other_stores());
-            join_all(nodes.map(|node| this.purge_at(node, first.clone(), &progress))).await;
+            let query = PurgeSenderStep { finds_others: true, dry_run: true, ..first.clone() };
+            let regions = this.regions();
+            let asked = join_all(regions.iter().map(|region| this.ask_region(region, Request::PurgeSender, &query)));
+            let ((here, failures), answers) = tokio::join!(this.senders_at(&query), asked);
+            failures.into_iter().for_each(|failure| report(&progress, failure));
+            let mut stores: Vec<_> = view.mine().into_iter().chain(view.other_stores()).map(Store::Own).collect();
+            let mut lists = vec![here];
+            for (region, answer) in regions.iter().zip(answers) {
+                let mut found: PurgeSenderStep = answer.map_err(|why| report(&progress, why)).unwrap_or_default();
+                if found.nodes.len() > MAX_STORES {
+                    (found.nodes, found.missing) = (Vec::new(), "it lists too many stores".to_owned());
+                }
+                if !found.missing.is_empty() {
+                    report(&progress, failure(region, &found.missing));
+                }
+                stores.extend(found.nodes.into_iter().map(|node| Store::Federated(region, node)));
+                lists.push(found.others);
+            }
+            first.others = union(&lists);
+            join_all(stores.iter().map(|store| this.purge_at(store, first.clone(), &progress))).await;
             progress.send_modify(|progress| progress.done = true);
         });
         WatchStream::from_changes(reports).map(Ok)
     }
 
-    /// Asks all nodes which senders they have last seen at the address that a step names, if it names one.
-    async fn senders_at(&self, step: &PurgeSenderStep, progress: &watch::Sender<PurgeSenderProgress>) -> Bytes {
-        let query = PurgeSenderStep { finds_others: true, dry_run: true, ..step.clone() };
-        let (answers, failures) = self.ask_all::<PurgeSenderStep>(Request::PurgeSender, &query).await;
-        failures.into_iter().for_each(|failure| report(progress, failure));
-        let senders: BTreeSet<_> = answers.iter().flat_map(|(_, answer)| senders_in(&answer.others)).collect();
-        senders.into_iter().take(MAX_SENDERS_AT_ADDRESS).flat_map(|sender| sender.0).collect()
+    /// Asks all nodes which senders they have last seen at the address that a query names, if it names one.
+    async fn senders_at(&self, query: &PurgeSenderStep) -> (Bytes, Vec<NodeFailure>) {
+        let (answers, failures) = self.ask_all::<PurgeSenderStep>(Request::PurgeSender, query).await;
+        (union(&Vec::from_iter(answers.into_iter().map(|(_, answer)| answer.others))), failures)
     }
 
-    /// Runs steps at one node until its store is done, and adds each result to `progress`.
-    async fn purge_at(&self, node: &Member, mut step: PurgeSenderStep, progress: &watch::Sender<PurgeSenderProgress>) {
+    /// Runs steps at one store until it is done, and adds each result to `progress`.
+    async fn purge_at(&self, at: &Store<'_>, mut step: PurgeSenderStep, progress: &watch::Sender<PurgeSenderProgress>) {
+        let begun = Instant::now();
         while step.cursor.is_some() {
-            let done: PurgeSenderStep = match self.ask(node, Request::PurgeSender, &step).await {
-                Ok(done) => done,
-                Err(failure) => return report(progress, failure),
+            let answer = match at {
+                Store::Own(node) => self.ask(node, Request::PurgeSender, &step).await,
+                Store::Federated(region, _) if begun.elapsed() > MAX_TIME => Err(failure(region, "it takes too long")),
+                Store::Federated(region, node) => {
+                    step.nodes = vec![node.clone()];
+                    self.ask_region(region, Request::PurgeSender, &step).await
+                }
             };
+            let done: PurgeSenderStep = answer.map_err(|failure| report(progress, failure)).unwrap_or_default();
             progress.send_modify(|progress| {
-                progress.blobs += done.blobs;
-                progress.bytes += done.bytes;
+                progress.blobs = progress.blobs.saturating_add(done.blobs);
+                progress.bytes = progress.bytes.saturating_add(done.bytes);
             });
             step.cursor = done.cursor;
         }
+    }
+
+    /// Handles a step of a federated cluster: lists this cluster's stores, or passes the step to one of them.
+    pub(super) async fn purge_for_region(&self, step: PurgeSenderStep) -> anyhow::Result<Vec<u8>> {
+        let view = self.parts.cluster.nodes();
+        if step.finds_others {
+            let (others, failures) = self.senders_at(&step).await;
+            let nodes = view.stores().map(|node| node.run.node.to_string()).collect();
+            let missing = describe(&[failures, self.absent_nodes()].concat());
+            return Ok(PurgeSenderStep { others, nodes, missing, ..step }.encode_to_vec());
+        }
+        let node = view.members.values().find(|node| step.nodes == [node.run.node.as_str()]);
+        let done = self.ask::<PurgeSenderStep>(node.context("a node has left")?, Request::PurgeSender, &step).await;
+        Ok(done.map_err(|failure| anyhow!(describe(&[failure])))?.encode_to_vec())
     }
 
     /// Handles one step on this node. The reply has the cursor for the next step, or none at the end.
@@ -175,7 +225,12 @@ impl Service {
 }
 
 fn senders_in(list: &[u8]) -> impl Iterator<Item = SenderKey> {
-    list.as_chunks().0.iter().copied().map(SenderKey)
+    list.as_chunks().0.iter().copied().map(SenderKey).take(MAX_SENDERS_AT_ADDRESS)
+}
+
+fn union(lists: &[Bytes]) -> Bytes {
+    let senders: BTreeSet<_> = lists.iter().flat_map(|list| senders_in(list)).collect();
+    senders.into_iter().take(MAX_SENDERS_AT_ADDRESS).flat_map(|sender| sender.0).collect()
 }
 
 /// Lists a node that has failed, unless it is listed already.

@@ -26,9 +26,10 @@ use super::proto::{
     ListSendersRequest, ListSendersResponse, ListSessionsRequest, ListSessionsResponse, ListTasksRequest,
     ListTasksResponse, LogFilter, MemberEvent, NodeStatusRequest, NodeStatusResponse, OffloadNowRequest,
     OffloadProgress, PeerEvent, PurgeMailboxRequest, PurgeMailboxResponse, PurgeSenderProgress, PurgeSenderRequest,
-    ReloadConfigRequest, ReloadConfigResponse, RemovePeerRequest, RemovePeerResponse, RenewCertificateRequest,
-    RenewCertificateResponse, SetLogFilterRequest, UnblockRequest, UnblockResponse, UndrainRequest, UndrainResponse,
-    VerifyBackupRequest, VerifyProgress, WatchDrainRequest, WatchMembersRequest, WatchPeersRequest,
+    ReleaseNameRequest, ReleaseNameResponse, ReloadConfigRequest, ReloadConfigResponse, RemovePeerRequest,
+    RemovePeerResponse, RenewCertificateRequest, RenewCertificateResponse, SetLogFilterRequest, UnblockRequest,
+    UnblockResponse, UndrainRequest, UndrainResponse, VerifyBackupRequest, VerifyProgress, WatchDrainRequest,
+    WatchMembersRequest, WatchPeersRequest,
 };
 use super::{AdminParts, ResponseStream};
 use waystation_runtime::drain_state::DrainOptions;
@@ -327,6 +328,14 @@ boxed_calls!(
         async fn erase(&self, request: Request<EraseRequest>) -> Result<Response<EraseResponse>, Status> {
             self.record_change("Erase", &request, &self.pseudonym(&request.get_ref().id))?;
             self.erase_user(&request.get_ref().id).await.map(Response::new)
+        }
+
+        async fn release_name(
+            &self,
+            request: Request<ReleaseNameRequest>,
+        ) -> Result<Response<ReleaseNameResponse>, Status> {
+            self.record_change("ReleaseName", &request, &self.pseudonym(&request.get_ref().name))?;
+            self.release(request.get_ref()).await.map(Response::new)
         }
 
         async fn drain(&self, request: Request<DrainRequest>) -> Result<Response<DrainResponse>, Status> {

@@ -7,6 +7,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -15,6 +16,7 @@ use waystation_cluster::links::AskError;
 use waystation_cluster::proto::{MailPurge, frame::Body, reply};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
+use waystation_observe::problems::Kind;
 use waystation_platform::time;
 
 /// A clock is read up to this many times, until a reading's uncertainty is at most [`PRECISE_MILLIS`].
@@ -23,6 +25,11 @@ const PRECISE_MILLIS: i64 = 20;
 
 /// How long a reading is cached, so that a series of purges needs only one.
 const READING_TTL: Duration = Duration::from_secs(1);
+
+/// How often the clocks of federated clusters are read, and the offset from which that is a problem. Requests to vaults
+/// and the proofs of clients begin to fail at about a minute.
+const WATCH_INTERVAL: Duration = Duration::from_secs(10);
+const WRONG_MILLIS: i64 = 30_000;
 
 /// Lower and upper bounds on how far another clock is ahead of this node's clock, in milliseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,6 +67,13 @@ impl ClockOffset {
     /// Whether the two ranges overlap, so that both may be measurements of the same offset.
     pub fn agrees_with(self, other: Self) -> bool {
         self.least <= other.most && other.least <= self.most
+    }
+
+    /// Whether the clocks are [`WRONG_MILLIS`] apart; `None` if the round trip was too slow to tell.
+    fn is_wrong(self) -> Option<bool> {
+        let most = self.most.max(self.least.saturating_neg());
+        let least = most.saturating_sub(self.uncertainty());
+        (most < WRONG_MILLIS || least > WRONG_MILLIS * 9 / 10).then_some(most >= WRONG_MILLIS)
     }
 
     fn may_be(self, millis: i64) -> bool {
@@ -112,6 +126,24 @@ impl Nodes {
         Ok(best)
     }
 
+    /// Reports a problem for each linked cluster whose clock differs from this node's. It never returns.
+    pub async fn watch_clocks(&self) {
+        let (problems, mut linked) = (&self.context.metrics.problems, Vec::new());
+        loop {
+            time::next_tick(WATCH_INTERVAL).await;
+            let before = std::mem::replace(&mut linked, self.context.cluster.federation.linked_clusters());
+            before.iter().filter(|it| !linked.contains(it)).for_each(|gone| problems.clear(Kind::ClockWrong, &gone.0));
+            let compared = linked.iter().map(|cluster| async move {
+                let offset = self.clock(&Remote::Cluster(cluster.clone()), None).await.ok()?.offset;
+                let side = if offset.least > 0 { "ahead of" } else { "behind" };
+                let detail = format!("the clock of {cluster} is 30 seconds or more {side} this node's");
+                problems.set(Kind::ClockWrong, &cluster.0, offset.is_wrong()?.then_some(detail));
+                Some(())
+            });
+            join_all(compared).await;
+        }
+    }
+
     /// Asks a node for its *cutoff*, a time that is no earlier than the timestamp of any blob it has stored so far. The
     /// cutoff is the node's current time, or later if its clock was set back.
     pub async fn cutoff(&self, of: &Remote) -> Result<Reading, AskError> {
@@ -134,9 +166,41 @@ impl Nodes {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use proptest::prelude::*;
 
     use super::*;
+    use crate::context::tests::context;
+    use crate::parts::Parts;
+    use waystation_cluster::proto::Done;
+    use waystation_cluster::testing::FakeClient;
+    use waystation_store::{Mailboxes, MemoryMailboxes, MemoryRecords, Records};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_clock_of_an_idle_cluster_is_a_problem_until_it_is_right() {
+        let records: Arc<dyn Records> = Arc::new(MemoryRecords::new(1 << 20));
+        let blobs: Arc<dyn Mailboxes> = Arc::new(MemoryMailboxes::new());
+        let Parts { context, nodes, .. } = Parts::new(context(records.clone()), &blobs, &records);
+        let client = Arc::new(FakeClient::linked());
+        context.cluster.federation.client.fill(client.clone());
+        for lead in [180_000, 0, -180_000] {
+            let time = Done { count: time::now().shifted(lead).0, yes: true };
+            *client.answers.lock() = vec![Ok(reply::Body::Done(time)); 4 * MAX_READINGS].into();
+            tokio::time::timeout(2 * WATCH_INTERVAL, nodes.watch_clocks()).await.unwrap_err();
+            assert_eq!(context.metrics.problems.has(Kind::ClockWrong), lead != 0);
+        }
+    }
+
+    #[test]
+    fn a_clock_is_wrong_from_thirty_seconds_and_a_slow_answer_proves_nothing() {
+        let sent = Millis(1_000_000);
+        let is_wrong =
+            |lead, way: i64| ClockOffset::between(sent, sent.shifted(way + lead), sent.shifted(2 * way)).is_wrong();
+        assert_eq!([30_000, -30_000].map(|lead| is_wrong(lead, 75)), [Some(true); 2]);
+        assert_eq!([29_000, -29_000].map(|lead| is_wrong(lead, 75)), [Some(false); 2]);
+        assert_eq!(is_wrong(0, 40_000), None);
+    }
 
     proptest! {
         #[test]

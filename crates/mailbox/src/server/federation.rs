@@ -1,7 +1,7 @@
 //! Handles frames and requests of federated clusters. Those for other stores are forwarded inside this cluster, and
 //! never to another one.
 
-use super::{Handler, Server, ack_reply, decode_ack, decode_holds, decode_known, done, malformed};
+use super::{Handler, Server, ack_reply, busy, decode_ack, decode_holds, decode_known, done, malformed};
 use crate::ClusterName;
 use crate::acks::Requester;
 use crate::nodes::Remote;
@@ -27,7 +27,8 @@ impl FederationHandler for Handler {
             return reply(done(0));
         }
         self.0.spawn(reply, async move {
-            match store {
+            // A command is never forwarded as it is, because a node trusts every query of another node.
+            match store.filter(|_| !matches!(body, Body::AdminQuery(_))) {
                 Some(store) if store == this.context.cluster.store => this.answer(body).await,
                 Some(store) => Ok(this.forward(&store, body).await),
                 None => this.answer_for_all(caller, body).await,
@@ -118,6 +119,12 @@ impl Server {
             Body::MailPurge(purge) if Subject::of(&purge).is_some() => {
                 let purged = self.purges.apply_in_cluster(&purge).await?;
                 Ok(reply::Body::Done(Done { count: purged.deleted, yes: !purged.is_safe }))
+            }
+            Body::AdminQuery(query) => {
+                let Some(admin) = self.context.cluster.services.admin.get() else { return Ok(busy()) };
+                let from =
+                    self.context.federation().and_then(|client| client.cluster_with(&client.caller_identity(caller)?));
+                Ok(admin.answer_cluster(query, from.is_some()).await)
             }
             Body::MailSender(request) => Ok(reply::Body::MailSender(self.refused.ask_cluster(&request).await)),
             question => self.answer(question).await,

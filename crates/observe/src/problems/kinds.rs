@@ -139,10 +139,10 @@ kinds! {
     BindingsUnknown = "bindings_unknown", LASTING.with_warning(),
         "Start the other nodes and make sure that this node can reach them, so that it can copy their key bindings. If \
          no other node has the cluster's data, start this node once without RELAY_CLUSTER_SEEDS.";
-    /// The clock differs from those of most other nodes.
+    /// The clock differs from those of most other nodes, or from that of the federated cluster in the subject.
     ClockWrong = "clock_wrong", AT_ONCE,
-        "Check time synchronisation (NTP) on all nodes. Once the clocks agree, the problem clears at the next cleanup \
-         of expired data.";
+        "Check time synchronisation (NTP) on all nodes of all regions. Once the clocks agree, the problem clears \
+         within seconds between regions, and otherwise at the next cleanup of expired data.";
     /// Another node announces a libp2p address of this one with another peer id.
     PeerIdsDiffer = "peer_ids_differ", LASTING.with_warning(),
         "Give all nodes the same RELAY_P2P_KEY, or give each node its own address in RELAY_P2P_EXTERNAL_ADDRS and \
@@ -167,7 +167,8 @@ kinds! {
     /// A federated cluster binds names to other keys than this one. The subject is its URL.
     FederationConflict = "federation_conflict", LASTING.with_warning(),
         "Each cluster keeps its own keys, so the owners of these names are reached in their own regions only. Run \
-         `waystation admin peers conflicts` to list the names, and have their owners choose new ones.";
+         `waystation admin peers conflicts` to list the names, and `waystation admin release NAME` in the region \
+         that is to give one up.";
     /// A certificate expires within a week, or has expired. The subject is its port.
     CertificateExpires = "certificate_expires", AT_ONCE.with_warning(),
         "Renew the certificate and replace its files. The node loads them without a restart.";
