@@ -30,6 +30,7 @@
 mod agreements;
 mod backup_space;
 mod blocks;
+mod catch_up;
 mod closed_ports;
 mod compaction;
 mod data_dir;
@@ -138,6 +139,8 @@ pub struct Node {
     joining: JoinPhase,
     /// How long to look for other nodes before this one serves alone; `None` without seeds.
     join_timeout: Option<Duration>,
+    /// The wait for other regions, if the node lists any.
+    catch_up: Option<catch_up::CatchUp>,
     drain_timeout: Duration,
     /// The move of the data directory's contents into the database, if there is anything to move.
     move_in: Option<Arc<MoveIn>>,
@@ -146,7 +149,7 @@ pub struct Node {
 impl Node {
     /// Starts a node; its ports are open when this returns. A node with seeds first waits until it has met other nodes
     /// or `RELAY_JOIN_TIMEOUT_SECS` has passed. One with a database then moves the content of its data directory
-    /// there. Until then clients can connect, and their requests wait.
+    /// there, and one that lists regions catches up with them. Until then clients can connect, and their requests wait.
     ///
     /// # Errors
     /// [`StartError`].
@@ -174,7 +177,7 @@ impl Node {
         opened
     }
 
-    /// Waits for the other nodes of the cluster if there are seeds, moves in, then serves clients and other clusters.
+    /// Waits for the other nodes of the cluster if there are seeds, moves in, and catches up with other regions.
     async fn join(&self) {
         if let Some(timeout) = self.join_timeout {
             self.membership.wait_for_nodes(timeout).await;
@@ -185,6 +188,9 @@ impl Node {
         let membership = self.membership.clone();
         self.cluster.claims.joined(move || membership.size_by_seeds()).await;
         self.federation.iter().for_each(Federation::open);
+        if let Some(catch_up) = &self.catch_up {
+            catch_up.run(&self.supervisor).await;
+        }
         self.joining.end();
     }
 

@@ -18,6 +18,9 @@ pub const FIRST_CALLER: Caller = Caller(1);
 /// Has a cluster call no other one.
 pub const NO_PEERS: (&str, &str) = ("RELAY_FEDERATION_PEERS", "");
 
+/// Lets a cluster bind names although it has heard none of the clusters that it lists.
+pub const NO_CATCH_UP: (&str, &str) = ("RELAY_FEDERATION_CATCH_UP", "false");
+
 /// Starts clusters of these sizes, all with `settings`, that call each other and are linked.
 pub async fn federated_clusters(sizes: &[usize], settings: &[(&str, &str)]) -> Vec<Vec<TestNode>> {
     federated_clusters_with(sizes, settings, &vec![Vec::new(); sizes.len()]).await
@@ -58,9 +61,9 @@ pub async fn federated_clusters_by_proxy(
     let proxies = join_all(sizes.iter().map(|_| TcpProxy::start(&[]))).await;
     let urls: Vec<_> = proxies.iter().map(TcpProxy::url).collect();
     let clusters = join_all(sizes.iter().enumerate().map(async |(number, size)| {
-        let nodes = start_cluster(number, "127.0.0.1:0", &urls, *size, settings).await;
-        proxies[number].forward_to(&[nodes[0].node().federated.unwrap()]);
-        nodes
+        let address = format!("127.0.0.1:{}", free_port());
+        proxies[number].forward_to(&[address.parse().unwrap()]);
+        start_cluster(number, &address, &urls, *size, settings).await
     }));
     let clusters = clusters.await;
     for node in clusters.iter().flatten() {

@@ -4,7 +4,7 @@ use std::ops::Deref;
 
 use waystation::domain::principal::Principal;
 
-use super::federation::{federated_clusters_by_proxy, federation_settings, is_federated};
+use super::federation::{NO_CATCH_UP, federated_clusters_by_proxy, federation_settings, is_federated};
 use super::vault::key;
 use super::{TcpProxy, TestNode, until_async};
 
@@ -37,7 +37,10 @@ impl Regions {
         let mut nodes = Vec::new();
         for (region, other) in [("eu", proxies[1].url()), ("us", proxies[0].url())] {
             nodes.push(vec![
-                TestNode::start(&[&federation_settings(region, "127.0.0.1:0", &other), settings].concat()).await,
+                TestNode::start(
+                    &[&federation_settings(region, "127.0.0.1:0", &other), &[NO_CATCH_UP][..], settings].concat(),
+                )
+                .await,
             ]);
         }
         Self { nodes, proxies }

@@ -163,6 +163,8 @@ pub struct Config {
     pub fair_sharing: bool,
     /// Whether new work is slowed and refused when the node cannot keep up.
     pub overload_control: bool,
+    /// Whether a starting node catches up with the listed regions before it serves.
+    pub federation_catch_up: bool,
     /// The maximum size of one attachment, or 0 if none may be uploaded.
     pub max_attachment_bytes: u64,
     /// The size of the node's memory, and its budget for bytes in transit.
@@ -398,6 +400,7 @@ impl Config {
             max_attachment_bytes: typed::Typed::read(values, &table::MAX_ATTACHMENT_BYTES)?,
             fair_sharing: values.required(&table::FAIR_SHARING, parse::boolean)?,
             overload_control: values.required(&table::OVERLOAD_CONTROL, parse::boolean)?,
+            federation_catch_up: values.required(&table::FEDERATION_CATCH_UP, parse::boolean)?,
             memory: MemoryConfig::read(values)?,
             auth: from_files.auth,
             drain_timeout: values.duration(&table::DRAIN_TIMEOUT_SECS)?,

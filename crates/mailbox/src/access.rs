@@ -258,27 +258,34 @@ impl AccessControl {
         }
     }
 
-    /// Asks a federated cluster, once its link is back, which names it owns, and denies access to sessions under those
-    /// names that have no proof. Fails with [`LinkRefused::Full`] if that cluster is overloaded or silent: call this
-    /// again.
+    /// Makes all sessions ask a federated cluster for its consent again, because it may have bound their names while
+    /// its link was down.
+    pub fn forget_consents_of(&self, cluster: &ClusterName) {
+        self.all_sessions().for_each(|session| session.forget_consent_of(cluster));
+    }
+
+    fn all_sessions(&self) -> impl Iterator<Item = Arc<Session>> {
+        (0..SHARDS).flat_map(|shard| self.sessions.in_shard(shard))
+    }
+
+    /// Asks a federated cluster that does not copy its bindings here which names it owns, and denies access to sessions
+    /// under those names that have no proof. Fails with [`LinkRefused::Full`] if that must be retried.
     pub async fn check_owners_at(&self, cluster: &ClusterName) -> Result<(), LinkRefused> {
-        for shard in 0..SHARDS {
-            let mut sessions = self.sessions.in_shard(shard);
-            sessions.retain(|session| session.who.key.is_none());
-            for some in sessions.chunks(NAMES / 2) {
-                let names: Vec<_> = some.iter().flat_map(|session| names(&session.who)).collect();
-                let owners = match self.context.cluster.federation.owners_at(cluster, &names).await {
-                    Ok(owners) => owners,
-                    Err(AskError::Refused(refused)) => return Err(refused),
-                    Err(AskError::Busy | AskError::TimedOut | AskError::Broken) => return Err(LinkRefused::Full),
-                    // If the cluster refuses the request, assume that it has no key bindings for these names.
-                    Err(AskError::Failed(_)) => return Ok(()),
-                };
-                for (name, owner) in names.iter().zip(owners) {
-                    if let Some(owner) = owner {
-                        self.owned_in_federation(name, &owner);
-                    }
-                }
+        if self.context.cluster.copies.has_copied(cluster).await {
+            return Ok(());
+        }
+        let sessions: Vec<_> = self.all_sessions().filter(|session| session.who.key.is_none()).collect();
+        for some in sessions.chunks(NAMES / 2) {
+            let names: Vec<_> = some.iter().flat_map(|session| names(&session.who)).collect();
+            let owners = match self.context.cluster.federation.owners_at(cluster, &names).await {
+                Ok(owners) => owners,
+                Err(AskError::Refused(refused)) => return Err(refused),
+                Err(AskError::Busy | AskError::TimedOut | AskError::Broken) => return Err(LinkRefused::Full),
+                // If the cluster refuses the request, assume that it has no key bindings for these names.
+                Err(AskError::Failed(_)) => return Ok(()),
+            };
+            for (name, owner) in names.iter().zip(owners) {
+                owner.inspect(|owner| self.owned_in_federation(name, owner));
             }
         }
         Ok(())

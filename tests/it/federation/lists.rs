@@ -40,7 +40,7 @@ async fn the_same_list_works_on_all_nodes_of_all_regions() {
     let [a, b] = [(); 2].map(|()| free_address().to_string());
     let list = format!("http://{a},http://{b}");
     let eu = TestNode::start(&federation_settings("eu", &a, &list)).await;
-    let mut nodes = eu.joined_by(1, &federation_settings("eu", "127.0.0.1:0", &list)).await;
+    let mut nodes = vec![eu.join(&federation_settings("eu", "127.0.0.1:0", &list)).await, eu];
     for node in &nodes {
         has_role(node, |role| *role == Role::Own).await;
     }

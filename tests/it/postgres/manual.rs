@@ -4,6 +4,8 @@ use std::path::Path;
 use std::process::Command;
 
 use super::machine::{Machine, answer, blobs, has, kill, store};
+use crate::support::TcpProxy;
+use crate::support::federation::federation_settings;
 use crate::support::postgres::{NAME, Server, program, url_of};
 
 const PAGE: &str = include_str!("../../../docs/postgres.md");
@@ -59,6 +61,23 @@ async fn a_dump_is_restored_for_a_role_without_ddl_when_the_first_host_is_a_stan
     let node = machine.start(&url, &[]).await;
     store(&node, "wednesday").await;
     has(&node, &["monday", "wednesday"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn a_region_that_is_restored_from_a_dump_waits_for_the_bindings_of_the_others() {
+    let (server, machine, folder) = (Server::start(&[]), Machine::new(), tempfile::tempdir().unwrap());
+    let (url, down) = (server.url(), TcpProxy::start(&[]).await);
+    let shell = Shell { folder: folder.path(), owner_url: &url, role: NAME, schema: "waystation" };
+    let node = machine.start(&url, &[]).await;
+    machine.has_chosen(&server).await;
+    shell.types("pg_dump");
+    kill(node).await;
+    shell.types("pg_restore");
+    let peers = down.url();
+    let settings = [federation_settings("eu", "127.0.0.1:0", &peers), vec![("RELAY_JOIN_TIMEOUT_SECS", "0")]].concat();
+    let _node = machine.start(&url, &settings).await;
+    machine.lists("bindings_unknown", "RELAY_FEDERATION_PEERS").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

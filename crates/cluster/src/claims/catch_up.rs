@@ -3,7 +3,8 @@
 //! All nodes rank each other in the same order. Each node follows the best-ranked node that answers and has itself
 //! caught up, which is called its *upstream*. A broken link or an unreachable node therefore only changes the path that
 //! bindings take. A store is *new* until it has caught up for the first time, and a new store cannot be an upstream. If
-//! all stores are new, they *bootstrap* the cluster by declaring themselves caught up.
+//! all stores are new, they *bootstrap* the cluster by declaring themselves caught up. If the cluster lists other
+//! regions, one of its nodes must first have heard one of them.
 //!
 //! Once this node has caught up, and its own bindings have had time to spread, it tells the index that it is *settled*.
 //! Other nodes then stop asking it about every name that they do not know.
@@ -45,6 +46,9 @@ pub struct Progress {
     pub handed_over: Option<Arc<View>>,
     /// When this node last had a binding that other nodes may lack.
     last_new_binding: Option<Instant>,
+    /// Whether this node has yet to hear another region, and whether only that keeps it from bootstrapping.
+    needs_regions: bool,
+    awaits_only_regions: bool,
 }
 
 /// Result of one attempt to catch up.
@@ -72,12 +76,31 @@ impl Claims {
     }
 
     /// Records that the store has lost data or is a restored backup, so that it counts as new until it has caught up
-    /// again. This has no effect on a shared store.
+    /// again.
     pub async fn distrust(&self) {
-        if !self.inner.is_store_shared {
-            self.inner.catch_up_state.set_new(true).await.unwrap_or_else(|error| self.log_store(&error));
-            self.fall_behind();
-        }
+        self.inner.catch_up_state.set_new(true).await.unwrap_or_else(|error| self.log_store(&error));
+        self.fall_behind();
+    }
+
+    /// Whether the store is known to be new, which means that it has yet to catch up.
+    pub async fn is_new(&self) -> bool {
+        self.inner.catch_up_state.is_new().await == Ok(true)
+    }
+
+    /// Sets whether the cluster must not be bootstrapped yet, because other regions may have bindings.
+    pub(crate) fn set_needs_regions(&self, needs_regions: bool) {
+        self.inner.progress.lock().needs_regions = needs_regions;
+        self.inner.behind.notify_one();
+    }
+
+    /// Whether the store is new, and only another region can fill it.
+    pub(crate) fn awaits_only_regions(&self) -> bool {
+        self.inner.progress.lock().awaits_only_regions
+    }
+
+    /// Whether this node has caught up in a cluster of several nodes.
+    pub(crate) fn has_caught_up_with_others(&self) -> bool {
+        self.inner.progress.lock().caught_up.as_ref().is_some_and(|view| view.members.len() > 1)
     }
 
     /// Whether this node follows the best-ranked node of its view, and so has stopped looking for another upstream.
@@ -88,6 +111,9 @@ impl Claims {
 
     /// Whether this store has all bindings of its cluster, except for those that are spreading just now.
     pub(crate) fn has_all(&self) -> bool {
+        if self.awaits_only_regions() {
+            return true;
+        }
         let view = self.view();
         let has_same_nodes = |earlier: &Arc<View>| view.others().all(|node| earlier.is_live(&node.run));
         self.inner.cluster_size.get().is_some()
@@ -205,8 +231,15 @@ impl Claims {
             }
         }
         let is_stuck = self.inner.catch_up_state.is_new().await? && self.inner.cluster_size.get().is_some();
-        let detail = "this node is new or has lost data, and reaches no node that has the key bindings of the cluster, \
-                      so vaults cannot register here and clients without a proof cannot read";
+        self.inner.progress.lock().awaits_only_regions &= is_stuck;
+        let detail = if self.awaits_only_regions() {
+            "this region is new or has lost data, and has not heard any region in RELAY_FEDERATION_PEERS, so it binds \
+             no new names and clients without a proof cannot read; if there is no other region yet, set \
+             RELAY_FEDERATION_CATCH_UP=false"
+        } else {
+            "this node is new or has lost data, and reaches no node that has the key bindings of the cluster, so \
+             vaults cannot register here and clients without a proof cannot read"
+        };
         self.inner.metrics.problems.set(Kind::BindingsUnknown, "", is_stuck.then_some(detail));
         Ok(attempt)
     }
@@ -251,8 +284,14 @@ impl Claims {
         let all = by_seeds.max(view.members.len());
         let is_only_database = self.inner.is_store_shared && view.other_stores().next().is_none();
         let is_enough = is_only_database || present >= all || (2 * present > all && waited >= BOOTSTRAP_DELAY);
-        if is_enough && self.inner.catch_up_state.is_new().await? {
-            self.inner.catch_up_state.set_new(false).await?;
+        let state = &self.inner.catch_up_state;
+        if is_enough && state.is_new().await? {
+            let needs_regions = self.inner.progress.lock().needs_regions;
+            if needs_regions && !state.is_recorded_as_caught_up().await? {
+                self.inner.progress.lock().awaits_only_regions = true;
+            } else {
+                state.set_new(false).await?;
+            }
         }
         Ok(())
     }

@@ -53,6 +53,11 @@ impl CatchUpState {
         self.records.put(key(), Record::lasting(if is_new { NEW } else { CAUGHT_UP }), time::now()).await
     }
 
+    /// Whether another node has recorded in a shared store that the store has caught up.
+    pub async fn is_recorded_as_caught_up(&self) -> Result<bool, StoreError> {
+        Ok(self.records.get(&key(), time::now()).await?.is_some_and(|record| record.value == CAUGHT_UP))
+    }
+
     /// Marks the store as caught up without reading it, so that tests need no seeds.
     #[cfg(any(test, feature = "testing"))]
     pub fn assume_caught_up(&self) {

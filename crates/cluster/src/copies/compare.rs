@@ -7,27 +7,33 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, StreamExt, TryStreamExt, future, stream};
 use prost::Message;
 use tokio::time::{Instant, sleep};
 
-use super::send::Sender;
+use super::send::{Sender, TIMEOUT};
 use super::{BATCH_ROWS, Copies, SPREAD_TIME};
 use crate::claims::bindings;
-use crate::federation_api::Caller;
+use crate::federation_api::{Caller, ClusterName, PurgeHandler};
 use crate::links::pending_requests;
 use crate::proto::{CompareRows, RowsCompared, SharedRecord, frame::Body, reply, row::Row};
-use crate::replicated_records;
+use crate::replicated_records::{self, BLOCK, prefix_of_kind};
 use waystation_domain::placement::KeyHash;
 use waystation_platform::time;
 use waystation_store::{Record, RecordKind, StoreError};
 
 /// The number of rows in a page, and the number of pages in flight.
-const PAGE: usize = 1_024;
-const MAX_PAGES: usize = 8;
+pub(super) const PAGE: usize = 1_024;
+pub(super) const MAX_PAGES: usize = 8;
+
+/// The key prefix of the records of purges and erasures.
+pub(super) const PURGES: &[u8] = RecordKind::Purge.prefix().as_bytes();
 
 /// Most pages of its own store that a node reads to answer one page of a caller. Rows that it has not found by then are
 /// reported as unknown.
@@ -40,23 +46,29 @@ const MIN_INTERVAL: Duration = Duration::from_secs(10);
 const RESERVATION: Duration = Duration::from_secs(2);
 const MAX_RESERVATIONS: usize = 256;
 
-/// The key prefixes of the rows that are copied. Bindings come first, because they decide who may change the records.
-fn prefixes() -> Vec<Bytes> {
-    let records = replicated_records::COPIED.map(replicated_records::prefix_of_kind);
-    std::iter::once(RecordKind::Binding.prefix().into()).chain(records).collect()
+/// The key prefixes of the rows that decide who has access, which every store keeps. Blocks come before bindings,
+/// because they include the releases of names.
+pub(super) fn access_prefixes() -> [Bytes; 2] {
+    [prefix_of_kind(BLOCK), RecordKind::Binding.prefix().into()]
 }
 
-/// Hashes a row's key and value. Clusters exchange this hash, so the formula must never change.
-fn fingerprint((key, record): &(Bytes, Record)) -> u64 {
-    KeyHash::of(&[key, &record.value]).0
+/// The key prefixes of the rows that are copied. Clients' records come last, because bindings say who may change them.
+fn prefixes() -> Vec<Bytes> {
+    let records = replicated_records::COPIED.into_iter().filter(|kind| *kind != BLOCK);
+    access_prefixes().into_iter().chain(records.map(prefix_of_kind)).collect()
+}
+
+/// Whether a request only compares purges. Any caller may send purges, whether its cluster is listed or not.
+pub(super) fn compares_purges(request: &CompareRows) -> bool {
+    request.after.starts_with(PURGES) && !request.fetches
 }
 
 /// Combines the fingerprints of a page into one value that does not depend on their order.
-fn digest(fingerprints: impl IntoIterator<Item = u64>) -> u64 {
-    fingerprints.into_iter().fold(0, u64::wrapping_add)
+fn digest<'a>(fingerprints: impl IntoIterator<Item = &'a u64>) -> u64 {
+    fingerprints.into_iter().copied().fold(0, u64::wrapping_add)
 }
 
-fn decode((key, record): (Bytes, Record)) -> Option<Row> {
+pub(super) fn decode((key, record): (Bytes, Record)) -> Option<Row> {
     match bindings::parse(&key, &record) {
         Some((name, binding)) => Some(Row::Binding(bindings::bound(&name, &binding))),
         None => SharedRecord::decode(record.value).ok().map(Row::Replicated),
@@ -77,6 +89,7 @@ impl Sender {
                 sent += self.compare(&prefix).await?;
             }
             self.queue.close_gap(gap);
+            self.remote.heard.has_compared.store(true, Ordering::Relaxed);
             if sent > 0 {
                 sleep(SPREAD_TIME).await;
             }
@@ -88,60 +101,116 @@ impl Sender {
 
     /// Sends the rows with this prefix that the other cluster lacks, and returns their number.
     async fn compare(&self, prefix: &Bytes) -> Result<usize, StoreError> {
-        let pages = stream::try_unfold(prefix.clone(), |after| async move {
-            let page = self.copies.store.scan(prefix, Some(&after), PAGE, time::now()).await?;
-            let until = page.last().map(|(key, _)| key.clone());
-            Ok::<_, StoreError>(until.map(|until| ((after, until.clone(), page), until)))
+        let compared = self.copies.pages(prefix.clone()).map_ok(|page| async move {
+            let lacking = page.lacking(|request| self.ask_to_compare(request).map(Some)).await;
+            let lacking: Vec<_> = lacking.into_iter().filter_map(decode).collect();
+            let count = lacking.len();
+            self.send(lacking).await.map(|()| count)
         });
-        let compared = pages.map_ok(|(after, until, page)| self.compare_page(after, until, page));
-        let mut compared = compared.try_buffer_unordered(MAX_PAGES).boxed();
-        let mut all = 0;
-        while let Some(sent) = compared.next().await {
-            all += sent?;
-        }
-        Ok(all)
+        compared.try_buffer_unordered(MAX_PAGES).boxed().try_fold(0, |all, sent| future::ok(all + sent)).await
     }
 
-    /// Compares the rows in the key range from `after` (exclusive) to `until`, and sends those that the other cluster
-    /// lacks. Returns their number.
-    async fn compare_page(&self, after: Bytes, until: Bytes, page: Vec<(Bytes, Record)>) -> Result<usize, StoreError> {
-        let ask = |request| {
-            self.ask(Body::CompareRows(request), |reply| match reply {
-                reply::Body::RowsCompared(compared) => Some(compared),
-                _ => None,
-            })
-        };
-        let fingerprints: Vec<_> = page.iter().map(fingerprint).collect();
-        let range =
-            CompareRows { after, until, digest: digest(fingerprints.iter().copied()), fingerprints: Vec::new() };
-        if ask(range.clone()).await.is_equal {
-            return Ok(0);
+    pub async fn ask_to_compare(&self, request: CompareRows) -> RowsCompared {
+        self.ask(Body::CompareRows(request), compared_in).await
+    }
+}
+
+fn compared_in(reply: reply::Body) -> Option<RowsCompared> {
+    if let reply::Body::RowsCompared(compared) = reply { Some(compared) } else { None }
+}
+
+/// The rows of this store in one range of keys.
+pub(super) struct Page {
+    /// The request that compares the range by its digest.
+    pub range: CompareRows,
+    pub fingerprints: Vec<u64>,
+    rows: Vec<(Bytes, Record)>,
+}
+
+impl Page {
+    /// Returns the rows that the other cluster lacks, or all rows if `ask` gets no usable reply.
+    async fn lacking<F>(self, ask: impl Fn(CompareRows) -> F) -> Vec<(Bytes, Record)>
+    where
+        F: Future<Output = Option<RowsCompared>>,
+    {
+        let Self { range, fingerprints, rows } = self;
+        if rows.is_empty() {
+            return rows;
         }
-        let unknown: HashSet<_> = ask(CompareRows { fingerprints, ..range }).await.unknown.into_iter().collect();
-        let lacking: Vec<_> =
-            (0..).zip(page).filter(|(at, _)| unknown.contains(at)).filter_map(|(_, row)| decode(row)).collect();
-        let count = lacking.len();
-        self.send(lacking).await.map(|()| count)
+        let compared = match ask(range.clone()).await {
+            Some(by_digest) if !by_digest.is_equal => ask(CompareRows { fingerprints, ..range }).await,
+            other => other,
+        };
+        let Some(compared) = compared else { return rows };
+        let unknown: HashSet<_> = compared.unknown.into_iter().collect();
+        (0..).zip(rows).filter(|(at, _)| unknown.contains(at)).map(|(_, row)| row).collect()
     }
 }
 
 impl Copies {
+    /// Finds the records of purges that a cluster lacks, a page at a time. An older release cannot compare purges, and
+    /// so seems to lack all of them.
+    pub fn lacking_purges<'a>(
+        &'a self,
+        cluster: &'a ClusterName,
+    ) -> BoxStream<'a, Result<Vec<(Bytes, Record)>, StoreError>> {
+        let ask = move |request| async move {
+            let client = self.federation.client.get().filter(|client| client.takes_copies(cluster) == Some(true))?;
+            let reply = client.ask(cluster, None, Body::CompareRows(request), TIMEOUT).await.ok()?;
+            compared_in(reply).filter(|compared| compared.knows_purges)
+        };
+        self.pages(PURGES.into()).map_ok(move |page| page.lacking(ask).map(Ok)).try_buffer_unordered(MAX_PAGES).boxed()
+    }
+
+    /// Reads the rows with this prefix. The last page is empty, and covers all keys after the last row.
+    pub(super) fn pages(&self, prefix: Bytes) -> BoxStream<'_, Result<Page, StoreError>> {
+        let pages = stream::try_unfold(Some((prefix.clone(), prefix)), move |next| async move {
+            let Some((prefix, after)) = next else { return Ok(None) };
+            let rows = self.store.scan(&prefix, Some(&after), PAGE, time::now()).await?;
+            let last = rows.last().map(|(key, _)| key.clone());
+            // Keys are UTF-8, in which the byte 0xff does not occur.
+            let until = last.clone().unwrap_or_else(|| [&prefix[..], &[0xff]].concat().into());
+            let fingerprints: Vec<_> = rows.iter().map(|row| self.fingerprint(row)).collect();
+            let range = CompareRows { after, until, digest: digest(&fingerprints), ..CompareRows::default() };
+            Ok(Some((Page { range, fingerprints, rows }, last.map(|last| (prefix, last)))))
+        });
+        pages.boxed()
+    }
+
+    /// Hashes a row's key and value. Clusters exchange this hash, so the formula must never change.
+    pub(super) fn fingerprint(&self, (key, record): &(Bytes, Record)) -> u64 {
+        match self.purge_handler(key) {
+            Some(purges) => KeyHash::of(&[key, &purges.identify(&record.value).to_be_bytes()]).0,
+            None => KeyHash::of(&[key, &record.value]).0,
+        }
+    }
+
+    /// The handler of the record with this key, if it is the record of a purge.
+    pub(super) fn purge_handler(&self, key: &[u8]) -> Option<Arc<dyn PurgeHandler>> {
+        key.starts_with(PURGES).then(|| self.federation.purges.get())?
+    }
+
     /// Compares a page of a caller's rows with this node's store. Replies "busy" if the page differs and another caller
     /// has reserved its range.
     pub(super) async fn answer_compare(&self, caller: Caller, page: CompareRows) -> Result<reply::Body, StoreError> {
-        let prefix = prefixes().into_iter().find(|prefix| page.after.starts_with(prefix));
+        let reply = |compared| Ok(reply::Body::RowsCompared(RowsCompared { knows_purges: true, ..compared }));
+        let prefix = prefixes().into_iter().chain([PURGES.into()]).find(|prefix| page.after.starts_with(prefix));
         let Some(prefix) = prefix.filter(|_| page.fingerprints.len() <= PAGE) else {
             // A later release may copy more kinds of rows. Reporting the page as equal keeps it from sending them.
-            return Ok(reply::Body::RowsCompared(RowsCompared { is_equal: true, unknown: Vec::new() }));
+            return reply(RowsCompared { is_equal: true, ..RowsCompared::default() });
         };
+        if page.fetches {
+            return reply(self.answer_fetch(&prefix, &page).await?);
+        }
         let own = self.fingerprints(&prefix, &page).await?;
         let unknown: Vec<u32> =
             (0..).zip(&page.fingerprints).filter(|(_, print)| !own.contains(print)).map(|(at, _)| at).collect();
-        let is_equal = digest(own) == page.digest;
-        if !is_equal && !self.reservations.lock().admit(caller, &page, unknown.len() > BATCH_ROWS, Instant::now()) {
+        let is_equal = digest(&own) == page.digest;
+        let reserves = unknown.len() > BATCH_ROWS && prefix != PURGES;
+        if !is_equal && !self.reservations.lock().admit(caller, &page, reserves, Instant::now()) {
             return Ok(pending_requests::busy());
         }
-        Ok(reply::Body::RowsCompared(RowsCompared { is_equal, unknown }))
+        reply(RowsCompared { is_equal, unknown, ..RowsCompared::default() })
     }
 
     /// Reads the fingerprints of this store's rows in the caller's key range, from at most [`MAX_READS`] pages.
@@ -150,7 +219,7 @@ impl Copies {
         let mut after = range.after.clone();
         for _ in 0..MAX_READS {
             let page = self.store.scan(prefix, Some(&after), PAGE, time::now()).await?;
-            found.extend(page.iter().filter(|(key, _)| *key <= range.until).map(fingerprint));
+            found.extend(page.iter().filter(|(key, _)| *key <= range.until).map(|row| self.fingerprint(row)));
             let Some((last, _)) = page.last().filter(|(last, _)| *last < range.until) else { break };
             after = last.clone();
         }

@@ -14,20 +14,22 @@
 //! | file | content |
 //! |---|---|
 //! | `send` | sends new rows to a cluster, and raises its watermark |
-//! | `compare` | finds the rows that a cluster lacks |
+//! | `compare` | finds the rows and purges that a cluster lacks |
+//! | `fetch` | fetches the rows and purges that a starting node lacks |
 //! | `receive` | checks and stores the rows of another cluster |
 //! | `progress` | the watermarks, and which clusters have sent all their rows |
 //! | `conflicts` | the names that another cluster binds to another key |
 
 mod compare;
 mod conflicts;
+mod fetch;
 mod progress;
 mod receive;
 mod send;
 
-use std::collections::HashMap;
-use std::sync::Arc;
+use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU32};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
@@ -72,6 +74,10 @@ pub struct Copies {
     remotes: RwLock<HashMap<ClusterName, Arc<RemoteCluster>>>,
     /// Runs one sender for each link.
     senders: Resync<ClusterName>,
+    /// Whether the store was empty when this node started. It is set only if the node [fetches](fetch) what it lacks.
+    began_empty: OnceLock<bool>,
+    /// The identities of the clusters that have called this node and renewed their subscriptions.
+    resynced: Mutex<HashSet<String>>,
     answers: Semaphore,
     reservations: Mutex<Reservations>,
     metrics: Arc<Metrics>,
@@ -82,6 +88,7 @@ pub struct Copies {
 #[derive(Default)]
 struct RemoteCluster {
     conflicts: Mutex<Conflicts>,
+    heard: fetch::Heard,
     /// Caches that the store has the record which says that the cluster has sent all its rows.
     has_sent_all: AtomicBool,
     /// Whether that cluster's operator has not listed this cluster, in which case it sends no rows here.
@@ -108,6 +115,8 @@ impl Copies {
             queues: context.copy_queues.clone(),
             remotes: RwLock::default(),
             senders: Resync::default(),
+            began_empty: OnceLock::new(),
+            resynced: Mutex::default(),
             answers: Semaphore::new(MAX_ANSWERS),
             reservations: Mutex::default(),
             metrics: context.metrics.clone(),

@@ -21,6 +21,9 @@ use waystation_store::StoreError;
 /// The kind of the records whose version is a cluster's watermark.
 const WATERMARK: &str = "peer-watermark";
 
+/// The watermark that protects no binding.
+const UNCONFIRMED: Epoch = Epoch(1);
+
 /// The kind of the records that say that a cluster has once sent all its rows.
 const SENT_ALL: &str = "peer-sent-all";
 
@@ -57,8 +60,7 @@ impl Copies {
     /// Whether a cluster has sent all its rows to this cluster, and keeps sending new ones while it has a link.
     pub async fn has_copied(&self, cluster: &ClusterName) -> bool {
         let remote = self.remote(cluster);
-        let is_older = self.federation.client.get().and_then(|client| client.takes_copies(cluster)) == Some(false);
-        if is_older || remote.is_one_sided.load(Ordering::Relaxed) {
+        if self.copies_nothing(cluster) {
             return false;
         }
         if !remote.has_sent_all.load(Ordering::Relaxed)
@@ -69,9 +71,16 @@ impl Copies {
         remote.has_sent_all.load(Ordering::Relaxed)
     }
 
+    /// Whether a cluster runs a release that sends no rows, or does not list this cluster.
+    pub(super) fn copies_nothing(&self, cluster: &ClusterName) -> bool {
+        self.federation.client.get().and_then(|client| client.takes_copies(cluster)) == Some(false)
+            || self.remote(cluster).is_one_sided.load(Ordering::Relaxed)
+    }
+
     /// Records at all nodes that a cluster has sent all its rows.
     pub(super) async fn set_sent_all(&self, cluster: &ClusterName) -> Result<(), StoreError> {
         self.remote(cluster).is_one_sided.store(false, Ordering::Relaxed);
+        self.remote(cluster).heard.has_got_rows.store(true, Ordering::Relaxed);
         for id in self.ids(cluster) {
             self.records.store_at_all(record(SENT_ALL, id, Epoch(1))).await?;
         }
@@ -80,13 +89,17 @@ impl Copies {
 
     /// Fetches a cluster's progress records from the other nodes, in case this node has missed them. If no node has a
     /// watermark for the cluster, the watermark is set to now, so that the cluster cannot take any name that is already
-    /// bound.
+    /// bound. An empty region has no names of its own to protect, and must not defend whichever copy it gets first, so
+    /// there the older binding wins until the cluster's first confirmation.
     pub(super) async fn load_progress(&self, cluster: &ClusterName) -> Result<(), StoreError> {
         if !self.has_copied(cluster).await {
             self.records.fetch_from_all(SENT_ALL, &self.id(cluster)).await?;
         }
         if matches!(self.records.look_up(WATERMARK, &self.id(cluster)).await?, (None, true)) {
-            self.raise_watermark(cluster, self.claims.next_epoch(Epoch::default())).await?;
+            let is_unconfirmed = (self.began_empty.get() == Some(&true) && self.claims.awaits_only_regions())
+                || self.watermark(cluster).await? == Some(UNCONFIRMED);
+            let to = if is_unconfirmed { UNCONFIRMED } else { self.claims.next_epoch(Epoch::default()) };
+            self.raise_watermark(cluster, to).await?;
         }
         Ok(())
     }
@@ -118,7 +131,7 @@ impl Copies {
     }
 
     /// The identity that a cluster has stated, or its URL if it has not answered since this node started.
-    fn id(&self, cluster: &ClusterName) -> String {
+    pub(super) fn id(&self, cluster: &ClusterName) -> String {
         self.federation.client.get().and_then(|client| client.identity(cluster)).unwrap_or_else(|| cluster.to_string())
     }
 }

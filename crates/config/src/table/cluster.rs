@@ -22,8 +22,7 @@ settings! {
     JOIN_TIMEOUT_SECS = Setting::new(
         "RELAY_JOIN_TIMEOUT_SECS",
         seconds(0, 3_600),
-        "How long a starting node with seeds looks for its cluster before it serves alone. Clients wait during this \
-         time",
+        "How long a starting node and its clients wait for its seeds, and again for the listed regions",
     )
     .or("15");
     CLUSTER_SECRET = Setting::new(

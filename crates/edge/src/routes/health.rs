@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::Services;
 use crate::errors::json as json_response;
-use waystation_config::Service;
+use waystation_config::{PeerUrl, Service};
 use waystation_observe::metrics::Metrics;
 use waystation_platform::time;
 use waystation_runtime::join_phase::JoinPhase;
@@ -29,9 +29,12 @@ pub fn routes() -> Router<Services> {
     Router::new().route("/health", get(health)).route("/up", get(health)).route("/ready", get(ready))
 }
 
-/// Middleware: holds requests until the node has joined its cluster, serves alone, or drains.
+/// Middleware: holds requests until the node has joined its cluster, serves alone, or drains. Other regions pass,
+/// because the node may be waiting for them.
 pub async fn await_joining(State(joining): State<JoinPhase>, request: Request, next: Next) -> Response {
-    joining.ended().await;
+    if request.uri().path() != PeerUrl::WEBSOCKET_PATH {
+        joining.ended().await;
+    }
     next.run(request).await
 }
 

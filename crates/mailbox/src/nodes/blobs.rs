@@ -139,13 +139,12 @@ impl Nodes {
         Ok(pulled.page.blobs.into_iter().next())
     }
 
-    /// Like [`Nodes::holder`], but returns `None` until the holder has confirmed all purges. Until then it may still
-    /// have blobs that were purged while it was down.
+    /// Like [`Nodes::holder`], but returns `None` until the resync over the holder's latest link has made it readable.
     ///
     /// This is checked before each pull. It is checked again before a blob from a federated cluster is sent to the
     /// client, however that blob arrived.
     pub fn readable_holder(&self, session: &Session, holder: Holder) -> Option<(Remote, StoreId)> {
-        self.holder(session, holder).filter(|(from, _)| self.pending.has_confirmed_purges(from))
+        self.holder(session, holder).filter(|(from, _)| self.pending.is_readable(from))
     }
 
     async fn pull_page(&self, session: &Session, holder: Holder, request: PullRequest) -> Result<Pulled, Unreadable> {

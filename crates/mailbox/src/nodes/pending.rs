@@ -20,12 +20,22 @@ const MAX_NOTIFICATIONS: usize = 1 << 16;
 /// Subscriber, store and mailbox, with the positions of out-of-order arrivals.
 type Notifications = HashMap<(Remote, StoreId, MailboxKey), SmallVec<[BlobPosition; 1]>>;
 
+/// How far the resync over a remote's latest link has come.
+#[derive(Debug, Default)]
+pub struct Resynced {
+    /// Whether the remote's blobs may be delivered.
+    pub is_readable: AtomicBool,
+    /// Whether the remote has confirmed all purges from before the link.
+    pub has_purges: AtomicBool,
+}
+
 #[derive(Debug, Default)]
 pub struct Pending {
     /// Remotes that may have missed purges or subscriptions.
     pub resync: Resync<Remote>,
-    /// Whether each remote has confirmed all purges from before its latest link.
-    purge_confirmations: Mutex<HashMap<Remote, Arc<AtomicBool>>>,
+    /// Federated clusters that may have missed purges. Their other resync does not wait for this one.
+    pub cluster_purges: Resync<Remote>,
+    resynced: Mutex<HashMap<Remote, Arc<Resynced>>>,
     /// The nodes that have repeated all their purges here since their latest stream began.
     purges_received_from: Mutex<HashSet<NodeRun>>,
     /// The notifications that wait, and the number of positions in them.
@@ -36,19 +46,25 @@ pub struct Pending {
 impl Pending {
     /// Begins a resync over a new link to a remote, with the purges that it may have missed.
     pub fn link_up(&self, to: Remote) {
-        self.purge_confirmations.lock().insert(to.clone(), Arc::default());
+        self.resynced.lock().insert(to.clone(), Arc::default());
+        if matches!(to, Remote::Cluster(_)) {
+            self.cluster_purges.restart(to.clone());
+        }
         self.resync.restart(to);
     }
 
-    /// Returns the flag that is set once a remote has confirmed all purges from before its latest link. The next link
-    /// has a flag of its own.
-    pub fn purge_confirmation(&self, to: &Remote) -> Arc<AtomicBool> {
-        self.purge_confirmations.lock().get(to).cloned().unwrap_or_default()
+    /// Returns the flags of a remote's latest link. The next link has flags of its own.
+    pub fn resynced(&self, to: &Remote) -> Arc<Resynced> {
+        self.resynced.lock().get(to).cloned().unwrap_or_default()
     }
 
     /// Whether a remote has confirmed all purges that this node knows.
     pub fn has_confirmed_purges(&self, to: &Remote) -> bool {
-        self.purge_confirmation(to).load(Ordering::Relaxed)
+        self.resynced(to).has_purges.load(Ordering::Relaxed)
+    }
+
+    pub fn is_readable(&self, from: &Remote) -> bool {
+        self.resynced(from).is_readable.load(Ordering::Relaxed)
     }
 
     /// A stream from a node begins, on which it repeats its purges, or the node is gone.
@@ -67,14 +83,14 @@ impl Pending {
     }
 
     pub fn keep(&self, is_live: impl Fn(&NodeRun) -> bool) {
-        self.purge_confirmations.lock().retain(|to, _| match to {
+        self.resynced.lock().retain(|to, _| match to {
             Remote::Node(run) => is_live(run),
             Remote::Cluster(_) | Remote::Caller(_) => true,
         });
     }
 
     pub fn remove(&self, to: &Remote) {
-        self.purge_confirmations.lock().remove(to);
+        self.resynced.lock().remove(to);
     }
 
     /// Queues a notification: `holder` stores blobs of the mailbox. `out_of_order`: the position of one that arrived
@@ -147,11 +163,11 @@ mod tests {
     fn purges_confirmed_on_an_older_link_do_not_count_for_a_newer_one() {
         let (pending, to) = (Pending::default(), Remote::Node(run()));
         pending.link_up(to.clone());
-        let older = pending.purge_confirmation(&to);
+        let older = pending.resynced(&to);
         pending.link_up(to.clone());
-        older.store(true, Ordering::Relaxed);
+        older.has_purges.store(true, Ordering::Relaxed);
         assert!(!pending.has_confirmed_purges(&to));
-        pending.purge_confirmation(&to).store(true, Ordering::Relaxed);
+        pending.resynced(&to).has_purges.store(true, Ordering::Relaxed);
         assert!(pending.has_confirmed_purges(&to));
         pending.keep(|_| false);
         assert!(!pending.has_confirmed_purges(&to));

@@ -184,6 +184,7 @@ impl Nodes {
         }
         self.windows.confirm(caller, interest.confirmed);
         if interest.anew {
+            self.context.cluster.copies.caller_has_resynced(caller);
             self.callers.reset(&caller);
             self.has_void_listings.store(true, Ordering::Relaxed);
         }

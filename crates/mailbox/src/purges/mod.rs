@@ -12,10 +12,12 @@
 //! | `records` | the durable records of purges |
 //! | `erase` | purges that also remove a user's records |
 //! | `send` | sends new and repeated purges to other nodes and clusters |
+//! | `resend` | brings a node or cluster up to date that may have missed purges |
 //! | `steps` | corrects the times of purges after this node's clock has jumped |
 
 mod erase;
 mod records;
+mod resend;
 mod send;
 mod steps;
 #[cfg(test)]
@@ -32,7 +34,7 @@ use self::send::Confirmations;
 use super::author;
 use super::context::Context;
 use super::local_store::{LocalStore, SWEEP};
-use super::nodes::{Nodes, Remote};
+use super::nodes::Nodes;
 use waystation_cluster::proto::{MailAuthor, MailPurge};
 use waystation_domain::clock::Millis;
 use waystation_domain::mailbox::MailboxKey;
@@ -46,7 +48,7 @@ use records::{MAX_KEPT, PREFIX, PurgeRecords, covers};
 use steps::{ClockSteps, Clocks};
 
 /// How long a purge counts as recent. This is longer than its client waits for the answer.
-const RECENT: Duration = Duration::from_secs(4);
+const RECENT: Duration = Duration::from_secs(5);
 
 /// Maximum number of recent purges that are remembered: some 300 KiB. Beyond it, a client may be told too few deleted
 /// blobs.
@@ -95,6 +97,8 @@ pub struct Purges {
     steps: Mutex<ClockSteps>,
     /// Mailboxes that were purged here recently.
     recent: Mutex<HashMap<MailboxKey, Instant>>,
+    /// When expired entries were last removed from `recent`.
+    swept: Mutex<Instant>,
     /// The last time that a purge could not be added to `recent`, because the map was full.
     overflowed: Mutex<Option<Instant>>,
     /// Purges that are void here because this store binds their routing token to another key. They are kept because,
@@ -116,6 +120,7 @@ impl Purges {
             nodes: nodes.clone(),
             steps: Mutex::new(ClockSteps::new(Clocks::read())),
             recent: Mutex::default(),
+            swept: Mutex::new(Instant::now()),
             overflowed: Mutex::default(),
             contested: Mutex::default(),
         })
@@ -146,9 +151,9 @@ impl Purges {
         let purge = MailPurge { until_ms: now.0, epoch, author, erases, ..subject.purge() };
         let here = self.apply(&MailPurge { your_until_ms, ..purge.clone() }).await?;
         let elsewhere = self.purge_at(self.nodes.remotes().collect(), &purge, Duration::ZERO).await;
+        self.pass_on_through_clusters(&purge, &elsewhere);
         if !here.is_safe {
-            let clusters = self.context.federation().map(|federation| federation.all_clusters()).unwrap_or_default();
-            let is_everywhere = clusters.into_iter().all(|name| elsewhere.remotes.contains(&Remote::Cluster(name)));
+            let is_everywhere = self.clusters().all(|cluster| elsewhere.remotes.contains(&cluster));
             if !is_everywhere || !self.all_stores_confirmed(&elsewhere).await? {
                 return Err(PurgeError::NotKept);
             }
@@ -268,7 +273,12 @@ impl Purges {
     fn remember(&self, mailbox: MailboxKey) {
         let mut recent = self.recent.lock();
         let now = Instant::now();
-        recent.retain(|_, since| now.duration_since(*since) < RECENT);
+        // A region that catches up applies thousands of purges a second, so the map is not swept for each of them.
+        let mut swept = self.swept.lock();
+        if now.duration_since(*swept) >= RECENT / 16 {
+            recent.retain(|_, since| now.duration_since(*since) < RECENT);
+            *swept = now;
+        }
         if recent.len() < MAX_RECENT {
             recent.insert(mailbox, now);
         } else {

@@ -10,6 +10,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, future, stream};
 use prost::Message;
 
 use super::steps::Clocks;
@@ -24,7 +26,7 @@ use waystation_store::{Applied, Record, RecordKind, Records, StoreError, Write};
 
 /// The number of records that are read, and resent to another node or cluster, at a time. It is a quarter of the
 /// concurrent requests that a federated cluster allows each caller.
-const PAGE: usize = 64;
+pub const PAGE: usize = 64;
 
 /// Maximum number of records: some 40 MiB. Beyond it, a purge fails unless all stores confirm it.
 pub const MAX_KEPT: usize = 1 << 17;
@@ -90,11 +92,12 @@ impl PurgeRecords {
         Ok(record.map(|record| decode(&record.value)).unwrap_or_default())
     }
 
-    /// Reads the next page of records, and advances the cursor `after`. Returns the purges of each record, or `None` at
-    /// the end.
-    pub async fn next_page(&self, after: &mut Option<Bytes>) -> Result<Option<Vec<Vec<MailPurge>>>, StoreError> {
-        let page = self.records.next_page(PREFIX, after, PAGE).await?;
-        Ok(page.map(|page| page.iter().map(|(_, record)| decode(&record.value)).collect()))
+    /// Reads all records, a page at a time.
+    pub fn pages(&self) -> BoxStream<'_, Result<Vec<(Bytes, Record)>, StoreError>> {
+        let pages = stream::try_unfold(None, move |mut after| async move {
+            Ok(self.records.next_page(PREFIX, &mut after, PAGE).await?.map(|page| (page, after)))
+        });
+        pages.boxed()
     }
 
     /// Records a purge, unless the same or a later purge by its author is already recorded. Returns false if that needs
@@ -125,10 +128,7 @@ impl PurgeRecords {
 
     /// Recounts the records. This is needed regularly, because records expire without updating the count.
     pub async fn count(&self) -> Result<(), StoreError> {
-        let (mut count, mut after) = (0, None);
-        while let Some(page) = self.next_page(&mut after).await? {
-            count += page.len();
-        }
+        let count = self.pages().try_fold(0, |count, page| future::ok(count + page.len())).await?;
         self.kept.store(count, Ordering::Relaxed);
         Ok(())
     }

@@ -15,9 +15,9 @@ use tokio::time::Instant;
 
 use super::{Purged, Purges, Subject, records};
 use crate::author;
-use crate::nodes::{Reading, Remote, confirmed};
+use crate::nodes::{CLUSTER_TIMEOUT, Reading, Remote};
 use waystation_cluster::convert::principal;
-use waystation_cluster::links::{AskError, LinkRefused};
+use waystation_cluster::links::AskError;
 use waystation_cluster::proto::{BindingQuery, MailPurge, frame::Body, reply};
 use waystation_domain::clock::Millis;
 use waystation_domain::ids::StoreId;
@@ -48,15 +48,16 @@ pub(super) struct Confirmations {
 }
 
 impl Purges {
-    /// Applies a purge from a federated cluster on all nodes of this one.
+    /// Applies a purge from a federated cluster on all nodes of this one, and forwards it to the other clusters if
+    /// the sender cannot reach them all.
     pub async fn apply_in_cluster(self: &Arc<Self>, purge: &MailPurge) -> Result<Purged, StoreError> {
         let now = time::now();
+        let others = if purge.pass_on { self.nodes.remotes().collect() } else { self.other_stores() };
         let purge = MailPurge { until_ms: purge.until_ms.min(now.0), pass_on: false, ..purge.clone() };
         let here = self.apply(&purge).await?;
         if author::is_void(&self.context, purge.author.as_ref()).await? {
             return Ok(here);
         }
-        let others = self.other_stores();
         let elsewhere = match purge.your_until_ms {
             0 => self.repeat_at(others, &purge).await,
             cutoff => {
@@ -68,11 +69,13 @@ impl Purges {
         Ok(Purged { deleted: here.deleted + elsewhere.deleted, is_safe })
     }
 
-    /// Sends a new purge to the given receivers, and returns the confirmations that arrive within [`PURGE_TIMEOUT`].
+    /// Sends a new purge to the given receivers, and returns the confirmations that arrive in time.
     /// `age` is how long the client has already been waiting.
     pub(super) async fn purge_at(self: &Arc<Self>, to: Vec<Remote>, purge: &MailPurge, age: Duration) -> Confirmations {
         let deadline = Instant::now() + CUTOFF_TIMEOUT.saturating_sub(age);
         let asked = to.iter().map(|remote| {
+            // A cluster needs two long round trips, and one lost packet can double each of them.
+            let timeout = if matches!(remote, Remote::Cluster(_)) { CLUSTER_TIMEOUT } else { PURGE_TIMEOUT };
             let (this, remote, purge, (sender, answer)) =
                 (self.clone(), remote.clone(), purge.clone(), oneshot::channel());
             // The task continues after the client has its answer. If this node restarts, the other node gets the purge
@@ -80,7 +83,7 @@ impl Purges {
             self.context.until_stopped(async move {
                 let _ = sender.send(this.retry_at(&remote, &purge, deadline).await);
             });
-            async { tokio::time::timeout(PURGE_TIMEOUT, answer).await.ok()?.ok()? }
+            async move { tokio::time::timeout(timeout, answer).await.ok()?.ok()? }
         });
         let confirmations = Confirmations::of(&to, join_all(asked).await);
         let is_node = |remote: &&Remote| matches!(remote, Remote::Node(_));
@@ -94,6 +97,19 @@ impl Purges {
     /// Forwards a purge to all other stores, on behalf of a node that could not reach them all.
     pub fn pass_on(self: &Arc<Self>, purge: MailPurge) {
         self.send_in_background(self.other_stores(), MailPurge { pass_on: false, your_until_ms: 0, ..purge });
+    }
+
+    /// Asks the clusters that have confirmed a new purge to forward it, if another cluster has not confirmed it.
+    pub(super) fn pass_on_through_clusters(self: &Arc<Self>, purge: &MailPurge, confirmations: &Confirmations) {
+        let (reached, missed): (Vec<_>, Vec<_>) = self.clusters().partition(|one| confirmations.remotes.contains(one));
+        if !missed.is_empty() {
+            self.send_in_background(reached, MailPurge { pass_on: true, ..purge.clone() });
+        }
+    }
+
+    /// All federated clusters, whether their link is up or not.
+    pub(super) fn clusters(&self) -> impl Iterator<Item = Remote> {
+        self.context.federation().into_iter().flat_map(|federation| federation.all_clusters()).map(Remote::Cluster)
     }
 
     fn send_in_background(self: &Arc<Self>, to: Vec<Remote>, purge: MailPurge) {
@@ -111,7 +127,10 @@ impl Purges {
             let answer = tokio::time::timeout(PURGE_TIMEOUT, self.send(remote, None, purge)).await;
             let answer = answer.ok().and_then(Result::ok);
             if answer.is_none() && self.nodes.is_live(remote) {
-                self.nodes.pending.link_up(remote.clone());
+                match remote {
+                    Remote::Cluster(_) => self.nodes.pending.cluster_purges.request(remote.clone()),
+                    _ => self.nodes.pending.link_up(remote.clone()),
+                }
             }
             answer
         });
@@ -141,36 +160,6 @@ impl Purges {
             backoff.wait().await;
         }
         None
-    }
-
-    /// Resends all recorded purges to a node or cluster whose link is new. Does nothing for a node that shares this
-    /// node's store.
-    pub async fn repeat(&self, to: &Remote) -> Result<(), LinkRefused> {
-        if self.nodes.is_sibling(to) {
-            return Ok(());
-        }
-        let mut after = None;
-        loop {
-            let page = match self.records.next_page(&mut after).await {
-                Ok(Some(page)) => page,
-                Ok(None) => return Ok(()),
-                Err(error) => {
-                    self.context.store_failed("purges", &error);
-                    // Return an error so that the resync is retried. Damage is the exception: it is permanent, and
-                    // endless retries would block all other exchange with the receiver.
-                    return if error.is_damage() { Ok(()) } else { Err(LinkRefused::Full) };
-                }
-            };
-            // Read the receiver's clock once, so that the purges of this page all find the reading cached.
-            confirmed(self.nodes.clock(to, None).await)?;
-            let asked = page.iter().map(|purges| async move {
-                for purge in purges {
-                    confirmed(self.send(to, None, purge).await)?;
-                }
-                Ok(())
-            });
-            join_all(asked).await.into_iter().collect::<Result<(), LinkRefused>>()?;
-        }
     }
 
     /// Makes one attempt to send a repeated purge, unless it is void. If `store` is given, only that store of a

@@ -21,12 +21,19 @@ impl Server {
         self.context.cluster.services.mailbox.fill(Arc::new(Handler(self.clone())));
         self.context.cluster.links.set_mailbox_handler(self.clone());
         self.context.cluster.federation.mailbox.fill(Arc::new(Handler(self.clone())));
+        self.context.cluster.federation.purges.fill(self.purges.clone());
         // Links that came up before this call triggered no resync.
         self.nodes.others().into_iter().for_each(|run| self.nodes.pending.link_up(Remote::Node(run)));
         let this = self.clone();
         self.context.run("mailbox resyncs", async move {
             let (this, pending) = (&this, &this.nodes.pending);
             pending.resync.run(RETRY, |to| async move { this.resync(&to).await != Err(LinkRefused::Full) }).await;
+        });
+        let this = self.clone();
+        self.context.run("purges for other clusters", async move {
+            let this = &this;
+            let resync = |to| async move { this.resync_purges(&to).await != Err(LinkRefused::Full) };
+            this.nodes.pending.cluster_purges.run(RETRY, resync).await;
         });
         let nodes = self.nodes.clone();
         self.context.run("mailbox notifications", async move {
@@ -52,18 +59,34 @@ impl Server {
     }
 
     async fn resync(&self, to: &Remote) -> Result<(), LinkRefused> {
-        let is_confirmed = self.nodes.pending.purge_confirmation(to);
-        // A cluster's blobs become readable once it has confirmed the purges. Before that, revoke the access of
-        // sessions whose names the cluster binds to another key.
-        if let Remote::Cluster(cluster) = to {
-            self.access.check_owners_at(cluster).await?;
+        let resynced = self.nodes.pending.resynced(to);
+        let is_older = |cluster| self.context.federation().and_then(|all| all.takes_copies(cluster)) != Some(true);
+        if !resynced.is_readable.load(Ordering::Relaxed) {
+            match to {
+                // Mail need not wait for a cluster's purges and owners, because each delivery checks the purges of its
+                // mailbox and asks for the cluster's consent. Only an older release is not asked for that.
+                Remote::Cluster(cluster) => {
+                    self.access.forget_consents_of(cluster);
+                    if is_older(cluster) {
+                        self.access.check_owners_at(cluster).await?;
+                    }
+                }
+                // A node takes the subscriptions as the sign that it has all purges.
+                _ => self.resync_purges(to).await?,
+            }
+            resynced.is_readable.store(true, Ordering::Relaxed);
         }
-        // Purges go before subscriptions: these make the receiver report its blobs, which include purged ones until it
-        // has the purges.
-        if !is_confirmed.load(Ordering::Relaxed) {
-            self.purges.repeat(to).await?;
-            is_confirmed.store(true, Ordering::Relaxed);
+        self.nodes.send_subscriptions(to).await?;
+        match to {
+            Remote::Cluster(cluster) if !is_older(cluster) => self.access.check_owners_at(cluster).await,
+            _ => Ok(()),
         }
-        self.nodes.send_subscriptions(to).await
+    }
+
+    async fn resync_purges(&self, to: &Remote) -> Result<(), LinkRefused> {
+        let resynced = self.nodes.pending.resynced(to);
+        self.purges.repeat(to).await?;
+        resynced.has_purges.store(true, Ordering::Relaxed);
+        Ok(())
     }
 }

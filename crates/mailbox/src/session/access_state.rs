@@ -118,6 +118,11 @@ impl Session {
         consents[at].1[kind as usize].clone()
     }
 
+    /// Makes the session ask a cluster for its consent again.
+    pub fn forget_consent_of(&self, cluster: &ClusterName) {
+        self.access.lock().consents.retain(|(asked, _)| asked != cluster);
+    }
+
     pub fn is_decided(&self) -> bool {
         let state = self.access.lock();
         [state.blobs, state.devices].iter().all(|access| matches!(access, Access::Granted | Access::Denied))

@@ -85,6 +85,12 @@ impl PostgresStore {
         self.database.copy_state()
     }
 
+    /// Whether the node has started on a restored copy of the store, which may lack the latest changes.
+    #[must_use]
+    pub fn is_restored(&self) -> bool {
+        self.database.is_restored()
+    }
+
     /// Gives the store the gossip of its other nodes, so that it can refuse a copy that they have abandoned.
     pub fn set_neighbours(&self, neighbours: Neighbours) {
         self.database.set_neighbours(neighbours);

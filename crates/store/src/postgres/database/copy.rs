@@ -92,6 +92,14 @@ pub(super) struct ObservedStore {
     pub record: Option<Vec<u8>>,
 }
 
+impl ObservedStore {
+    /// Whether this is a restored dump, or a copy that an operator has reassigned, which no node has chosen yet.
+    pub fn is_restored(&self) -> bool {
+        let Ownership { term, assigned, .. } = &self.ownership;
+        term.as_ref().is_some_and(|term| !term.instance.shares_files_with(&self.instance) || term.number < *assigned)
+    }
+}
+
 /// The cluster for which a node opens a store.
 #[derive(Debug, Clone)]
 pub struct Tenant {

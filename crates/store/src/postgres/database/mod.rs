@@ -104,6 +104,7 @@ pub struct Database {
 struct Shared {
     target: Target,
     store_id: String,
+    is_restored: bool,
     /// The copy of the store that the monitor has chosen, and its address.
     copy: Mutex<(Instance, Endpoint)>,
     copy_state: watch::Sender<Option<(CopyInUse, LastUse)>>,
@@ -142,10 +143,10 @@ impl Database {
         }
         target.connector.prefer(&server);
         choice.observe(&found);
+        let is_restored = found.is_restored();
         let (store_id, copy) = (found.store_id, Mutex::new((found.instance, server.endpoint.clone())));
-        let (copy_state, neighbours) = Default::default();
-        let shared =
-            Arc::new(Shared { target, store_id, copy, copy_state, neighbours, health: Health::default(), metrics });
+        let (copy_state, neighbours, health) = Default::default();
+        let shared = Arc::new(Shared { target, store_id, is_restored, copy, copy_state, neighbours, health, metrics });
         let monitor = Monitor::new(shared.clone(), choice, server, report);
         Ok(Self::start(shared, monitor, config.connections, supervisor))
     }
@@ -209,6 +210,10 @@ impl Database {
 
     pub fn copy_state(&self) -> watch::Receiver<Option<(CopyInUse, LastUse)>> {
         self.shared.copy_state.subscribe()
+    }
+
+    pub fn is_restored(&self) -> bool {
+        self.shared.is_restored
     }
 
     pub fn set_neighbours(&self, neighbours: Neighbours) {

@@ -1,0 +1,159 @@
+//! Fetches the blocks, key bindings and purges that a starting node has missed from each federated cluster.
+//!
+//! The other clusters would send these rows anyway, but only once they have called back, and then to whichever node
+//! answers. A load balancer does not even let them reach a node that is not ready. So the node asks over its own links,
+//! with the pages and digests of a [comparison](super::compare). Other records need no fetch: the node's own comparison
+//! brings back the later versions of those that it has.
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures::{StreamExt, TryStreamExt};
+
+use super::Copies;
+use super::compare::{MAX_PAGES, PAGE, PURGES, Page, access_prefixes, decode};
+use super::send::{BACKOFF, Sender};
+use crate::federation_api::{Caller, ClusterName};
+use crate::proto::{self, CompareRows, RowsCompared};
+use waystation_platform::backoff::Backoff;
+use waystation_platform::time;
+use waystation_store::StoreError;
+
+/// Most clusters whose resync is remembered, which is as many as can be listed.
+const MAX_RESYNCED: usize = 256;
+
+/// The steps by which this node has caught up with one cluster since it started.
+#[derive(Default)]
+pub(super) struct Heard {
+    pub has_compared: AtomicBool,
+    has_fetched: AtomicBool,
+    /// Release 0.3.0 answers no fetch, so the node has to wait until that cluster has sent its rows and its purges.
+    cannot_fetch: AtomicBool,
+    pub has_got_rows: AtomicBool,
+}
+
+impl Sender {
+    /// Fetches what this store lacks, unless an earlier link has done so.
+    pub async fn fetch_missed(&self) -> Result<(), StoreError> {
+        let heard = &self.remote.heard;
+        if self.copies.began_empty.get().is_none() || heard.has_fetched.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let can_fetch = self.ask_to_compare(CompareRows::default()).await.knows_purges;
+        heard.cannot_fetch.store(!can_fetch, Ordering::Relaxed);
+        if can_fetch {
+            let [blocks, bindings] = access_prefixes();
+            let access = async {
+                self.fetch(blocks).await?;
+                self.fetch(bindings).await
+            };
+            tokio::try_join!(access, self.fetch(PURGES.into()))?;
+            heard.has_fetched.store(true, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    async fn fetch(&self, prefix: Bytes) -> Result<(), StoreError> {
+        let fetched = self.copies.pages(prefix.clone()).map_ok(|page| self.fetch_page(&prefix, page));
+        fetched.try_buffer_unordered(MAX_PAGES).boxed().try_collect().await
+    }
+
+    async fn fetch_page(&self, prefix: &[u8], Page { range, fingerprints, .. }: Page) -> Result<(), StoreError> {
+        if !fingerprints.is_empty() && self.ask_to_compare(range.clone()).await.is_equal {
+            return Ok(());
+        }
+        let handler = self.copies.federation.purges.get().ok_or(StoreError::Stopped)?;
+        let mut request = CompareRows { fingerprints, fetches: true, ..range };
+        let mut backoff = Backoff::new(BACKOFF.0, BACKOFF.1);
+        loop {
+            let RowsCompared { rows, purges, resume_after, .. } = self.ask_to_compare(request.clone()).await;
+            if !rows.is_empty() {
+                self.merge_kept(rows.into_iter().take(PAGE).filter_map(|row| row.row).collect()).await?;
+            }
+            while !purges.is_empty() && !handler.clone().import(&self.cluster, purges.clone()).await {
+                backoff.wait().await;
+            }
+            if resume_after <= request.after {
+                return Ok(());
+            }
+            // The next rows may have arrived meanwhile, from another cluster or because this one has sent them.
+            let own = self.copies.store.scan(prefix, Some(&resume_after), PAGE, time::now()).await?;
+            request.fingerprints = own.iter().map(|row| self.copies.fingerprint(row)).collect();
+            request.after = resume_after;
+        }
+    }
+}
+
+impl Copies {
+    /// Makes this node fetch what it has missed from each cluster. If its store is new, the store also stays so until
+    /// [`Copies::finish_catch_up`], unless another node of this cluster fills it. Call this before any link opens.
+    pub fn begin_catch_up(&self, is_empty: bool) {
+        self.began_empty.get_or_init(|| is_empty);
+        self.claims.set_needs_regions(true);
+    }
+
+    /// Lets a new store bind names. The clusters that have not answered get their watermarks now, so that the names
+    /// which are bound from here on yield to their older ones.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn finish_catch_up(&self) -> Result<(), StoreError> {
+        if let Some(client) = self.federation.client.get().filter(|_| self.claims.awaits_only_regions()) {
+            for cluster in client.all_clusters() {
+                self.load_progress(&cluster).await?;
+            }
+        }
+        self.claims.set_needs_regions(false);
+        Ok(())
+    }
+
+    /// Whether this node has learnt all that it can expect from a cluster since it started. A cluster that copies
+    /// nothing here only has to answer, because it is asked about each name.
+    #[must_use]
+    pub fn has_heard(&self, cluster: &ClusterName) -> bool {
+        let remote = self.remote(cluster);
+        let (heard, is) = (&remote.heard, |flag: &AtomicBool| flag.load(Ordering::Relaxed));
+        let has_resynced = || self.resynced.lock().contains(&self.id(cluster));
+        let has_all = match is(&heard.cannot_fetch) {
+            false => is(&heard.has_fetched),
+            // The cluster calls only one node of this cluster, so the others would wait in vain.
+            true => (is(&heard.has_got_rows) && has_resynced()) || self.claims.has_caught_up_with_others(),
+        };
+        self.copies_nothing(cluster) || (has_all && is(&heard.has_compared))
+    }
+
+    /// Notes that a caller renews its subscriptions, which release 0.3.0 does after it has repeated all its purges.
+    pub fn caller_has_resynced(&self, caller: Caller) {
+        if let Some(identity) = self.federation.client.get().and_then(|client| client.caller_identity(caller)) {
+            let mut resynced = self.resynced.lock();
+            if resynced.len() < MAX_RESYNCED {
+                resynced.insert(identity);
+            }
+        }
+    }
+
+    /// Returns up to a page of the rows in a caller's range that the caller lacks.
+    pub(super) async fn answer_fetch(&self, prefix: &[u8], range: &CompareRows) -> Result<RowsCompared, StoreError> {
+        let known: HashSet<_> = range.fingerprints.iter().collect();
+        let mut reply = RowsCompared::default();
+        if prefix != PURGES && !access_prefixes().iter().any(|fetched| fetched == prefix) {
+            return Ok(reply);
+        }
+        for row in self.store.scan(prefix, Some(&range.after), PAGE, time::now()).await? {
+            if row.0 > range.until {
+                reply.resume_after.clear();
+            }
+            if row.0 > range.until || reply.purges.len() >= PAGE {
+                break;
+            }
+            reply.resume_after = row.0.clone();
+            match self.purge_handler(&row.0) {
+                _ if known.contains(&self.fingerprint(&row)) => {}
+                Some(purges) => reply.purges.extend(purges.export(&row.1.value).await?),
+                None => reply.rows.push(proto::Row { row: decode(row) }),
+            }
+        }
+        Ok(reply)
+    }
+}
