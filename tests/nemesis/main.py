@@ -100,14 +100,13 @@ def exercise(testbed, faults, options):
     load.prepare()
     time.sleep(2)
     usage_before = health.measure_usage(testbed.nodes, 5)
-    load.start()
-    time.sleep(2)
     if testbed.is_federation:
         if "restore" in faults:
             disasters.back_up(testbed)
         load.outdate_backup()
-        # The first fault is to meet names that have only just become established.
-        time.sleep(2 * SPREAD_SECONDS)
+    load.start()
+    # In a federation, the first fault is to meet names that have only just become established.
+    time.sleep(3 * SPREAD_SECONDS if testbed.is_federation else 2)
 
     schedule.inflict(testbed, faults, options.seed, options.seconds, options.overlap, options.every_fault)
 

@@ -30,13 +30,6 @@ class Load:
         if self._erasures:
             self._erasures.prepare(self._rng)
 
-    def start(self):
-        self._mailboxes.start()
-        self._vaults.start()
-        self._probes.start()
-        if self._rivals:
-            self._rivals.start()
-
     def outdate_backup(self) -> None:
         """In a federation, binds names and erases users. From now on, each node that starts is asked for them."""
         vaults, rivals, erasures = self._vaults, self._rivals, self._erasures
@@ -46,6 +39,13 @@ class Load:
         # Several readers wait, because each tries only one mailbox in the first half second.
         visits = [vaults.squat_at, rivals.claim_at, rivals.read_without_proof_at, *[erasures.look] * 3]
         self._testbed.on_start = lambda node: await_node(self._workers, visits, node)
+
+    def start(self):
+        self._mailboxes.start()
+        self._vaults.start()
+        self._probes.start()
+        if self._rivals:
+            self._rivals.start()
 
     def stop(self):
         if self._rivals:

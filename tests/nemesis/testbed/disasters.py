@@ -17,7 +17,7 @@ LINE_DELAYS = [0, 0, 3, JOIN_SECONDS + 4]
 
 
 def back_up(testbed: Testbed) -> None:
-    """Backs up every store while it serves. Each `restore` of the run goes back to this moment."""
+    """Backs up every store while its nodes run. Each `restore` of the run goes back to this moment."""
     testbed.history.note("backup")
     nodes = [node for node in testbed.nodes if not node.database and node.cluster != testbed.old_cluster]
     with ThreadPoolExecutor() as pool:
