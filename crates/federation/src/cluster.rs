@@ -384,6 +384,14 @@ mod tests {
         assert!(cluster.serves());
     }
 
+    #[test]
+    fn only_the_latest_keys_of_a_cluster_are_remembered() {
+        let (cluster, key) = (cluster(), |number: u16| number.to_be_bytes().repeat(16));
+        (0..1100).for_each(|number| cluster.learn_keys(&key(number)));
+        let keys = cluster.keys.lock();
+        assert_eq!((keys.len(), keys[0].0.to_vec()), (1024, key(1099)));
+    }
+
     #[tokio::test]
     async fn a_request_is_not_waited_for_once_its_link_has_ended() {
         let (cluster, (queue, _batches)) = (cluster(), Queue::new(Metrics::new()));

@@ -36,6 +36,9 @@ const MAX_WINDOW: usize = 6 << 20;
 /// The window shrinks while queueing adds more than this to the round trip.
 const TARGET_DELAY: Duration = Duration::from_millis(100);
 
+/// Round trips for which a delay must last to count as queueing. A lost packet delays all pieces for fewer than these.
+const RECOVERY_TRIPS: u32 = 4;
+
 /// How long a link counts as congested after it has fallen behind.
 const CONGESTION_MEMORY: Duration = Duration::from_secs(60);
 
@@ -64,10 +67,12 @@ struct Window {
     sent: VecDeque<(Instant, usize, usize)>,
     /// The estimated round trip without queueing.
     base: Duration,
+    /// When a piece was last confirmed without delay.
+    timely: Instant,
 }
 
 impl Window {
-    /// Removes the oldest `pieces` from flight. The window shrinks if they were delayed, and otherwise grows if at
+    /// Removes the oldest `pieces` from flight. The window shrinks while delays last. Without a delay, it grows if at
     /// least half of it was in use.
     fn confirm(&mut self, pieces: usize, now: Instant) {
         for (at, bytes, ahead) in self.sent.drain(..pieces.min(self.sent.len())) {
@@ -75,10 +80,13 @@ impl Window {
             // A piece with nothing ahead of it met no queue, so it may also raise the estimate if the route has
             // changed.
             self.base = if ahead == 0 { trip } else { self.base.min(trip) };
-            if trip > self.base + TARGET_DELAY {
+            if trip <= self.base + TARGET_DELAY {
+                self.timely = now;
+                if 2 * self.in_flight.max(ahead) >= self.size {
+                    self.size = (self.size + bytes).min(MAX_WINDOW);
+                }
+            } else if now > self.timely + self.base * RECOVERY_TRIPS {
                 self.size = (self.size - bytes / 2).max(MIN_WINDOW);
-            } else if 2 * self.in_flight.max(ahead) >= self.size {
-                self.size = (self.size + bytes).min(MAX_WINDOW);
             }
             self.in_flight -= bytes;
         }
@@ -94,7 +102,13 @@ fn charge(length: usize) -> usize {
 impl Lanes {
     /// Empty lanes. The bytes that wait in them are added to `queued_bytes`.
     pub fn new(queued_bytes: Gauge) -> Self {
-        let window = Window { size: FIRST_WINDOW, in_flight: 0, sent: VecDeque::new(), base: Duration::ZERO };
+        let window = Window {
+            size: FIRST_WINDOW,
+            in_flight: 0,
+            sent: VecDeque::new(),
+            base: Duration::ZERO,
+            timely: Instant::now(),
+        };
         Self { lanes: HashMap::new(), turns: VecDeque::new(), charged: 0, window, fell_behind: None, queued_bytes }
     }
 
@@ -172,5 +186,49 @@ impl Lanes {
 impl Drop for Lanes {
     fn drop(&mut self) {
         self.queued_bytes.dec_by(self.lanes.values().flatten().map(|frame| frame.unsent.len() as i64).sum());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::proto::{Mail, frame::Body};
+
+    const TRIP: Duration = Duration::from_millis(150);
+
+    /// Lanes with a full window, whose first piece has been confirmed after one round trip.
+    async fn busy_lanes() -> Lanes {
+        let mut lanes = Lanes::new(Gauge::default());
+        let large = Mail { node: "n".repeat(FIRST_WINDOW), frame: None };
+        lanes.push(0, &Frame { ask: 0, body: Some(Body::Mail(large)) }).unwrap();
+        lanes.release(|_| true);
+        advance(TRIP).await;
+        lanes.confirm(1);
+        lanes
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_window_shrinks_for_a_lasting_delay_and_not_for_a_lost_packet() {
+        let mut lanes = busy_lanes().await;
+        for (delay, shrinks) in [(2 * TRIP, false), (3 * TRIP, true)] {
+            let before = lanes.window.size;
+            advance(delay).await;
+            lanes.confirm(4);
+            assert_eq!(lanes.window.size < before, shrinks);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_link_that_has_fallen_behind_counts_as_congested_for_a_while() {
+        let mut lanes = busy_lanes().await;
+        assert!(!lanes.is_congested());
+        advance(2 * TRIP).await;
+        assert!(lanes.is_congested());
+        lanes.confirm(usize::MAX);
+        assert!(lanes.is_congested());
+        advance(CONGESTION_MEMORY).await;
+        assert!(!lanes.is_congested());
     }
 }

@@ -9,7 +9,7 @@ use waystation::cluster::proto::PullRequest;
 use waystation::domain::mailbox::MailboxKey;
 
 use crate::support::federation::{FEDERATION_SECRET, federation_settings, is_federated};
-use crate::support::{LONG_TIMEOUT, Process, TestNode, id, until};
+use crate::support::{LONG_TIMEOUT, Process, TcpProxy, TestNode, id, until};
 
 const INSIDE: &str = "WAYSTATION_TEST_OWN_NETWORK";
 
@@ -49,12 +49,27 @@ async fn node(region: &str, address: &str, peers: &str) -> TestNode {
 async fn reader(us: &TestNode, address: SocketAddr) -> TestNode {
     let eu = node("eu", "127.0.0.1:0", &format!("http://{address}")).await;
     is_federated(&eu, 1).await;
+    read_pages(&eu, us, 30).await;
+    eu
+}
+
+async fn read_pages(eu: &TestNode, us: &TestNode, count: usize) {
     let client = eu.node().cluster.federation.client.get().unwrap();
     let (name, mailbox) = (client.linked_clusters().remove(0), MailboxKey::blobs(&id('b')).0.to_vec().into());
     let request = PullRequest { mailbox, blobs: 1, bytes: 1 << 20, ..PullRequest::default() };
-    let pages = (0..30).map(|_| client.pull(&name, &us.node().cluster.store, request.clone(), LONG_TIMEOUT));
+    let pages = (0..count).map(|_| client.pull(&name, &us.node().cluster.store, request.clone(), LONG_TIMEOUT));
     try_join_all(pages).await.unwrap();
-    eu
+}
+
+#[tokio::test]
+async fn pages_use_the_main_connection_if_no_further_one_can_be_opened() {
+    let us = node("us", "127.0.0.1:0", "").await;
+    let proxy = TcpProxy::start(&[us.public]).await;
+    let eu = node("eu", "127.0.0.1:0", &proxy.url()).await;
+    is_federated(&eu, 1).await;
+    read_pages(&eu, &us, 1).await;
+    proxy.forward_to(&[]);
+    read_pages(&eu, &us, 4).await;
 }
 
 #[tokio::test]
