@@ -10,6 +10,7 @@ use futures::future::{BoxFuture, OptionFuture};
 use super::*;
 use crate::ClusterName;
 use crate::context::tests::{bind, context};
+use crate::nodes::Remote;
 use crate::nodes::convert;
 use crate::parts::Parts;
 use waystation_cluster::links::LinkRefused;
