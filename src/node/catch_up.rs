@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use waystation_cluster::Cluster;
 use waystation_cluster::federation_api::ClusterName;
+use waystation_cluster::membership::Membership;
 use waystation_federation::{ClusterStatus, Federation, Role};
 use waystation_runtime::supervisor::Supervisor;
 
@@ -23,6 +24,7 @@ const DIAL_TIME: Duration = Duration::from_secs(3);
 pub struct CatchUp {
     pub cluster: Cluster,
     pub federation: Federation,
+    pub membership: Membership,
     pub timeout: Duration,
     /// Whether the store is empty. It then holds nothing that was erased, so its clients need not wait for regions that
     /// are down. This lets the regions of a new federation start one after the other.
@@ -33,10 +35,10 @@ impl CatchUp {
     /// Returns when the node may serve clients. If it has heard no region by then, a task goes on waiting.
     pub async fn run(&self, supervisor: &Supervisor) {
         let begun = Instant::now();
-        while begun.elapsed() < self.timeout && (self.expects_more(begun) || !(self.is_empty || self.has_heard_one())) {
+        while begun.elapsed() < self.timeout && (self.expects_more(begun) || self.needs_one()) {
             sleep(INTERVAL).await;
         }
-        if !self.is_empty && !self.has_heard_one() {
+        if self.needs_one() {
             tracing::warn!(
                 "heard no region in RELAY_FEDERATION_PEERS within RELAY_JOIN_TIMEOUT_SECS; this node may deliver blobs \
                  that were purged or erased elsewhere until a link is up"
@@ -48,6 +50,12 @@ impl CatchUp {
                 sleep(INTERVAL).await;
             }
         });
+    }
+
+    /// Whether clients should wait even for regions that are down. That gains nothing if another node of this cluster
+    /// already serves, and would only slow down a rolling restart.
+    fn needs_one(&self) -> bool {
+        !self.is_empty && !self.has_heard_one() && !self.membership.any_other_offers(|offer| !offer.is_empty())
     }
 
     /// Whether the node has heard a region, or lists none but its own.

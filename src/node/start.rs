@@ -153,6 +153,7 @@ impl<'a> Start<'a> {
         let catch_up = federation.clone().filter(|_| self.awaits_regions()).map(|federation| CatchUp {
             cluster: cluster.clone(),
             federation,
+            membership: membership.clone(),
             timeout: config.cluster.join_timeout,
             is_empty,
         });

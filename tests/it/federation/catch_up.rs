@@ -7,10 +7,13 @@ use futures::future::join_all;
 use tempfile::TempDir;
 use waystation::cluster::claims::ClaimError;
 use waystation::cluster::claims::bindings::Binding;
-use waystation::cluster::proto::frame::Body;
+use waystation::cluster::federation_api::{Caller, ClusterName, FederationClient, FederationHandler};
+use waystation::cluster::proto::{Done, frame::Body, reply};
 use waystation::domain::clock::Epoch;
+use waystation::domain::ids::StoreId;
 use waystation::domain::principal::Principal;
 use waystation::observe::problems::Kind;
+use waystation::platform::time::now;
 
 use crate::support::admin::{self, printed};
 use crate::support::backends::{apply, on_both_backends};
@@ -19,7 +22,9 @@ use crate::support::federation::{FEDERATION_SECRET, NO_CATCH_UP, federation_sett
 use crate::support::mailbox::proven_id;
 use crate::support::problems::{ends, listed};
 use crate::support::regions::{Regions, is_bound};
-use crate::support::{TcpProxy, TestMailbox, TestNode, TestVault, VAULT, free_port, id, registration, until};
+use crate::support::{
+    TcpProxy, TestMailbox, TestNode, TestVault, VAULT, free_port, id, registration, until, until_async,
+};
 
 const OWNER: u8 = 1;
 const STRANGER: u8 = 2;
@@ -59,7 +64,9 @@ async fn two_sites() -> ([Site; 2], [TestNode; 2]) {
     let nodes = [eu.start(&[&us], &[PATIENT]).await, us.start(&[&eu], &[PATIENT]).await];
     eu.admit(&nodes[0]);
     us.admit(&nodes[1]);
-    join_all(nodes.iter().map(|node| is_federated(node, 1))).await;
+    for node in &nodes {
+        until_async("the region has heard the other", async || !node.node().cluster.claims.is_new().await).await;
+    }
     ([eu, us], nodes)
 }
 
@@ -134,6 +141,22 @@ async fn a_restarted_region_has_all_it_missed_before_it_is_ready_although_nobody
     assert_eq!(us.count_blobs(), 1);
     let known = us.node().cluster.claims.names_here(|_, key| key == binding.key).await.unwrap();
     assert_eq!(known.len(), names.len());
+}
+
+#[tokio::test]
+async fn nodes_join_a_serving_region_although_all_other_regions_are_down() {
+    let ([eu_site, _], [eu, us]) = two_sites().await;
+    TestVault::registered(us.public, VAULT, OWNER).await;
+    eu.stop().await;
+    let (data, peers) = (TempDir::new().unwrap(), eu_site.balancer.url());
+    let own = vec![PATIENT, ("RELAY_DATA_DIR", data.path().to_str().unwrap())];
+    let settings = [federation_settings("us", "127.0.0.1:0", &peers), own].concat();
+    for start in ["vault_empty", "vault_restarted"] {
+        let node = TestNode::named("second", "sites", &us.gossip().to_string(), &settings).await;
+        TestVault::registered(node.public, start, OWNER).await;
+        store_for(&node, &id('b'), start).await;
+        node.stop().await;
+    }
 }
 
 #[tokio::test]
@@ -245,4 +268,30 @@ async fn an_erasure_reaches_a_region_through_another() {
     FakeFederation::transparent(eu).silence(&eu.node().cluster.federation.linked_clusters()[0]);
     admin::run(eu.node().admin, &["erase", &id('b')]).await;
     until("the blobs are gone", || regions.nodes().all(|node| node.count_blobs() == 0)).await;
+}
+
+/// Answers every request about mailboxes with a time that is an hour ahead.
+struct ClockAhead(Arc<dyn FederationClient>);
+
+impl FederationHandler for ClockAhead {
+    fn caller_frame(&self, caller: Caller, ask: u64, _: Option<StoreId>, _: Body) {
+        self.0.reply(caller, ask, reply::Body::Done(Done { count: now().shifted(3_600_000).0, yes: true }));
+    }
+
+    fn caller_gone(&self, _: Caller) {}
+
+    fn cluster_frame(&self, _: &ClusterName, _: Option<StoreId>, _: Body) {}
+
+    fn cluster_up(&self, _: &ClusterName) {}
+}
+
+#[tokio::test]
+async fn a_purge_that_is_fetched_from_a_region_whose_clock_is_ahead_spares_later_blobs() {
+    let ([eu_site, us_site], [eu, us]) = two_sites().await;
+    store_for(&us, &id('b'), "later").await;
+    us.stop().await;
+    TestMailbox::plain(eu.public, &id('b')).await.purge().await;
+    let federation = &eu.node().cluster.federation;
+    federation.mailbox.replace(Arc::new(ClockAhead(federation.client.get().unwrap())));
+    assert_eq!(us_site.start(&[&eu_site], &[PATIENT]).await.count_blobs(), 1);
 }
