@@ -7,8 +7,8 @@ use super::print::{ago, bytes, duration, flag};
 use super::{AdminCli, print_json, undone};
 use waystation_domain::clock::Millis;
 use waystation_edge::admin::proto::{
-    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, PurgeSenderRequest, ReleaseNameRequest,
-    UnblockRequest,
+    BlockInfo, BlockRequest, ListBlocksRequest, ListSendersRequest, NodeFailure, PurgeSenderRequest,
+    ReleaseNameRequest, UnblockRequest,
 };
 use waystation_platform::time;
 
@@ -40,13 +40,13 @@ impl AdminCli {
         let answer = self.client.block(BlockRequest { target, duration_secs }).await?.into_inner();
         let block = answer.block.clone().unwrap_or_default();
         self.print(&answer, || format!("blocked {} {} {}", block.kind, block.name, remaining_time(&block)))?;
-        undone::check_nodes(&answer.failures, UNCONFIRMED)
+        check_block(answer.failures)
     }
 
     pub(super) async fn unblock(&mut self, target: String) -> anyhow::Result<()> {
         let answer = self.client.unblock(UnblockRequest { target }).await?.into_inner();
         self.print(&answer, || "unblocked".to_owned())?;
-        undone::check_nodes(&answer.failures, UNCONFIRMED)
+        check_block(answer.failures)
     }
 
     pub(super) async fn blocks(&mut self, reveal_ids: bool) -> anyhow::Result<()> {
@@ -93,6 +93,16 @@ impl AdminCli {
         }
         bail!("the node ended before it was done")
     }
+}
+
+/// Fails if a node lacks the change of a block. Regions, which are named by URL, only get a warning, because scripts
+/// rely on these commands succeeding while another region is down.
+fn check_block(failures: Vec<NodeFailure>) -> anyhow::Result<()> {
+    let (regions, nodes): (Vec<_>, Vec<_>) = failures.into_iter().partition(|failure| failure.node_id.contains("://"));
+    if let Err(warning) = undone::check_nodes(&regions, "these regions have not confirmed the change yet") {
+        eprintln!("{warning}");
+    }
+    undone::check_nodes(&nodes, UNCONFIRMED)
 }
 
 /// Describes how much longer a block lasts.

@@ -29,6 +29,12 @@ pub async fn fails(admin: std::net::SocketAddr, arguments: &[&str], why: &str) {
     assert!(output.status.code() == Some(1) && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
 }
 
+/// Runs a command that must succeed, and warn with `why`.
+pub async fn warns(admin: std::net::SocketAddr, arguments: &[&str], why: &str) {
+    let output = run(admin, arguments).await;
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains(why), "{output:?}");
+}
+
 fn is_blocked(node: &TestNode, seed: u8) -> bool {
     node.node().cluster.blocklist().has_key(&key(seed).public_key().0)
 }
@@ -62,8 +68,8 @@ async fn blocks_and_their_lifting_reach_all_regions_even_after_a_break() {
     command(&regions[0][0], &["block", &proven_id(OLD)]).await;
     assert!(regions.nodes().all(|node| is_blocked(node, OLD)));
     regions.split().await;
-    fails(regions[1][1].node().admin, &["unblock", &proven_id(OLD)], "no answer").await;
-    fails(regions[0][0].node().admin, &["block", &proven_id(NEW)], "no answer").await;
+    warns(regions[1][1].node().admin, &["unblock", &proven_id(OLD)], "no answer").await;
+    warns(regions[0][0].node().admin, &["block", &proven_id(NEW)], "no answer").await;
     regions.heal().await;
     until("all agree", || regions.nodes().all(|node| is_blocked(node, NEW) && !is_blocked(node, OLD))).await;
 }
@@ -71,7 +77,7 @@ async fn blocks_and_their_lifting_reach_all_regions_even_after_a_break() {
 #[tokio::test]
 async fn a_new_region_gets_the_blocks() {
     let regions = Regions::apart(&[NO_CATCH_UP]).await;
-    fails(regions[0][0].node().admin, &["block", &proven_id(OLD)], "no answer").await;
+    warns(regions[0][0].node().admin, &["block", &proven_id(OLD)], "no answer").await;
     regions.heal().await;
     until("the block arrives", || is_blocked(&regions[1][0], OLD)).await;
 }
@@ -79,7 +85,7 @@ async fn a_new_region_gets_the_blocks() {
 #[tokio::test]
 async fn a_region_that_closes_hands_over_blocks_that_were_not_copied() {
     let (eu, us) = two_clusters(&[], [&[], &[NO_PEERS]]).await;
-    fails(eu.node().admin, &["block", &proven_id(OLD)], "does not list").await;
+    warns(eu.node().admin, &["block", &proven_id(OLD)], "does not list").await;
     assert!(!is_blocked(&us, OLD));
     command(&eu, &["drain", "--evacuate", "--stay", "--watch"]).await;
     assert!(is_blocked(&us, OLD));

@@ -2,7 +2,7 @@
 
 use waystation::domain::principal::Principal;
 
-use super::commands::{NEW, OLD, OPERATOR, fails};
+use super::commands::{NEW, OLD, OPERATOR, fails, warns};
 use crate::support::admin::printed;
 use crate::support::backends::{apply, on_both_backends};
 use crate::support::cluster::live_nodes_are;
@@ -10,7 +10,9 @@ use crate::support::federation::{federation_settings, is_federated};
 use crate::support::mailbox::proven_id;
 use crate::support::regions::is_bound;
 use crate::support::release::{CURRENT, released};
-use crate::support::{Process, RestartableNode, TestNode, TestVault, VAULT, free_address, until, until_async};
+use crate::support::{
+    Process, RestartableNode, TestMailbox, TestNode, TestVault, VAULT, free_address, until, until_async,
+};
 
 #[apply(on_both_backends)]
 #[ignore = "needs the last release"]
@@ -29,7 +31,7 @@ async fn an_older_region_ignores_commands_until_it_is_upgraded_and_keeps_them_wh
         is_bound([&eu], &Principal::vault(name), OLD).await;
         fails(eu.node().admin, &["release", name], "too old").await;
     }
-    fails(eu.node().admin, &["block", "mallory"], "too old").await;
+    warns(eu.node().admin, &["block", "mallory"], "too old").await;
     fails(eu.node().admin, &["purge", "--sender", &proven_id(OLD)], "too old").await;
     TestVault::registered(eu.public, VAULT, NEW).await;
     TestVault::registered(us.public, VAULT, OLD).await;
@@ -66,4 +68,21 @@ async fn an_older_node_is_reported_and_applies_a_release_once_it_is_upgraded() {
     assert!(older.ended().await.success());
     let upgraded = nodes[0].start().await;
     TestVault::registered(upgraded.public, VAULT, NEW).await;
+}
+
+#[ignore = "needs the last release"]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_region_waits_for_the_erasures_of_an_older_one() {
+    let (admin, [here, there]) = (free_address(), [(); 2].map(|()| free_address().to_string()));
+    let (to_eu, to_us, admin_text) = (format!("http://{here}"), format!("http://{there}"), admin.to_string());
+    let older = [federation_settings("us", &there, &to_eu), vec![("RELAY_ADMIN_ADDR", &*admin_text)]].concat();
+    let (node, data) = (RestartableNode::cluster_of(1, &[]).remove(0), tempfile::tempdir().unwrap());
+    let _us = Process::start_binary(&released(), &[node.settings(), older].concat()).await;
+    let own = vec![("RELAY_DATA_DIR", data.path().to_str().unwrap()), ("RELAY_JOIN_TIMEOUT_SECS", "3600")];
+    let settings = [federation_settings("eu", &here, &to_us), own].concat();
+    let eu = TestNode::named("eu", "newer", "", &settings).await;
+    TestMailbox::proven(eu.public, NEW).await.store("m", &proven_id(OLD), b"x").await;
+    eu.stop().await;
+    fails(admin, &["erase", &proven_id(OLD)], &to_eu).await;
+    assert_eq!(TestNode::named("eu", "newer", "", &settings).await.count_blobs(), 0);
 }
