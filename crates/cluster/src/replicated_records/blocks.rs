@@ -76,6 +76,11 @@ impl Blocks {
         blocks.filter(|(_, block)| end(block) > time::now()).collect()
     }
 
+    /// Whether any target that satisfies `matches` has a record, even if its block was lifted.
+    pub fn knows(&self, matches: impl Fn(Target) -> bool) -> bool {
+        self.known.lock().keys().copied().any(matches)
+    }
+
     /// Builds the record that sets or replaces the block of a target, without storing it. Returns `None` if the target
     /// is new and there are already [`MAX_BLOCKS`].
     #[must_use]
