@@ -48,6 +48,7 @@ RELAY_DRAIN_TIMEOUT_SECS: set drainTimeoutSeconds instead
 RELAY_FEDERATION_ADDR: set federation.enabled instead
 RELAY_FEDERATION_CALLERS: set federation.callers instead
 RELAY_FEDERATION_ENABLED: set federation.enabled instead
+RELAY_FEDERATION_OPERATOR_SECRET: put it into a Secret, and refer to that in extraEnv
 RELAY_FEDERATION_PEERS: set federation.peers instead
 RELAY_FEDERATION_RELAY_ID: set federation.relayId instead
 RELAY_FEDERATION_SECONDARY_SECRET: put it into the Secret of the federation, and set federation.secondary
