@@ -130,8 +130,9 @@ async fn the_setting_allows_callers_that_are_not_dialled() {
     for (allowed, allows_all) in [("other, partner-1", false), ("*", true)] {
         let setup = Setup::new(&authority, "eu-1", free_address(), free_address());
         let eu = TestNode::start(&setup.with(&[(CALLERS, allowed), NO_CATCH_UP])).await;
-        is_federated(&calling(&authority, "partner-1", &eu).start().await, 1).await;
-        let staging = calling(&authority, "staging-1", &eu).start().await;
+        let caller = async |name: &str| TestNode::start(&calling(&authority, name, &eu).with(&[NO_CATCH_UP])).await;
+        is_federated(&caller("partner-1").await, 1).await;
+        let staging = caller("staging-1").await;
         if allows_all { is_federated(&staging, 1).await } else { is_refused(&staging).await }
     }
 }
