@@ -167,8 +167,8 @@ kinds! {
     /// A federated cluster binds names to other keys than this one. The subject is its URL.
     FederationConflict = "federation_conflict", LASTING.with_warning(),
         "Each cluster keeps its own keys, so the owners of these names are reached in their own regions only. Run \
-         `waystation admin peers conflicts` to list the names, and `waystation admin release NAME` in the region \
-         that is to give one up.";
+         `waystation admin peers conflicts` to list the names. Then decide which region gives each one up, and use \
+         the admin command `release` only there.";
     /// A certificate expires within a week, or has expired. The subject is its port.
     CertificateExpires = "certificate_expires", AT_ONCE.with_warning(),
         "Renew the certificate and replace its files. The node loads them without a restart.";
