@@ -75,6 +75,7 @@ impl Regions {
             for other in cluster.federation.linked_clusters() {
                 until_async("the regions have compared", async || cluster.copies.has_copied(&other).await).await;
             }
+            until_async("the region has caught up", async || !cluster.claims.is_new().await).await;
         }
     }
 }

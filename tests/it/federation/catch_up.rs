@@ -90,6 +90,8 @@ async fn a_rebuilt_region_binds_no_name_until_it_has_heard_another() {
     us_site.start(&[&eu_site], &[PATIENT]).await.stop().await;
     let us = us_site.start(&[&eu_site], &[PATIENT]).await;
     assert_eq!(is_owned(&us, VAULT).await, Err(ClaimError::Unavailable));
+    let refused = admin::run(us.node().admin, &["erase", &proven_id(OWNER)]).await;
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("not caught up"), "{refused:?}");
     assert!(listed(&us, Kind::BindingsUnknown).await.detail.contains("RELAY_FEDERATION_CATCH_UP"));
 
     eu_site.admit(&eu);

@@ -20,6 +20,11 @@ impl Service {
         // Erase a key in lower-case hex, as clients write it, and also as typed. The relay compares the ids of
         // mailboxes as text, so a sender may have filled a second mailbox under the other spelling.
         let key = public_key(id);
+        // A key stands for all names that are bound to it, which a new or restored region does not know yet.
+        let cluster = &self.parts.cluster;
+        if key.is_some() && cluster.federation.is_federated() && cluster.claims.is_new().await {
+            return Err(Status::aborted("this region has not caught up yet: try again, or erase in another region"));
+        }
         let usual = key.map_or_else(|| id.to_owned(), hex::encode);
         let (mut response, mut unconfirmed) =
             (EraseResponse { failures: self.absent_nodes(), ..Default::default() }, BTreeSet::new());
