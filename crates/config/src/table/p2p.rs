@@ -115,7 +115,7 @@ settings! {
     P2P_RESERVATION_SECS => reservation_life: Duration = Setting::new(
         "RELAY_P2P_RESERVATION_SECS",
         seconds(60, 86_400),
-        "Lifetime of a reservation unless it is renewed",
+        "Announced lifetime of a reservation, which lasts as long as its connection",
     )
     .or("3600");
     P2P_MAX_CIRCUITS => max_circuits: usize = Setting::new(

@@ -28,7 +28,6 @@ mod throttle;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use libp2p::identity::Keypair;
@@ -55,9 +54,6 @@ use splice::CircuitLimits;
 
 /// The protocol by which peers ask the relay for reservations and circuits.
 pub const HOP: StreamProtocol = StreamProtocol::new("/libp2p/circuit/relay/0.2.0/hop");
-
-/// Interval at which expired reservations are removed.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reservations and circuits of one node; clones share them.
 #[derive(Clone)]
@@ -116,11 +112,9 @@ impl Circuits {
         self.inner.reservations.lock().set_limits(&config.p2p);
     }
 
-    /// Accepts circuits from other nodes, and removes reservations that have expired or are no longer allowed, until the node stops.
+    /// Accepts circuits from other nodes, and removes reservations that are no longer allowed, until the node stops.
     pub fn start(&self) {
-        let this = self.clone();
         self.inner.context.cluster.links.set_circuit_handler(Arc::new(self.clone()));
-        self.inner.context.spawn_every(EXPIRY_INTERVAL, "circuit upkeep", move || this.remove_expired());
         let inner = self.inner.clone();
         self.inner.context.spawn_named("circuit backlog", async move { inner.backlog.shed().await });
         if let Some(file) = &self.inner.reservation_peers.file {

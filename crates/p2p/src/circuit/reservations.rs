@@ -1,6 +1,7 @@
-//! The reservations of peers at this node. Each is for one connection, and expires.
+//! The reservations of peers at this node. Each lasts as long as its connection, even beyond the expiry
+//! that its peer was told, because py-libp2p renews only reservations that come with a limit.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,7 +33,6 @@ pub struct Reservations {
     peers: HashMap<PeerId, Vec<Reservation>>,
     /// Permits of a quota would make each reservation larger, and most peers that have one are idle.
     per_address: KeyCounts<AddressKey>,
-    by_expiry: BTreeSet<(Millis, ConnectionId, PeerId)>,
 }
 
 /// A reservation on one connection. A peer may have several; circuits use its newest connection.
@@ -73,8 +73,6 @@ impl Reservations {
         let expires = now.plus(self.lifetime);
         let mut known = self.peers.get_mut(&connection.peer).into_iter().flatten();
         if let Some(reservation) = known.find(|reservation| reservation.connection.id == connection.id) {
-            self.by_expiry.remove(&(reservation.expires, connection.id, connection.peer));
-            self.by_expiry.insert((expires, connection.id, connection.peer));
             reservation.expires = expires;
             return Ok(Granted { expires, is_new: false });
         }
@@ -84,7 +82,6 @@ impl Reservations {
         if let Some(address) = address {
             self.per_address.add(address, 1);
         }
-        self.by_expiry.insert((expires, connection.id, connection.peer));
         let keep_alive = KeepAlive::new(connection);
         let reservation = Reservation { connection: connection.clone(), address, expires, _keep_alive: keep_alive };
         self.peers.entry(connection.peer).or_default().push(reservation);
@@ -122,17 +119,10 @@ impl Reservations {
         if is_last {
             self.peers.remove(peer);
         }
-        self.by_expiry.remove(&(reservation.expires, connection, *peer));
         if let Some(address) = reservation.address {
             self.per_address.subtract(&address, 1);
         }
         is_last
-    }
-
-    /// A reservation that has expired by `now`, if there is one.
-    #[must_use]
-    pub fn next_expired(&self, now: Millis) -> Option<(PeerId, ConnectionId)> {
-        self.by_expiry.first().filter(|(expires, ..)| *expires <= now).map(|(_, connection, peer)| (*peer, *connection))
     }
 
     #[must_use]
@@ -186,8 +176,7 @@ mod tests {
         assert_eq!(reserve(&mut table, &first, Millis(0)), Ok(Granted { expires: Millis(1000), is_new: true }));
         assert_eq!(reserve(&mut table, &connection(PeerId::random(), 2, 2), Millis(1)), Err(ReservationRefusal::Full));
         assert_eq!(reserve(&mut table, &first, Millis(500)), Ok(Granted { expires: Millis(1500), is_new: false }));
-        assert_eq!(table.next_expired(Millis(1499)), None);
-        assert_eq!(table.next_expired(Millis(1500)), Some((first.peer, first.id)));
+        assert!(!table.is_due(&first, Millis(999)) && table.is_due(&first, Millis(1000)));
         let second = connection(first.peer, 3, 1);
         assert!(reserve(&mut table, &second, Millis(600)).is_ok(), "the peer has a reservation already");
     }
@@ -225,14 +214,12 @@ mod tests {
     enum Step {
         Reserve(usize, u64),
         Release(usize),
-        Expire(u64),
     }
 
     fn steps() -> impl Strategy<Value = Vec<Step>> {
         let step = prop_oneof![
             (0usize..8, 0u64..3000).prop_map(|(who, now)| Step::Reserve(who, now)),
             (0usize..8).prop_map(Step::Release),
-            (0u64..3000).prop_map(Step::Expire),
         ];
         proptest::collection::vec(step, 0..60)
     }
@@ -257,14 +244,6 @@ mod tests {
                         let others = expires.keys().any(|other| other / 2 == who / 2);
                         prop_assert_eq!(table.release(&peers[who / 2], connections[who].id), was && !others);
                     }
-                    Step::Expire(now) => {
-                        while let Some((peer, id)) = table.next_expired(Millis(now)) {
-                            let who = connections.iter().position(|c| c.id == id).unwrap();
-                            prop_assert!(expires.remove(&who).unwrap() <= Millis(now));
-                            table.release(&peer, id);
-                        }
-                        prop_assert!(expires.values().all(|end| *end > Millis(now)));
-                    }
                 }
                 prop_assert_eq!(table.connections().count(), expires.len());
                 prop_assert!(table.peers() <= 3);
@@ -272,7 +251,7 @@ mod tests {
             for connection in &connections {
                 table.release(&connection.peer, connection.id);
             }
-            prop_assert!(table.per_address.is_empty() && table.by_expiry.is_empty() && table.peers.is_empty());
+            prop_assert!(table.per_address.is_empty() && table.peers.is_empty());
             prop_assert!(connections.iter().all(|connection| Arc::strong_count(connection) == 1));
         }
     }

@@ -41,7 +41,6 @@ impl Circuits {
         if addresses.is_empty() {
             return Err(ReservationRefusal::NoAddress);
         }
-        // A wall clock that is set forward would end all reservations at once, while their peers still count on them.
         let now = time::monotonic();
         let granted = {
             let mut reservations = inner.reservations.lock();
@@ -74,18 +73,6 @@ impl Circuits {
         let mut reservations = self.inner.reservations.lock();
         if reservations.release(&connection.peer, connection.id) {
             self.withdraw(&connection.peer);
-        }
-        self.count(&reservations);
-    }
-
-    pub(super) fn remove_expired(&self) {
-        let mut reservations = self.inner.reservations.lock();
-        let now = time::monotonic();
-        while let Some((peer, connection)) = reservations.next_expired(now) {
-            if reservations.release(&peer, connection) {
-                tracing::debug!(total = reservations.peers(), "relay reservation expired for peer {peer}");
-                self.withdraw(&peer);
-            }
         }
         self.count(&reservations);
     }
@@ -157,9 +144,10 @@ mod tests {
     use crate::context::tests::context;
     use waystation_config::Config;
 
-    #[tokio::test]
-    async fn a_reservation_ends_by_the_monotonic_clock_and_its_peer_gets_the_time_of_the_wall_clock() {
-        let (config, key) = (Config::from_pairs([]).unwrap(), Keypair::generate_ed25519());
+    #[tokio::test(start_paused = true)]
+    async fn a_reservation_outlasts_its_announced_expiry_and_ends_with_its_connection() {
+        let (mut config, key) = (Config::from_pairs([]).unwrap(), Keypair::generate_ed25519());
+        config.p2p.reservation_life = Duration::ZERO;
         let addresses = addresses_of(key.public().to_peer_id(), &["/ip4/192.0.2.1/tcp/1"], &[]);
         let circuits = Circuits::new(&config, key, Arc::new(addresses), context());
         let (peer, id) = (PeerId::random(), ConnectionId::new_unchecked(1));
@@ -167,9 +155,11 @@ mod tests {
         let (life, before) = (config.p2p.reservation_life, time::now());
         let expire = circuits.reserve(&connection).unwrap().expire;
         assert!((before.plus(life).0 / 1000..=time::now().plus(life).0 / 1000).contains(&expire), "{expire}");
-        let reservations = circuits.inner.reservations.lock();
-        assert_eq!(reservations.next_expired(time::monotonic()), None);
-        assert_eq!(reservations.next_expired(time::monotonic().plus(life)), Some((peer, id)));
+        circuits.start();
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        assert!(circuits.usage(&connection).reserved);
+        circuits.disconnected(&connection);
+        assert!(!circuits.usage(&connection).reserved);
     }
 
     #[tokio::test]
