@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use libp2p::{PeerId, Stream, StreamProtocol};
+use libp2p::{PeerId, Stream, StreamProtocol, ping};
 
 use waystation_platform::time;
 
@@ -41,7 +41,7 @@ impl Protocols {
     pub fn supported(&self) -> Arc<[StreamProtocol]> {
         let turn_credentials = self.turn_credentials.as_ref().map(|_| TURN_CREDENTIALS);
         let gossip = self.gossip.iter().flat_map(|_| gossip::PROTOCOLS);
-        let always = [HOP, RENDEZVOUS, DIRECTORY, GIF].into_iter().chain(autonat::PROTOCOLS);
+        let always = [ping::PROTOCOL_NAME, HOP, RENDEZVOUS, DIRECTORY, GIF].into_iter().chain(autonat::PROTOCOLS);
         always.chain(turn_credentials).chain(gossip).collect()
     }
 

@@ -48,7 +48,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The protocols that run on every connection.
 #[derive(NetworkBehaviour)]
 pub struct Behaviour {
-    /// Comes first, so that a connection over the limits is refused before it costs anything else.
+    /// Comes first, so that a connection over the limits is refused before it costs anything else, and so that it gets
+    /// the ping streams of peers.
     pub(super) streams: streams::Behaviour,
     identify: identify::Behaviour,
     ping: ping::Behaviour,

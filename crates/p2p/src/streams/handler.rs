@@ -10,9 +10,10 @@ use futures::stream::FuturesUnordered;
 use libp2p::core::upgrade::{InboundUpgrade, ReadyUpgrade, UpgradeInfo};
 use libp2p::swarm::handler::{ConnectionEvent, DialUpgradeError, FullyNegotiatedInbound, FullyNegotiatedOutbound};
 use libp2p::swarm::{ConnectionHandler, ConnectionHandlerEvent, SubstreamProtocol};
-use libp2p::{PeerId, Stream, StreamProtocol};
+use libp2p::{PeerId, Stream, StreamProtocol, ping};
 
 use super::connection::{Connection, ConnectionFuture, OpenError, Reply};
+use super::pings::Pings;
 
 /// The services that peers use. They are called by the tasks of connections, and must not block.
 pub trait Services: Send + Sync + 'static {
@@ -42,12 +43,13 @@ pub struct Handler {
     protocols: Arc<[StreamProtocol]>,
     services: Arc<dyn Services>,
     futures: FuturesUnordered<ConnectionFuture>,
+    pings: Pings,
 }
 
 impl Handler {
     /// Creates the handler. The peer may open streams of these protocols.
     pub fn new(connection: Arc<Connection>, protocols: Arc<[StreamProtocol]>, services: Arc<dyn Services>) -> Self {
-        Self { connection, protocols, services, futures: FuturesUnordered::new() }
+        Self { connection, protocols, services, futures: FuturesUnordered::new(), pings: Pings::default() }
     }
 }
 
@@ -90,6 +92,7 @@ impl ConnectionHandler for Handler {
                 return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
             }
         }
+        self.pings.answer(cx);
         self.futures.extend(self.connection.new_futures());
         while let Poll::Ready(Some(())) = self.futures.poll_next_unpin(cx) {}
         Poll::Pending
@@ -107,6 +110,9 @@ impl ConnectionHandler for Handler {
             ConnectionEvent::FullyNegotiatedInbound(FullyNegotiatedInbound {
                 protocol: (protocol, stream), ..
             }) => {
+                if protocol == ping::PROTOCOL_NAME {
+                    return self.pings.add(stream);
+                }
                 self.services.inbound_stream(&self.connection, protocol, stream);
             }
             ConnectionEvent::FullyNegotiatedOutbound(FullyNegotiatedOutbound { protocol, info }) => {

@@ -9,6 +9,7 @@
 mod behaviour;
 mod connection;
 mod handler;
+mod pings;
 mod record_format;
 mod request_kind;
 
