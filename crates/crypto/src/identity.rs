@@ -34,7 +34,7 @@ pub struct ClientId(pub [u8; PUBLIC_KEY_BYTES]);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The id is not 64 hex digits.
-    #[error("an id is 64 hex digits, as `waystation id` prints them")]
+    #[error("an id is 64 hex digits, as `waystation id` prints them, or a libp2p peer id that begins with 12D3KooW")]
     IdForm,
     /// No seed yields this id, so nobody could decrypt a message for it.
     #[error("this id is not an Ed25519 public key; check it for typing errors")]
@@ -58,13 +58,26 @@ impl ClientId {
     }
 }
 
-/// Accepts digits in either case, and only ids for which a message can be encrypted.
+/// What a libp2p peer id has in front of an Ed25519 key: the headers of an identity multihash and of a protobuf.
+const PEER_ID_PREFIX: &[u8] = &[0x00, 0x24, 0x08, 0x01, 0x12, 0x20];
+
+/// Returns the key in the bytes of a libp2p peer id, if that is an Ed25519 key.
+#[must_use]
+pub fn key_of_peer_id(peer_id: &[u8]) -> Option<[u8; PUBLIC_KEY_BYTES]> {
+    peer_id.strip_prefix(PEER_ID_PREFIX)?.try_into().ok()
+}
+
+/// Accepts hex digits in either case or a libp2p peer id, and only ids for which a message can be encrypted.
 impl FromStr for ClientId {
     type Err = KeyError;
 
     fn from_str(text: &str) -> Result<Self, KeyError> {
-        let mut id = Self([0; PUBLIC_KEY_BYTES]);
-        hex::decode_to_slice(text, &mut id.0).map_err(|_| KeyError::IdForm)?;
+        let key = hex::FromHex::from_hex(text).ok().or_else(|| {
+            let mut peer_id = [0; PEER_ID_PREFIX.len() + PUBLIC_KEY_BYTES];
+            let length = bs58::decode(text).onto(&mut peer_id[..]).ok()?;
+            key_of_peer_id(&peer_id[..length])
+        });
+        let id = Self(key.ok_or(KeyError::IdForm)?);
         id.to_x25519().map(|_| id)
     }
 }

@@ -66,7 +66,7 @@ pub(super) struct RelayArgs {
 pub struct SendArgs {
     #[command(flatten)]
     pub(super) key: KeyArgs,
-    /// The ids of the recipients, as `waystation id` prints them
+    /// The ids of the recipients, as `waystation id` prints them, or their libp2p peer ids
     #[arg(value_name = "RECIPIENT", required_unless_present = "withdraw", value_parser = recipient)]
     pub(super) recipients: Vec<ClientId>,
     /// Send this file instead of standard input. Repeat it to send several files, each as a message
